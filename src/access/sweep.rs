@@ -51,7 +51,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::access::tests::{desk, secured};
+    use crate::access::tests::{fixture, secured};
     use crate::state::access::{CreateRole, DropRole, Grant, GrantKey, ObjectType, ROOT};
     use crate::state::limits::GRANTS_AT_ONCE;
 
@@ -61,11 +61,11 @@ mod tests {
 
     #[tokio::test]
     async fn grants_of_a_dropped_role_are_invisible_and_then_deleted() {
-        let desk = desk(secured()).await;
-        let proposer = desk.proposer.clone();
+        let fixture = fixture(secured()).await;
+        let proposer = fixture.proposer.clone();
         let role = || CreateRole { name: "r".into(), description: String::new(), max_roles: 10 };
         access(&proposer, AccessCommand::CreateRole(role())).await;
-        let before = View::new(desk.replica.view().unwrap().as_ref()).access().totals().unwrap().grants;
+        let before = View::new(fixture.replica.view().unwrap().as_ref()).access().totals().unwrap().grants;
         for number in 0..3 * GRANTS_AT_ONCE {
             let key = GrantKey {
                 role: "r".into(),
@@ -83,11 +83,11 @@ mod tests {
             let view = View::new(view.as_ref()).access();
             (view.grants_of("r").unwrap().len(), view.totals().unwrap().grants - before)
         };
-        assert_eq!(grants(desk.replica.as_ref()), (0, 3 * GRANTS_AT_ONCE as u64));
-        let sweeper = GrantSweeper::new(desk.replica.clone(), proposer);
-        let tasks = tokio::spawn(crate::cluster::leader::run(desk.replica.clone(), vec![sweeper]));
+        assert_eq!(grants(fixture.replica.as_ref()), (0, 3 * GRANTS_AT_ONCE as u64));
+        let sweeper = GrantSweeper::new(fixture.replica.clone(), proposer);
+        let tasks = tokio::spawn(crate::cluster::leader::run(fixture.replica.clone(), vec![sweeper]));
         let swept = async {
-            while grants(desk.replica.as_ref()) != (0, 0) {
+            while grants(fixture.replica.as_ref()) != (0, 0) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };

@@ -53,10 +53,10 @@ pub enum Error {
 /// A handle that many tasks share. The stream ends when the last clone is dropped.
 #[derive(Clone)]
 pub struct Timestamps {
-    queue: mpsc::Sender<Ask>,
+    queue: mpsc::Sender<Waiter>,
 }
 
-struct Ask {
+struct Waiter {
     count: u32,
     reply: oneshot::Sender<Result<u64, Error>>,
 }
@@ -66,7 +66,7 @@ impl Timestamps {
     /// use. Must be called within a runtime.
     pub fn new(endpoints: Vec<String>, secret: Option<&str>) -> Self {
         let (queue, asks) = mpsc::channel(QUEUE);
-        let link = Link { endpoints, next: 0, peers: Arc::new(Peers::new(secret)) };
+        let link = Connector { endpoints, next: 0, peers: Arc::new(Peers::new(secret)) };
         tokio::spawn(run(link, asks));
         Timestamps { queue }
     }
@@ -79,7 +79,7 @@ impl Timestamps {
         }
         let (reply, answer) = oneshot::channel();
         let asked = async {
-            self.queue.send(Ask { count, reply }).await.map_err(|_| Error::Ended)?;
+            self.queue.send(Waiter { count, reply }).await.map_err(|_| Error::Ended)?;
             answer.await.map_err(|_| Error::Ended)?
         };
         tokio::time::timeout(within, asked).await.map_err(|_| Error::TimedOut)?
@@ -87,10 +87,10 @@ impl Timestamps {
 }
 
 /// Serves the queue until its last handle is dropped.
-async fn run(mut link: Link, mut asks: mpsc::Receiver<Ask>) {
+async fn run(mut link: Connector, mut asks: mpsc::Receiver<Waiter>) {
     let (mut waiting, mut backoff) = (Vec::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX));
     loop {
-        waiting.retain(|ask: &Ask| !ask.reply.is_closed());
+        waiting.retain(|ask: &Waiter| !ask.reply.is_closed());
         if waiting.is_empty() && asks.recv_many(&mut waiting, QUEUE).await == 0 {
             return;
         }
@@ -111,13 +111,13 @@ async fn run(mut link: Link, mut asks: mpsc::Receiver<Ask>) {
 
 type Stream = (mpsc::Sender<AllocateRequest>, Streaming<AllocateResponse>);
 
-struct Link {
+struct Connector {
     endpoints: Vec<String>,
     next: usize,
     peers: Arc<Peers>,
 }
 
-impl Link {
+impl Connector {
     /// Opens a stream to the leader, or through the first node if the leader cannot be reached directly.
     async fn open(&mut self) -> Result<Stream, tonic::Status> {
         let none = || tonic::Status::invalid_argument("no endpoints");
@@ -152,12 +152,12 @@ struct Session {
     answers: Streaming<AllocateResponse>,
     last_id: u64,
     /// The callers that share the range of each request in flight.
-    sent: HashMap<u64, Vec<Ask>>,
+    sent: HashMap<u64, Vec<Waiter>>,
 }
 
 impl Session {
     /// Serves the stream until it fails. Returns whether it answered at least once.
-    async fn serve(&mut self, asks: &mut mpsc::Receiver<Ask>, waiting: &mut Vec<Ask>) -> bool {
+    async fn serve(&mut self, asks: &mut mpsc::Receiver<Waiter>, waiting: &mut Vec<Waiter>) -> bool {
         let mut useful = false;
         loop {
             while !waiting.is_empty() && self.sent.len() < PIPELINE {
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// Merges as many callers into one request as it may serve.
-    async fn send(&mut self, waiting: &mut Vec<Ask>) -> bool {
+    async fn send(&mut self, waiting: &mut Vec<Waiter>) -> bool {
         let (mut total, mut served) = (0u32, 0);
         for ask in waiting.iter() {
             let sum = total.saturating_add(ask.count);

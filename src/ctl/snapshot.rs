@@ -206,12 +206,12 @@ impl Report for Newest {
 
 fn check(context: &Context, file: &Path) -> Result<(), Failure> {
     let found = SnapshotFile::verify(file).map_err(|error| Failure::io(file.display(), &error))?;
-    context.output.print(&Checked::from(found))
+    context.output.print(&VerifiedSnapshot::from(found))
 }
 
 /// The content of a complete, undamaged snapshot file.
 #[derive(Debug, Serialize)]
-struct Checked {
+struct VerifiedSnapshot {
     file: String,
     cluster_id: Option<String>,
     node_id: u64,
@@ -222,9 +222,9 @@ struct Checked {
     state_hash: String,
 }
 
-impl From<SnapshotFile> for Checked {
+impl From<SnapshotFile> for VerifiedSnapshot {
     fn from(SnapshotFile { path, header, rows, .. }: SnapshotFile) -> Self {
-        Checked {
+        VerifiedSnapshot {
             file: path.display().to_string(),
             cluster_id: header.cluster_id.map(|id| id.to_string()),
             node_id: header.node_id,
@@ -237,7 +237,7 @@ impl From<SnapshotFile> for Checked {
     }
 }
 
-impl Report for Checked {
+impl Report for VerifiedSnapshot {
     fn table(&self) -> String {
         let members: Vec<String> = self.members.iter().map(u64::to_string).collect();
         facts(&[

@@ -35,12 +35,12 @@ pub enum NodeError {
 pub struct Nodes {
     /// Milvus' name of the cluster.
     cluster: String,
-    links: Mutex<BTreeMap<i64, Link>>,
+    links: Mutex<BTreeMap<i64, NodeConnection>>,
 }
 
 /// The connection to one node.
 #[derive(Clone)]
-struct Link {
+struct NodeConnection {
     address: String,
     channel: Introduced,
     /// Limits the concurrent assignments and removals of this node, so that a hanging node delays no other node. Status
@@ -66,7 +66,7 @@ impl Nodes {
             .map_err(|error| NodeError::Unreachable(format!("{}: {error}", worker.address)))
     }
 
-    fn link(&self, node: &store::StreamingNode) -> Result<Link, NodeError> {
+    fn link(&self, node: &store::StreamingNode) -> Result<NodeConnection, NodeError> {
         let mut links = self.links.lock();
         if let Some(link) = links.get(&node.server_id).filter(|link| link.address == node.address) {
             return Ok(link.clone());
@@ -74,7 +74,7 @@ impl Nodes {
         let channel = dial(&self.cluster, node.server_id, &node.address, limits::NODE_STATUS_WAIT)
             .map_err(|error| NodeError::Unreachable(format!("{}: {error}", node.address)))?;
         let calls = Arc::new(Semaphore::new(NODE_CALLS_AT_ONCE));
-        let link = Link { address: node.address.clone(), channel, calls };
+        let link = NodeConnection { address: node.address.clone(), channel, calls };
         links.insert(node.server_id, link.clone());
         Ok(link)
     }
@@ -138,7 +138,7 @@ impl Nodes {
     }
 }
 
-impl Link {
+impl NodeConnection {
     fn client(&self) -> Client {
         Client::new(self.channel.clone()).max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }

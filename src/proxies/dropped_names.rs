@@ -46,7 +46,7 @@ impl DroppedNames {
                 match batch {
                     // An empty batch means that a snapshot replaced the tables.
                     Ok(batch) if batch.events.is_empty() => self.compare(replica.as_ref()),
-                    Ok(batch) => batch.events.iter().for_each(|event| self.note(replica.as_ref(), event)),
+                    Ok(batch) => batch.events.iter().for_each(|event| self.record(replica.as_ref(), event)),
                     Err(RecvError::Lagged(_)) => self.compare(replica.as_ref()),
                     Err(RecvError::Closed) => return,
                 }
@@ -65,7 +65,7 @@ impl DroppedNames {
         }
     }
 
-    fn note(&self, replica: &dyn Replica, event: &Event) {
+    fn record(&self, replica: &dyn Replica, event: &Event) {
         match event {
             Event::DatabaseCreated { name, .. } => self.databases.lock().add(name),
             Event::DatabaseDropped { name, .. } => self.databases.lock().remove(name),

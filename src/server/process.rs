@@ -18,7 +18,7 @@ use super::{Access, Certificate, EtcdSettings, Listeners, Node, OracleSettings, 
 use crate::VERSION;
 use crate::admin::{HostNode, moved};
 use crate::cluster::leader::tso::OracleGauges;
-use crate::cluster::replica::{HostReplica, say_when_removed};
+use crate::cluster::replica::{HostReplica, log_when_removed};
 use crate::config::{Args, Config, Listen};
 use crate::pb::admin;
 use crate::process::metrics::Metrics;
@@ -126,7 +126,7 @@ async fn serve(config: &Config) -> Result<(), Error> {
         "roostd serves"
     );
     let mut about_membership = JoinSet::new();
-    about_membership.spawn(say_when_removed(host.clone()));
+    about_membership.spawn(log_when_removed(host.clone()));
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
     about_membership.spawn(check_own_addresses(config.listen.clone(), address.clone()));
     about_membership.spawn(moved::tell_cluster(operated, node.peers.clone(), address));

@@ -17,25 +17,25 @@ fn update(by: &str, old: &str, new: &str) -> CallContext<UpdateCredentialRequest
 
 #[tokio::test]
 async fn passwords_come_as_base64_and_only_hashes_are_kept() {
-    let desk = desk(secured()).await;
-    let refused = rejection(desk.accounts.create_credential(&create("alice", "!!!")).await);
+    let fixture = fixture(secured()).await;
+    let refused = rejection(fixture.accounts.create_credential(&create("alice", "!!!")).await);
     assert_eq!(refused.reason(), "decode password fail: illegal base64 data at input byte 0");
-    let refused = rejection(desk.accounts.create_credential(&create("alice", &encoded("short"))).await);
+    let refused = rejection(fixture.accounts.create_credential(&create("alice", &encoded("short"))).await);
     assert!(refused.reason().starts_with("invalid password length: invalid parameter[5 out of range 6 <= value <= 72"));
-    desk.accounts.create_credential(&create("alice", &encoded("password"))).await.unwrap();
+    fixture.accounts.create_credential(&create("alice", &encoded("password"))).await.unwrap();
     let credential = GetCredentialRequest { username: "alice".into(), ..Default::default() };
-    let found = desk.accounts.get_credential(&asked(credential)).await.unwrap();
+    let found = fixture.accounts.get_credential(&asked(credential)).await.unwrap();
     assert!(found.password.starts_with("$2b$04$"));
     let missing = GetCredentialRequest { username: "nobody".into(), ..Default::default() };
-    assert!(desk.accounts.get_credential(&asked(missing)).await.is_err());
+    assert!(fixture.accounts.get_credential(&asked(missing)).await.is_err());
 }
 
 #[tokio::test]
 async fn passwords_are_changed_with_the_old_one_or_by_super_users() {
     let security = Security { super_users: vec!["boss".into()], ..secured() };
-    let desk = desk(security.clone()).await;
-    desk.user("alice").await;
-    let accounts = &desk.accounts;
+    let fixture = fixture(security.clone()).await;
+    fixture.user("alice").await;
+    let accounts = &fixture.accounts;
     let refused = rejection(accounts.update_credential(&update("alice", "wrong-one", "another")).await);
     assert_eq!(
         (refused.code(), refused.reason().as_str()),
@@ -48,7 +48,7 @@ async fn passwords_are_changed_with_the_old_one_or_by_super_users() {
     let refused = rejection(accounts.update_credential(&asked(UpdateCredentialRequest::default())).await);
     assert_eq!(refused.reason(), "must update either password or description: invalid parameter");
     // Without authorization, names are not verified and grant no rights.
-    let open = self::desk(Security { authorization_enabled: false, ..security }).await;
+    let open = self::fixture(Security { authorization_enabled: false, ..security }).await;
     open.user("alice").await;
     assert_eq!(
         rejection(open.accounts.update_credential(&update("boss", "wrong-one", "third-one")).await).code(),
@@ -59,42 +59,42 @@ async fn passwords_are_changed_with_the_old_one_or_by_super_users() {
 /// Regression: the leader was lost, the client sent the call again, and its own first attempt made it fail.
 #[tokio::test]
 async fn a_repeated_change_of_a_password_gets_the_first_answer() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
     let change = update("alice", "password", "another");
-    desk.accounts.update_credential(&change).await.unwrap();
-    desk.accounts.update_credential(&change).await.unwrap();
+    fixture.accounts.update_credential(&change).await.unwrap();
+    fixture.accounts.update_credential(&change).await.unwrap();
     let later = update("alice", "password", "another");
-    assert_eq!(rejection(desk.accounts.update_credential(&later).await).code(), 1400);
+    assert_eq!(rejection(fixture.accounts.update_credential(&later).await).code(), 1400);
 }
 
 #[tokio::test]
 async fn proxies_send_hashes() {
-    let desk = desk(secured()).await;
+    let fixture = fixture(secured()).await;
     let info = |hash: &str| {
         let (username, encrypted_password) = ("alice".to_owned(), hash.to_owned());
         asked(CredentialInfo { username, encrypted_password, ..Default::default() })
     };
-    let refused = rejection(desk.accounts.create_hashed(&info("password")).await);
+    let refused = rejection(fixture.accounts.create_hashed(&info("password")).await);
     assert_eq!(refused.reason(), "the encrypted password is not a bcrypt hash: invalid parameter");
     // Every login would keep a thread busy for a day.
     let endless = bcrypt::hash("password", 4).unwrap().replacen("$04$", "$31$", 1);
-    let refused = rejection(desk.accounts.create_hashed(&info(&endless)).await);
+    let refused = rejection(fixture.accounts.create_hashed(&info(&endless)).await);
     assert_eq!(refused.reason(), "a bcrypt hash of cost 31, those of 4 to 14 are taken: invalid parameter");
     let hash = bcrypt::hash("password", 4).unwrap();
-    desk.accounts.create_hashed(&info(&hash)).await.unwrap();
-    assert_eq!(rejection(desk.accounts.update_hashed(&info("")).await).code(), 1100);
-    desk.accounts.update_hashed(&info(&bcrypt::hash("another", 4).unwrap())).await.unwrap();
-    desk.accounts.update_credential(&update("alice", "another", "password")).await.unwrap();
+    fixture.accounts.create_hashed(&info(&hash)).await.unwrap();
+    assert_eq!(rejection(fixture.accounts.update_hashed(&info("")).await).code(), 1100);
+    fixture.accounts.update_hashed(&info(&bcrypt::hash("another", 4).unwrap())).await.unwrap();
+    fixture.accounts.update_credential(&update("alice", "another", "password")).await.unwrap();
 }
 
 #[tokio::test]
 async fn the_policy_in_the_form_of_milvus_engine() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("reader", &["alice"]).await;
-    desk.grant("reader", "Search", "default.books").await;
-    let policy = desk.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap();
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("reader", &["alice"]).await;
+    fixture.grant("reader", "Search", "default.books").await;
+    let policy = fixture.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap();
     let line = r#"{"PType":"p","V0":"reader","V1":"Collection-default.books","V2":"PrivilegeSearch"}"#;
     assert!(policy.policy_infos.contains(&line.to_owned()), "{:?}", policy.policy_infos);
     assert_eq!((policy.policy_infos.len(), policy.user_roles), (4, vec!["alice/reader".to_owned()]));
@@ -103,15 +103,16 @@ async fn the_policy_in_the_form_of_milvus_engine() {
 
 #[tokio::test]
 async fn grants_with_conditions_are_not_sent_to_proxies() {
-    let desk = desk(secured()).await;
-    desk.role("reader", &[]).await;
-    let policy = async || desk.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap().policy_infos;
+    let fixture = fixture(secured()).await;
+    fixture.role("reader", &[]).await;
+    let policy =
+        async || fixture.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap().policy_infos;
     let backup = async || {
-        let reply = desk.accounts.backup(&asked(BackupRbacMetaRequest::default())).await.unwrap();
+        let reply = fixture.accounts.backup(&asked(BackupRbacMetaRequest::default())).await.unwrap();
         reply.rbac_meta.unwrap().grants.len()
     };
     let (lines, grants) = (policy().await.len(), backup().await);
-    desk.grant("reader", "Search", "default.books").await;
+    fixture.grant("reader", "Search", "default.books").await;
     assert_eq!((policy().await.len(), backup().await), (lines + 1, grants + 1));
     let key = GrantKey {
         role: "reader".into(),
@@ -121,14 +122,14 @@ async fn grants_with_conditions_are_not_sent_to_proxies() {
         privilege: "PrivilegeSearch".into(),
     };
     let command = AccessCommand::SetCondition(SetCondition { key, condition: "weekday < 6".into() });
-    desk.accounts.propose(&asked(()).call, command).await.unwrap();
+    fixture.accounts.propose(&asked(()).call, command).await.unwrap();
     assert_eq!((policy().await.len(), backup().await), (lines, grants));
 }
 
 #[tokio::test]
 async fn a_name_in_a_grant_does_not_break_the_policys_lines() {
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
     let entity = GrantEntity {
         role: Some(RoleEntity { name: "r".into(), description: String::new() }),
         object: Some(ObjectEntity { name: "Collection".into() }),
@@ -137,40 +138,40 @@ async fn a_name_in_a_grant_does_not_break_the_policys_lines() {
         db_name: r#"x"y"#.into(),
     };
     let request = OperatePrivilegeRequest { entity: Some(entity), ..Default::default() };
-    desk.accounts.operate_privilege(&asked(request)).await.unwrap();
-    let policy = desk.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap();
+    fixture.accounts.operate_privilege(&asked(request)).await.unwrap();
+    let policy = fixture.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap();
     let lines = policy.policy_infos.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     assert!(lines.into_iter().any(|line| line["V1"] == r#"Collection-x"y.*"#), "{:?}", policy.policy_infos);
 }
 
 #[tokio::test]
 async fn names_are_trimmed_and_missing_users_are_dropped_by_any_name() {
-    let desk = desk(secured()).await;
-    desk.user(" alice ").await;
-    let again = rejection(desk.accounts.create_credential(&create("alice", &encoded("password"))).await);
+    let fixture = fixture(secured()).await;
+    fixture.user(" alice ").await;
+    let again = rejection(fixture.accounts.create_credential(&create("alice", &encoded("password"))).await);
     assert_eq!(again.reason(), "user already exists: alice: invalid parameter");
     assert_eq!(again.to_status().error_code(), ErrorCode::CreateCredentialFailure);
     let drop = |username: &str| asked(DeleteCredentialRequest { username: username.into(), ..Default::default() });
     for nobody in ["1a", "a b", "ö", &"n".repeat(300)] {
-        desk.accounts.delete_credential(&drop(nobody)).await.unwrap();
+        fixture.accounts.delete_credential(&drop(nobody)).await.unwrap();
     }
-    assert_eq!(rejection(desk.accounts.delete_credential(&drop(" root ")).await).code(), 1401);
-    let refused = rejection(desk.accounts.delete_credential(&drop(" ")).await);
+    assert_eq!(rejection(fixture.accounts.delete_credential(&drop(" root ")).await).code(), 1401);
+    let refused = rejection(fixture.accounts.delete_credential(&drop(" ")).await);
     assert_eq!(refused.reason(), "failed to check if delete credential: username is empty: invalid parameter");
-    desk.accounts.delete_credential(&drop(" alice")).await.unwrap();
-    let left = desk.accounts.list_users(&asked(ListCredUsersRequest::default())).await.unwrap().usernames;
+    fixture.accounts.delete_credential(&drop(" alice")).await.unwrap();
+    let left = fixture.accounts.list_users(&asked(ListCredUsersRequest::default())).await.unwrap().usernames;
     assert_eq!(left, ["root"]);
     let group = |name: &str| asked(CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() });
-    assert_eq!(rejection(desk.accounts.create_privilege_group(&group(" g ")).await).code(), 1402);
+    assert_eq!(rejection(fixture.accounts.create_privilege_group(&group(" g ")).await).code(), 1402);
 }
 
 /// RootCoord adds a context and a code for old clients to most of its errors.
 #[tokio::test]
 async fn errors_have_the_context_and_the_old_code_of_milvus() {
-    let desk = desk(secured()).await;
-    let accounts = &desk.accounts;
-    desk.role("r", &[]).await;
-    desk.grant("r", "Search", "default.books").await;
+    let fixture = fixture(secured()).await;
+    let accounts = &fixture.accounts;
+    fixture.role("r", &[]).await;
+    fixture.grant("r", "Search", "default.books").await;
     let said = |result: Result<(), CallError>| {
         let refusal = rejection(result);
         (refusal.to_status().error_code(), refusal.reason())
@@ -201,7 +202,7 @@ async fn errors_have_the_context_and_the_old_code_of_milvus() {
     let taken = "failed to check if privilege group creatable: privilege group name [g] is defined by users";
     let code = ErrorCode::CreatePrivilegeGroupFailure;
     assert_eq!(said(accounts.create_privilege_group(&group("g")).await), err(code, taken));
-    desk.grant("r", "g", "default.*").await;
+    fixture.grant("r", "g", "default.*").await;
     let drop = asked(DropPrivilegeGroupRequest { group_name: "g".into(), ..Default::default() });
     let used = "failed to check if privilege group dropable: privilege group [g] is used by role [r], Use REVOKE API \
                 to revoke it first";
@@ -211,21 +212,21 @@ async fn errors_have_the_context_and_the_old_code_of_milvus() {
     let code = ErrorCode::OperatePrivilegeFailure;
     let grant = OperatePrivilegeType::Grant;
     let text = "failed to operate privilege common check: the role \"none\" does not exist";
-    assert_eq!(said(desk.operate(grant, "none", "Nothing", "default.books").await), err(code, text));
+    assert_eq!(said(fixture.operate(grant, "none", "Nothing", "default.books").await), err(code, text));
     let text = "not found the privilege name[Nothing]";
-    assert_eq!(said(desk.operate(grant, "r", "Nothing", "default.books").await), err(code, text));
+    assert_eq!(said(fixture.operate(grant, "r", "Nothing", "default.books").await), err(code, text));
 }
 
 #[tokio::test]
 async fn members_of_groups_are_defined_and_of_one_level() {
-    let desk = desk(secured()).await;
+    let fixture = fixture(secured()).await;
     let group = CreatePrivilegeGroupRequest { group_name: "g".into(), ..Default::default() };
-    desk.accounts.create_privilege_group(&asked(group)).await.unwrap();
+    fixture.accounts.create_privilege_group(&asked(group)).await.unwrap();
     let operate = async |group: &str, names: &[&str], operation: OperatePrivilegeGroupType| {
         let privileges = names.iter().map(|name| PrivilegeEntity { name: name.to_string() }).collect();
         let (group_name, r#type) = (group.to_owned(), operation.into());
         let request = OperatePrivilegeGroupRequest { group_name, privileges, r#type, ..Default::default() };
-        desk.accounts.operate_privilege_group(&asked(request)).await
+        fixture.accounts.operate_privilege_group(&asked(request)).await
     };
     let (add, remove) =
         (OperatePrivilegeGroupType::AddPrivilegesToGroup, OperatePrivilegeGroupType::RemovePrivilegesFromGroup);
@@ -248,15 +249,16 @@ async fn members_of_groups_are_defined_and_of_one_level() {
         );
     }
     operate("g", &["CreateDatabase"], remove).await.unwrap();
-    let groups = desk.accounts.list_privilege_groups(&asked(ListPrivilegeGroupsRequest::default())).await.unwrap();
+    let groups = fixture.accounts.list_privilege_groups(&asked(ListPrivilegeGroupsRequest::default())).await.unwrap();
     assert_eq!(groups.privilege_groups[0].group_name, "g", "custom groups come first");
 }
 
 /// The grants of `r` in the form that clients see: privilege, database and object.
-async fn shown(desk: &Desk) -> Vec<String> {
+async fn shown(fixture: &Fixture) -> Vec<String> {
     let role = Some(RoleEntity { name: "r".into(), description: String::new() });
     let entity = Some(GrantEntity { role, db_name: "*".into(), ..Default::default() });
-    let found = desk.accounts.select_grant(&asked(SelectGrantRequest { entity, ..Default::default() })).await.unwrap();
+    let found =
+        fixture.accounts.select_grant(&asked(SelectGrantRequest { entity, ..Default::default() })).await.unwrap();
     let line = |one: GrantEntity| {
         let privilege = one.grantor.unwrap().privilege.unwrap().name;
         format!("{} {} {}.{}", one.object.unwrap().name, privilege, one.db_name, one.object_name)
@@ -266,8 +268,8 @@ async fn shown(desk: &Desk) -> Vec<String> {
 
 #[tokio::test]
 async fn what_is_granted_globally_by_object_type_is_on_any_object() {
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
     let operate = async |privilege: &str, object: &str, operation: OperatePrivilegeType| {
         let entity = GrantEntity {
             role: Some(RoleEntity { name: "r".into(), description: String::new() }),
@@ -277,27 +279,27 @@ async fn what_is_granted_globally_by_object_type_is_on_any_object() {
             db_name: String::new(),
         };
         let request = OperatePrivilegeRequest { entity: Some(entity), r#type: operation.into(), ..Default::default() };
-        desk.accounts.operate_privilege(&asked(request)).await.unwrap();
+        fixture.accounts.operate_privilege(&asked(request)).await.unwrap();
     };
     operate("CreateCollection", "books", OperatePrivilegeType::Grant).await;
     operate("GroupCollectionReadOnly", "books", OperatePrivilegeType::Grant).await;
-    assert_eq!(shown(&desk).await, ["Global CreateCollection default.*", "Global CollectionReadOnly default.books"]);
+    assert_eq!(shown(&fixture).await, ["Global CreateCollection default.*", "Global CollectionReadOnly default.books"]);
     operate("CreateCollection", "maps", OperatePrivilegeType::Revoke).await;
-    assert_eq!(shown(&desk).await, ["Global CollectionReadOnly default.books"]);
+    assert_eq!(shown(&fixture).await, ["Global CollectionReadOnly default.books"]);
 }
 
 /// Milvus checks the scope of groups only.
 #[tokio::test]
 async fn only_groups_must_be_granted_on_what_they_are_about() {
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
     let group = |name: &str| asked(CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() });
     for name in ["empty", "of_cluster"] {
-        desk.accounts.create_privilege_group(&group(name)).await.unwrap();
+        fixture.accounts.create_privilege_group(&group(name)).await.unwrap();
     }
     let privileges = vec![PrivilegeEntity { name: "CreateDatabase".into() }];
     let members = OperatePrivilegeGroupRequest { group_name: "of_cluster".into(), privileges, ..Default::default() };
-    desk.accounts.operate_privilege_group(&asked(members)).await.unwrap();
+    fixture.accounts.operate_privilege_group(&asked(members)).await.unwrap();
     for (privilege, place) in [
         ("CreateCollection", "sales.books"),
         ("CreateDatabase", "default.*"),
@@ -306,13 +308,13 @@ async fn only_groups_must_be_granted_on_what_they_are_about() {
         ("*", "*.*"),
         ("empty", "default.books"),
     ] {
-        desk.grant("r", privilege, place).await;
+        fixture.grant("r", privilege, place).await;
         // Privileges without a collection are granted on all collections.
         let place = if privilege == "CreateCollection" { "sales.*" } else { place };
-        let shown_grants = shown(&desk).await;
+        let shown_grants = shown(&fixture).await;
         assert!(matches!(&shown_grants[..], [one] if one.ends_with(&format!(" {place}"))), "{shown_grants:?}");
-        desk.operate(OperatePrivilegeType::Revoke, "r", privilege, place).await.unwrap();
-        assert!(shown(&desk).await.is_empty(), "{privilege}");
+        fixture.operate(OperatePrivilegeType::Revoke, "r", privilege, place).await.unwrap();
+        assert!(shown(&fixture).await.is_empty(), "{privilege}");
     }
     for (privilege, place, text) in [
         ("ClusterAdmin", "default.*", "dbName and collectionName should be * for the cluster level privilege: Cluster"),
@@ -326,7 +328,7 @@ async fn only_groups_must_be_granted_on_what_they_are_about() {
         ("All", "default.books", "collectionName should be * for the database level privilege: All"),
         ("GroupReadOnly", "default.books", "collectionName should be * for the database level privilege: GroupRead"),
     ] {
-        let refused = rejection(desk.operate(OperatePrivilegeType::Grant, "r", privilege, place).await);
+        let refused = rejection(fixture.operate(OperatePrivilegeType::Grant, "r", privilege, place).await);
         assert!(refused.reason().starts_with(text), "{refused}");
     }
 }
@@ -334,54 +336,54 @@ async fn only_groups_must_be_granted_on_what_they_are_about() {
 /// Proxies support only the groups of grants by object type.
 #[tokio::test]
 async fn groups_are_expanded_for_proxies() {
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
     let group = CreatePrivilegeGroupRequest { group_name: "g".into(), ..Default::default() };
-    desk.accounts.create_privilege_group(&asked(group)).await.unwrap();
+    fixture.accounts.create_privilege_group(&asked(group)).await.unwrap();
     let privileges = ["Flush", "DescribeAlias"].map(|name| PrivilegeEntity { name: name.into() }).into();
     let members = OperatePrivilegeGroupRequest { group_name: "g".into(), privileges, ..Default::default() };
-    desk.accounts.operate_privilege_group(&asked(members)).await.unwrap();
+    fixture.accounts.operate_privilege_group(&asked(members)).await.unwrap();
     let lines = async || {
-        let policy = desk.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap().policy_infos;
+        let policy = fixture.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap().policy_infos;
         let read = |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap();
         let of_role = policy.iter().map(read).filter(|line| line["V0"] == "r");
         let line =
             |line: serde_json::Value| format!("{} {}", line["V1"].as_str().unwrap(), line["V2"].as_str().unwrap());
         of_role.map(line).collect::<Vec<_>>()
     };
-    desk.grant("r", "g", "default.books").await;
+    fixture.grant("r", "g", "default.books").await;
     let members = [
         "Collection-default.books PrivilegeFlush",
         "Collection-default.books PrivilegeGetFlushState",
         "Global-default.* PrivilegeDescribeAlias",
     ];
     assert_eq!(lines().await, members);
-    desk.operate(OperatePrivilegeType::Revoke, "r", "g", "default.books").await.unwrap();
-    desk.grant("r", "DatabaseReadOnly", "sales.*").await;
+    fixture.operate(OperatePrivilegeType::Revoke, "r", "g", "default.books").await.unwrap();
+    fixture.grant("r", "DatabaseReadOnly", "sales.*").await;
     assert_eq!(lines().await, ["Global-sales.* PrivilegeDescribeDatabase", "Global-sales.* PrivilegeShowCollections"]);
-    desk.operate(OperatePrivilegeType::Revoke, "r", "DatabaseReadOnly", "sales.*").await.unwrap();
-    desk.grant("r", "All", "default.*").await;
+    fixture.operate(OperatePrivilegeType::Revoke, "r", "DatabaseReadOnly", "sales.*").await.unwrap();
+    fixture.grant("r", "All", "default.*").await;
     assert_eq!(lines().await, ["Global-default.* PrivilegeAll"]);
 }
 
 #[tokio::test]
 async fn reserved_names_are_rejected_for_groups() {
-    let desk = desk(secured()).await;
+    let fixture = fixture(secured()).await;
     for name in ["Load", "ClusterAdmin", "PrivilegeAll", "PrivilegeLoad", "PrivilegeGroupClusterAdmin"] {
         let request = CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() };
-        let refused = rejection(desk.accounts.create_privilege_group(&asked(request)).await);
+        let refused = rejection(fixture.accounts.create_privilege_group(&asked(request)).await);
         let text = format!("privilege group name [{name}] is defined by built in privileges or privilege groups in");
         assert!(refused.code() == 1100 && refused.reason().contains(&text), "{refused}");
         let group = PrivilegeGroupInfo { group_name: name.into(), privileges: Vec::new() };
         let meta = RbacMeta { privilege_groups: vec![group], ..Default::default() };
         let request = RestoreRbacMetaRequest { rbac_meta: Some(meta), ..Default::default() };
-        assert_eq!(rejection(desk.accounts.restore(&asked(request)).await).code(), 1100);
+        assert_eq!(rejection(fixture.accounts.restore(&asked(request)).await).code(), 1100);
     }
 }
 
 #[tokio::test]
 async fn a_backup_restores_users_who_can_log_in() {
-    let full = desk(secured()).await;
+    let full = fixture(secured()).await;
     full.user("alice").await;
     full.role("reader", &["alice"]).await;
     full.grant("reader", "CollectionReadOnly", "default.books").await;
@@ -394,7 +396,7 @@ async fn a_backup_restores_users_who_can_log_in() {
     let backup = full.accounts.backup(&asked(BackupRbacMetaRequest::default())).await.unwrap().rbac_meta.unwrap();
     assert_eq!((backup.users.len(), backup.roles.len(), backup.privilege_groups.len()), (1, 1, 1));
 
-    let empty = desk(secured()).await;
+    let empty = fixture(secured()).await;
     let restore = || asked(RestoreRbacMetaRequest { rbac_meta: Some(backup.clone()), ..Default::default() });
     empty.accounts.restore(&restore()).await.unwrap();
     let again = empty.accounts.backup(&asked(BackupRbacMetaRequest::default())).await.unwrap().rbac_meta.unwrap();
@@ -415,8 +417,8 @@ async fn a_backup_restores_users_who_can_log_in() {
 
 #[tokio::test]
 async fn requests_with_missing_parts_get_milvus_texts() {
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
     let name = |name: &str| name.to_owned();
     let role = || Some(RoleEntity { name: name("r"), description: String::new() });
     let privilege = || Some(GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: name("Load") }) });
@@ -436,31 +438,31 @@ async fn requests_with_missing_parts_get_milvus_texts() {
     ];
     for (entity, text) in missing {
         let request = OperatePrivilegeRequest { entity, ..Default::default() };
-        let refused = rejection(desk.accounts.operate_privilege(&asked(request)).await);
+        let refused = rejection(fixture.accounts.operate_privilege(&asked(request)).await);
         assert!(refused.code() == 1100 && refused.reason().starts_with(text), "{refused}");
     }
     let request = OperatePrivilegeRequest { entity: Some(full.clone()), r#type: 7, ..Default::default() };
-    let refused = rejection(desk.accounts.operate_privilege(&asked(request)).await);
+    let refused = rejection(fixture.accounts.operate_privilege(&asked(request)).await);
     let text = "failed to operate privilege common check: invalid operate privilege type, current type: 7, valid \
                 value: [Grant, Revoke]: invalid parameter";
     assert_eq!(refused.reason(), text);
     let bare = OperatePrivilegeV2Request::default();
-    let refused = rejection(desk.accounts.operate_privilege_v2(&asked(bare.clone())).await);
+    let refused = rejection(fixture.accounts.operate_privilege_v2(&asked(bare.clone())).await);
     assert!(refused.reason().starts_with("the role in the request is nil"));
     let wrong = OperatePrivilegeV2Request { role: role(), grantor: privilege(), r#type: 7, ..bare };
-    let refused = rejection(desk.accounts.operate_privilege_v2(&asked(wrong)).await);
+    let refused = rejection(fixture.accounts.operate_privilege_v2(&asked(wrong)).await);
     assert!(refused.reason().starts_with("the type in the request not grant or revoke"));
     let request = SelectGrantRequest { entity: Some(GrantEntity { role: None, ..full }), ..Default::default() };
-    let refused = desk.accounts.select_grant(&asked(request)).await.unwrap_err();
+    let refused = fixture.accounts.select_grant(&asked(request)).await.unwrap_err();
     assert!(refused.to_string().starts_with("the role entity in the grant entity is nil"));
-    let refused = rejection(desk.accounts.create_role(&asked(CreateRoleRequest::default())).await);
+    let refused = rejection(fixture.accounts.create_role(&asked(CreateRoleRequest::default())).await);
     assert!(refused.reason().starts_with("role name should be not empty"));
 }
 
 #[tokio::test]
 async fn a_proxy_names_the_grantor() {
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
     let request = |user: Option<&str>, version: &str, privilege: &str| {
         let user = user.map(|name| UserEntity { name: name.into() });
         let privilege = Some(PrivilegeEntity { name: privilege.into() });
@@ -473,14 +475,14 @@ async fn a_proxy_names_the_grantor() {
         };
         asked(OperatePrivilegeRequest { entity: Some(entity), version: version.into(), ..Default::default() })
     };
-    let refused = rejection(desk.accounts.operate_prepared(&request(None, "v2", "ClusterAdmin")).await);
+    let refused = rejection(fixture.accounts.operate_prepared(&request(None, "v2", "ClusterAdmin")).await);
     assert!(refused.reason().contains("check: the user entity in the grantor entity is nil or empty"));
-    let refused = rejection(desk.accounts.operate_prepared(&request(Some("nobody"), "v2", "ClusterAdmin")).await);
+    let refused = rejection(fixture.accounts.operate_prepared(&request(Some("nobody"), "v2", "ClusterAdmin")).await);
     assert!(refused.reason().contains("check: the grantor user \"nobody\" does not exist"));
-    desk.accounts.operate_prepared(&request(Some("root"), "v2", "ClusterAdmin")).await.unwrap();
-    let refused = rejection(desk.accounts.operate_prepared(&request(Some("root"), "", "ClusterAdmin")).await);
+    fixture.accounts.operate_prepared(&request(Some("root"), "v2", "ClusterAdmin")).await.unwrap();
+    let refused = rejection(fixture.accounts.operate_prepared(&request(Some("root"), "", "ClusterAdmin")).await);
     assert!(refused.reason().starts_with("can not operate the built-in privilege group [ClusterAdmin]"));
-    let refused = rejection(desk.accounts.operate_prepared(&request(Some("root"), "", "Load")).await);
+    let refused = rejection(fixture.accounts.operate_prepared(&request(Some("root"), "", "Load")).await);
     assert!(refused.reason().starts_with("not found the privilege name[Load] in object[Global]"));
 }
 
@@ -501,17 +503,17 @@ impl std::io::Write for Written {
 #[tokio::test]
 async fn a_condition_that_is_set_is_in_the_audit_log() {
     use crate::pb::access::access_server::Access;
-    let desk = desk(secured()).await;
-    desk.role("r", &[]).await;
-    desk.grant("r", "Insert", "default.books").await;
+    let fixture = fixture(secured()).await;
+    fixture.role("r", &[]).await;
+    fixture.grant("r", "Insert", "default.books").await;
     let written = Written::default();
     let writer = written.clone();
     let log = tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
     let _on = tracing::subscriber::set_default(log);
     let service = GrantService {
-        accounts: desk.accounts.clone(),
-        policy: desk.book.clone(),
-        replica: desk.replica.clone(),
+        accounts: fixture.accounts.clone(),
+        policy: fixture.book.clone(),
+        replica: fixture.replica.clone(),
         security: Arc::new(secured()),
     };
     let set = async |sequence: u64, object: &str| {

@@ -17,7 +17,7 @@ fn headers(user: &str, password: &str) -> HeaderMap {
     HeaderMap::from_iter([(http::header::AUTHORIZATION, token)])
 }
 
-impl Desk {
+impl Fixture {
     /// Returns the gRPC code and text if the call is denied.
     async fn ask(&self, user: &str, method: &str, message: impl Message) -> Result<(), (Code, String)> {
         self.ask_in(user, "", method, message).await
@@ -70,10 +70,10 @@ fn insert(name: &str) -> InsertRequest {
 
 #[tokio::test]
 async fn callers_without_a_valid_password_are_rejected() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
     let refusal = async |headers: HeaderMap| {
-        let status = desk.guard.authenticate(&headers, &call("")).await.unwrap_err();
+        let status = fixture.guard.authenticate(&headers, &call("")).await.unwrap_err();
         assert_eq!(status.code(), Code::Unauthenticated);
         status.message().to_owned()
     };
@@ -83,45 +83,45 @@ async fn callers_without_a_valid_password_are_rejected() {
     assert_eq!(refusal(headers("nobody", "password")).await, wrong);
     assert_eq!(refusal(headers("", "")).await, wrong);
     for _ in 0..2 {
-        let caller = desk.guard.authenticate(&headers("alice", "password"), &call("")).await.unwrap();
+        let caller = fixture.guard.authenticate(&headers("alice", "password"), &call("")).await.unwrap();
         assert_eq!(&*caller.name, "alice");
     }
 }
 
 #[tokio::test]
 async fn changed_passwords_and_dropped_users_are_rejected_at_once() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    assert_eq!(desk.ask("alice", "ShowCollections", ShowCollectionsRequest::default()).await, Ok(()));
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    assert_eq!(fixture.ask("alice", "ShowCollections", ShowCollectionsRequest::default()).await, Ok(()));
     let hash = bcrypt::hash("another", 4).unwrap();
     let info = crate::pb::internal::CredentialInfo {
         username: "alice".into(),
         encrypted_password: hash,
         ..Default::default()
     };
-    desk.accounts.update_hashed(&asked(info)).await.unwrap();
+    fixture.accounts.update_hashed(&asked(info)).await.unwrap();
     assert_eq!(
-        desk.ask("alice", "GetVersion", GetVersionRequest::default()).await.unwrap_err().0,
+        fixture.ask("alice", "GetVersion", GetVersionRequest::default()).await.unwrap_err().0,
         Code::Unauthenticated
     );
-    assert!(desk.guard.authenticate(&headers("alice", "another"), &call("")).await.is_ok());
+    assert!(fixture.guard.authenticate(&headers("alice", "another"), &call("")).await.is_ok());
     let drop = DeleteCredentialRequest { username: "alice".into(), ..Default::default() };
-    desk.accounts.delete_credential(&asked(drop)).await.unwrap();
-    let again = desk.guard.authenticate(&headers("alice", "another"), &call("")).await;
+    fixture.accounts.delete_credential(&asked(drop)).await.unwrap();
+    let again = fixture.guard.authenticate(&headers("alice", "another"), &call("")).await;
     assert_eq!(again.unwrap_err().code(), Code::Unauthenticated);
     // A new user with the same name and password.
-    desk.user("alice").await;
-    assert_eq!(desk.ask("alice", "ShowCollections", ShowCollectionsRequest::default()).await, Ok(()));
+    fixture.user("alice").await;
+    assert_eq!(fixture.ask("alice", "ShowCollections", ShowCollectionsRequest::default()).await, Ok(()));
 }
 
 #[tokio::test]
 async fn a_collection_named_by_its_id_is_checked_by_name() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("reader", &["alice"]).await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("reader", &["alice"]).await;
     let created = async |database: &str, name: &str| {
         let create = CreateCollection { database: database.into(), ..collection(name) };
-        match desk.run(Command::CreateCollection(create)).await {
+        match fixture.run(Command::CreateCollection(create)).await {
             StateReply::CollectionCreated { collection_id, .. } => collection_id,
             other => panic!("{other:?}"),
         }
@@ -129,28 +129,28 @@ async fn a_collection_named_by_its_id_is_checked_by_name() {
     let (books, orders) = (created("", "books").await, created("sales", "orders").await);
     let by_id = |collection_id| ShowPartitionsRequest { collection_id, ..Default::default() };
     // A grant on a whole database does not cover other databases, whatever the connection's database is.
-    desk.grant("reader", "CollectionReadOnly", "default.*").await;
-    assert!(desk.may("alice", "ShowPartitions", by_id(books)).await);
-    assert!(!desk.may("alice", "ShowPartitions", by_id(orders)).await);
+    fixture.grant("reader", "CollectionReadOnly", "default.*").await;
+    assert!(fixture.may("alice", "ShowPartitions", by_id(books)).await);
+    assert!(!fixture.may("alice", "ShowPartitions", by_id(orders)).await);
     // A grant on the collection suffices, whatever the connection's database is.
-    desk.grant("reader", "CollectionReadOnly", "sales.orders").await;
-    assert!(desk.may("alice", "ShowPartitions", by_id(orders)).await);
-    assert_eq!(desk.ask_in("alice", "sales", "ShowPartitions", by_id(books)).await, Ok(()));
+    fixture.grant("reader", "CollectionReadOnly", "sales.orders").await;
+    assert!(fixture.may("alice", "ShowPartitions", by_id(orders)).await);
+    assert_eq!(fixture.ask_in("alice", "sales", "ShowPartitions", by_id(books)).await, Ok(()));
     // The name takes precedence over the id, as in the handlers.
     let both = ShowPartitionsRequest { collection_name: "maps".into(), ..by_id(orders) };
-    assert_eq!(desk.ask_in("alice", "other", "ShowPartitions", both).await.unwrap_err().0, Code::PermissionDenied);
-    assert!(desk.may("alice", "ShowPartitions", by_id(12_345)).await, "nothing is there to be hidden");
+    assert_eq!(fixture.ask_in("alice", "other", "ShowPartitions", both).await.unwrap_err().0, Code::PermissionDenied);
+    assert!(fixture.may("alice", "ShowPartitions", by_id(12_345)).await, "nothing is there to be hidden");
 }
 
 #[tokio::test]
 async fn requests_with_too_many_names_are_rejected() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
-    desk.grant("writer", "CollectionReadWrite", "default.*").await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
+    fixture.grant("writer", "CollectionReadWrite", "default.*").await;
     let flush = |count| FlushRequest { collection_names: vec!["books".into(); count], ..Default::default() };
-    assert!(desk.may("alice", "Flush", flush(65_536)).await);
-    let refused = desk.ask("alice", "Flush", flush(65_537)).await.unwrap_err();
+    assert!(fixture.may("alice", "Flush", flush(65_536)).await);
+    let refused = fixture.ask("alice", "Flush", flush(65_537)).await.unwrap_err();
     assert_eq!(refused.0, Code::InvalidArgument);
     assert!(refused.1.starts_with("65537 names in one request"), "{}", refused.1);
 }
@@ -158,9 +158,9 @@ async fn requests_with_too_many_names_are_rejected() {
 /// Regression: the error text is sent in a header and quoted a database name of any length.
 #[tokio::test]
 async fn errors_quote_long_names_in_part() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    let denied = desk.ask("alice", "CreateCollection", create_collection(&"x".repeat(1 << 20))).await.unwrap_err();
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    let denied = fixture.ask("alice", "CreateCollection", create_collection(&"x".repeat(1 << 20))).await.unwrap_err();
     assert_eq!(denied.0, Code::PermissionDenied);
     assert!(denied.1.len() < 400, "{} bytes", denied.1.len());
 }
@@ -170,27 +170,27 @@ async fn a_dropped_user_lists_nothing_on_any_node() {
     let tables = Arc::default();
     let leader = SoloReplica::sharing(1, Arc::clone(&tables));
     leader.lead(1);
-    let desk = desk_on(leader, secured()).await;
-    desk.user("alice").await;
-    assert_eq!(desk.ask("alice", "ListDatabases", ListDatabasesRequest::default()).await, Ok(()));
+    let fixture = desk_on(leader, secured()).await;
+    fixture.user("alice").await;
+    assert_eq!(fixture.ask("alice", "ListDatabases", ListDatabasesRequest::default()).await, Ok(()));
     let headers = headers("alice", "password");
-    let caller = desk.guard.authenticate(&headers, &call("alice")).await.unwrap();
+    let caller = fixture.guard.authenticate(&headers, &call("alice")).await.unwrap();
     let drop = DeleteCredentialRequest { username: "alice".into(), ..Default::default() };
-    desk.accounts.delete_credential(&asked(drop)).await.unwrap();
+    fixture.accounts.delete_credential(&asked(drop)).await.unwrap();
     // The user was authenticated on a node that had not applied the drop yet.
     let rules = Rules::known().unwrap();
     let rule = rules.get(&format!("{SERVICE}/ListDatabases")).unwrap();
     let asking = Asking::new(rule, &[], &headers).unwrap();
-    let refused = desk.guard.authorize(&caller, &call("alice"), asking).await.unwrap_err();
+    let refused = fixture.guard.authorize(&caller, &call("alice"), asking).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
 }
 
 #[tokio::test]
 async fn an_address_is_the_same_through_either_kind_of_socket() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
-    desk.grant("writer", "CollectionReadWrite", "default.books").await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
+    fixture.grant("writer", "CollectionReadWrite", "default.books").await;
     let key = GrantKey {
         role: "writer".into(),
         object_type: ObjectType::Global,
@@ -199,7 +199,7 @@ async fn an_address_is_the_same_through_either_kind_of_socket() {
         privilege: "PrivilegeGroupCollectionReadWrite".into(),
     };
     let condition = "address == '10.1.2.3' || address == '2001:db8::1'".to_owned();
-    desk.run(Command::Access(AccessCommand::SetCondition(SetCondition { key, condition }))).await;
+    fixture.run(Command::Access(AccessCommand::SetCondition(SetCondition { key, condition }))).await;
     let (headers, bytes) = (headers("alice", "password"), insert("books").encode_to_vec());
     let rules = Rules::known().unwrap();
     let rule = rules.get(&format!("{SERVICE}/Insert")).unwrap();
@@ -211,117 +211,117 @@ async fn an_address_is_the_same_through_either_kind_of_socket() {
         ("[::ffff:10.1.2.4]:5555", false),
     ] {
         let call = Call { source: source.into(), ..call("alice") };
-        let caller = desk.guard.authenticate(&headers, &call).await.unwrap();
+        let caller = fixture.guard.authenticate(&headers, &call).await.unwrap();
         let asking = Asking::new(rule, &bytes, &headers).unwrap();
-        assert_eq!(desk.guard.authorize(&caller, &call, asking).await.is_ok(), allowed, "{source}");
+        assert_eq!(fixture.guard.authorize(&caller, &call, asking).await.is_ok(), allowed, "{source}");
     }
 }
 
 #[tokio::test]
 async fn grants_open_doors_and_revoking_closes_them() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
-    let denied = desk.ask("alice", "Insert", insert("books")).await.unwrap_err();
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
+    let denied = fixture.ask("alice", "Insert", insert("books")).await.unwrap_err();
     let text = "PrivilegeInsert: permission deny to alice in the `default` database";
     assert_eq!(denied, (Code::PermissionDenied, text.to_owned()));
-    assert!(desk.may("root", "Insert", insert("books")).await);
-    desk.grant("writer", "CollectionReadWrite", "default.books").await;
-    assert!(desk.may("alice", "Insert", insert("books")).await);
-    assert!(!desk.may("alice", "Insert", insert("maps")).await);
-    let denied = desk.ask_in("alice", "sales", "Insert", insert("books")).await.unwrap_err();
+    assert!(fixture.may("root", "Insert", insert("books")).await);
+    fixture.grant("writer", "CollectionReadWrite", "default.books").await;
+    assert!(fixture.may("alice", "Insert", insert("books")).await);
+    assert!(!fixture.may("alice", "Insert", insert("maps")).await);
+    let denied = fixture.ask_in("alice", "sales", "Insert", insert("books")).await.unwrap_err();
     assert_eq!(denied.1, "PrivilegeInsert: permission deny to alice in the `sales` database");
-    desk.operate(OperatePrivilegeType::Revoke, "writer", "CollectionReadWrite", "default.books").await.unwrap();
-    assert!(!desk.may("alice", "Insert", insert("books")).await);
+    fixture.operate(OperatePrivilegeType::Revoke, "writer", "CollectionReadWrite", "default.books").await.unwrap();
+    assert!(!fixture.may("alice", "Insert", insert("books")).await);
 }
 
 #[tokio::test]
 async fn the_database_comes_from_the_request_or_the_connection() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("owner", &["alice"]).await;
-    desk.grant("owner", "DatabaseAdmin", "sales.*").await;
-    assert!(!desk.may("alice", "CreateCollection", create_collection("")).await);
-    assert!(desk.may("alice", "CreateCollection", create_collection("sales")).await);
-    assert_eq!(desk.ask_in("alice", "sales", "CreateCollection", create_collection("")).await, Ok(()));
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("owner", &["alice"]).await;
+    fixture.grant("owner", "DatabaseAdmin", "sales.*").await;
+    assert!(!fixture.may("alice", "CreateCollection", create_collection("")).await);
+    assert!(fixture.may("alice", "CreateCollection", create_collection("sales")).await);
+    assert_eq!(fixture.ask_in("alice", "sales", "CreateCollection", create_collection("")).await, Ok(()));
     // The field of the request takes precedence, as in the handler.
-    let denied = desk.ask_in("alice", "sales", "CreateCollection", create_collection("hr")).await.unwrap_err();
+    let denied = fixture.ask_in("alice", "sales", "CreateCollection", create_collection("hr")).await.unwrap_err();
     assert_eq!(denied.1, "PrivilegeCreateCollection: permission deny to alice in the `hr` database");
 }
 
 /// Cluster-level calls are checked in the connection's database, not in the one that they create or grant on.
 #[tokio::test]
 async fn calls_about_databases_are_checked_in_the_connections_database() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("maker", &["alice"]).await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("maker", &["alice"]).await;
     for privilege in ["CreateDatabase", "DropDatabase", "ManageOwnership", "AlterDatabase"] {
-        desk.grant("maker", privilege, "default.*").await;
+        fixture.grant("maker", privilege, "default.*").await;
     }
     let (create, drop) = (
         CreateDatabaseRequest { db_name: "sales".into(), ..Default::default() },
         DropDatabaseRequest { db_name: "sales".into(), ..Default::default() },
     );
-    assert!(desk.may("alice", "CreateDatabase", create.clone()).await);
-    assert!(desk.may("alice", "DropDatabase", drop).await);
+    assert!(fixture.may("alice", "CreateDatabase", create.clone()).await);
+    assert!(fixture.may("alice", "DropDatabase", drop).await);
     for db_name in ["sales", "*", ""] {
         let grant = OperatePrivilegeV2Request { db_name: db_name.into(), ..Default::default() };
-        assert!(desk.may("alice", "OperatePrivilegeV2", grant).await, "{db_name}");
+        assert!(fixture.may("alice", "OperatePrivilegeV2", grant).await, "{db_name}");
     }
     // The right to drop one database does not extend to others.
-    desk.grant("maker", "DropDatabase", "hr.*").await;
+    fixture.grant("maker", "DropDatabase", "hr.*").await;
     let drop = DropDatabaseRequest { db_name: "sales".into(), ..Default::default() };
-    let denied = desk.ask_in("alice", "hr", "DropDatabase", drop).await.unwrap_err();
+    let denied = fixture.ask_in("alice", "hr", "DropDatabase", drop).await.unwrap_err();
     assert_eq!(denied.1, "PrivilegeDropDatabase: permission deny to alice in the `sales` database");
     let drop = DropDatabaseRequest { db_name: "hr".into(), ..Default::default() };
-    assert_eq!(desk.ask_in("alice", "hr", "DropDatabase", drop).await, Ok(()));
-    let denied = desk.ask_in("alice", "hr", "CreateDatabase", create).await.unwrap_err();
+    assert_eq!(fixture.ask_in("alice", "hr", "DropDatabase", drop).await, Ok(()));
+    let denied = fixture.ask_in("alice", "hr", "CreateDatabase", create).await.unwrap_err();
     assert_eq!(denied.1, "PrivilegeCreateDatabase: permission deny to alice in the `hr` database");
     // Calls on existing databases are checked in the named database.
     let alter = |db_name: &str| AlterDatabaseRequest { db_name: db_name.into(), ..Default::default() };
-    assert!(desk.may("alice", "AlterDatabase", alter("default")).await);
-    assert!(!desk.may("alice", "AlterDatabase", alter("sales")).await);
+    assert!(fixture.may("alice", "AlterDatabase", alter("default")).await);
+    assert!(!fixture.may("alice", "AlterDatabase", alter("sales")).await);
 }
 
 #[tokio::test]
 async fn users_have_the_role_public_and_access_to_themselves() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.user("bob").await;
-    desk.role("reader", &["alice"]).await;
-    assert!(desk.may("alice", "DescribeCollection", describe("books")).await);
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.user("bob").await;
+    fixture.role("reader", &["alice"]).await;
+    assert!(fixture.may("alice", "DescribeCollection", describe("books")).await);
     let select = |name: &str| SelectUserRequest { user: Some(UserEntity { name: name.into() }), ..Default::default() };
-    assert!(desk.may("alice", "SelectUser", select("alice")).await);
-    assert!(!desk.may("alice", "SelectUser", select("bob")).await);
-    assert!(!desk.may("alice", "SelectUser", SelectUserRequest::default()).await);
+    assert!(fixture.may("alice", "SelectUser", select("alice")).await);
+    assert!(!fixture.may("alice", "SelectUser", select("bob")).await);
+    assert!(!fixture.may("alice", "SelectUser", SelectUserRequest::default()).await);
     let update = |name: &str| UpdateCredentialRequest { username: name.into(), ..Default::default() };
-    assert!(desk.may("alice", "UpdateCredential", update("alice")).await);
-    assert!(!desk.may("alice", "UpdateCredential", update("root")).await);
+    assert!(fixture.may("alice", "UpdateCredential", update("alice")).await);
+    assert!(!fixture.may("alice", "UpdateCredential", update("root")).await);
     let grants = |role: &str| {
         let role = Some(RoleEntity { name: role.into(), description: String::new() });
         SelectGrantRequest { entity: Some(GrantEntity { role, ..Default::default() }), ..Default::default() }
     };
     for (role, may) in [("reader", true), ("public", true), ("admin", false)] {
-        assert_eq!(desk.may("alice", "SelectGrant", grants(role)).await, may, "{role}");
+        assert_eq!(fixture.may("alice", "SelectGrant", grants(role)).await, may, "{role}");
     }
-    assert!(!desk.may("bob", "SelectGrant", grants("reader")).await);
+    assert!(!fixture.may("bob", "SelectGrant", grants("reader")).await);
 }
 
 #[tokio::test]
 async fn admins_may_do_everything_and_root_may_be_restricted() {
-    let desk = desk(Security { root_should_bind_role: true, ..secured() }).await;
-    assert!(!desk.may("root", "CreateCollection", create_collection("")).await);
+    let fixture = fixture(Security { root_should_bind_role: true, ..secured() }).await;
+    assert!(!fixture.may("root", "CreateCollection", create_collection("")).await);
     let bind = OperateUserRoleRequest { username: "root".into(), role_name: "admin".into(), ..Default::default() };
-    desk.accounts.operate_user_role(&asked(bind)).await.unwrap();
-    assert!(desk.may("root", "CreateCollection", create_collection("")).await);
+    fixture.accounts.operate_user_role(&asked(bind)).await.unwrap();
+    assert!(fixture.may("root", "CreateCollection", create_collection("")).await);
 }
 
 #[tokio::test]
 async fn conditions_are_evaluated() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
-    desk.grant("writer", "Insert", "default.books").await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
+    fixture.grant("writer", "Insert", "default.books").await;
     let key = GrantKey {
         role: "writer".into(),
         object_type: ObjectType::Collection,
@@ -339,37 +339,37 @@ async fn conditions_are_evaluated() {
     ] {
         let command = AccessCommand::SetCondition(SetCondition { key: key.clone(), condition: condition.into() });
         let call = asked(()).call;
-        desk.accounts.propose(&call, command).await.unwrap();
-        assert_eq!(desk.may("alice", "Insert", insert("books")).await, may, "{condition}");
+        fixture.accounts.propose(&call, command).await.unwrap();
+        assert_eq!(fixture.may("alice", "Insert", insert("books")).await, may, "{condition}");
     }
 }
 
 #[tokio::test]
 async fn a_changed_group_recompiles_only_its_users() {
-    let desk = desk(secured()).await;
+    let fixture = fixture(secured()).await;
     for (user, role) in [("alice", "writer"), ("bob", "reader")] {
-        desk.user(user).await;
-        desk.role(role, &[user]).await;
+        fixture.user(user).await;
+        fixture.role(role, &[user]).await;
     }
     let group = || "g".to_owned();
     let create = CreatePrivilegeGroupRequest { group_name: group(), ..Default::default() };
-    desk.accounts.create_privilege_group(&asked(create)).await.unwrap();
+    fixture.accounts.create_privilege_group(&asked(create)).await.unwrap();
     let change = async |r#type: OperatePrivilegeGroupType, name: &str| {
         let privileges = vec![PrivilegeEntity { name: name.into() }];
         let (group_name, r#type) = (group(), r#type.into());
         let request = OperatePrivilegeGroupRequest { group_name, privileges, r#type, ..Default::default() };
-        desk.accounts.operate_privilege_group(&asked(request)).await.unwrap();
+        fixture.accounts.operate_privilege_group(&asked(request)).await.unwrap();
     };
     change(OperatePrivilegeGroupType::AddPrivilegesToGroup, "Load").await;
-    desk.grant("writer", "g", "default.*").await;
-    desk.grant("reader", "CollectionReadOnly", "default.*").await;
-    let before = desk.book.current().unwrap();
-    assert!(!desk.may("alice", "Insert", insert("books")).await);
+    fixture.grant("writer", "g", "default.*").await;
+    fixture.grant("reader", "CollectionReadOnly", "default.*").await;
+    let before = fixture.book.current().unwrap();
+    assert!(!fixture.may("alice", "Insert", insert("books")).await);
     change(OperatePrivilegeGroupType::AddPrivilegesToGroup, "Insert").await;
-    assert!(desk.may("alice", "Insert", insert("books")).await);
+    assert!(fixture.may("alice", "Insert", insert("books")).await);
     change(OperatePrivilegeGroupType::RemovePrivilegesFromGroup, "Insert").await;
-    assert!(!desk.may("alice", "Insert", insert("books")).await);
-    let after = desk.book.current().unwrap();
+    assert!(!fixture.may("alice", "Insert", insert("books")).await);
+    let after = fixture.book.current().unwrap();
     let same = |user: &str| Arc::ptr_eq(before.user(user).unwrap(), after.user(user).unwrap());
     assert!(!same("alice") && same("bob"), "unaffected users are not read again");
 }
@@ -379,9 +379,9 @@ async fn a_changed_group_recompiles_only_its_users() {
 async fn a_dropped_role_is_revoked_from_all_users_at_once() {
     use crate::state::limits::BINDINGS_AT_ONCE;
 
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
     for number in 0..BINDINGS_AT_ONCE {
         let name = format!("user_{number}");
         let hash = bcrypt::hash("password", 4).unwrap();
@@ -390,21 +390,21 @@ async fn a_dropped_role_is_revoked_from_all_users_at_once() {
             encrypted_password: hash,
             ..Default::default()
         };
-        desk.accounts.create_hashed(&asked(info)).await.unwrap();
+        fixture.accounts.create_hashed(&asked(info)).await.unwrap();
         let bind = OperateUserRoleRequest { username: name, role_name: "writer".into(), ..Default::default() };
-        desk.accounts.operate_user_role(&asked(bind)).await.unwrap();
+        fixture.accounts.operate_user_role(&asked(bind)).await.unwrap();
     }
-    desk.grant("writer", "Insert", "default.books").await;
-    assert!(desk.may("alice", "Insert", insert("books")).await);
+    fixture.grant("writer", "Insert", "default.books").await;
+    assert!(fixture.may("alice", "Insert", insert("books")).await);
     let drop = DropRoleRequest { role_name: "writer".into(), force_drop: true, ..Default::default() };
-    desk.accounts.drop_role(&asked(drop)).await.unwrap();
-    assert!(!desk.may("alice", "Insert", insert("books")).await);
-    desk.role("writer", &["user_1"]).await;
-    desk.grant("writer", "Insert", "default.books").await;
-    assert!(!desk.may("alice", "Insert", insert("books")).await);
-    assert!(desk.may("user_1", "Insert", insert("books")).await);
+    fixture.accounts.drop_role(&asked(drop)).await.unwrap();
+    assert!(!fixture.may("alice", "Insert", insert("books")).await);
+    fixture.role("writer", &["user_1"]).await;
+    fixture.grant("writer", "Insert", "default.books").await;
+    assert!(!fixture.may("alice", "Insert", insert("books")).await);
+    assert!(fixture.may("user_1", "Insert", insert("books")).await);
     // A policy that is read from scratch agrees.
-    let read = PolicyCache::new(desk.replica.clone()).current().unwrap();
+    let read = PolicyCache::new(fixture.replica.clone()).current().unwrap();
     assert!(!read.user("alice").unwrap().has_role("writer") && read.user("user_1").unwrap().has_role("writer"));
 }
 
@@ -436,13 +436,13 @@ async fn another_nodes_changes_are_seen_after_its_answer() {
 
 #[tokio::test]
 async fn without_a_quorum_calls_that_need_a_privilege_are_denied() {
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    assert!(desk.may("alice", "DescribeCollection", describe("books")).await);
-    desk.replica.follow(2, None);
-    let refused = desk.ask("alice", "DescribeCollection", describe("books")).await.unwrap_err();
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    assert!(fixture.may("alice", "DescribeCollection", describe("books")).await);
+    fixture.replica.follow(2, None);
+    let refused = fixture.ask("alice", "DescribeCollection", describe("books")).await.unwrap_err();
     assert_eq!(refused.0, Code::Unavailable);
-    assert_eq!(desk.ask("alice", "GetVersion", GetVersionRequest::default()).await, Ok(()));
+    assert_eq!(fixture.ask("alice", "GetVersion", GetVersionRequest::default()).await, Ok(()));
 }
 
 #[tokio::test]
@@ -452,12 +452,12 @@ async fn an_explanation_agrees_with_the_check_and_names_the_grants() {
     use crate::access::policy::Wanted;
     use crate::access::privilege::Privilege;
 
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
-    desk.grant("writer", "CollectionReadWrite", "default.books").await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
+    fixture.grant("writer", "CollectionReadWrite", "default.books").await;
     let ask = |user: &str, privilege: &str, object: &str| {
-        let policy = desk.book.current().unwrap();
+        let policy = fixture.book.current().unwrap();
         let privilege = Privilege::named(privilege).unwrap();
         let wanted = Wanted { object_type: privilege.object_type(), privilege, database: "default", object };
         let at = std::time::SystemTime::now();
@@ -502,30 +502,30 @@ fn collection(name: &str) -> crate::state::CreateCollection {
 async fn an_alias_is_its_collection() {
     use crate::state::{AliasCommand, CollectionChange, RenameCollection};
 
-    let desk = desk(secured()).await;
-    desk.user("alice").await;
-    desk.role("writer", &["alice"]).await;
-    let run = async |command: Command| desk.run(command).await;
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("writer", &["alice"]).await;
+    let run = async |command: Command| fixture.run(command).await;
     for name in ["books", "maps"] {
         run(Command::CreateCollection(collection(name))).await;
     }
     let (database, alias) = (String::new(), "latest".to_owned());
-    desk.grant("writer", "Insert", "default.books").await;
-    assert!(!desk.may("alice", "Insert", insert("latest")).await);
+    fixture.grant("writer", "Insert", "default.books").await;
+    assert!(!fixture.may("alice", "Insert", insert("latest")).await);
     let collection = "books".to_owned();
     let create = AliasCommand::Create { database: database.clone(), alias: alias.clone(), collection };
     run(Command::Alias(create)).await;
-    assert!(desk.may("alice", "Insert", insert("latest")).await);
+    assert!(fixture.may("alice", "Insert", insert("latest")).await);
     // The request may name only the alias.
     let describe = || DescribeAliasRequest { alias: "latest".into(), ..Default::default() };
     let drop = || DropAliasRequest { alias: "latest".into(), ..Default::default() };
-    assert!(!desk.may("alice", "DescribeAlias", describe()).await);
-    desk.grant("writer", "CollectionAdmin", "default.maps").await;
-    assert!(!desk.may("alice", "DropAlias", drop()).await);
-    desk.grant("writer", "CollectionAdmin", "default.books").await;
-    assert!(desk.may("alice", "DescribeAlias", describe()).await && desk.may("alice", "DropAlias", drop()).await);
+    assert!(!fixture.may("alice", "DescribeAlias", describe()).await);
+    fixture.grant("writer", "CollectionAdmin", "default.maps").await;
+    assert!(!fixture.may("alice", "DropAlias", drop()).await);
+    fixture.grant("writer", "CollectionAdmin", "default.books").await;
+    assert!(fixture.may("alice", "DescribeAlias", describe()).await && fixture.may("alice", "DropAlias", drop()).await);
     for place in ["default.maps", "default.books"] {
-        desk.operate(OperatePrivilegeType::Revoke, "writer", "CollectionAdmin", place).await.unwrap();
+        fixture.operate(OperatePrivilegeType::Revoke, "writer", "CollectionAdmin", place).await.unwrap();
     }
     // The grant follows the renamed collection, and so does the alias.
     let rename = RenameCollection {
@@ -537,12 +537,12 @@ async fn an_alias_is_its_collection() {
         limits: crate::state::Limits::default(),
     };
     run(Command::Collection(CollectionChange::Rename(rename))).await;
-    assert!(desk.may("alice", "Insert", insert("tomes")).await);
-    assert!(desk.may("alice", "Insert", insert("latest")).await);
-    assert!(!desk.may("alice", "Insert", insert("books")).await);
+    assert!(fixture.may("alice", "Insert", insert("tomes")).await);
+    assert!(fixture.may("alice", "Insert", insert("latest")).await);
+    assert!(!fixture.may("alice", "Insert", insert("books")).await);
     let alter = AliasCommand::Alter { database: database.clone(), alias: alias.clone(), collection: "maps".into() };
     run(Command::Alias(alter)).await;
-    assert!(!desk.may("alice", "Insert", insert("latest")).await);
+    assert!(!fixture.may("alice", "Insert", insert("latest")).await);
     run(Command::Alias(AliasCommand::Drop { database, alias })).await;
-    assert!(!desk.may("alice", "Insert", insert("latest")).await);
+    assert!(!fixture.may("alice", "Insert", insert("latest")).await);
 }

@@ -27,7 +27,7 @@ use crate::pb::milvus::*;
 use crate::rpc::handler::CallContext;
 use crate::testing::SoloReplica;
 
-pub struct Desk {
+pub struct Fixture {
     pub replica: Arc<SoloReplica>,
     pub accounts: Arc<Accounts>,
     pub guard: Arc<Guard>,
@@ -36,13 +36,13 @@ pub struct Desk {
 }
 
 /// Creates the user root with Milvus' default password.
-pub async fn desk(security: Security) -> Desk {
+pub async fn fixture(security: Security) -> Fixture {
     let replica = SoloReplica::new();
     replica.lead(1);
     desk_on(replica, security).await
 }
 
-pub async fn desk_on(replica: Arc<SoloReplica>, security: Security) -> Desk {
+pub async fn desk_on(replica: Arc<SoloReplica>, security: Security) -> Fixture {
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
     clock.settled_for(1);
     let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
@@ -60,7 +60,7 @@ pub async fn desk_on(replica: Arc<SoloReplica>, security: Security) -> Desk {
     let sales = crate::state::CreateDatabase { name, properties: Vec::new(), ts: 1, limits };
     // Another node of the same cluster finds it.
     let _ = proposer.propose_internal(1, Command::CreateDatabase(sales)).await;
-    Desk { replica, accounts, guard, book, proposer }
+    Fixture { replica, accounts, guard, book, proposer }
 }
 
 pub fn secured() -> Security {
@@ -101,7 +101,7 @@ pub fn rejection(result: Result<(), CallError>) -> Rejection {
     }
 }
 
-impl Desk {
+impl Fixture {
     pub async fn user(&self, username: &str) {
         let request =
             CreateCredentialRequest { username: username.into(), password: encoded("password"), ..Default::default() };

@@ -98,22 +98,22 @@ fn allowed(book: &PolicyCache) -> BTreeMap<String, Vec<GrantKey>> {
 }
 
 async fn follow(log: Vec<Op>) {
-    let desk = desk(secured()).await;
+    let fixture = fixture(secured()).await;
     let user = CreateUser { name: USER.into(), password_hash: "h".into(), description: String::new(), max_users: 10 };
     let first = [Command::Access(AccessCommand::CreateUser(user))];
     let first = first.into_iter().chain(renewed("r")).chain(renewed("s"));
     for command in first.chain(commands(&Op::Create("a"))) {
         // Dropping a missing role fails, which is fine here.
-        let _ = desk.proposer.propose_internal(1, command).await;
+        let _ = fixture.proposer.propose_internal(1, command).await;
     }
-    assert_eq!(allowed(&desk.book).len(), 2);
+    assert_eq!(allowed(&fixture.book).len(), 2);
     for op in log {
         for command in commands(&op) {
             // Commands on missing objects fail, which is fine here.
-            let _ = desk.proposer.propose_internal(1, command).await;
+            let _ = fixture.proposer.propose_internal(1, command).await;
         }
-        let read = PolicyCache::new(desk.replica.clone());
-        assert_eq!(allowed(&desk.book), allowed(&read), "{op:?}");
+        let read = PolicyCache::new(fixture.replica.clone());
+        assert_eq!(allowed(&fixture.book), allowed(&read), "{op:?}");
     }
 }
 

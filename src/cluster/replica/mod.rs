@@ -17,7 +17,7 @@ use tokio::sync::{broadcast, watch};
 
 use crate::state::Event;
 pub use host::HostReplica;
-pub use removal::{removal_text, say_when_removed};
+pub use removal::{log_when_removed, removal_text};
 
 /// The events of applied entries, in the order of the log.
 pub type Events = broadcast::Receiver<Arc<AppliedEvents<Event>>>;

@@ -31,7 +31,7 @@ fn text(node: u64, removal: Removal) -> String {
 }
 
 /// Logs the removal once, and then rarely.
-pub async fn say_when_removed<M: Machine>(host: Arc<Host<M>>) {
+pub async fn log_when_removed<M: Machine>(host: Arc<Host<M>>) {
     let mut removal = host.removal();
     if removal.wait_for(Option::is_some).await.is_err() {
         return;

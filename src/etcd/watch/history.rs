@@ -20,7 +20,7 @@ pub struct Chunk {
 
 /// Why no piece was returned.
 #[derive(Debug, thiserror::Error)]
-pub enum Unread {
+pub enum HistoryError {
     /// History begins at this revision, which is -1 if nothing was ever compacted.
     #[error("history begins at revision {0}")]
     Compacted(i64),
@@ -36,7 +36,7 @@ pub struct Wanted {
     pub max_bytes: usize,
 }
 
-pub async fn read(replica: &Arc<dyn Replica>, reads: &Arc<Semaphore>, wanted: Wanted) -> Result<Chunk, Unread> {
+pub async fn read(replica: &Arc<dyn Replica>, reads: &Arc<Semaphore>, wanted: Wanted) -> Result<Chunk, HistoryError> {
     // The semaphore is never closed.
     let permit = reads.clone().acquire_owned().await.map_err(io::Error::other)?;
     let replica = replica.clone();
@@ -47,14 +47,14 @@ pub async fn read(replica: &Arc<dyn Replica>, reads: &Arc<Semaphore>, wanted: Wa
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn read_now(replica: &dyn Replica, wanted: &Wanted) -> Result<Chunk, Unread> {
+fn read_now(replica: &dyn Replica, wanted: &Wanted) -> Result<Chunk, HistoryError> {
     let Wanted { selector, from, with_prev, max_bytes } = wanted;
     let view = replica.view()?;
     let revisions = keyspace::revisions(view.as_ref())?;
     // etcd uses -1 if nothing was ever compacted.
     let begin = if revisions.compacted == 0 { -1 } else { revisions.compacted };
     if *from < begin {
-        return Err(Unread::Compacted(begin));
+        return Err(HistoryError::Compacted(begin));
     }
     let (from, current) = ((*from).max(1), revisions.current);
     let mut changes = Vec::new();
@@ -65,8 +65,8 @@ fn read_now(replica: &dyn Replica, wanted: &Wanted) -> Result<Chunk, Unread> {
     let (key, end) = (selector.key(), selector.range_end());
     match keyspace::changes(view.as_ref(), key, end, from, *with_prev, *max_bytes, &mut keep) {
         Ok(next) => Ok(Chunk { changes, next, current }),
-        Err(QueryError::Refused(KeyspaceError::Compacted)) => Err(Unread::Compacted(begin)),
-        Err(QueryError::Refused(refused)) => Err(Unread::Failed(io::Error::other(refused))),
-        Err(QueryError::Storage(error)) => Err(Unread::Failed(error)),
+        Err(QueryError::Refused(KeyspaceError::Compacted)) => Err(HistoryError::Compacted(begin)),
+        Err(QueryError::Refused(refused)) => Err(HistoryError::Failed(io::Error::other(refused))),
+        Err(QueryError::Storage(error)) => Err(HistoryError::Failed(error)),
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use super::change::Change;
 use super::counts::Counts;
-use super::history::{self, Chunk, Unread, Wanted};
+use super::history::{self, Chunk, HistoryError, Wanted};
 use super::index::{Index, Target};
 use super::queue::{Item, Matches, WatchQueue};
 use super::selector::Selector;
@@ -209,14 +209,14 @@ impl Hub {
                         return Ok(position);
                     }
                 }
-                Err(Unread::Compacted(_)) => {
+                Err(HistoryError::Compacted(_)) => {
                     let lost = position + 1;
                     position = self.revisions()?.current;
                     self.position.send_replace(position);
                     // Each stream checks for itself whether it lost any change.
                     self.lose_all(lost);
                 }
-                Err(Unread::Failed(error)) => return Err(error),
+                Err(HistoryError::Failed(error)) => return Err(error),
             }
         }
     }
@@ -266,7 +266,7 @@ impl Hub {
     }
 
     /// Reads a bounded piece of a selector's history, starting at a revision.
-    pub async fn read(&self, selector: &Selector, from: i64, with_prev: bool) -> Result<Chunk, Unread> {
+    pub async fn read(&self, selector: &Selector, from: i64, with_prev: bool) -> Result<Chunk, HistoryError> {
         let wanted = Wanted { selector: selector.clone(), from, with_prev, max_bytes: self.bounds.history_bytes };
         history::read(&self.replica, &self.reads, wanted).await
     }

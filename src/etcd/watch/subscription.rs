@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::history::Unread;
+use super::history::HistoryError;
 use super::hub::{Hub, Registration};
 use super::queue::{Item, Matches, Taken};
 use super::selector::Selector;
@@ -84,8 +84,8 @@ impl Subscription {
     async fn catch_up(&mut self) -> Result<(), Lost> {
         let chunk = match self.registration.hub().read(&self.selector, self.next, true).await {
             Ok(chunk) => chunk,
-            Err(Unread::Compacted(_)) => return Err(Lost::Compacted),
-            Err(Unread::Failed(error)) => {
+            Err(HistoryError::Compacted(_)) => return Err(Lost::Compacted),
+            Err(HistoryError::Failed(error)) => {
                 tracing::error!(%error, "cannot read the key space's history");
                 return Err(Lost::Closed);
             }

@@ -24,7 +24,7 @@ pub struct Listing {
 /// Listings by the name of their database. The least recently used one is evicted first.
 #[derive(Debug)]
 pub(super) struct Listings {
-    by_name: HashMap<String, Kept>,
+    by_name: HashMap<String, CachedListing>,
     bytes: u64,
     most_bytes: u64,
     /// 0 for no limit.
@@ -33,7 +33,7 @@ pub(super) struct Listings {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct CachedListing {
     database_id: i64,
     listing: Listing,
     made: Instant,
@@ -97,7 +97,7 @@ impl Listings {
         }
         self.bytes += bytes;
         let (made, last_asked) = (Instant::now(), self.asked);
-        self.by_name.insert(database.to_owned(), Kept { database_id, listing, made, last_asked });
+        self.by_name.insert(database.to_owned(), CachedListing { database_id, listing, made, last_asked });
         true
     }
 

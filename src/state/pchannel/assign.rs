@@ -55,7 +55,7 @@ pub(super) fn add(ctx: &mut CommandContext<'_, '_>, names: &[String]) -> Answer 
 const GENERATION: i64 = 1 << 40;
 
 /// Sets the names of pchannels, once in a cluster's life. Existing names stay.
-pub(super) fn found(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> Answer {
+pub(super) fn set_prefix(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> Answer {
     let sane = |byte: u8| byte.is_ascii_graphic();
     if prefix.is_empty() || prefix.len() > MAX_CHANNEL_PREFIX_BYTES || !prefix.bytes().all(sane) {
         return Err(Rejection::invalid(format!("{} is no name of channels", shown(prefix))).into());

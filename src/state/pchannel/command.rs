@@ -119,7 +119,7 @@ impl PChannelCommand {
             PChannelCommand::MarkUnavailable { lost } => assign::lost(ctx, lost),
             PChannelCommand::SetPolicy(change) => policy::set(ctx, change),
             PChannelCommand::Pin { name, node } => policy::pin(ctx, name, *node),
-            PChannelCommand::Found { prefix } => assign::found(ctx, prefix),
+            PChannelCommand::Found { prefix } => assign::set_prefix(ctx, prefix),
         }
         .map(Reply::PChannel)
     }

@@ -84,7 +84,7 @@ impl WorkerCommand {
 
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
-            WorkerCommand::Found { root } => found(ctx, root),
+            WorkerCommand::Found { root } => set_prefix(ctx, root),
             WorkerCommand::Register(command) => command.apply(ctx),
             WorkerCommand::Drain { id, draining } => {
                 let drain = |worker: &mut store::Worker| {
@@ -100,11 +100,11 @@ impl WorkerCommand {
     }
 }
 
-fn found(ctx: &mut CommandContext<'_, '_>, root: &str) -> Outcome {
+fn set_prefix(ctx: &mut CommandContext<'_, '_>, root: &str) -> Outcome {
     if root.is_empty() || root.len() > MAX_NAME_BYTES {
         return Err(Rejection::invalid(format!("the root path has {} bytes", root.len())).into());
     }
-    let changed = Rows::found(ctx.txn, ctx.events, ctx.now_ms, root)?;
+    let changed = Rows::set_prefix(ctx.txn, ctx.events, ctx.now_ms, root)?;
     Ok(Reply::Worker(WorkerReply::Founded { changed }))
 }
 

@@ -59,7 +59,7 @@ impl<'r, 't> Rows<'r, 't> {
     }
 
     /// Uses the sessions under `root` from now on. Returns whether the root has changed.
-    pub fn found(txn: &'r mut Txn<'t>, events: &'r mut Vec<Event>, now_ms: u64, root: &str) -> io::Result<bool> {
+    pub fn set_prefix(txn: &'r mut Txn<'t>, events: &'r mut Vec<Event>, now_ms: u64, root: &str) -> io::Result<bool> {
         let (session_prefix, known) = (folder(root), WORKER_BOOK.get(txn, &())?);
         if known.as_ref().is_some_and(|book| book.session_prefix == session_prefix) {
             return Ok(false);

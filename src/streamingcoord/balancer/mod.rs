@@ -29,7 +29,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use control_loop::{Ask, LeaderState};
+use control_loop::{LeaderState, PlanOrder};
 pub use interceptor::{Audit, Intended, Interceptor, Interceptors, RateLimit};
 pub use metrics::{BalancerMetrics, ChannelGauges};
 pub use operation::Outcome;
@@ -87,7 +87,7 @@ pub struct Balancer {
     metrics: BalancerMetrics,
     triggered: Notify,
     /// Sends operators' requests to the control loop while this node leads.
-    asks: Mutex<Option<mpsc::Sender<Ask>>>,
+    asks: Mutex<Option<mpsc::Sender<PlanOrder>>>,
     closed: watch::Sender<bool>,
 }
 
@@ -183,7 +183,7 @@ impl Balancer {
         let asks = self.asks.lock().clone().ok_or(replica::Error::NotLeader)?;
         let (answer, answered) = oneshot::channel();
         let full = |_| Rejection::TooManyRequests { detail: "too many questions to the balancer".into() };
-        asks.try_send(Ask { execute, force, answer }).map_err(full)?;
+        asks.try_send(PlanOrder { execute, force, answer }).map_err(full)?;
         match tokio::time::timeout_at(call.deadline.into(), answered).await {
             Ok(Ok(planned)) => planned,
             // The leader's term is over, or the balancer is restarting.

@@ -25,13 +25,13 @@ const ASSIGNMENT_REPORT_RETRY_MAX: Duration = Duration::from_secs(3);
 /// Queue of reports, deduplicated by channel and term.
 pub struct Reports {
     balancer: Arc<Balancer>,
-    book: Mutex<Book>,
+    book: Mutex<ReportedTerms>,
     wake: Notify,
 }
 
 /// Both maps are keyed by channel.
 #[derive(Debug, Default)]
-struct Book {
+struct ReportedTerms {
     /// The latest term that was reported or is waiting to be reported.
     known: BTreeMap<String, i64>,
     waiting: BTreeMap<String, i64>,

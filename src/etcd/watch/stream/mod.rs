@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::counts::Counted;
 use super::deliver::{Frame, Watcher, deliver};
-use super::history::Unread;
+use super::history::HistoryError;
 use super::hub::Registration;
 use super::queue::{Gap, Item, Matches, Taken};
 use super::selector::Selector;
@@ -228,12 +228,12 @@ impl<I: Inbound> WatchStream<I> {
         let Some((from, with_prev, chunk)) = read else { return Ok(()) };
         let chunk = match chunk {
             Ok(chunk) => chunk,
-            Err(Unread::Compacted(begin)) => {
+            Err(HistoryError::Compacted(begin)) => {
                 self.cancel_compacted(number, from, begin);
                 self.queue_if_behind(number);
                 return Ok(());
             }
-            Err(Unread::Failed(error)) => return Err(unreadable(error)),
+            Err(HistoryError::Failed(error)) => return Err(unreadable(error)),
         };
         let item =
             |source| Item { change: Change::new(source, with_prev).into(), interest: number, hits: Matches::All };

@@ -30,7 +30,7 @@ enum Change {
 const OTHER: &str = "other";
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-impl Desk {
+impl Fixture {
     /// Checks the description by id. The collection may be dropped or in the other database.
     async fn check_id(&self, id: i64) {
         let there = View::new(self.tables.view().unwrap().as_ref()).collection_by_id(id).unwrap();
@@ -156,25 +156,25 @@ proptest! {
     fn it_agrees_with_the_tables(changes in changes()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let desk = desk(config::Cache::default()).await;
-            desk.create("a").await;
+            let fixture = fixture(config::Cache::default()).await;
+            fixture.create("a").await;
             // The random changes may only drop the collection.
-            desk.check("a").await;
+            fixture.check("a").await;
             let mut ids = BTreeSet::new();
             for change in &changes {
-                ids.extend(NAMES.iter().filter_map(|name| desk.truth(name)).map(|truth| truth.internal.collection_id));
-                desk.change(change).await;
+                ids.extend(NAMES.iter().filter_map(|name| fixture.truth(name)).map(|truth| truth.internal.collection_id));
+                fixture.change(change).await;
                 for name in NAMES {
-                    desk.check(name).await;
+                    fixture.check(name).await;
                 }
                 for id in &ids {
-                    desk.check_id(*id).await;
+                    fixture.check_id(*id).await;
                 }
                 for database in ["default", OTHER] {
-                    desk.check_listing(database).await;
+                    fixture.check_listing(database).await;
                 }
             }
-            assert!(desk.cache.counts.hits.get() > 0 && desk.cache.counts.listing_hits.get() > 0);
+            assert!(fixture.cache.counts.hits.get() > 0 && fixture.cache.counts.listing_hits.get() > 0);
         });
     }
 }

@@ -11,7 +11,7 @@ use roost_raft::kv::Read;
 use roost_raft::types::Leadership;
 use tokio::sync::watch;
 
-use super::{Desk, ask, desk_on, new_collection, set};
+use super::{Fixture, ask, desk_on, new_collection, set};
 use crate::cluster::replica::{Applied, Error, Events, Peer, Proposal, Replica};
 use crate::config;
 use crate::pb::milvus::*;
@@ -119,7 +119,7 @@ const KINDS: [&str; 10] = [
     "drop",
 ];
 
-impl Desk {
+impl Fixture {
     /// Executes one kind of DDL on a collection.
     async fn ddl(&self, kind: &str, name: &str) {
         let catalog = &self.catalog;
@@ -171,23 +171,23 @@ impl Desk {
     }
 }
 
-async fn desk_of(holding: &Arc<Holding>) -> Arc<Desk> {
+async fn desk_of(holding: &Arc<Holding>) -> Arc<Fixture> {
     Arc::new(desk_on(holding.inner.clone(), holding.clone(), config::Cache::default()).await)
 }
 
 #[tokio::test]
 async fn ddl_does_not_wait_for_other_collections() {
     let holding = Holding::new("held");
-    let desk = desk_of(&holding).await;
+    let fixture = desk_of(&holding).await;
     let mut stuck = Vec::new();
     for kind in KINDS {
-        let desk = desk.clone();
-        stuck.push(tokio::spawn(async move { desk.ddl(kind, "held").await }));
+        let fixture = fixture.clone();
+        stuck.push(tokio::spawn(async move { fixture.ddl(kind, "held").await }));
         // All proposals have reached the log and stay there.
         holding.arrived.subscribe().wait_for(|count| *count == stuck.len()).await.unwrap();
     }
     for kind in KINDS {
-        desk.ddl(kind, "free").await;
+        fixture.ddl(kind, "free").await;
     }
     assert!(stuck.iter().all(|task| !task.is_finished()));
 }
@@ -196,12 +196,12 @@ async fn ddl_does_not_wait_for_other_collections() {
 async fn changes_of_a_collection_happen_in_the_order_of_the_log() {
     const CHANGES: u64 = 64;
     let holding = Holding::new("nothing");
-    let desk = desk_of(&holding).await;
-    desk.ddl("create", "books").await;
+    let fixture = desk_of(&holding).await;
+    fixture.ddl("create", "books").await;
     let changes: Vec<_> = (0..CHANGES)
         .map(|value| {
-            let desk = desk.clone();
-            tokio::spawn(async move { desk.catalog.alter_collection(&ask(set("books", value))).await.unwrap() })
+            let fixture = fixture.clone();
+            tokio::spawn(async move { fixture.catalog.alter_collection(&ask(set("books", value))).await.unwrap() })
         })
         .collect();
     for change in changes {

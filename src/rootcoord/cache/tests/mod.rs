@@ -23,19 +23,19 @@ use crate::rootcoord::{Catalog, Which};
 use crate::rpc::handler::CallContext;
 use crate::testing::SoloReplica;
 
-struct Desk {
+struct Fixture {
     tables: Arc<SoloReplica>,
     catalog: Arc<Catalog>,
     cache: Arc<MetadataCache>,
 }
 
-async fn desk(settings: config::Cache) -> Desk {
+async fn fixture(settings: config::Cache) -> Fixture {
     let tables = SoloReplica::new();
     desk_on(tables.clone(), tables, settings).await
 }
 
 /// `replica` is `tables` or a wrapper around them.
-async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: config::Cache) -> Desk {
+async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: config::Cache) -> Fixture {
     tables.lead(1);
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
     clock.settled_for(1);
@@ -47,7 +47,7 @@ async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: 
     tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
     let metastore = Metastore::new(replica.clone(), proposer, oracle, Limits::default());
     let cache = MetadataCache::new(replica.clone(), &settings);
-    Desk { tables, catalog: Catalog::new(metastore, cache.clone()), cache }
+    Fixture { tables, catalog: Catalog::new(metastore, cache.clone()), cache }
 }
 
 fn ask<T>(message: T) -> CallContext<T> {
@@ -82,7 +82,7 @@ fn set(name: &str, value: u64) -> AlterCollectionRequest {
     AlterCollectionRequest { collection_name: name.into(), properties, ..Default::default() }
 }
 
-impl Desk {
+impl Fixture {
     async fn create(&self, name: &str) {
         self.catalog.create_collection(&ask(new_collection(name))).await.unwrap();
     }
@@ -149,38 +149,38 @@ impl Desk {
 
 #[tokio::test]
 async fn descriptions_read_before_a_change_are_not_cached() {
-    let desk = desk(config::Cache::default()).await;
-    desk.create("a").await;
-    let reading = desk.cache.reading();
-    let old = Arc::new(desk.truth("a").unwrap());
-    desk.catalog.alter_collection(&ask(set("a", 1))).await.unwrap();
-    assert!(!desk.cache.keep(&reading, "a", &old), "its change came first");
-    let reading = desk.cache.reading();
-    assert!(desk.cache.keep(&reading, "a", &Arc::new(desk.truth("a").unwrap())));
-    desk.check("a").await;
+    let fixture = fixture(config::Cache::default()).await;
+    fixture.create("a").await;
+    let reading = fixture.cache.reading();
+    let old = Arc::new(fixture.truth("a").unwrap());
+    fixture.catalog.alter_collection(&ask(set("a", 1))).await.unwrap();
+    assert!(!fixture.cache.keep(&reading, "a", &old), "its change came first");
+    let reading = fixture.cache.reading();
+    assert!(fixture.cache.keep(&reading, "a", &Arc::new(fixture.truth("a").unwrap())));
+    fixture.check("a").await;
     // The same holds if another reader has already applied the event.
-    let reading = desk.cache.reading();
-    let old = Arc::new(desk.truth("a").unwrap());
-    desk.catalog.alter_collection(&ask(set("a", 2))).await.unwrap();
-    desk.check("a").await;
-    assert!(!desk.cache.keep(&reading, "a", &old));
-    desk.check("a").await;
+    let reading = fixture.cache.reading();
+    let old = Arc::new(fixture.truth("a").unwrap());
+    fixture.catalog.alter_collection(&ask(set("a", 2))).await.unwrap();
+    fixture.check("a").await;
+    assert!(!fixture.cache.keep(&reading, "a", &old));
+    fixture.check("a").await;
 }
 
 /// Readers always see the changes that were acknowledged before their request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_changes_are_visible_to_all_readers() {
     const ROUNDS: u64 = 300;
-    let desk = Arc::new(desk(config::Cache::default()).await);
-    desk.create("a").await;
+    let fixture = Arc::new(fixture(config::Cache::default()).await);
+    fixture.create("a").await;
     let acknowledged = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..3)
         .map(|_| {
-            let (desk, acknowledged) = (desk.clone(), acknowledged.clone());
+            let (fixture, acknowledged) = (fixture.clone(), acknowledged.clone());
             tokio::spawn(async move {
                 loop {
                     let before = acknowledged.load(Ordering::SeqCst);
-                    let seen = desk.describe("a").await.unwrap().properties;
+                    let seen = fixture.describe("a").await.unwrap().properties;
                     let seen =
                         seen.iter().find(|pair| pair.key == "count").map_or(0, |pair| pair.value.parse().unwrap());
                     assert!(seen >= before, "{seen} after {before}");
@@ -193,7 +193,7 @@ async fn acknowledged_changes_are_visible_to_all_readers() {
         })
         .collect();
     for round in 1..=ROUNDS {
-        desk.catalog.alter_collection(&ask(set("a", round))).await.unwrap();
+        fixture.catalog.alter_collection(&ask(set("a", round))).await.unwrap();
         acknowledged.store(round, Ordering::SeqCst);
         tokio::task::yield_now().await;
     }
@@ -204,45 +204,45 @@ async fn acknowledged_changes_are_visible_to_all_readers() {
 
 #[tokio::test]
 async fn listings_read_before_a_change_are_not_cached() {
-    let desk = desk(config::Cache::default()).await;
-    desk.create("a").await;
+    let fixture = fixture(config::Cache::default()).await;
+    fixture.create("a").await;
     let database = {
-        let view = desk.tables.view().unwrap();
+        let view = fixture.tables.view().unwrap();
         View::new(view.as_ref()).database("default").unwrap().unwrap()
     };
     let of = |names: &[&str]| {
         let collection_names = names.iter().map(ToString::to_string).collect();
         Listing::of(&ShowCollectionsResponse { collection_names, ..Default::default() }).unwrap()
     };
-    let reading = desk.cache.reading();
-    desk.create("b").await;
-    assert!(!desk.cache.keep_listing(&reading, &database, of(&["a"])), "its change came first");
-    assert!(desk.cache.listing("default").is_none());
+    let reading = fixture.cache.reading();
+    fixture.create("b").await;
+    assert!(!fixture.cache.keep_listing(&reading, &database, of(&["a"])), "its change came first");
+    assert!(fixture.cache.listing("default").is_none());
     // Changes that do not affect listings do not prevent caching.
-    let reading = desk.cache.reading();
-    desk.catalog.alter_collection(&ask(set("a", 1))).await.unwrap();
-    assert!(desk.cache.keep_listing(&reading, &database, of(&["a", "b"])));
-    desk.catalog.alter_collection(&ask(set("a", 2))).await.unwrap();
-    assert!(desk.cache.listing("default").is_some());
+    let reading = fixture.cache.reading();
+    fixture.catalog.alter_collection(&ask(set("a", 1))).await.unwrap();
+    assert!(fixture.cache.keep_listing(&reading, &database, of(&["a", "b"])));
+    fixture.catalog.alter_collection(&ask(set("a", 2))).await.unwrap();
+    assert!(fixture.cache.listing("default").is_some());
     let request = DropCollectionRequest { collection_name: "a".into(), ..Default::default() };
-    desk.catalog.drop_collection(&ask(request)).await.unwrap();
-    assert!(desk.cache.listing("default").is_none());
-    desk.check_listing("default").await;
+    fixture.catalog.drop_collection(&ask(request)).await.unwrap();
+    assert!(fixture.cache.listing("default").is_none());
+    fixture.check_listing("default").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_collections_are_listed_for_all_readers() {
     const CREATED: usize = 200;
-    let desk = Arc::new(desk(config::Cache::default()).await);
+    let fixture = Arc::new(fixture(config::Cache::default()).await);
     let acknowledged = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..3)
         .map(|_| {
-            let (desk, acknowledged) = (desk.clone(), acknowledged.clone());
+            let (fixture, acknowledged) = (fixture.clone(), acknowledged.clone());
             tokio::spawn(async move {
                 loop {
                     let before = acknowledged.load(Ordering::SeqCst) as usize;
                     // The database may not exist before the first collection.
-                    let seen = desk.listed("default").await.map_or(0, |list| list.collection_names.len());
+                    let seen = fixture.listed("default").await.map_or(0, |list| list.collection_names.len());
                     assert!(seen >= before, "{seen} after {before}");
                     if before == CREATED {
                         return;
@@ -253,7 +253,7 @@ async fn acknowledged_collections_are_listed_for_all_readers() {
         })
         .collect();
     for number in 1..=CREATED {
-        desk.create(&format!("c{number}")).await;
+        fixture.create(&format!("c{number}")).await;
         acknowledged.store(number as u64, Ordering::SeqCst);
         tokio::task::yield_now().await;
     }

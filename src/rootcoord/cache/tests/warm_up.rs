@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn it_is_filled_at_the_start_within_its_bounds() {
-    let full = desk(config::Cache { warm_up_threads: 3, ..config::Cache::default() }).await;
+    let full = fixture(config::Cache { warm_up_threads: 3, ..config::Cache::default() }).await;
     let names: Vec<String> = (0..150).map(|number| format!("c{number}")).collect();
     for name in &names {
         full.create(name).await;
@@ -35,7 +35,7 @@ async fn it_is_filled_at_the_start_within_its_bounds() {
 /// The threads check once per page whether the node stops.
 #[tokio::test]
 async fn stopping_does_not_wait_for_the_cache_to_fill() {
-    let full = desk(config::Cache::default()).await;
+    let full = fixture(config::Cache::default()).await;
     for number in 0..150 {
         full.create(&format!("c{number}")).await;
     }

@@ -43,7 +43,7 @@ const BALANCER_GATHER: Duration = Duration::from_millis(5);
 const BALANCER_VCHANNELS_GATHER: Duration = Duration::from_secs(1);
 
 /// An operator's request.
-pub(super) struct Ask {
+pub(super) struct PlanOrder {
     pub execute: bool,
     pub force: bool,
     pub answer: oneshot::Sender<Result<PlanResponse, CallError>>,
@@ -117,7 +117,11 @@ impl<'b> LeaderState<'b> {
         Ok(state)
     }
 
-    pub(super) async fn run(&mut self, mut events: Events, mut asks: mpsc::Receiver<Ask>) -> Result<(), CallError> {
+    pub(super) async fn run(
+        &mut self,
+        mut events: Events,
+        mut asks: mpsc::Receiver<PlanOrder>,
+    ) -> Result<(), CallError> {
         let mut check = interval(Duration::from_millis(self.balancer.config.balancer_check_interval_ms));
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -358,7 +362,7 @@ impl<'b> LeaderState<'b> {
         Ok(())
     }
 
-    async fn answer(&mut self, ask: Ask) -> Result<(), CallError> {
+    async fn answer(&mut self, ask: PlanOrder) -> Result<(), CallError> {
         if ask.execute {
             self.balancer.metrics.triggered(&BTreeSet::from([Cause::Operator]));
         }
