@@ -104,7 +104,7 @@ impl Hasher {
     }
 
     async fn apart<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, CallError> {
-        let busy = || CallError::from(Rejection::TooManyRequests { detail: "too many passwords to look at".into() });
+        let busy = || CallError::from(Rejection::TooManyRequests { detail: "too many password checks at once".into() });
         let _waiting = self.waiting.clone().try_acquire_owned().map_err(|_| busy())?;
         // Hashing cannot be interrupted, so the thread keeps its permit even if the caller is gone.
         let running = self.running.clone().acquire_owned().await.map_err(|_| busy())?;

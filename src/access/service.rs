@@ -75,7 +75,8 @@ impl GrantService {
 
     async fn explain(&self, call: &Call, request: ExplainRequest) -> Result<ExplainResponse, CallError> {
         let ExplainRequest { user, privilege: name, database, object, address, at_ms } = request;
-        let unknown = || Rejection::invalid(format!("there is no privilege {name} (groups are not asked about)"));
+        let unknown =
+            || Rejection::invalid(format!("there is no privilege {name} (privilege groups are not accepted here)"));
         let privilege = Privilege::named(&name).filter(|one| !one.is_group()).ok_or_else(unknown)?;
         let database = if database.is_empty() { DEFAULT_DATABASE } else { &database };
         let object = if object.is_empty() { ANY } else { &object };

@@ -239,7 +239,7 @@ pub(super) fn bcrypt_hash(hash: &str) -> Result<&str, Rejection> {
         Ok(parts) if BCRYPT_COST.contains(&parts.get_cost()) => Ok(hash),
         Ok(parts) => {
             let (least, most) = BCRYPT_COST.into_inner();
-            let detail = format!("a bcrypt hash of cost {}, those of {least} to {most} are taken", parts.get_cost());
+            let detail = format!("a bcrypt hash of cost {}: it must be from {least} to {most}", parts.get_cost());
             Err(Rejection::invalid(detail))
         }
         Err(_) => Err(Rejection::invalid("the encrypted password is not a bcrypt hash")),

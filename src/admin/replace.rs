@@ -105,7 +105,7 @@ fn progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberRepla
             },
         ),
         Step::Swap => (ReplacePhase::Swap, format!("node {new} votes from now on in place of node {old}")),
-        Step::Promote => (ReplacePhase::Swap, format!("node {old} is gone; node {new} votes from now on")),
+        Step::Promote => (ReplacePhase::Swap, format!("node {old} was removed; node {new} votes from now on")),
         Step::Remove => (ReplacePhase::Remove, format!("removing node {old} from the membership")),
         Step::Done => {
             (ReplacePhase::Done, format!("node {new} has replaced node {old}; stop node {old} and wipe its disk"))

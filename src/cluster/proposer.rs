@@ -126,7 +126,7 @@ fn proposal(entry: &Entry, urgent: bool, term: Option<u64>) -> Result<Proposal, 
 pub fn read_reply(reply: &[u8]) -> Result<Reply, CallError> {
     match decode(reply)? {
         Reply::Expired => Err(CallError::Committed(Rejection::OutcomeUnknown {
-            detail: "this request was given up before; whether it took effect is no longer known".into(),
+            detail: "this request was abandoned earlier; its outcome is no longer known".into(),
         })),
         Reply::WindowFull => Err(replica::Error::Busy.into()),
         reply => reply.into_result().map_err(CallError::Committed),

@@ -1,5 +1,5 @@
 //! The cache entries of proxies that a change of the catalogue or of access control makes stale. Proxies do not cache
-//! missing objects, so new objects need no invalidation.
+//! missing objects, so new collections and databases need no invalidation.
 
 use std::io;
 

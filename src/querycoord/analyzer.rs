@@ -28,7 +28,7 @@ macro_rules! ask_any {
                 Err(_) => why = format!("node {} did not answer", worker.id),
             }
         }
-        Err(Rejection::Unavailable { detail: format!("nobody can check analyzers: {why}") }.into())
+        Err(Rejection::Unavailable { detail: format!("no node can check analyzers: {why}") }.into())
     }};
 }
 

@@ -6,7 +6,7 @@
 //! | client   | etcd clients, if set    | secret, if beyond loopback | the etcd v3 API                          |
 //! | internal | Milvus nodes, roostctl  | secret, if beyond loopback | RootCoord, StreamingCoord, Timestamp,    |
 //! |          |                         |                            | Access, Catalog, Session, Streaming,     |
-//! |          |                         |                            | Admin                                    |
+//! |          |                         |                            | Admin, DataCoord, QueryCoord, Data       |
 //! | peer     | the other nodes         | secret                     | Raft, and all of the above, forwarded    |
 //! | http     | monitoring              | none                       | metrics and probes                       |
 //!

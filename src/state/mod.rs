@@ -5,6 +5,9 @@
 //! the replicated clock (clock.rs) and executes the [`Command`]. It then rolls back the writes of a rejected command,
 //! stores the reply, and does a bounded amount of cleanup (reply_gc.rs). Services read through a [`View`].
 //!
+//! Stored replies are part of the state hash. A change of a command's result, even of the text of a rejection,
+//! therefore needs a new apply version. The `*_SINCE` constants keep the old results for old entries.
+//!
 //! # Tables
 //! All tables are in `Space::STATE`. A key is the tag followed by its parts. Integers are fixed-width and big-endian;
 //! ids have their sign bit flipped, so that they sort as numbers. A name comes last, as raw bytes. A value is a message

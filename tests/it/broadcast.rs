@@ -179,7 +179,7 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     .await;
     cluster.ctl(&["broadcast", "cancel", &id]).await.ok();
     let cancelled = asked.await.unwrap().unwrap_err();
-    assert!(cancelled.message().contains("was given up: an operator took it back"), "{cancelled:?}");
+    assert!(cancelled.message().contains("was cancelled: an operator requested it"), "{cancelled:?}");
     cluster.ctl(&["broadcast", "cancel", &id]).await.refused(1, &format!("broadcast {id} was not cancelled"));
     for node in 1..=3 {
         sim.power(node, Power::Running).await.unwrap();

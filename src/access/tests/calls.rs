@@ -80,7 +80,7 @@ async fn proxies_send_hashes() {
     // Every login would keep a thread busy for a day.
     let endless = bcrypt::hash("password", 4).unwrap().replacen("$04$", "$31$", 1);
     let refused = rejection(fixture.accounts.create_hashed(&info(&endless)).await);
-    assert_eq!(refused.reason(), "a bcrypt hash of cost 31, those of 4 to 14 are taken: invalid parameter");
+    assert_eq!(refused.reason(), "a bcrypt hash of cost 31: it must be from 4 to 14: invalid parameter");
     let hash = bcrypt::hash("password", 4).unwrap();
     fixture.accounts.create_hashed(&info(&hash)).await.unwrap();
     assert_eq!(rejection(fixture.accounts.update_hashed(&info("")).await).code(), 1100);

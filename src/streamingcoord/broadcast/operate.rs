@@ -91,7 +91,7 @@ pub async fn abandon(
     let done = reply!(Reply::Broadcast(BroadcastReply::Abandoned { changed }) => changed);
     let changed = metastore.propose(call, command, done).await?;
     if changed {
-        board.abandoned(id, "an operator took it back");
+        board.abandoned(id, "an operator requested it");
     }
     Ok(AbandonBroadcastResponse { changed })
 }

@@ -107,7 +107,7 @@ fn replicated(
 }
 
 fn broadcast_id(id: u64) -> Result<i64, Rejection> {
-    i64::try_from(id).map_err(|_| Rejection::invalid(format!("{id} is no broadcast id")))
+    i64::try_from(id).map_err(|_| Rejection::invalid(format!("invalid broadcast id: {id}")))
 }
 
 fn last_confirmed(message: &ImmutableMessage) -> Option<MessageId> {

@@ -69,7 +69,7 @@ impl BroadcastService {
                     error
                 }
                 Visibility::Abandoned(why) => {
-                    let detail = format!("broadcast {id} was given up: {why}");
+                    let detail = format!("broadcast {id} was cancelled: {why}");
                     return Err(CallError::Committed(Rejection::Unavailable { detail }));
                 }
             };
@@ -91,7 +91,7 @@ impl BroadcastService {
                 () = tokio::time::sleep(LOOK_EVERY) => look_at_facts = true,
                 () = tokio::time::sleep_until(deadline.into()) => {
                     let why = error.map(|error| format!(": {error}")).unwrap_or_default();
-                    let detail = format!("broadcast {id} is on its way, and not everywhere yet{why}");
+                    let detail = format!("broadcast {id} has not reached all of its channels yet{why}");
                     return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
                 }
             }

@@ -38,7 +38,7 @@ const METADATA: &str = "grpc-metadata-";
 /// HTTP headers that are passed on to the call.
 const SHARED: [&str; 2] = ["authorization", "grpc-timeout"];
 
-/// See the module.
+/// Translates JSON requests into gRPC calls of the etcd API, and passes them to the ingress.
 pub struct JsonGateway {
     methods: HashMap<&'static str, Arc<JsonMethod>>,
     ingress: Arc<Ingress>,

@@ -129,7 +129,7 @@ async fn a_limit_abandons_only_broadcasts_that_have_not_begun() {
     world.assign(&node, &[0]).await;
     let refused = world.broadcast(message(&[0, 1], "c")).await.unwrap_err();
     assert_eq!(streaming_code(&refused), Some(StreamingCode::Inner));
-    assert!(refused.message().contains("was given up: no node owns by-dev-rootcoord-dml_1"), "{}", refused.message());
+    assert!(refused.message().contains("was cancelled: no node owns by-dev-rootcoord-dml_1"), "{}", refused.message());
     assert!(world.tasks().is_empty() && world.logs.records().is_empty());
     // A broadcast that has begun is not abandoned.
     node.switches.deaf.store(true, Ordering::Relaxed);
