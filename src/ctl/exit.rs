@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
+use roost::error::code::UNAVAILABLE;
 use roost::pb::common;
 
 /// Metadata key of the reason for a refusal, which is more precise than gRPC's code.
@@ -91,7 +92,6 @@ impl Failure {
 
     /// Converts an error of Milvus' API, whose code 2 means that no leader was available in time.
     pub fn from_milvus(node: &str, status: &common::Status) -> Self {
-        const UNAVAILABLE: i32 = 2;
         let text = format!("{node}: {}", one_line(&status.reason));
         if status.code == UNAVAILABLE { Failure::NoLeader(text) } else { Failure::Failed(text) }
     }

@@ -2,6 +2,7 @@
 //! it, stored replies may contain it, and every API returns the same text. Codes, texts and flags are those of Milvus
 //! 2.6, because clients match on them.
 
+pub mod code;
 mod kind;
 mod table;
 #[cfg(test)]

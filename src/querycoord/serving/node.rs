@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
 use super::request::Call;
+use crate::error::code::INTERNAL;
 use crate::limits;
 use crate::nodes::milvus_channel::{Introduced, dial};
 use crate::pb::common::{self, MsgBase};
@@ -176,7 +177,7 @@ fn is_not_running(status: &Status) -> bool {
 pub fn checked(status: common::Status) -> Result<(), Trouble> {
     match (status.code, status.error_code) {
         (0, 0) => Ok(()),
-        (0, _) => Err(Trouble::Refused { code: 5, reason: status.reason }),
+        (0, _) => Err(Trouble::Refused { code: INTERNAL, reason: status.reason }),
         (code, _) => Err(Trouble::Refused { code, reason: status.reason }),
     }
 }

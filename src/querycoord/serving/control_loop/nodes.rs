@@ -9,6 +9,7 @@ use super::super::node::{Node, Trouble, ask, is_streamer};
 use super::super::order::{Matter, Order};
 use super::super::plan::Place;
 use super::{Ended, LeaderState};
+use crate::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
 use crate::limits;
 use crate::pb::query::GetDataDistributionResponse;
 use crate::pb::store::{Worker, WorkerRole};
@@ -21,13 +22,6 @@ const HELD_WHOLE_INTERVAL: Duration = Duration::from_secs(10);
 const HELD_INTERVAL_LARGE: Duration = Duration::from_secs(2);
 /// How long a query node without free memory or disk gets no new data (Milvus: resourceExhaustionPenaltyDuration).
 const SERVING_AVOIDED: Duration = Duration::from_secs(30);
-
-/// Error codes of a node that lacks memory, disk or another resource.
-const SHORT: [i32; 3] = [3, 7, 605];
-/// The segment's files are deleted, so there is a newer target.
-const SEGMENT_NOT_FOUND: i32 = 600;
-/// An internal error of the node. One cause is that the node already has a newer schema.
-const INTERNAL: i32 = 5;
 
 /// Returns the live query nodes. A restarted process has the same address, while the session of its predecessor may
 /// still exist. Of two sessions with one address, the older one belongs to a dead process.
@@ -219,11 +213,12 @@ impl LeaderState<'_> {
                     node.hurry();
                 }
                 if let Trouble::Refused { code, .. } = error {
-                    if SHORT.contains(&code)
+                    if OUT_OF_RESOURCES.contains(&code)
                         && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
                     {
                         node.avoided_until = Some(Instant::now() + SERVING_AVOIDED);
                     }
+                    // The segment's files are deleted, or the node may already have a newer schema.
                     if code == SEGMENT_NOT_FOUND || code == INTERNAL {
                         self.renew(collection);
                     }
