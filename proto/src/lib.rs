@@ -12,7 +12,7 @@ pub use packages::{authpb, etcdserverpb, milvus, mvccpb, v3electionpb, v3lockpb}
 use milvus::proto::common::Status;
 use milvus::proto::milvus::BoolResponse;
 
-/// What a call without a result answers.
+/// The reply of a call without a result.
 impl From<()> for Status {
     fn from((): ()) -> Self {
         Status::default()

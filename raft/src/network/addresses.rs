@@ -19,7 +19,7 @@ const FORMER_MAX: usize = 8;
 /// The delay before the next address is tried as well.
 const HEAD_START: Duration = Duration::from_millis(50);
 
-/// See the module.
+/// The current, former and configured addresses of the peers.
 #[derive(Debug, Default)]
 pub(super) struct AddressBook {
     known: RwLock<Known>,
