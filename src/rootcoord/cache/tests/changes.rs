@@ -162,7 +162,7 @@ proptest! {
             fixture.check("a").await;
             let mut ids = BTreeSet::new();
             for change in &changes {
-                ids.extend(NAMES.iter().filter_map(|name| fixture.truth(name)).map(|truth| truth.internal.collection_id));
+                ids.extend(NAMES.iter().filter_map(|name| fixture.truth(name)).map(|row| row.internal.collection_id));
                 fixture.change(change).await;
                 for name in NAMES {
                     fixture.check(name).await;
