@@ -81,7 +81,9 @@ pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejecti
         let binlogs = group.binlogs.iter().map(without_path).collect::<Result<Vec<_>, _>>()?;
         match merged.iter_mut().find(|earlier| earlier.field_id == group.field_id) {
             Some(earlier) => earlier.binlogs.extend(binlogs),
-            None => merged.push(FieldBinlog { binlogs, ..group.clone() }),
+            None => {
+                merged.push(FieldBinlog { field_id: group.field_id, binlogs, child_fields: group.child_fields.clone() })
+            }
         }
     }
     Ok(merged)

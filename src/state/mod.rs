@@ -74,7 +74,7 @@
 //! | 0xd0 | segment               | id i64                      | `Segment`        |
 //! | 0xd1 | segment's files       | segment i64                 | `SegmentFiles`   |
 //! | 0xd2 | collection's segment  | collection, partition, segment i64 | `Present` |
-//! | 0xd3 | vchannel's segment    | vchannel n, state u8, segment i64 | `Present`  |
+//! | 0xd3 | vchannel's segment    | vchannel n, state u8, segment i64 | `Segment`  |
 //! | 0xd4 | checkpoint            | vchannel                    | `Checkpoint`     |
 //! | 0xd5 | segment totals        | collection, partition i64   | `SegmentTotals`  |
 //! | 0xd6 | segment sweep         | collection, partition i64   | `SegmentSweep`   |

@@ -222,6 +222,14 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         self.collect(read, range, limit, |key, row| self.decode(key, row))
     }
 
+    /// Visits all rows whose key starts with `prefix`, in key order.
+    pub fn for_each<P: Key>(&self, read: &dyn Read, prefix: &P, mut visit: impl FnMut(K, V)) -> io::Result<()> {
+        read.scan_prefix(Space::STATE, &self.prefix(prefix), &mut |key, row| {
+            visit(self.decode_key(key)?, self.decode(key, row)?);
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
     /// Returns up to `limit` keys from `from` (inclusive) to `to` (exclusive).
     pub fn keys(&self, read: &dyn Read, from: &K, to: &K, limit: usize) -> io::Result<Vec<K>> {
         let (from, to) = (self.key(from), self.key(to));

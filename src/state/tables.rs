@@ -66,8 +66,9 @@ pub const SEGMENTS: Table<i64, store::Segment> = Table::new(0xd0, "segment");
 pub const SEGMENT_FILES: Table<i64, store::SegmentFiles> = Table::new(0xd1, "segment's files");
 /// Keyed by collection, partition, segment.
 pub const COLLECTION_SEGMENTS: Table<(i64, i64, i64), store::Present> = Table::new(0xd2, "collection's segment");
-/// Keyed by vchannel, `common::SegmentState`, segment.
-pub const CHANNEL_SEGMENTS: Table<(Name, (u8, i64)), store::Present> = Table::new(0xd3, "vchannel's segment");
+/// Keyed by vchannel, `common::SegmentState`, segment. Rows are copies of [`SEGMENTS`], so that one scan reads a
+/// vchannel. Those of growing segments are empty, because these change with every save.
+pub const CHANNEL_SEGMENTS: Table<(Name, (u8, i64)), store::Segment> = Table::new(0xd3, "vchannel's segment");
 /// Keyed by vchannel.
 pub const CHECKPOINTS: Table<String, store::Checkpoint> = Table::new(0xd4, "checkpoint");
 /// Keyed by collection, partition.

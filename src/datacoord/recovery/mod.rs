@@ -41,7 +41,7 @@ pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::
     for vchannel in &collection.vchannels {
         let segments = view.segments().of_channel(vchannel)?;
         let seek = seek_position(view, vchannel, &segments)?;
-        let lists = Lists::of(segments, partitions, |row| covered.has(row))?;
+        let lists = Lists::of(&segments, partitions, |row| covered.has(row))?;
         let begins = lists.deletes.iter().filter_map(|row| row.start_position.clone());
         let delete_checkpoint = begins.min_by_key(|position| position.timestamp).or_else(|| seek.clone());
         let seek_ts = seek.as_ref().map_or(0, |position| position.timestamp);
@@ -56,6 +56,7 @@ pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::
             delete_checkpoint,
             ..data::VchannelInfo::default()
         });
+        found.segments.reserve(lists.flushed.len());
         found.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(outline));
     }
     Ok(found)
@@ -79,7 +80,7 @@ fn channel_recovery(
     };
     let mut foreign = Vec::new();
     let mut dropped = Vec::new();
-    for row in segments.into_iter().filter(|row| !row.importing) {
+    for row in segments.iter().filter(|row| !row.importing) {
         let has_place = row.start_position.is_some() || row.dml_position.is_some();
         match (row.state(), row.level()) {
             (SegmentState::Dropped, _) if has_place => dropped.push(row),
@@ -115,8 +116,8 @@ pub(super) fn current(view: &View<'_>, collection_id: i64, partition: Option<i64
     let mut found = Vec::new();
     for vchannel in &collection.vchannels {
         let segments = view.segments().of_channel(vchannel)?;
-        let lists = Lists::of(segments.clone(), partition.as_slice(), |_| Ok(true))?;
-        found.extend(lists.flushed.into_iter().chain(lists.deletes));
+        let lists = Lists::of(&segments, partition.as_slice(), |_| Ok(true))?;
+        found.extend(lists.flushed.into_iter().chain(lists.deletes).cloned());
         let is_meant = |row: &store::Segment| partition.is_none_or(|partition| row.partition_id == partition);
         let is_added = |row: &store::Segment| {
             let is_sealed = matches!(row.state(), SegmentState::Flushed | SegmentState::Flushing);
@@ -140,30 +141,30 @@ fn seek_position(view: &View<'_>, vchannel: &str, segments: &[store::Segment]) -
     Ok(places.min_by_key(|position| position.timestamp).cloned())
 }
 
-fn ids(rows: &[store::Segment]) -> Vec<i64> {
+fn ids(rows: &[&store::Segment]) -> Vec<i64> {
     rows.iter().map(|row| row.id).collect()
 }
 
 /// Returns the dropped segments whose rows a reader of the log may still meet.
-fn still_listed(dropped: &[store::Segment], now_ms: u64, seek_ts: u64) -> Vec<i64> {
+fn still_listed(dropped: &[&store::Segment], now_ms: u64, seek_ts: u64) -> Vec<i64> {
     let is_listed = |row: &&store::Segment| {
         let end = row.dml_position.as_ref().map_or(0, |position| position.timestamp);
         now_ms.saturating_sub(row.dropped_at_ms) < DROPPED_TOLD_MS || end > seek_ts
     };
-    dropped.iter().filter(is_listed).map(|row| row.id).collect()
+    dropped.iter().copied().filter(is_listed).map(|row| row.id).collect()
 }
 
 /// Returns the fields of a segment that query nodes need to load it.
-fn outline(row: store::Segment) -> data::SegmentInfo {
+fn outline(row: &store::Segment) -> data::SegmentInfo {
     data::SegmentInfo {
         id: row.id,
         collection_id: row.collection_id,
         partition_id: row.partition_id,
-        insert_channel: row.vchannel,
+        insert_channel: row.vchannel.clone(),
         num_of_rows: row.rows,
         level: row.level,
         is_sorted: row.sorted,
-        manifest_path: row.manifest_path,
+        manifest_path: row.manifest_path.clone(),
         ..data::SegmentInfo::default()
     }
 }

@@ -9,28 +9,28 @@ use crate::pb::store;
 
 /// The segments of one vchannel, by how query nodes read them.
 #[derive(Debug, Default)]
-pub(super) struct Lists {
+pub(super) struct Lists<'s> {
     /// Segments to read from the log. They include flushed ones that are not sorted yet.
-    pub growing: Vec<store::Segment>,
+    pub growing: Vec<&'s store::Segment>,
     /// Segments to read from files.
-    pub flushed: Vec<store::Segment>,
+    pub flushed: Vec<&'s store::Segment>,
     /// Segments with deletes, which affect other segments.
-    pub deletes: Vec<store::Segment>,
+    pub deletes: Vec<&'s store::Segment>,
     /// Segments that must not be read.
-    pub dropped: Vec<store::Segment>,
+    pub dropped: Vec<&'s store::Segment>,
 }
 
-impl Lists {
+impl<'s> Lists<'s> {
     /// `segments` contains all segments of the vchannel in any state. An empty `partitions` means all.
     pub(super) fn of(
-        segments: Vec<store::Segment>,
+        segments: &'s [store::Segment],
         partitions: &[i64],
         is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
     ) -> io::Result<Self> {
-        let known: BTreeMap<i64, store::Segment> = segments.into_iter().map(|row| (row.id, row)).collect();
+        let known: Rows<'s> = segments.iter().map(|row| (row.id, row)).collect();
         let (mut lists, mut flushed) = (Lists::default(), BTreeMap::new());
         let mut dropped = BTreeMap::new();
-        for row in known.values() {
+        for row in known.values().copied() {
             let is_asked = partitions.is_empty() || row.partition_id < 0 || partitions.contains(&row.partition_id);
             let has_place = row.start_position.is_some() || row.dml_position.is_some();
             if !is_asked || !has_place || row.importing || (row.invisible && row.created_by_compaction) {
@@ -41,18 +41,18 @@ impl Lists {
                     dropped.insert(row.id, row);
                 }
                 (SegmentState::Flushed | SegmentState::Flushing, _) if row.invisible => {
-                    lists.growing.push(row.clone());
+                    lists.growing.push(row);
                 }
-                (SegmentState::Flushed | SegmentState::Flushing, SegmentLevel::L0) => lists.deletes.push(row.clone()),
+                (SegmentState::Flushed | SegmentState::Flushing, SegmentLevel::L0) => lists.deletes.push(row),
                 (SegmentState::Flushed | SegmentState::Flushing, _) => {
                     flushed.insert(row.id, row);
                 }
-                _ => lists.growing.push(row.clone()),
+                _ => lists.growing.push(row),
             }
         }
         restore_inputs(&known, &mut flushed, &mut dropped, is_indexed)?;
-        lists.flushed = flushed.into_values().cloned().collect();
-        lists.dropped = dropped.into_values().cloned().collect();
+        lists.flushed = flushed.into_values().collect();
+        lists.dropped = dropped.into_values().collect();
         Ok(lists)
     }
 }
@@ -61,16 +61,17 @@ type Rows<'s> = BTreeMap<i64, &'s store::Segment>;
 
 /// Replaces compacted segments that are not ready by their inputs.
 fn restore_inputs<'s>(
-    known: &'s BTreeMap<i64, store::Segment>,
+    known: &Rows<'s>,
     flushed: &mut Rows<'s>,
     dropped: &mut Rows<'s>,
     is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
 ) -> io::Result<()> {
     loop {
         let mut changed = false;
-        let made: Vec<_> = flushed.values().copied().filter(|row| !row.compaction_from.is_empty()).collect();
+        let has_inputs = |row: &&store::Segment| row.compaction_from.iter().any(|id| known.contains_key(id));
+        let made: Vec<_> = flushed.values().copied().filter(has_inputs).collect();
         for row in made {
-            let parents: Vec<_> = row.compaction_from.iter().map(|id| known.get(id)).collect();
+            let parents: Vec<_> = row.compaction_from.iter().map(|id| known.get(id).copied()).collect();
             // Inputs that are deleted, or that were never searched, cannot replace the segment.
             let is_alone = parents.iter().any(|parent| parent.is_none_or(|parent| parent.invisible));
             if !has_ancestor(known, row, flushed) && (is_alone || is_indexed(row)?) {
@@ -91,7 +92,7 @@ fn restore_inputs<'s>(
 }
 
 /// Whether `among` contains a direct or indirect input of the segment, which holds the same rows.
-fn has_ancestor(known: &BTreeMap<i64, store::Segment>, row: &store::Segment, among: &Rows<'_>) -> bool {
+fn has_ancestor(known: &Rows<'_>, row: &store::Segment, among: &Rows<'_>) -> bool {
     let mut open: Vec<i64> = row.compaction_from.clone();
     let mut seen = BTreeSet::new();
     while let Some(id) = open.pop() {

@@ -5,35 +5,44 @@ use std::io;
 
 use roost_raft::kv::Read;
 
+use super::totals;
 use crate::pb::common::IndexState;
 use crate::pb::store;
 use crate::state::index;
 use crate::state::limits::MIN_INDEXED_ROWS;
 use crate::state::schema::is_vector_field;
-use crate::state::tables::{COLLECTIONS, SEGMENT_INDEXES};
+use crate::state::tables::{COLLECTIONS, FLUSHED_TOTALS, INDEX_TOTALS, SEGMENT_INDEXES};
 
 /// The indexes that each segment of a collection needs.
 pub struct Covered<'a> {
     read: &'a dyn Read,
     /// The index of each vector field. `None` if a field has no index, so that no segment is covered.
     indexes: Option<Vec<i64>>,
+    /// The totals show that every flushed segment has these indexes, so that none has to be looked up.
+    is_complete: bool,
 }
 
 impl<'a> Covered<'a> {
     pub fn of(read: &'a dyn Read, collection_id: i64) -> io::Result<Self> {
         let Some(collection) = COLLECTIONS.get(read, &collection_id)? else {
-            return Ok(Covered { read, indexes: None });
+            return Ok(Covered { read, indexes: None, is_complete: false });
         };
         let present = index::of_collection(read, collection_id)?;
         let schema = collection.decoded_schema()?;
         let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
         let vectors = schema.fields.iter().chain(members).filter(|field| is_vector_field(field));
         let of_field = |id: i64| present.iter().find(|index| index.field_id == id).map(|index| index.id);
-        Ok(Covered { read, indexes: vectors.map(|field| of_field(field.field_id)).collect() })
+        let indexes: Option<Vec<i64>> = vectors.map(|field| of_field(field.field_id)).collect();
+        let flushed = FLUSHED_TOTALS.get_or_default(read, &collection_id)?.segments;
+        let mut is_complete = indexes.is_some() && flushed > 0;
+        for index in indexes.iter().flatten() {
+            is_complete &= INDEX_TOTALS.get_or_default(read, &(collection_id, *index))?.finished_segments == flushed;
+        }
+        Ok(Covered { read, indexes, is_complete })
     }
 
     pub fn has(&self, segment: &store::Segment) -> io::Result<bool> {
-        if segment.sorted && segment.rows < MIN_INDEXED_ROWS {
+        if (segment.sorted && segment.rows < MIN_INDEXED_ROWS) || (self.is_complete && totals::counts(segment)) {
             return Ok(true);
         }
         let Some(indexes) = &self.indexes else { return Ok(false) };

@@ -8,9 +8,7 @@ use roost_raft::kv::Read;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::import::ImportView;
-use crate::state::segment::state_key;
-use crate::state::table::Name;
-use crate::state::tables::{CHANNEL_SEGMENTS, SEGMENTS};
+use crate::state::segment::SegmentView;
 
 /// Whether rows deleted by `inputs`, which are level 0 segments of one partition, may still be outside of flushed
 /// segments. The deletes must then wait, or they would be lost.
@@ -21,7 +19,7 @@ pub(super) fn must_wait(read: &dyn Read, inputs: &[store::Segment]) -> io::Resul
         return Ok(true);
     }
     for state in [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing] {
-        if !concerned(read, inputs, state, &[])?.is_empty() {
+        if !concerned(read, inputs, state)?.is_empty() {
             return Ok(true);
         }
     }
@@ -34,7 +32,7 @@ pub(super) fn targets(read: &dyn Read, inputs: &[store::Segment]) -> io::Result<
     if must_wait(read, inputs)? {
         return Ok(None);
     }
-    let flushed = concerned(read, inputs, SegmentState::Flushed, &[])?;
+    let flushed = concerned(read, inputs, SegmentState::Flushed)?;
     // Imported rows may still be replaced as a whole.
     if flushed.iter().any(|row| row.importing) {
         return Ok(None);
@@ -44,32 +42,20 @@ pub(super) fn targets(read: &dyn Read, inputs: &[store::Segment]) -> io::Result<
 
 /// Whether no other segments than these earlier targets may contain deleted rows by now.
 pub(super) fn are_complete(read: &dyn Read, inputs: &[store::Segment], targets: &[i64]) -> io::Result<bool> {
-    Ok(!must_wait(read, inputs)? && concerned(read, inputs, SegmentState::Flushed, targets)?.is_empty())
+    let is_known = |row: &store::Segment| targets.binary_search(&row.id).is_ok();
+    Ok(!must_wait(read, inputs)? && concerned(read, inputs, SegmentState::Flushed)?.iter().all(is_known))
 }
 
-/// Returns the segments in this state with rows that are older than the last delete. Skips the `known` ones without
-/// reading them. These are in the order of their ids.
-fn concerned(
-    read: &dyn Read,
-    inputs: &[store::Segment],
-    state: SegmentState,
-    known: &[i64],
-) -> io::Result<Vec<store::Segment>> {
+/// Returns the segments in this state with rows that are older than the last delete.
+fn concerned(read: &dyn Read, inputs: &[store::Segment], state: SegmentState) -> io::Result<Vec<store::Segment>> {
     let Some(first) = inputs.first() else { return Ok(Vec::new()) };
     let last_ts = last_ts(inputs);
-    let prefix = (Name::from(first.vchannel.clone()), state_key(state));
-    let mut found = Vec::new();
-    for ((_, (_, id)), _) in CHANNEL_SEGMENTS.page(read, &prefix, None, usize::MAX)? {
-        if known.binary_search(&id).is_ok() {
-            continue;
-        }
-        let row = SEGMENTS.get(read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
+    let mut found = SegmentView::new(read).of_channel_in(&first.vchannel, state)?;
+    found.retain(|row| {
         let begin = row.start_position.as_ref().map_or(0, |position| position.timestamp);
         let is_there = first.partition_id < 0 || row.partition_id == first.partition_id;
-        if is_there && row.level() != SegmentLevel::L0 && begin < last_ts {
-            found.push(row);
-        }
-    }
+        is_there && row.level() != SegmentLevel::L0 && begin < last_ts
+    });
     Ok(found)
 }
 

@@ -34,5 +34,5 @@ pub use order::OrderCompaction;
 pub use outcome::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
 pub use queue::{GIVEN, SORTS, place_of};
 pub(super) use starts::index_created;
-pub(super) use totals::segment_written;
+pub(super) use totals::{put as put_index, segment_written};
 pub use view::BuildView;

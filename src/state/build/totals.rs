@@ -37,12 +37,12 @@ pub(in crate::state) fn segment_written(
 }
 
 /// Whether the segment counts. Level 0 has only deletes.
-fn counts(segment: &store::Segment) -> bool {
+pub(super) fn counts(segment: &store::Segment) -> bool {
     segment.state() == SegmentState::Flushed && segment.level() != SegmentLevel::L0
 }
 
 /// Writes the row of a live segment's index.
-pub(super) fn put(txn: &mut Txn<'_>, new: &store::SegmentIndex) -> io::Result<()> {
+pub(in crate::state) fn put(txn: &mut Txn<'_>, new: &store::SegmentIndex) -> io::Result<()> {
     let key = (new.segment_id, new.index_id);
     if let Some(old) = SEGMENT_INDEXES.get(txn, &key)? {
         count(txn, &old, -1)?;

@@ -24,6 +24,7 @@ pub use channel::{SaveCheckpoints, collection_of, is_dropped};
 pub(super) use channel::{begin_channel, delete_channel, drop_some};
 pub use files::{FilesChange, GroupChange};
 pub use read::SegmentView;
+pub use rows::insert;
 pub(super) use rows::{drop_one, remove, save_files, write};
 pub use save::SaveSegment;
 pub use sweep::SetState;

@@ -8,13 +8,10 @@ use super::{rows, state_key};
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
-use crate::state::table::Name;
+use crate::state::table::{Key, Name};
 use crate::state::tables::{
     CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, SEGMENTS, TRUNCATIONS,
 };
-
-/// The key of a segment among those of its vchannel.
-type Place = (Name, (u8, i64));
 
 /// Number of keys that are read at once.
 const PAGE: usize = 1024;
@@ -62,13 +59,13 @@ impl<'a> SegmentView<'a> {
     /// Returns all segments of a vchannel, including dropped ones, without their files.
     pub fn of_channel(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
         let prefix = Name::from(vchannel.to_owned());
-        self.by_channel(|after| CHANNEL_SEGMENTS.page(self.read, &prefix, after, PAGE))
+        self.by_channel(&prefix)
     }
 
     /// Returns the segments of a vchannel that are in one state.
     pub fn of_channel_in(&self, vchannel: &str, state: SegmentState) -> io::Result<Vec<store::Segment>> {
         let prefix = (Name::from(vchannel.to_owned()), state_key(state));
-        self.by_channel(|after| CHANNEL_SEGMENTS.page(self.read, &prefix, after, PAGE))
+        self.by_channel(&prefix)
     }
 
     /// Returns the checkpoint of a vchannel.
@@ -132,20 +129,18 @@ impl<'a> SegmentView<'a> {
         Ok(found)
     }
 
-    fn by_channel(
-        &self,
-        page: impl Fn(Option<&Place>) -> io::Result<Vec<(Place, store::Present)>>,
-    ) -> io::Result<Vec<store::Segment>> {
-        let mut found = Vec::new();
-        let mut after = None;
-        loop {
-            let next = page(after.as_ref())?;
-            let Some((last, _)) = next.last() else { return Ok(found) };
-            after = Some(last.clone());
-            for ((_, (_, id)), _) in next {
-                found.push(self.existing(id)?);
+    fn by_channel(&self, prefix: &impl Key) -> io::Result<Vec<store::Segment>> {
+        let (mut found, mut growing) = (Vec::new(), Vec::new());
+        CHANNEL_SEGMENTS.for_each(self.read, prefix, |(_, (_, id)), copy| {
+            if copy.id != id {
+                growing.push((found.len(), id));
             }
+            found.push(copy);
+        })?;
+        for (place, id) in growing {
+            found[place] = self.existing(id)?;
         }
+        Ok(found)
     }
 
     fn existing(&self, id: i64) -> io::Result<store::Segment> {

@@ -33,13 +33,18 @@ pub(in crate::state) fn write(txn: &mut Txn<'_>, row: &store::Segment) -> io::Re
     build::segment_written(txn, old.as_ref(), row)?;
     count(txn, old.as_ref(), Some(row))?;
     let (by_channel, by_collection) = (by_channel(row), by_collection(row));
-    if let Some(old) = &old
-        && (self::by_channel(old) != by_channel || self::by_collection(old) != by_collection)
-    {
-        unlist(txn, old);
+    let is_listed =
+        |old: &store::Segment| self::by_channel(old) == by_channel && self::by_collection(old) == by_collection;
+    if !old.as_ref().is_some_and(is_listed) {
+        if let Some(old) = &old {
+            unlist(txn, old);
+        }
+        CHANNEL_SEGMENTS.put(txn, &by_channel, &store::Segment::default());
+        COLLECTION_SEGMENTS.put(txn, &by_collection, &store::Present {});
     }
-    CHANNEL_SEGMENTS.put(txn, &by_channel, &store::Present {});
-    COLLECTION_SEGMENTS.put(txn, &by_collection, &store::Present {});
+    if row.state() != SegmentState::Growing {
+        CHANNEL_SEGMENTS.put(txn, &by_channel, row);
+    }
     SEGMENTS.put(txn, &row.id, row);
     Ok(())
 }
@@ -66,6 +71,19 @@ pub(in crate::state) fn save_files(
     write(ctx.txn, &row)?;
     changed(ctx, row.collection_id);
     Ok(row)
+}
+
+/// Writes a finished segment with its files and indexes, and queues no work. For programs that prepare a state outside
+/// the log.
+pub fn insert(
+    txn: &mut Txn<'_>,
+    row: &store::Segment,
+    files: &store::SegmentFiles,
+    indexes: &[store::SegmentIndex],
+) -> io::Result<()> {
+    SEGMENT_FILES.put(txn, &row.id, files);
+    write(txn, row)?;
+    indexes.iter().try_for_each(|index| build::put_index(txn, index))
 }
 
 /// Drops a live segment. Its record and files stay until they are collected.

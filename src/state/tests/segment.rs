@@ -96,8 +96,14 @@ impl Cluster {
         assert_eq!(self.run(SegmentCommand::Checkpoints(command)), Ok(SegmentReply::Done));
     }
 
+    /// Returns a segment, and checks that its vchannel lists the same row, once.
     fn segment(&self, id: i64) -> store::Segment {
-        self.world.view().segments().get(id).unwrap().unwrap()
+        let segments = self.world.view().segments();
+        let row = segments.get(id).unwrap().unwrap();
+        let mut listed = segments.of_channel(&row.vchannel).unwrap();
+        listed.retain(|copy| copy.id == id);
+        assert_eq!(listed, std::slice::from_ref(&row));
+        row
     }
 
     fn rows(&self) -> i64 {

@@ -169,7 +169,7 @@ impl Bench {
         let state = u8::try_from(i32::from(SegmentState::Flushed)).unwrap();
         self.replica.write(|txn| {
             tables::SEGMENTS.put(txn, &id, &row);
-            tables::CHANNEL_SEGMENTS.put(txn, &(vchannel.into(), (state, id)), &store::Present {});
+            tables::CHANNEL_SEGMENTS.put(txn, &(vchannel.into(), (state, id)), &row);
             vec![Event::SegmentsChanged { collection_id: self.collection.id }]
         });
     }
