@@ -6,6 +6,7 @@ mod address;
 mod args;
 mod balance;
 mod broadcast;
+mod compaction;
 mod error;
 mod layers;
 mod milvus;
@@ -29,6 +30,7 @@ pub use address::HostPort;
 pub use args::Args;
 pub use balance::{BALANCER_POLICIES, Settings, Weights};
 pub use broadcast::Broadcast;
+pub use compaction::Compaction;
 pub use error::{ConfigError, Problem};
 pub use milvus::{Milvus, Names};
 pub use network::Network;
@@ -93,6 +95,9 @@ pub struct Config {
     /// The storage for the files of Milvus' nodes.
     #[serde(deserialize_with = "sections::or_default")]
     pub object_storage: ObjectStorage,
+    /// Merges of segments.
+    #[serde(deserialize_with = "sections::or_default")]
+    pub compaction: Compaction,
     /// Users, roles and grants.
     #[serde(deserialize_with = "sections::or_default")]
     pub security: Security,

@@ -248,6 +248,7 @@ fn sizes_windows_limits_and_levels_are_sane() {
     assert_refused("quota: { collect_interval_ms: 1 }", &["quota.collect_interval_ms: 1 must be from 100"]);
     assert_refused("quota: { flush: { partition: 1 } }", &["unknown field `partition`"]);
     assert_refused("broadcast: { sweep_interval_ms: 1 }", &["broadcast.sweep_interval_ms: 1 must be from 100"]);
+    assert_refused("compaction: { segment_bytes: 1024 }", &["compaction.segment_bytes: 1024 must be from 1048576"]);
     let kept = "broadcast: { tombstone_max_count: 70000 }";
     assert_refused(kept, &["broadcast.tombstone_max_count: 70000 must be at most 65536"]);
     assert_refused("log: { level: 'roost=loud' }", &["log.level: `roost=loud` is not a level"]);

@@ -70,7 +70,7 @@ impl Config {
         self.milvus.check(&mut found);
         self.check_streaming(&mut found);
         self.check_broadcast(&mut found);
-        for (key, reason) in self.object_storage.faults() {
+        for (key, reason) in self.object_storage.faults().into_iter().chain(self.compaction.faults()) {
             found.check(false, key, || reason);
         }
         self.check_security(&mut found);

@@ -35,6 +35,7 @@ mod work;
 
 use std::sync::Arc;
 
+use prometheus_client::registry::Registry;
 use tonic::service::Routes;
 
 use crate::admin::operations::Operations;
@@ -87,5 +88,9 @@ impl Component for DataCoord {
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         let (replica, proposer) = (self.logs.service.replica.clone(), self.logs.proposer.clone());
         vec![self.works.clone(), Arc::new(segments::Sweeper { replica, proposer })]
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        self.works.rounds.register(registry);
     }
 }

@@ -18,12 +18,11 @@ use crate::cluster::peers::Peers;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::Relay;
 use crate::cluster::replica::Replica;
-use crate::config::{self, Config, Network, Quota, Security};
+use crate::config::{Config, Network, Quota, Security};
 use crate::datacoord::{DataCoord, WorkTask};
 use crate::dataplane::{DataPlane, Proxies};
 use crate::etcd::HistoryTask;
 use crate::gateway::Gateway;
-use crate::limits::Limits;
 use crate::nodes::proxy::Place;
 use crate::nodes::{AddresseeLayer, SessionService, SessionTask, WorkerGauges, WorkerHub};
 use crate::pb::admin::admin_server::AdminServer;
@@ -119,17 +118,12 @@ pub struct Node {
 
 impl Node {
     /// `boot` is the number of this start.
-    #[allow(clippy::too_many_arguments, reason = "parts of the configuration, each with a type of its own")]
     pub fn new(
         replica: Arc<dyn Replica>,
         access: Access,
         oracle: OracleSettings,
         etcd: EtcdSettings,
-        limits: Limits,
-        caching: config::Cache,
-        streaming: config::Streaming,
-        broadcast: config::Broadcast,
-        storage: config::ObjectStorage,
+        config: &Config,
         boot: u64,
         metrics: Arc<Metrics>,
     ) -> Result<Self, prost::DecodeError> {
@@ -140,11 +134,12 @@ impl Node {
         let (departed, board) = (Arc::<DroppedNames>::default(), Arc::<ProxyStatuses>::default());
         let broadcasts = Arc::<BroadcastProgress>::default();
         let followers = CatalogFollowers::new(replica.clone(), broadcasts.clone(), board.clone());
-        let metastore =
-            Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), limits).followed_by(followers);
-        let storage = Arc::new(storage);
+        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), config.limits.clone())
+            .followed_by(followers);
+        let storage = Arc::new(config.object_storage.clone());
         let (cluster, quota) = (etcd.names.cluster.clone(), access.quota.clone());
-        let works = WorkTask::new(replica.clone(), proposer.clone(), cluster, storage.clone(), quota);
+        let works =
+            WorkTask::new(replica.clone(), proposer.clone(), cluster, storage.clone(), quota, config.compaction);
         let serving =
             ServingTask::new(replica.clone(), proposer.clone(), &etcd.root_path, &etcd.names.cluster, storage.root());
         let operations = Operations::new(replica.clone());
@@ -153,7 +148,7 @@ impl Node {
         let quota = access.quota.clone();
         let quota_reports =
             QuotaReports::new(metastore.clone(), replica.clone(), quota, board.clone(), node_loads.clone());
-        let cache = MetadataCache::new(replica.clone(), &caching);
+        let cache = MetadataCache::new(replica.clone(), &config.cache);
         metrics.register(|registry| registry.register_collector(Box::new(CacheGauges(cache.clone()))));
         let catalog = Catalog::new(metastore.clone(), cache.clone());
         let hasher = Hasher::new(access.security.bcrypt_cost);
@@ -188,7 +183,7 @@ impl Node {
             proposer.clone(),
             metastore.clone(),
             broadcasts,
-            broadcast,
+            config.broadcast,
             etcd.names.cluster.clone(),
             &metrics,
         );
@@ -198,7 +193,7 @@ impl Node {
             relay.clone(),
             metastore.clone(),
             loads.clone(),
-            streaming,
+            config.streaming.clone(),
             etcd.names.channels.clone(),
             &broadcast,
         );

@@ -104,12 +104,8 @@ async fn serve(config: &Config) -> Result<(), Error> {
     let settings =
         OracleSettings { window_ms: config.tso.window_ms, max_clock_ahead_ms: config.tso.max_clock_ahead_ms };
     let replica = Arc::new(HostReplica::new(host.clone()));
-    let (etcd, limits) = (EtcdSettings::of(config), config.limits.clone());
-    let (caching, streaming, broadcast) = (config.cache.clone(), config.streaming.clone(), config.broadcast);
-    let storage = config.object_storage.clone();
-    let node =
-        Node::new(replica, access, settings, etcd, limits, caching, streaming, broadcast, storage, boot, metrics)?
-            .with_settings(config.shown());
+    let node = Node::new(replica, access, settings, EtcdSettings::of(config), config, boot, metrics)?
+        .with_settings(config.shown());
     node.metrics.register(|registry| registry.register_collector(Box::new(OracleGauges(node.oracle.clone()))));
     let own = member(&config.this_member());
     let operated = Arc::new(HostNode::new(host.clone(), node.oracle.clone(), own.clone()));

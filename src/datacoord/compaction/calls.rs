@@ -118,11 +118,12 @@ impl DataCoord {
         may_be_answered: bool,
     ) -> Result<Next, CallError> {
         let (request, wanted) = (call.request, wanted.clone());
+        let settings = self.works.compaction;
         let read = move |view: &View<'_>| {
             if may_be_answered && let Some(reply) = view.answered(request)? {
                 return Ok(Next::Answered(reply));
             }
-            let known = read::collection(view, collection_id)?;
+            let known = read::collection(view, collection_id, settings)?;
             Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted)).transpose()?.unwrap_or_default()))
         };
         self.metastore.list(call, read).await

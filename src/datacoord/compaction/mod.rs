@@ -3,10 +3,11 @@
 //!
 //! - `picture`: what the policies know about segments; `read`: reads it from the replicated state;
 //! - `policy`: decides what is compacted; `planner`: orders it while this node leads;
-//! - `changes`: which collections have changed; `calls`: requests of users.
+//! - `changes`: which collections have changed; `calls`: requests of users; `metrics`: the planner's rounds.
 
 mod calls;
 mod changes;
+mod metrics;
 mod picture;
 mod planner;
 mod policy;
@@ -17,11 +18,12 @@ mod tests;
 use std::sync::Arc;
 
 use super::work::drive::Shared;
+use crate::config::Compaction;
 use crate::pb::store::WorkKind;
 use crate::state::build::OrderCompaction;
 use changes::Changes;
+pub(super) use metrics::RoundMetrics;
 use planner::Planner;
-use policy::Settings;
 
 /// Maximum number of compactions in one log entry.
 const ORDERS_AT_ONCE: usize = 64;
@@ -32,11 +34,11 @@ const INPUTS_AT_ONCE: usize = 512;
 const DELETES_COUNT_MIN: usize = 64;
 
 /// Plans compactions while this node leads.
-pub(super) async fn plan(shared: &Arc<Shared>) {
+pub(super) async fn plan(shared: &Arc<Shared>, settings: Compaction, metrics: RoundMetrics) {
     let (changes, events) = (Changes::default(), shared.replica.events());
     tokio::select! {
         () = changes.listen(events) => {}
-        () = Planner::new(shared.clone(), Settings::default()).run(&changes) => {}
+        () = Planner::new(shared.clone(), settings, metrics).run(&changes) => {}
     }
 }
 

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::changes::{Changed, Changes};
 use super::picture::Collection;
-use super::policy::{self, Settings};
-use super::{portions, read};
+use super::{RoundMetrics, policy, portions, read};
 use crate::cluster::call_error::CallError;
 use crate::cluster::replica::Replica;
+use crate::config::Compaction;
 use crate::datacoord::work::drive::Shared;
 use crate::state::build::OrderCompaction;
 use crate::state::{BuildCommand, Command, View};
@@ -26,12 +26,12 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Time between two rounds over collections with level 0 segments (Milvus:
 /// dataCoord.compaction.levelzero.triggerInterval).
 const DELETES_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two rounds over all collections (Milvus: dataCoord.compaction.mix.triggerInterval).
-const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a segment is not ordered again. If its compaction has failed, the next attempt may fail as well.
 const ORDER_PAUSE: Duration = Duration::from_secs(60);
-/// Reads and plans for longer are interrupted, so that others get their turn.
-const TURN_MAX: Duration = Duration::from_millis(10);
+/// The planner pauses after it has read or planned for this time, so that requests hardly wait for it.
+const TURN: Duration = Duration::from_micros(500);
+/// Maximum time spent on reads in one look. If many collections change, they are read in turn over several looks.
+const READING_MAX: Duration = Duration::from_millis(100);
 /// A collection is not read again for this multiple of the time that the last read took.
 const REST_FACTOR: u32 = 20;
 /// The number of segments that are rewritten for their format in one interval (Milvus:
@@ -42,12 +42,15 @@ const UPGRADE_INTERVAL: Duration = Duration::from_secs(120);
 /// The leader's knowledge of all collections with segments.
 pub(super) struct Planner {
     shared: Arc<Shared>,
-    settings: Settings,
+    settings: Compaction,
+    metrics: RoundMetrics,
     known: BTreeMap<i64, Known>,
     /// All collections must be read.
     knows_nothing: bool,
     /// Collections that must be read.
     unread: BTreeSet<i64>,
+    /// The collection that was read last.
+    last_read: i64,
     /// Segments that were ordered recently, with their collection.
     ordered: HashMap<i64, (Instant, i64)>,
     deletes_after: Instant,
@@ -69,17 +72,19 @@ struct Known {
 type Found = (i64, Option<Collection>, Duration);
 
 impl Planner {
-    pub(super) fn new(shared: Arc<Shared>, settings: Settings) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, settings: Compaction, metrics: RoundMetrics) -> Self {
         let now = Instant::now();
         Planner {
             shared,
             settings,
+            metrics,
             known: BTreeMap::new(),
             knows_nothing: true,
             unread: BTreeSet::new(),
+            last_read: 0,
             ordered: HashMap::new(),
             deletes_after: now + DELETES_INTERVAL,
-            round_after: now + ROUND_INTERVAL,
+            round_after: now + Duration::from_millis(settings.interval_ms),
             upgrades_after: now,
         }
     }
@@ -107,17 +112,22 @@ impl Planner {
         let is_round = now >= self.round_after;
         let is_deletes_round = now >= self.deletes_after;
         if is_round {
-            self.round_after = now + ROUND_INTERVAL;
-            self.forget_orders(now);
+            self.round_after = now + Duration::from_millis(self.settings.interval_ms);
         }
         if is_deletes_round {
             self.deletes_after = now + DELETES_INTERVAL;
+            self.forget_orders(now);
         }
-        self.round(|known| {
-            let has_settled = known.plan_at.is_some_and(|plan_at| plan_at <= now);
-            is_round || has_settled || (is_deletes_round && known.collection.has_deletes())
-        })
-        .await?;
+        let started = time::Instant::now();
+        let segments = self
+            .round(|known| {
+                let has_settled = known.plan_at.is_some_and(|plan_at| plan_at <= now);
+                is_round || has_settled || (is_deletes_round && known.collection.has_deletes())
+            })
+            .await?;
+        if is_round {
+            self.metrics.record(started.elapsed(), segments);
+        }
         self.upgrade(now).await
     }
 
@@ -132,23 +142,25 @@ impl Planner {
         let now = Instant::now();
         let is_ready = |id: &&i64| self.known.get(id).is_none_or(|known| known.rests_until <= now);
         let mut left: Vec<i64> = self.unread.iter().filter(is_ready).copied().collect();
-        while !left.is_empty() {
-            let started = time::Instant::now();
+        let next = left.partition_point(|id| *id <= self.last_read);
+        left.rotate_left(next);
+        left.reverse();
+        let settings = self.settings;
+        let mut spent = Duration::ZERO;
+        while !left.is_empty() && spent < READING_MAX {
             let reading = move |view: &View<'_>| {
-                let found = read_some(view, &mut left)?;
+                let found = read_some(view, &mut left, settings)?;
                 Ok((found, left))
             };
             let (found, rest) = blocking(&self.shared.replica, reading).await?;
             left = rest;
-            let took = started.elapsed();
             for (id, collection, took) in found {
+                spent += took;
+                self.last_read = id;
                 self.unread.remove(&id);
                 self.learn(id, collection, took);
             }
-            if !left.is_empty() {
-                // Leaves at least half of the time to others.
-                tokio::time::sleep(took).await;
-            }
+            tokio::time::sleep(TURN).await;
         }
         Ok(())
     }
@@ -165,29 +177,32 @@ impl Planner {
         self.known.insert(id, Known { collection, rests_until, plan_at, is_outdated: false });
     }
 
-    /// Orders what is due in the remembered collections.
-    async fn round(&mut self, is_meant: impl Fn(&Known) -> bool) -> Result<(), CallError> {
+    /// Orders what is due in the remembered collections, and returns the number of their segments.
+    async fn round(&mut self, is_meant: impl Fn(&Known) -> bool) -> Result<usize, CallError> {
         let now_ms = View::new(self.shared.replica.view()?.as_ref()).clock_ms()?;
         let meant = self.known.iter().filter(|(_, known)| !known.is_outdated && is_meant(known));
         let ids: Vec<i64> = meant.map(|(id, _)| *id).collect();
         let (mut orders, mut turn) = (Vec::new(), time::Instant::now());
+        let mut segments = 0;
         for id in ids {
             if let Some(known) = self.known.get_mut(&id) {
                 known.plan_at = None;
+                segments += known.collection.groups().map(|group| group.segments.len()).sum::<usize>();
                 orders.extend(policy::due(&known.collection, self.settings, now_ms));
             }
-            if turn.elapsed() > TURN_MAX {
+            if turn.elapsed() > TURN {
                 self.order(std::mem::take(&mut orders)).await?;
-                tokio::task::yield_now().await;
+                tokio::time::sleep(TURN).await;
                 turn = time::Instant::now();
             }
         }
-        self.order(orders).await
+        self.order(orders).await?;
+        Ok(segments)
     }
 
     /// Rewrites a few segments whose files have an older format.
     async fn upgrade(&mut self, now: Instant) -> Result<(), CallError> {
-        if !self.settings.upgrading || now < self.upgrades_after {
+        if !self.settings.storage_upgrade || now < self.upgrades_after {
             return Ok(());
         }
         self.upgrades_after = now + UPGRADE_INTERVAL;
@@ -229,13 +244,13 @@ impl Planner {
 }
 
 /// Reads collections from the end of a list, for a short time.
-fn read_some(view: &View<'_>, ids: &mut Vec<i64>) -> io::Result<Vec<Found>> {
+fn read_some(view: &View<'_>, ids: &mut Vec<i64>, settings: Compaction) -> io::Result<Vec<Found>> {
     let (started, mut found) = (time::Instant::now(), Vec::new());
-    while started.elapsed() < TURN_MAX
+    while started.elapsed() < TURN
         && let Some(id) = ids.pop()
     {
         let begun = time::Instant::now();
-        let collection = read::collection(view, id)?;
+        let collection = read::collection(view, id, settings)?;
         found.push((id, collection, begun.elapsed()));
     }
     Ok(found)

@@ -5,6 +5,7 @@ use std::io;
 
 use super::picture::{Channel, ClusteringKey, Collection, Deletes, Group, NEVER, Segment};
 use super::policy::USELESS_PERCENT;
+use crate::config::Compaction;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::msg::MsgPosition;
@@ -18,10 +19,6 @@ use crate::state::{View, physical_ms, switch};
 const AUTOMATIC: &str = "collection.autocompaction.enabled";
 const TRUNCATING: &str = "collection.on.truncating";
 const TTL: &str = "collection.ttl.seconds";
-/// The size of a full segment (Milvus: dataCoord.segment.maxSize).
-const FULL_BYTES: u64 = 1 << 30;
-/// The same if all vectors have an index on disk (Milvus: dataCoord.segment.diskSegmentMaxSize).
-const FULL_BYTES_ON_DISK: u64 = 2 << 30;
 const DISK_INDEX: &str = "DISKANN";
 /// A segment is rewritten if it has more bytes of expired rows (Milvus:
 /// dataCoord.compaction.single.expiredlog.maxsize).
@@ -33,7 +30,7 @@ const UNSAVED: [SegmentState; 4] =
     [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing];
 
 /// Returns `None` if the collection does not exist.
-pub(super) fn collection(view: &View<'_>, id: i64) -> io::Result<Option<Collection>> {
+pub(super) fn collection(view: &View<'_>, id: i64, settings: Compaction) -> io::Result<Option<Collection>> {
     let Some(row) = view.collection_by_id(id)? else { return Ok(None) };
     let (schema, indexes) = (row.decoded_schema()?, view.indexes(id)?);
     let property = |key: &str| row.properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str());
@@ -46,7 +43,7 @@ pub(super) fn collection(view: &View<'_>, id: i64) -> io::Result<Option<Collecti
         automatic: is_on(AUTOMATIC).unwrap_or(true) && !is_on(TRUNCATING).unwrap_or(false),
         indexed: vectors(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         key: clustering_key(&schema),
-        full_bytes: full_bytes(&schema, &indexes),
+        full_bytes: full_bytes(&schema, &indexes, settings),
         channels: row.vchannels.iter().map(|vchannel| reader.channel(vchannel)).collect::<io::Result<_>>()?,
     }))
 }
@@ -70,13 +67,13 @@ fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {
     }
 }
 
-fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index]) -> u64 {
+fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: Compaction) -> u64 {
     let mut dense = vectors(schema).filter(|field| type_of(field) != DataType::SparseFloatVector).peekable();
     let is_on_disk = |field: &FieldSchema| {
         let mut own = indexes.iter().filter(|index| index.field_id == field.field_id);
         own.any(|index| index.param("index_type") == Some(DISK_INDEX))
     };
-    if dense.peek().is_some() && dense.all(is_on_disk) { FULL_BYTES_ON_DISK } else { FULL_BYTES }
+    if dense.peek().is_some() && dense.all(is_on_disk) { settings.disk_segment_bytes } else { settings.segment_bytes }
 }
 
 struct Reader<'v> {

@@ -23,6 +23,7 @@ struct Solo {
     replica: Arc<SoloReplica>,
     proposer: Arc<Proposer>,
     collection: store::Collection,
+    settings: Compaction,
 }
 
 /// Returns a node that leads term 1, with a collection that has an index.
@@ -32,7 +33,8 @@ async fn solo() -> Solo {
     let proposer = Proposer::new(replica.clone(), clock.clone());
     clock.settled_for(1);
     replica.lead(1);
-    let mut solo = Solo { replica, proposer, collection: store::Collection::default() };
+    let mut solo =
+        Solo { replica, proposer, collection: store::Collection::default(), settings: Compaction::default() };
     let Reply::CollectionCreated { collection_id, .. } =
         solo.run(Command::CreateCollection(create_collection("", "c"))).await
     else {
@@ -72,7 +74,7 @@ impl Solo {
 
     fn read(&self) -> Collection {
         let view = self.replica.view().unwrap();
-        read::collection(&View::new(view.as_ref()), self.collection.id).unwrap().unwrap()
+        read::collection(&View::new(view.as_ref()), self.collection.id, self.settings).unwrap().unwrap()
     }
 
     fn compactions(&self) -> Vec<(WorkKind, Vec<i64>)> {
@@ -105,7 +107,8 @@ impl Solo {
             quota: Arc::default(),
             term: 1,
         });
-        tokio::spawn(async move { plan(&shared).await })
+        let settings = self.settings;
+        tokio::spawn(async move { plan(&shared, settings, RoundMetrics::default()).await })
     }
 }
 
@@ -149,6 +152,17 @@ async fn the_leader_sees_when_a_collection_may_be_compacted_again() {
     let leading = solo.lead();
     solo.run(alter("c", &[("collection.autocompaction.enabled", "true")], &[])).await;
     solo.until(&[(WorkKind::Merge, vec![5001, 5002, 5003])]).await;
+    leading.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_choose_the_size_of_segments_and_enable_upgrades() {
+    let mut solo = solo().await;
+    solo.settings = Compaction { segment_bytes: 1 << 20, storage_upgrade: true, ..Compaction::default() };
+    solo.write(5001, |segment, _| segment.storage_version = 1);
+    assert_eq!(solo.read().full_bytes, 1 << 20);
+    let leading = solo.lead();
+    solo.until(&[(WorkKind::Merge, vec![5001])]).await;
     leading.abort();
 }
 

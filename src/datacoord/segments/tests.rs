@@ -61,7 +61,14 @@ impl Cluster {
         let logs = LogWriter { service, proposer: proposer.clone(), nodes };
         let operations = Operations::new(replica.clone());
         let storage = Arc::new(ObjectStorage::default());
-        let works = WorkTask::new(replica.clone(), proposer.clone(), "by-dev".into(), storage.clone(), Arc::default());
+        let works = WorkTask::new(
+            replica.clone(),
+            proposer.clone(),
+            "by-dev".into(),
+            storage.clone(),
+            Arc::default(),
+            Default::default(),
+        );
         let datacoord = DataCoord::new(metastore, logs, operations, storage, works);
         let propose = async |command| proposer.propose_internal(1, command).await.unwrap();
         propose(Command::Worker(WorkerCommand::Found { root: "by-dev".into() })).await;

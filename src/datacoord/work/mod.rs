@@ -28,24 +28,29 @@ mod versions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio::sync::broadcast::error::RecvError;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use crate::cluster::leader::{LeaderTask, LeaderTerm};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::{Events, Replica};
-use crate::config::{ObjectStorage, Quota};
+use crate::config::{Compaction, ObjectStorage, Quota};
 use crate::datacoord::{compaction, gc, import};
 use crate::limits;
 use crate::state::build::{GIVEN, SORTS};
 use crate::state::{Event, View};
 use drive::{Shared, drive};
 use nodes::DataNodes;
-use std::time::Duration;
 
 /// Maximum number of tasks that the leader handles at the same time, including those that wait for a node.
 const WORKS_AT_ONCE: usize = 1024;
+/// The same including sorts. Searches wait for segments to be sorted, so other tasks must not delay the sorts.
+const URGENT_WORKS_AT_ONCE: usize = 2 * WORKS_AT_ONCE;
+/// A long queue is not read again for this multiple of the time that the last read took, up to the maximum.
+const REST_FACTOR: u32 = 50;
+const REST_MAX: Duration = Duration::from_millis(200);
 /// Events within this time are handled together: a flush writes many segments.
 const WORKS_GATHER: Duration = Duration::from_millis(5);
 
@@ -57,6 +62,8 @@ pub struct WorkTask {
     cluster: String,
     storage: Arc<ObjectStorage>,
     quota: Arc<Quota>,
+    pub(super) compaction: Compaction,
+    pub(super) rounds: compaction::RoundMetrics,
 }
 
 impl WorkTask {
@@ -66,12 +73,17 @@ impl WorkTask {
         cluster: String,
         storage: Arc<ObjectStorage>,
         quota: Arc<Quota>,
+        compaction: Compaction,
     ) -> Arc<Self> {
-        Arc::new(WorkTask { replica, proposer, cluster, storage, quota })
+        let rounds = compaction::RoundMetrics::default();
+        Arc::new(WorkTask { replica, proposer, cluster, storage, quota, compaction, rounds })
     }
 
     /// Starts the next tasks in the queue, up to the limit.
     fn begin(&self, shared: &Arc<Shared>, running: &mut Running) -> std::io::Result<()> {
+        if running.ids.len() >= URGENT_WORKS_AT_ONCE {
+            return Ok(());
+        }
         let view = self.replica.view()?;
         let builds = View::new(view.as_ref()).builds();
         let mut after = None;
@@ -83,9 +95,7 @@ impl WorkTask {
                 return Ok(());
             }
             for (place, id) in page {
-                // Searches wait for segments to be sorted, so other tasks must not delay the sorts.
-                let urgent = place <= SORTS;
-                let room = if urgent { 2 * WORKS_AT_ONCE } else { WORKS_AT_ONCE };
+                let room = if place <= SORTS { URGENT_WORKS_AT_ONCE } else { WORKS_AT_ONCE };
                 if running.ids.len() >= room {
                     return Ok(());
                 }
@@ -117,6 +127,19 @@ struct Running {
     ids: BTreeSet<i64>,
 }
 
+impl Running {
+    fn ended(&mut self, ended: Result<i64, JoinError>) {
+        match ended {
+            Ok(id) => _ = self.ids.remove(&id),
+            // The failed task is unknown, so all tasks are restarted.
+            Err(error) => {
+                tracing::error!(%error, "data node task panicked");
+                *self = Running::default();
+            }
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl LeaderTask for WorkTask {
     fn name(&self) -> &'static str {
@@ -139,20 +162,20 @@ impl LeaderTask for WorkTask {
         let look = async {
             let mut running = Running::default();
             loop {
+                let started = Instant::now();
                 if let Err(error) = self.begin(&shared, &mut running) {
                     tracing::error!(%error, "could not read the task queue");
                     tokio::time::sleep(limits::WORKS_RETRY).await;
                 }
+                let rests_until = Instant::now() + started.elapsed().saturating_mul(REST_FACTOR).min(REST_MAX);
                 tokio::select! {
                     more = changed(&mut events) => if !more { return },
-                    Some(ended) = running.set.join_next() => match ended {
-                        Ok(id) => _ = running.ids.remove(&id),
-                        // The failed task is unknown, so all tasks are restarted.
-                        Err(error) => {
-                            tracing::error!(%error, "data node task panicked");
-                            running = Running::default();
-                        }
-                    },
+                    Some(ended) = running.set.join_next() => running.ended(ended),
+                }
+                tokio::time::sleep(rests_until.saturating_duration_since(Instant::now()).max(WORKS_GATHER)).await;
+                while events.try_recv().is_ok() {}
+                while let Some(ended) = running.set.try_join_next() {
+                    running.ended(ended);
                 }
             }
         };
@@ -160,27 +183,24 @@ impl LeaderTask for WorkTask {
             look,
             nodes.hand_out(),
             starts::look(&shared),
-            compaction::plan(&shared),
+            compaction::plan(&shared, self.compaction, self.rounds.clone()),
             import::run(&shared),
             gc::run(&shared),
         );
     }
 }
 
-/// Waits for events about tasks, and a little longer for more of them. Returns false when the node stops.
+/// Waits for an event about tasks. Returns false when the node stops.
 async fn changed(events: &mut Events) -> bool {
     loop {
         match events.recv().await {
             // An empty batch means that a snapshot has replaced the state.
-            Ok(batch) if batch.events.is_empty() || batch.events.iter().any(concerns) => break,
+            Ok(batch) if batch.events.is_empty() || batch.events.iter().any(concerns) => return true,
             Ok(_) => {}
-            Err(RecvError::Lagged(_)) => break,
+            Err(RecvError::Lagged(_)) => return true,
             Err(RecvError::Closed) => return false,
         }
     }
-    tokio::time::sleep(WORKS_GATHER).await;
-    while events.try_recv().is_ok() {}
-    true
 }
 
 fn concerns(event: &Event) -> bool {

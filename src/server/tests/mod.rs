@@ -41,7 +41,6 @@ use crate::cluster::replica::Peer;
 use crate::config::{Quota, Security};
 use crate::dataplane::ProxyAddresses;
 use crate::etcd::access::Guard;
-use crate::limits::Limits;
 use crate::nodes::Publish;
 use crate::pb::admin::admin_client::AdminClient;
 use crate::pb::common::{self, KeyValuePair};
@@ -148,23 +147,8 @@ async fn cluster_before(
             proxies: proxies.clone(),
         };
         let metrics = Arc::new(Metrics::new());
-        let (limits, caching) = (Limits::default(), crate::config::Cache::default());
-        let streaming = streaming.clone();
-        let (broadcast, storage) = (crate::config::Broadcast::default(), crate::config::ObjectStorage::default());
-        let node = Node::new(
-            replica.clone(),
-            access,
-            settings,
-            etcd,
-            limits,
-            caching,
-            streaming,
-            broadcast,
-            storage,
-            id,
-            metrics,
-        )
-        .unwrap();
+        let config = crate::config::Config { streaming: streaming.clone(), ..Default::default() };
+        let node = Node::new(replica.clone(), access, settings, etcd, &config, id, metrics).unwrap();
         let shown = [("raft.heartbeat_ms", "100"), ("rootCoord.maxPartitionNum", "1024")];
         let shown = shown.map(|(key, value)| (key.to_owned(), value.to_owned()));
         let node = node.with_admin(admin.clone()).with_settings(shown.into());

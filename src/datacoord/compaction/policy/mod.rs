@@ -16,6 +16,7 @@ mod pack;
 mod tests;
 
 use super::picture::{Channel, Collection};
+use crate::config::Compaction;
 use crate::pb::store::WorkKind;
 use crate::state::build::OrderCompaction;
 
@@ -23,17 +24,8 @@ use crate::state::build::OrderCompaction;
 /// dataCoord.compaction.single.ratio.threshold).
 pub(super) const USELESS_PERCENT: u64 = 20;
 
-/// What the leader does without a request only if it is enabled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Settings {
-    /// Distributes rows by the clustering key (Milvus: dataCoord.compaction.clustering.autoEnable).
-    pub clustering: bool,
-    /// Rewrites files of older formats (Milvus: dataCoord.compaction.storageVersion.enabled).
-    pub upgrading: bool,
-}
-
 /// Returns the compactions of a collection that are due.
-pub(super) fn due(collection: &Collection, settings: Settings, now_ms: u64) -> Vec<OrderCompaction> {
+pub(super) fn due(collection: &Collection, settings: Compaction, now_ms: u64) -> Vec<OrderCompaction> {
     let mut orders = Vec::new();
     if collection.automatic {
         let is_idle = deletes::is_idle(collection, now_ms);
@@ -47,7 +39,7 @@ pub(super) fn due(collection: &Collection, settings: Settings, now_ms: u64) -> V
 fn of_channel(
     collection: &Collection,
     channel: &Channel,
-    settings: Settings,
+    settings: Compaction,
     is_idle: bool,
     now_ms: u64,
     orders: &mut Vec<OrderCompaction>,

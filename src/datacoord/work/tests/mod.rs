@@ -74,7 +74,14 @@ impl Solo {
 
     fn work(&self) -> tokio::task::JoinHandle<()> {
         let (replica, proposer) = (self.replica.clone(), self.proposer.clone());
-        let task = WorkTask::new(replica.clone(), proposer, "by-dev".into(), Arc::new(storage()), Arc::default());
+        let task = WorkTask::new(
+            replica.clone(),
+            proposer,
+            "by-dev".into(),
+            Arc::new(storage()),
+            Arc::default(),
+            Default::default(),
+        );
         tokio::spawn(leader::run(replica, vec![task]))
     }
 

@@ -31,7 +31,7 @@ fn small_segments_are_merged_if_they_fill_a_segment_or_are_several() {
 
 #[test]
 fn a_merge_that_takes_leftovers_makes_one_larger_segment() {
-    let size = |sizes: &[u64]| due(&collection(vec![group(7, segments(sizes))]), Settings::default(), 0)[0].max_bytes;
+    let size = |sizes: &[u64]| due(&collection(vec![group(7, segments(sizes))]), Compaction::default(), 0)[0].max_bytes;
     assert_eq!(size(&[100, 100, 100]), 1024 << 20);
     assert_eq!(size(&[420, 420, 420]), 1280 << 20);
 }
@@ -142,14 +142,14 @@ fn deletes_and_merges_of_a_partition_take_turns() {
 #[test]
 fn clustering_begins_by_itself_only_if_it_is_enabled() {
     let hours = |hours: u64| NOW_MS - hours * 3_600_000;
-    let on = Settings { clustering: true, ..Settings::default() };
+    let on = Compaction { clustering: true, ..Compaction::default() };
     let of = |sizes: &[u64], clustered_ms, key, settings| {
         let group = Group { clustered_ms, ..group(7, segments(sizes)) };
         outline(&due(&Collection { key, ..collection(vec![group]) }, settings, NOW_MS))
     };
     let expected = [(Cluster, 7, vec![1, 2])];
     assert_eq!(of(&[900, 900], 0, ClusteringKey::Scalar, on), expected);
-    assert_eq!(of(&[900, 900], 0, ClusteringKey::Scalar, Settings::default()), []);
+    assert_eq!(of(&[900, 900], 0, ClusteringKey::Scalar, Compaction::default()), []);
     assert_eq!(of(&[900, 900], 0, ClusteringKey::None, on), []);
     assert_eq!(of(&[900, 900], 0, ClusteringKey::Vector, on), []);
     assert_eq!(of(&[200, 200], 0, ClusteringKey::Scalar, on), [], "too little is new");

@@ -57,5 +57,5 @@ pub fn outline(orders: &[OrderCompaction]) -> Vec<(WorkKind, i64, Vec<i64>)> {
 }
 
 pub fn planned(collection: &Collection) -> Vec<(WorkKind, i64, Vec<i64>)> {
-    outline(&due(collection, Settings::default(), NOW_MS))
+    outline(&due(collection, Compaction::default(), NOW_MS))
 }

@@ -107,7 +107,7 @@ proptest! {
 
     #[test]
     fn plans_follow_the_rules(collection in any_collection()) {
-        let orders = due(&collection, Settings::default(), NOW_MS);
+        let orders = due(&collection, Compaction::default(), NOW_MS);
         let mut seen = BTreeSet::new();
         for order in &orders {
             let group = of_partition(&collection, order.partition_id);
@@ -146,7 +146,7 @@ proptest! {
     #[test]
     fn what_a_rule_requires_is_planned(mut collection in any_collection()) {
         collection.channels[0].groups.iter_mut().for_each(|group| group.deletes.clear());
-        let orders = due(&collection, Settings::default(), NOW_MS);
+        let orders = due(&collection, Compaction::default(), NOW_MS);
         for group in collection.groups() {
             let is_merged = orders.iter().any(|order| order.partition_id == group.partition_id);
             prop_assert_eq!(is_merged, needs_merge(group), "partition {}", group.partition_id);
@@ -158,7 +158,7 @@ proptest! {
         collection.channels[0].groups.iter_mut().for_each(|group| group.merging = 0);
         let (mut next_id, mut rounds) = (1_000_000, 0);
         loop {
-            let orders = due(&collection, Settings::default(), NOW_MS);
+            let orders = due(&collection, Compaction::default(), NOW_MS);
             if orders.is_empty() {
                 break;
             }
@@ -178,7 +178,7 @@ fn a_million_segments_are_planned_quickly() {
     let one = collection(vec![group(7, segments(&sizes))]);
     let all: Vec<Collection> = (1..=10_000).map(|id| Collection { id, ..one.clone() }).collect();
     let started = Instant::now();
-    let orders: usize = all.iter().map(|collection| due(collection, Settings::default(), NOW_MS).len()).sum();
+    let orders: usize = all.iter().map(|collection| due(collection, Compaction::default(), NOW_MS).len()).sum();
     let took = started.elapsed();
     assert_eq!(orders, 10_000);
     assert!(cfg!(debug_assertions) || took < Duration::from_millis(300), "{took:?}");
