@@ -1,15 +1,18 @@
 //! Three nodes of either side, in a separate directory that is removed with them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
 use roost::pb::etcd::api::kv_client::KvClient;
 use roost::pb::etcd::api::maintenance_client::MaintenanceClient;
 use roost::pb::etcd::api::{PutRequest, StatusRequest};
+use roost_raft::restore::restore;
+use roost_raft::types::Member;
 use tempfile::TempDir;
 
 use crate::connect::connect;
@@ -43,6 +46,7 @@ pub struct Cluster {
     servers: Vec<Server>,
     endpoints: Vec<String>,
     internal: Vec<String>,
+    http: Vec<String>,
     home: TempDir,
 }
 
@@ -54,12 +58,21 @@ impl Cluster {
 
     /// Does the same with further sections in Roost's configuration files.
     pub async fn start_with(lab: &Lab, side: Side, settings: &str) -> Result<Self> {
+        Self::start_from(lab, side, settings, None).await
+    }
+
+    /// Starts three nodes of Roost with exactly the state of a backup.
+    pub async fn restored(lab: &Lab, settings: &str, backup: &Path) -> Result<Self> {
+        Self::start_from(lab, Side::Roost, settings, Some(backup)).await
+    }
+
+    async fn start_from(lab: &Lab, side: Side, settings: &str, backup: Option<&Path>) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
-        let Started { servers, endpoints, internal } = match side {
-            Side::Roost => start_roost(lab, home.path(), settings)?,
+        let Started { servers, endpoints, internal, http } = match side {
+            Side::Roost => start_roost(lab, home.path(), settings, backup)?,
             Side::Etcd => start_etcd(home.path())?,
         };
-        let mut cluster = Cluster { side, servers, endpoints, internal, home };
+        let mut cluster = Cluster { side, servers, endpoints, internal, http, home };
         for node in 0..NODES {
             cluster.wait_ready(node).await?;
         }
@@ -88,6 +101,11 @@ impl Cluster {
     /// Returns `host:port` of each of Roost's listeners for Milvus' own processes.
     pub fn internal(&self) -> &[String] {
         &self.internal
+    }
+
+    /// Returns `host:port` of each of Roost's listeners for metrics.
+    pub fn http(&self) -> &[String] {
+        &self.http
     }
 
     /// Returns the process of a node.
@@ -152,6 +170,7 @@ struct Started {
     servers: Vec<Server>,
     endpoints: Vec<String>,
     internal: Vec<String>,
+    http: Vec<String>,
 }
 
 fn local(port: u16) -> String {
@@ -183,17 +202,27 @@ fn start_etcd(home: &Path) -> Result<Started> {
         ];
         servers.push(Server::start(&format!("etcd{}", node + 1), home, Path::new("etcd"), arguments)?);
     }
-    Ok(Started { servers, endpoints: pairs.iter().map(|(client, _)| local(*client)).collect(), internal: Vec::new() })
+    Ok(Started {
+        servers,
+        endpoints: pairs.iter().map(|(client, _)| local(*client)).collect(),
+        internal: Vec::new(),
+        http: Vec::new(),
+    })
 }
 
 /// Starts Roost with its defaults, the etcd API and the given settings.
-fn start_roost(lab: &Lab, home: &Path, settings: &str) -> Result<Started> {
+fn start_roost(lab: &Lab, home: &Path, settings: &str, backup: Option<&Path>) -> Result<Started> {
     let clients_and_peers = port_pairs()?;
     let internal_and_http = port_pairs()?;
-    let mut members = String::new();
+    let (mut members, mut voters) = (String::new(), BTreeMap::new());
     for (node, ((client, peer), (internal, _))) in clients_and_peers.iter().zip(&internal_and_http).enumerate() {
         members.push_str(&format!("    - {{ id: {}, peer: \"127.0.0.1:{peer}\",", node + 1));
         members.push_str(&format!(" client: \"127.0.0.1:{client}\", internal: \"127.0.0.1:{internal}\" }}\n"));
+        voters
+            .insert(node as u64 + 1, Member { peer: local(*peer), client: local(*client), internal: local(*internal) });
+    }
+    if let Some(backup) = backup {
+        restore_all(backup, home, &voters)?;
     }
     let mut servers = Vec::new();
     for (node, ((client, peer), (internal, http))) in clients_and_peers.iter().zip(&internal_and_http).enumerate() {
@@ -215,5 +244,17 @@ fn start_roost(lab: &Lab, home: &Path, settings: &str) -> Result<Started> {
         servers,
         endpoints: clients_and_peers.iter().map(|(client, _)| local(*client)).collect(),
         internal: internal_and_http.iter().map(|(internal, _)| local(*internal)).collect(),
+        http: internal_and_http.iter().map(|(_, http)| local(*http)).collect(),
+    })
+}
+
+fn restore_all(backup: &Path, home: &Path, members: &BTreeMap<u64, Member>) -> Result<()> {
+    std::thread::scope(|scope| {
+        let one =
+            |&id: &u64| scope.spawn(move || restore(backup, &home.join(format!("data{id}")), id, members, |_| Ok(())));
+        for thread in members.keys().map(one).collect::<Vec<_>>() {
+            thread.join().map_err(|_| anyhow!("a restore panicked"))??;
+        }
+        Ok(())
     })
 }

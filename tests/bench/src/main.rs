@@ -13,6 +13,7 @@ mod full_log;
 mod lab;
 mod load;
 mod milvus;
+mod offline;
 mod ports;
 mod process;
 mod report;

@@ -4,6 +4,7 @@ mod catalogue;
 mod check_perf;
 mod collections;
 mod create_collection;
+mod data_coord;
 mod data_plane;
 mod ddl;
 mod fail_over;
@@ -65,10 +66,12 @@ pub enum Workload {
     Streaming,
     /// Searches and large inserts through a node, compared with direct calls to the proxy. Roost only.
     DataPlane,
+    /// A million segments: restart, memory, saves, the recovery view, planning rounds. Roost only.
+    DataCoord,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 17] = [
+    pub const ALL: [Workload; 18] = [
         Workload::Machine,
         Workload::Writes,
         Workload::FullLog,
@@ -86,6 +89,7 @@ impl Workload {
         Workload::Catalogue,
         Workload::Streaming,
         Workload::DataPlane,
+        Workload::DataCoord,
     ];
 
     /// Returns whether the duration does not decrease with the size.
@@ -133,6 +137,8 @@ impl Workload {
             Workload::Streaming => Ok(Vec::new()),
             Workload::DataPlane if side == Side::Roost => data_plane::run(lab).await,
             Workload::DataPlane => Ok(Vec::new()),
+            Workload::DataCoord if side == Side::Roost => data_coord::run(lab).await,
+            Workload::DataCoord => Ok(Vec::new()),
         }
     }
 }

@@ -4,18 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use prost::Message;
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use anyhow::Result;
 use roost::state::limits::MAX_PCHANNELS_ADDED;
-use roost::state::{
-    Command, CreateCollection, DEFAULT_PARTITION, Entry, Limits, PChannelCommand, Reply, Roost, pchannel_name,
-};
+use roost::state::{Command, PChannelCommand, Roost, pchannel_name};
 use roost::streamingcoord::policy::{ChannelView, ClusterView, NodeView, Policy, Settings, VChannelFair};
-use roost_raft::kv::{MemTables, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_raft::machine::Machine;
 
 use super::metric;
+use crate::offline::{State, collection};
 use crate::report::{Metric, Sample};
 
 const CHANNELS: usize = 10_000;
@@ -114,60 +110,15 @@ fn placement() -> Result<Sample> {
 }
 
 fn placed(apply_version: u32) -> Result<f64> {
-    let mut cluster = Cluster { tables: MemTables::default(), index: 0, apply_version };
+    let mut state = State::new(apply_version);
     let names: Vec<String> = (0..CHANNELS as u16).map(pchannel_name).collect();
     for chunk in names.chunks(MAX_PCHANNELS_ADDED) {
-        cluster.apply(Command::PChannel(PChannelCommand::Add { names: chunk.to_vec() }))?;
+        state.apply(Command::PChannel(PChannelCommand::Add { names: chunk.to_vec() }))?;
     }
-    cluster.apply(Command::CreateCollection(collection("first")))?;
+    state.apply(Command::CreateCollection(collection("first")))?;
     let began = Instant::now();
     for number in 0..PLACED {
-        cluster.apply(Command::CreateCollection(collection(&format!("c{number}"))))?;
+        state.apply(Command::CreateCollection(collection(&format!("c{number}"))))?;
     }
     Ok(began.elapsed().as_secs_f64() * 1e6 / f64::from(PLACED))
-}
-
-struct Cluster {
-    tables: MemTables,
-    index: u64,
-    apply_version: u32,
-}
-
-impl Cluster {
-    fn apply(&mut self, command: Command) -> Result<()> {
-        let at_ms = 1_732_245_423_000;
-        let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
-        self.index += 1;
-        let context = ApplyContext { index: self.index, term: 1, leader: 1, apply_version: self.apply_version };
-        let mut txn = Txn::new(&self.tables);
-        let reply = Roost.apply(&context, &entry.encode()?, &mut txn, &mut Vec::new())?;
-        let rows = txn.into_rows();
-        self.tables.commit(rows);
-        let reply = Reply::decode(&reply)?;
-        ensure!(!matches!(reply, Reply::Rejected(_)), "{reply:?}");
-        Ok(())
-    }
-}
-
-fn collection(name: &str) -> CreateCollection {
-    let field = |field_id: i64, name: &str, data_type: DataType| FieldSchema {
-        field_id,
-        name: name.to_owned(),
-        data_type: data_type.into(),
-        ..FieldSchema::default()
-    };
-    let id = FieldSchema { is_primary_key: true, ..field(100, "id", DataType::Int64) };
-    let fields = vec![id, field(101, "vector", DataType::FloatVector)];
-    let schema = CollectionSchema { name: name.to_owned(), fields, ..CollectionSchema::default() };
-    CreateCollection {
-        database: String::new(),
-        name: name.to_owned(),
-        schema: schema.encode_to_vec(),
-        shards: 2,
-        consistency: 2,
-        properties: Vec::new(),
-        partitions: vec![DEFAULT_PARTITION.to_owned()],
-        ts: 1 << 40,
-        limits: Limits::default(),
-    }
 }
