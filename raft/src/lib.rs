@@ -2,6 +2,7 @@
 //! a write, a read and a snapshot, and what is fsynced when.
 
 pub mod apply;
+mod apply_version;
 pub mod codec;
 pub mod error;
 pub mod failpoint;
@@ -11,7 +12,6 @@ pub mod log;
 pub mod machine;
 pub mod mutation;
 pub mod network;
-mod offer;
 mod offload;
 pub mod random;
 pub mod record;

@@ -24,14 +24,14 @@ pub enum Command {
         #[arg(long)]
         collection: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Show the collection that an alias refers to
     #[command(after_help = DESCRIBE_JSON)]
     Describe {
         alias: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Create an alias for a collection
     #[command(after_help = DONE_JSON)]
@@ -41,7 +41,7 @@ pub enum Command {
         #[arg(long)]
         collection: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Point an alias to another collection
     #[command(after_help = DONE_JSON)]
@@ -51,20 +51,20 @@ pub enum Command {
         #[arg(long)]
         collection: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Drop an alias; succeeds if it does not exist
     #[command(after_help = DONE_JSON)]
     Drop {
         alias: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
 }
 
 /// The database in which names are resolved.
 #[derive(Debug, clap::Args)]
-pub struct Place {
+pub struct DatabaseArg {
     /// The database of the collection
     #[arg(long, value_name = "DATABASE", default_value = "default")]
     pub db: String,

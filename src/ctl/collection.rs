@@ -6,7 +6,7 @@ use clap::{ArgGroup, Subcommand};
 use prost::Message;
 use serde::Serialize;
 
-use super::alias::Place;
+use super::alias::DatabaseArg;
 use super::collection_report::Collection;
 use super::confirm::confirm;
 use super::exit::Failure;
@@ -37,7 +37,7 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Show a collection's schema, channels, aliases and properties
     #[command(after_help = DESCRIBE_JSON)]
@@ -49,7 +49,7 @@ pub enum Command {
         #[arg(long, conflicts_with = "name")]
         id: Option<i64>,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Create a collection from a schema file; succeeds if an identical one exists
     #[command(after_help = schema_file::FORM)]
@@ -70,7 +70,7 @@ pub enum Command {
         #[arg(long = "property", value_name = "KEY=VALUE", value_parser = property::parse)]
         properties: Vec<KeyValuePair>,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
         #[command(flatten)]
         condition: Condition,
     },
@@ -86,7 +86,7 @@ pub enum Command {
         #[arg(long, value_name = "KEY", group = "change")]
         unset: Vec<String>,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
         #[command(flatten)]
         condition: Condition,
     },
@@ -96,7 +96,7 @@ pub enum Command {
         /// Name of the collection (not an alias)
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
         #[command(flatten)]
         condition: Condition,
     },

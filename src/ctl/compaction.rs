@@ -4,7 +4,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
-use super::alias::Place;
+use super::alias::DatabaseArg;
 use super::data::{Selection, ask, client, continued, present, set, time};
 use super::exit::Failure;
 use super::output::{Report, facts, or_dash, table};
@@ -46,7 +46,7 @@ pub enum Command {
         /// Name, alias or id of the collection
         collection: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
         /// Compact only this partition: its name or id
         #[arg(long)]
         partition: Option<String>,

@@ -5,7 +5,7 @@ use serde::Serialize;
 use tonic::{Request, Response, Status};
 
 use super::Context;
-use super::alias::Place;
+use super::alias::DatabaseArg;
 use super::exit::Failure;
 use super::output::Report;
 use super::session::Secured;
@@ -22,7 +22,7 @@ pub struct Selection {
     #[arg(long)]
     collection: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArg,
     /// Maximum number of rows
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = value_parser!(u32).range(1..=1000))]
     limit: u32,

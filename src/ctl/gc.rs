@@ -5,7 +5,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::Context;
-use super::alias::Place;
+use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::data::{ask, client, present, set, time};
 use super::exit::{Failure, one_line};
@@ -70,7 +70,7 @@ pub struct Scope {
     #[arg(long)]
     collection: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArg,
     /// Name of the pause; pauses with different names are independent
     #[arg(long, default_value = "roostctl")]
     ticket: String,

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
-use super::alias::Place;
+use super::alias::DatabaseArg;
 use super::data::{Selection, ask, continued, present};
 use super::exit::{Failure, one_line};
 use super::output::{Report, facts, or_dash, table};
@@ -54,7 +54,7 @@ pub struct Named {
     /// Name or id of the index
     index: String,
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArg,
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
-use super::alias::Place;
+use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, facts, table};
@@ -23,7 +23,7 @@ pub enum Command {
     List {
         collection: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Show one partition
     #[command(after_help = DESCRIBE_JSON)]
@@ -31,7 +31,7 @@ pub enum Command {
         collection: String,
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Create a partition; succeeds if it exists
     #[command(after_help = DONE_JSON)]
@@ -39,7 +39,7 @@ pub enum Command {
         collection: String,
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
     /// Drop a partition with all its data; succeeds if it does not exist
     #[command(after_help = DONE_JSON)]
@@ -47,7 +47,7 @@ pub enum Command {
         collection: String,
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: DatabaseArg,
     },
 }
 

@@ -97,9 +97,7 @@ fn without_path(log: &Binlog) -> Result<Binlog, Rejection> {
     }
     let log_id = match log.log_path.as_str() {
         "" => log.log_id,
-        path => {
-            log_id(path).ok_or_else(|| Rejection::invalid(format!("{} is no name of a log", path.escape_debug())))?
-        }
+        path => log_id(path).ok_or_else(|| Rejection::invalid(format!("invalid log path: {}", path.escape_debug())))?,
     };
     Ok(Binlog { log_id, log_path: String::new(), ..log.clone() })
 }

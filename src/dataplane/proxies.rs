@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use super::relay::{Client, client, probe};
 use crate::cluster::replica::Replica;
 use crate::limits;
-use crate::nodes::proxy::Place;
+use crate::nodes::proxy::SessionFolder;
 use crate::process::backoff::Backoff;
 use crate::process::shutdown::Shutdown;
 use std::time::Duration;
@@ -112,7 +112,7 @@ impl Drop for Busy {
 pub struct Proxies {
     replica: Arc<dyn Replica>,
     /// `None` means that no proxy can register.
-    place: Option<Place>,
+    place: Option<SessionFolder>,
     addresses: ProxyAddresses,
     known: RwLock<Vec<Arc<Proxy>>>,
     /// Rotates among equally busy proxies.
@@ -121,7 +121,7 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    pub fn new(replica: Arc<dyn Replica>, place: Option<Place>, addresses: ProxyAddresses) -> Arc<Self> {
+    pub fn new(replica: Arc<dyn Replica>, place: Option<SessionFolder>, addresses: ProxyAddresses) -> Arc<Self> {
         let (known, turn, client) = (RwLock::default(), AtomicUsize::new(0), client(true));
         Arc::new(Proxies { replica, place, addresses, known, turn, client })
     }

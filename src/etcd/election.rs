@@ -4,7 +4,7 @@
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::lock_queue::{LockQueue, Missed, Place, as_client, lost, step};
+use super::lock_queue::{LockQueue, Missed, QueuedKey, as_client, lost, step};
 use super::watch::Subscription;
 use crate::cluster::call::Call;
 use crate::pb::etcd::api::request_op::Request as Op;
@@ -53,7 +53,7 @@ impl Election for ElectionService {
         let lease = self.locks.lease(&call, lease).await?;
         let place = self.locks.queue(&call, &name, lease, value.clone()).await?;
         let held = self.locks.hold(&call, &place);
-        let Place { key, revision: rev, found, .. } = &place;
+        let QueuedKey { key, revision: rev, found, .. } = &place;
         let won = async {
             if found.as_ref().is_some_and(|found| found.value != value) {
                 self.proclaim_value(&call, (key.as_slice(), *rev, lease), value).await?;

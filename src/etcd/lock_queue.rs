@@ -40,7 +40,7 @@ pub struct LockQueue {
 }
 
 /// A key in the queue, and the header of the answer that queued it.
-pub struct Place {
+pub struct QueuedKey {
     pub key: Vec<u8>,
     /// The revision that created the key.
     pub revision: i64,
@@ -78,7 +78,7 @@ impl LockQueue {
     }
 
     /// Adds the lease's key at the end of the queue, unless the key is already queued.
-    pub async fn queue(&self, call: &Call, name: &[u8], lease: i64, value: Vec<u8>) -> Result<Place, Status> {
+    pub async fn queue(&self, call: &Call, name: &[u8], lease: i64, value: Vec<u8>) -> Result<QueuedKey, Status> {
         // Keys name their lease in the protocol's form: unsigned, hexadecimal, not padded.
         let key = [prefix(name).as_slice(), format!("{lease:x}").as_bytes()].concat();
         let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
@@ -91,12 +91,12 @@ impl LockQueue {
         let found = ranges(&mut response).pop().and_then(|mut range| range.kvs.pop());
         let at = response.header.as_ref().map_or(0, |header| header.revision);
         let revision = found.as_ref().map_or(at, |found| found.create_revision);
-        Ok(Place { key, revision, header: response.header, found })
+        Ok(QueuedKey { key, revision, header: response.header, found })
     }
 
     /// Waits until no older key is left under the prefix. Returns the header of the read that showed this, or `None` if
     /// the call did not have to wait, as etcd does.
-    pub async fn wait(&self, call: &Call, name: &[u8], place: &Place) -> Result<Option<ResponseHeader>, Missed> {
+    pub async fn wait(&self, call: &Call, name: &[u8], place: &QueuedKey) -> Result<Option<ResponseHeader>, Missed> {
         let mut permit: Option<SemaphorePermit<'_>> = None;
         loop {
             let before = RangeRequest {
@@ -168,7 +168,7 @@ impl LockQueue {
 
     /// Returns a guard that deletes the key when dropped, unless the key was kept. The caller may disconnect at any
     /// time.
-    pub fn hold(&self, call: &Call, place: &Place) -> Held {
+    pub fn hold(&self, call: &Call, place: &QueuedKey) -> Held {
         let held = (self.clone(), call.clone(), place.key.clone(), place.revision);
         Held { held: Some(held) }
     }

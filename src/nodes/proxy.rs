@@ -28,27 +28,27 @@ pub struct Session {
 
 /// The location of sessions in the key space.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct SessionFolder {
     /// Ends with `/`.
     folder: String,
 }
 
-impl Place {
+impl SessionFolder {
     /// `root` is Milvus' etcd.rootPath.
     pub fn under(root: &str) -> Self {
-        Place { folder: folder(root) }
+        SessionFolder { folder: folder(root) }
     }
 
     fn proxies(&self) -> Vec<u8> {
         format!("{}proxy-", self.folder).into_bytes()
     }
 
-    /// Returns whether a change of this key may change the result of [`Place::sessions`].
+    /// Returns whether a change of this key may change the result of [`SessionFolder::sessions`].
     pub fn concerns(&self, key: &[u8]) -> bool {
         key.starts_with(self.folder.as_bytes())
     }
 
-    /// Returns whether this event may change the result of [`Place::sessions`].
+    /// Returns whether this event may change the result of [`SessionFolder::sessions`].
     pub fn changes_with(&self, event: &Event) -> bool {
         let Event::KeysChanged(changes) = event else { return false };
         let concerned = |event: &KeyEvent| event.kv.as_ref().is_some_and(|row| self.concerns(&row.key));

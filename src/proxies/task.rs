@@ -17,7 +17,7 @@ use crate::cluster::leader::{LeaderTask, LeaderTerm};
 use crate::cluster::replica::AppliedEvents;
 use crate::config::Quota;
 use crate::limits;
-use crate::nodes::proxy::{Place, Session};
+use crate::nodes::proxy::{Session, SessionFolder};
 use crate::pb::proxy::SetRatesRequest;
 use crate::quota::load::NodeLoads;
 use crate::quota::tree::{self, Catalogue, Situation};
@@ -26,7 +26,7 @@ use crate::state::{Event, View};
 /// Keeps the proxies' caches and rates up to date.
 pub struct ProxyTask {
     shared: Arc<Shared>,
-    place: Place,
+    place: SessionFolder,
     quota: Arc<Quota>,
     statuses: Arc<ProxyStatuses>,
     /// The load of Milvus' nodes.
@@ -42,7 +42,7 @@ impl ProxyTask {
         statuses: Arc<ProxyStatuses>,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        Arc::new(ProxyTask { shared: Arc::new(shared), place: Place::under(root), quota, statuses, loads })
+        Arc::new(ProxyTask { shared: Arc::new(shared), place: SessionFolder::under(root), quota, statuses, loads })
     }
 }
 

@@ -23,7 +23,7 @@ use crate::datacoord::{DataCoord, WorkTask};
 use crate::dataplane::{DataPlane, Proxies};
 use crate::etcd::HistoryTask;
 use crate::gateway::Gateway;
-use crate::nodes::proxy::Place;
+use crate::nodes::proxy::SessionFolder;
 use crate::nodes::{AddresseeLayer, SessionService, SessionTask, WorkerGauges, WorkerHub};
 use crate::pb::admin::admin_server::AdminServer;
 use crate::process::metrics::Metrics;
@@ -211,7 +211,7 @@ impl Node {
         });
         let gate = gate.map(Arc::new);
         // Proxies register through the etcd API.
-        let place = etcd.guard.is_some().then(|| Place::under(&etcd.root_path));
+        let place = etcd.guard.is_some().then(|| SessionFolder::under(&etcd.root_path));
         let data_plane = DataPlane::new(Proxies::new(replica.clone(), place, etcd.proxies.clone()));
         let clients = ForClients { guard, gate, data_plane: Some(data_plane.clone()), health: Some(health.clone()) };
         let ingress =

@@ -275,7 +275,7 @@ async fn data_is_listed_and_its_files_are_collected_on_request() {
         assert_eq!(json(&cluster, &[noun, "list"]).await, nothing);
         assert_eq!(json(&cluster, &[noun, "list", "--collection", "books", "--limit", "1"]).await, nothing);
         cluster.ctl(&[noun, "list", "--collection", "films"]).await.refused(1, "films");
-        cluster.ctl(&[noun, "list", "--after", "x"]).await.refused(1, "x is no place in a list");
+        cluster.ctl(&[noun, "list", "--after", "x"]).await.refused(1, "invalid cursor: x");
     }
     cluster.ctl(&["segment", "explain", "7"]).await.refused(1, "segment not found[segment=7]");
     cluster.ctl(&["index", "explain", "books", "v"]).await.refused(1, "index not found");

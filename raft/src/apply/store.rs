@@ -16,11 +16,11 @@ use openraft::{OptionalSend, entry::RaftEntry};
 use super::position::Position;
 use super::recent::RecentRows;
 use super::shared::{AppliedEvents, Snapshot, StateShared, SystemFacts};
+use crate::apply_version;
 use crate::codec::{self, corrupt};
 use crate::failpoint;
 use crate::kv::{Batch, Read, Space, Txn};
 use crate::machine::{ApplyContext, Machine};
-use crate::offer;
 use crate::offload::run_blocking;
 use crate::snapshot::{self, SnapshotData};
 use crate::storage::engine::Engine;
@@ -189,7 +189,7 @@ fn size(entry: &Entry) -> usize {
 /// Fails if this binary is too old for the cluster's apply version: it would execute entries with another meaning.
 fn check_apply_version<M: Machine>(rows: &dyn Read) -> io::Result<()> {
     let version = system::apply_version(rows)?;
-    let ours = offer::apply_version::<M>();
+    let ours = apply_version::supported::<M>();
     if version <= ours {
         return Ok(());
     }

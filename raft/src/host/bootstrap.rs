@@ -6,11 +6,11 @@ use std::time::Duration;
 use openraft::errors::{InitializeError, RaftError};
 
 use super::start::HostCore;
+use crate::apply_version;
 use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
 use crate::network::proto::{HelloRequest, Record};
-use crate::offer;
 use crate::system::{self, NodeFacts, SystemCommand, SystemReply};
 
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(300);
@@ -55,7 +55,7 @@ impl<M: Machine> HostCore<M> {
 
     /// Returns the highest apply version that this node lets its cluster use.
     pub(super) fn offered_version(&self) -> u32 {
-        let ours = offer::apply_version::<M>();
+        let ours = apply_version::supported::<M>();
         self.config.apply_version_max.map_or(ours, |max| ours.min(max))
     }
 

@@ -22,17 +22,17 @@ use super::handshake::FIRST_BYTE;
 const HEAD_BYTES: usize = 512;
 
 /// An accepted connection with its first bytes.
-pub struct Arrival {
+pub struct Accepted {
     head: BytesMut,
     wire: Wire,
 }
 
-impl Arrival {
+impl Accepted {
     /// Waits for the first bytes. There are none if the connection ends at once.
     async fn receive(mut wire: Wire) -> io::Result<Self> {
         let mut head = BytesMut::with_capacity(HEAD_BYTES);
         wire.read_buf(&mut head).await?;
-        Ok(Arrival { head, wire })
+        Ok(Accepted { head, wire })
     }
 
     pub(super) fn frames(self, bytes_max: usize) -> Frames {
@@ -42,7 +42,7 @@ impl Arrival {
 
 /// Serves the append connections among the `accepted` ones, in tasks of the current runtime that end with the stream.
 /// The stream yields the other connections in the order of their first bytes, so none waits for another.
-pub fn demux<A, W>(accepted: A, appends: AppendService) -> impl Stream<Item = io::Result<Arrival>>
+pub fn demux<A, W>(accepted: A, appends: AppendService) -> impl Stream<Item = io::Result<Accepted>>
 where
     A: Stream<Item = io::Result<W>>,
     W: Duplex + 'static,
@@ -55,7 +55,7 @@ where
 struct Listening<A> {
     accepted: Pin<Box<A>>,
     /// Connections without any data yet. The caller that accepts them bounds their number and duration.
-    silent: FuturesUnordered<BoxFuture<'static, io::Result<Arrival>>>,
+    silent: FuturesUnordered<BoxFuture<'static, io::Result<Accepted>>>,
     appending: JoinSet<()>,
     appends: AppendService,
 }
@@ -66,11 +66,11 @@ where
     W: Duplex + 'static,
 {
     /// Returns the next connection for gRPC.
-    async fn next(&mut self) -> Option<io::Result<Arrival>> {
+    async fn next(&mut self) -> Option<io::Result<Accepted>> {
         loop {
             tokio::select! {
                 accepted = self.accepted.next() => match accepted? {
-                    Ok(wire) => self.silent.push(Arrival::receive(Box::new(wire)).boxed()),
+                    Ok(wire) => self.silent.push(Accepted::receive(Box::new(wire)).boxed()),
                     Err(error) => return Some(Err(error)),
                 },
                 Some(arrival) = self.silent.next() => match arrival {
@@ -87,13 +87,13 @@ where
     }
 }
 
-impl Connected for Arrival {
+impl Connected for Accepted {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Arrival {
+impl AsyncRead for Accepted {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -112,7 +112,7 @@ impl AsyncRead for Arrival {
     }
 }
 
-impl AsyncWrite for Arrival {
+impl AsyncWrite for Accepted {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.wire).poll_write(context, bytes)
     }
@@ -151,7 +151,7 @@ mod tests {
 
     /// Echoes the first bytes, then holds the connection.
     fn echo() -> AppendService {
-        Arc::new(|mut arrival: Arrival| {
+        Arc::new(|mut arrival: Accepted| {
             Box::pin(async move {
                 let mut bytes = [0; 100];
                 let count = arrival.read(&mut bytes).await.unwrap();
@@ -171,7 +171,7 @@ mod tests {
         }
     }
 
-    fn listening() -> (Listener, impl Stream<Item = io::Result<Arrival>>) {
+    fn listening() -> (Listener, impl Stream<Item = io::Result<Accepted>>) {
         let (sender, accepted) = mpsc::unbounded_channel();
         (Listener(sender), demux(UnboundedReceiverStream::new(accepted), echo()))
     }

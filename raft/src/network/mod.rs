@@ -23,7 +23,7 @@ pub use append::AppendService;
 pub(crate) use append::append_service;
 pub use channel::{Dial, Duplex, Wire, break_when_dead, connect, dial_tcp};
 pub use client::{PeerClient, Transport};
-pub use demux::{Arrival, demux};
+pub use demux::{Accepted, demux};
 pub use handshake::APPENDS;
 pub use identity::{Claims, Identity, SECRET_KEY, Secret};
 pub use service::PeerService;

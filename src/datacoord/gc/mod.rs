@@ -28,7 +28,7 @@ use super::work::drive::Shared;
 use crate::cluster::call_error::CallError;
 use crate::config::ObjectStorage;
 use crate::error::Rejection;
-use crate::nodes::proxy::Place;
+use crate::nodes::proxy::SessionFolder;
 use crate::state::garbage::{GarbageView, Progress, Schedule};
 use crate::state::worker::folder;
 use crate::state::{GarbageCommand, GarbageReply, View};
@@ -96,7 +96,7 @@ fn is_due(shared: &Shared, schedule: Schedule) -> Result<bool, CallError> {
         return Ok(false);
     }
     let prefix = View::new(view.as_ref()).worker_book()?.session_prefix;
-    let place = Place::under(prefix.strip_suffix(&folder("")).unwrap_or_default());
+    let place = SessionFolder::under(prefix.strip_suffix(&folder("")).unwrap_or_default());
     Ok(!place.has_another_coordinator(view.as_ref(), &shared.replica.members())?)
 }
 

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::page::{self, Place};
+use super::page::{self, Cursor};
 use super::tasks::{self, DataNodes};
 use crate::client::data::{
     Compaction, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse, RunCompactionRequest,
@@ -40,23 +40,24 @@ pub(super) fn list(read: &dyn Read, asked: &ListCompactionsRequest) -> Result<Li
         if partition.is_some() {
             return Err(Rejection::invalid("a request is recorded for a collection, not for a partition").into());
         }
-        let keys = |after: Option<Place>, most| {
+        let keys = |after: Option<Cursor>, most| {
             let from = after.map_or(i64::MIN, |(_, id)| id.saturating_add(1));
             Ok(COMPACTIONS.keys(read, &from, &i64::MAX, most)?.into_iter().map(|id| (0, id)).collect())
         };
-        let show = |(_, id): Place| Ok(view.builds().compaction(id)?.map(|row| request(&row)).filter(is_meant));
+        let show = |(_, id): Cursor| Ok(view.builds().compaction(id)?.map(|row| request(&row)).filter(is_meant));
         page::read(&filter, keys, show)?
     } else {
         let vchannels = match collection {
             Some(id) => Some(view.collection_in_any_state(id)?.map(|row| row.vchannels).unwrap_or_default()),
             None => None,
         };
-        let keys = |after: Option<Place>, most| match &vchannels {
+        let keys = |after: Option<Cursor>, most| match &vchannels {
             Some(vchannels) => of_channels(&view, vchannels, after, most),
             None => of_queue(&view, after, most),
         };
-        let show =
-            |(_, id): Place| Ok(view.builds().work(id)?.filter(is_compaction).map(|work| line(&work)).filter(is_meant));
+        let show = |(_, id): Cursor| {
+            Ok(view.builds().work(id)?.filter(is_compaction).map(|work| line(&work)).filter(is_meant))
+        };
         page::read(&filter, keys, show)?
     };
     Ok(ListCompactionsResponse { next: page.next(), compactions: page.rows })
@@ -165,17 +166,17 @@ fn state(plan: &store::CompactionPlan) -> String {
 }
 
 /// Returns the places of all tasks in the queue, because compactions have no queue of their own.
-fn of_queue(view: &View<'_>, after: Option<Place>, most: usize) -> io::Result<Vec<Place>> {
+fn of_queue(view: &View<'_>, after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
     let after = after.map(|(place, id)| (u8::try_from(place).unwrap_or(u8::MAX), id));
     Ok(view.builds().queue(after, most)?.into_iter().map(|(place, id)| (place.into(), id)).collect())
 }
 
 /// Returns the places of a collection's compactions, grouped by the number of their vchannel.
-fn of_channels(view: &View<'_>, vchannels: &[String], after: Option<Place>, most: usize) -> io::Result<Vec<Place>> {
+fn of_channels(view: &View<'_>, vchannels: &[String], after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
     let mut places = Vec::new();
     for (group, vchannel) in (0_i64..).zip(vchannels) {
         let works = view.builds().compactions_of_channel(vchannel)?;
-        let mut ids: Vec<Place> = works.into_iter().map(|work| (group, work.id)).collect();
+        let mut ids: Vec<Cursor> = works.into_iter().map(|work| (group, work.id)).collect();
         ids.retain(|place| after.is_none_or(|after| *place > after));
         ids.sort_unstable();
         places.extend(ids);

@@ -2,7 +2,7 @@
 
 use roost_raft::kv::Read;
 
-use super::page::{self, Place};
+use super::page::{self, Cursor};
 use crate::client::data::{DescribeImportJobResponse, Filter, ImportFile, ImportJob, ListImportJobsResponse};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
@@ -18,11 +18,11 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListImportJobsRes
     let (view, jobs) = (View::new(read), ImportView::new(read));
     page::check_state(&filter.state, &STATES, "an import")?;
     let (collection, partition) = page::scope(&view, filter)?;
-    let keys = |after: Option<Place>, most| {
+    let keys = |after: Option<Cursor>, most| {
         let page = jobs.jobs(after.map(|(_, id)| id), most)?;
         Ok(page.into_iter().map(|job| (0, job.id)).collect())
     };
-    let show = |(_, id): Place| {
+    let show = |(_, id): Cursor| {
         let is_meant = |job: &store::ImportJob| {
             collection.is_none_or(|id| id == job.collection_id)
                 && partition.is_none_or(|id| job.partitions.contains(&id))

@@ -6,7 +6,7 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::causes::Explainer;
-use super::page::{self, Place};
+use super::page::{self, Cursor};
 use super::segments;
 use crate::client::data::{
     DescribeIndexRequest, DescribeIndexResponse, Filter, Index, IndexCause, ListIndexesResponse,
@@ -34,12 +34,12 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListIndexesRespon
     }
     page::check_state(&filter.state, &STATES, "an index")?;
     let (collection, _) = page::scope(&view, filter)?;
-    let keys = |after: Option<Place>, most| {
+    let keys = |after: Option<Cursor>, most| {
         let first = (collection.unwrap_or(i64::MIN), i64::MIN);
         let from = after.map_or(first, |(collection, id)| (collection, id.saturating_add(1)));
         INDEXES.keys(read, &from, &(collection.unwrap_or(i64::MAX), i64::MAX), most)
     };
-    let show = |key: Place| {
+    let show = |key: Cursor| {
         let row = INDEXES.get(read, &key)?.ok_or_else(|| INDEXES.missing(&key))?;
         let line = line(read, row)?;
         Ok((filter.state.is_empty() || filter.state == line.state).then_some(line))

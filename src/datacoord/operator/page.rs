@@ -19,12 +19,12 @@ const READ_MAX: usize = 10_000;
 const KEYS: usize = 1000;
 
 /// The place of a row in a list: a group of rows, such as a partition, and the id.
-pub(super) type Place = (i64, i64);
+pub(super) type Cursor = (i64, i64);
 
 /// One page, and the place of its last row if more may follow.
 pub(super) struct Page<T> {
     pub rows: Vec<T>,
-    last: Option<Place>,
+    last: Option<Cursor>,
 }
 
 impl<T> Page<T> {
@@ -38,8 +38,8 @@ impl<T> Page<T> {
 /// that the filter skips.
 pub(super) fn read<T>(
     filter: &Filter,
-    keys: impl Fn(Option<Place>, usize) -> io::Result<Vec<Place>>,
-    mut show: impl FnMut(Place) -> io::Result<Option<T>>,
+    keys: impl Fn(Option<Cursor>, usize) -> io::Result<Vec<Cursor>>,
+    mut show: impl FnMut(Cursor) -> io::Result<Option<T>>,
 ) -> Result<Page<T>, CallError> {
     let limit = if filter.limit == 0 { LISTED } else { filter.limit.min(LISTED_MAX) } as usize;
     let (mut last, mut rows, mut left) = (place(&filter.after)?, Vec::new(), READ_MAX);
@@ -61,12 +61,12 @@ pub(super) fn read<T>(
     Ok(Page { rows, last })
 }
 
-fn place(after: &str) -> Result<Option<Place>, Rejection> {
+fn place(after: &str) -> Result<Option<Cursor>, Rejection> {
     if after.is_empty() {
         return Ok(None);
     }
     let numbers = after.split_once('.').and_then(|(group, id)| Some((group.parse().ok()?, id.parse().ok()?)));
-    let wrong = || Rejection::invalid(format!("{} is no place in a list", shown(after).escape_debug()));
+    let wrong = || Rejection::invalid(format!("invalid cursor: {}", shown(after).escape_debug()));
     numbers.map(Some).ok_or_else(wrong)
 }
 

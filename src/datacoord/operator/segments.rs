@@ -5,7 +5,7 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::causes::{DELETED, Explainer};
-use super::page::{self, Place};
+use super::page::{self, Cursor};
 use super::tasks;
 use crate::client::data::{Cause, DescribeSegmentResponse, Filter, ListSegmentsResponse, Segment, SegmentIndex};
 use crate::cluster::call_error::CallError;
@@ -33,7 +33,7 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListSegmentsRespo
     let view = View::new(read);
     page::check_state(&filter.state, &STATES.map(|(name, _)| name), "a segment")?;
     let state = STATES.iter().find(|(name, _)| *name == filter.state).map(|(_, state)| *state);
-    let show = |(_, id): Place| {
+    let show = |(_, id): Cursor| {
         let row = SEGMENTS.get(read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
         Ok(state.is_none_or(|state| row.state() == state).then(|| line(row)))
     };
@@ -125,7 +125,7 @@ fn line(row: store::Segment) -> Segment {
 }
 
 /// Returns the places of all segments by id.
-fn by_id(read: &dyn Read, after: Option<Place>, most: usize) -> io::Result<Vec<Place>> {
+fn by_id(read: &dyn Read, after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
     let from = after.map_or(i64::MIN, |(_, id)| id.saturating_add(1));
     Ok(SEGMENTS.keys(read, &from, &i64::MAX, most)?.into_iter().map(|id| (0, id)).collect())
 }
@@ -135,9 +135,9 @@ fn of_collection(
     read: &dyn Read,
     collection_id: i64,
     partition: Option<i64>,
-    after: Option<Place>,
+    after: Option<Cursor>,
     most: usize,
-) -> io::Result<Vec<Place>> {
+) -> io::Result<Vec<Cursor>> {
     let first = (partition.unwrap_or(i64::MIN), i64::MIN);
     let (group, id) = after.map_or(first, |(group, id)| (group, id.saturating_add(1)));
     let (from, to) = ((collection_id, group, id), (collection_id, partition.unwrap_or(i64::MAX), i64::MAX));
@@ -150,9 +150,9 @@ pub(super) fn in_state(
     read: &dyn Read,
     vchannels: &[String],
     state: SegmentState,
-    after: Option<Place>,
+    after: Option<Cursor>,
     most: usize,
-) -> io::Result<Vec<Place>> {
+) -> io::Result<Vec<Cursor>> {
     let state = u8::try_from(i32::from(state)).unwrap_or(u8::MAX);
     let (first, mut from) = after.map_or((0, i64::MIN), |(group, id)| (group, id.saturating_add(1)));
     let mut places = Vec::new();

@@ -189,7 +189,7 @@ fn every_filter_selects_the_same_segments_in_any_page_size() {
     assert_eq!(site.listed(&id, 100), site.listed(&books(), 3), "by partition");
     let list = |filter: Filter| refused(segments::list(&site.world.tables, &filter));
     assert!(list(of("", "lost")).contains("not lost"));
-    assert!(list(Filter { after: "x".into(), ..books() }).contains("x is no place in a list"));
+    assert!(list(Filter { after: "x".into(), ..books() }).contains("invalid cursor: x"));
     assert!(list(Filter { partition: "8".into(), ..Filter::default() }).contains("name of its collection"));
     assert!(list(Filter { collection: "films".into(), ..Filter::default() }).contains("films"));
 }
@@ -197,7 +197,7 @@ fn every_filter_selects_the_same_segments_in_any_page_size() {
 #[test]
 fn a_call_reads_a_limited_number_of_rows() {
     const ALL: i64 = 25_000;
-    let keys = |after: Option<page::Place>, most: usize| {
+    let keys = |after: Option<page::Cursor>, most: usize| {
         let from = after.map_or(0, |(_, id)| id + 1);
         Ok((from..ALL).take(most).map(|id| (0, id)).collect())
     };

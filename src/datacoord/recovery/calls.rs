@@ -24,7 +24,7 @@ impl DataCoord {
         let vchannel = asked.message.vchannel.clone();
         let read = move |view: &View<'_>| {
             let collection_id = collection_of(&vchannel)
-                .ok_or_else(|| Rejection::invalid(format!("{} is no vchannel", vchannel.escape_debug())))?;
+                .ok_or_else(|| Rejection::invalid(format!("invalid vchannel name: {}", vchannel.escape_debug())))?;
             let gone = || Rejection::ChannelNotAvailable { channel: vchannel.clone() };
             let collection = view.collection_by_id(collection_id)?.ok_or_else(gone)?;
             if view.segments().checkpoint(&vchannel)?.is_some_and(|position| is_dropped(&position)) {

@@ -14,7 +14,7 @@ pub struct Ranges<T> {
 
 type Tree<T> = Option<Box<Node<T>>>;
 /// The position of a range in the order: by its start, then by its end.
-type Place<'a> = (&'a Bytes, &'a End);
+type SortKey<'a> = (&'a Bytes, &'a End);
 
 struct Node<T> {
     start: Bytes,
@@ -69,7 +69,7 @@ impl<T> Ranges<T> {
 }
 
 impl<T> Node<T> {
-    fn place(&self) -> Place<'_> {
+    fn place(&self) -> SortKey<'_> {
         (&self.start, &self.end)
     }
 
@@ -85,7 +85,7 @@ impl<T> Node<T> {
 }
 
 /// Splits a tree into the ranges before `place` and the others.
-fn split<T>(tree: Tree<T>, place: Place<'_>) -> (Tree<T>, Tree<T>) {
+fn split<T>(tree: Tree<T>, place: SortKey<'_>) -> (Tree<T>, Tree<T>) {
     let Some(mut node) = tree else { return (None, None) };
     if node.place() < place {
         let (below, above) = split(node.right.take(), place);
@@ -114,7 +114,7 @@ fn merge<T>(below: Tree<T>, above: Tree<T>) -> Tree<T> {
     }
 }
 
-fn remove<T>(tree: Tree<T>, place: Place<'_>) -> Tree<T> {
+fn remove<T>(tree: Tree<T>, place: SortKey<'_>) -> Tree<T> {
     let mut node = tree?;
     match place.cmp(&node.place()) {
         Ordering::Less => node.left = remove(node.left.take(), place),

@@ -14,7 +14,7 @@ use super::held::Held;
 const SERVING_TROUBLES: usize = 1024;
 
 /// The shared state of the leader's task.
-pub struct Board {
+pub struct ServingStatus {
     picture: Mutex<ServingSnapshot>,
     changes: watch::Sender<u64>,
     bell: Notify,
@@ -38,13 +38,13 @@ struct ServingSnapshot {
     is_still: bool,
 }
 
-impl Default for Board {
+impl Default for ServingStatus {
     fn default() -> Self {
-        Board { picture: Mutex::default(), changes: watch::Sender::new(0), bell: Notify::new() }
+        ServingStatus { picture: Mutex::default(), changes: watch::Sender::new(0), bell: Notify::new() }
     }
 }
 
-impl Board {
+impl ServingStatus {
     /// Returns the data of a collection on each node.
     pub fn of(&self, collection: i64) -> BTreeMap<i64, Arc<Held>> {
         self.picture.lock().held.get(&collection).cloned().unwrap_or_default()

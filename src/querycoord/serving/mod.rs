@@ -35,7 +35,7 @@ use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::Replica;
 use crate::nodes::proxy;
 
-pub use board::Board;
+pub use board::ServingStatus;
 pub use control_loop::live;
 pub use node::{Trouble, connect};
 pub use request::index_info;
@@ -45,8 +45,8 @@ pub struct ServingTask {
     replica: Arc<dyn Replica>,
     proposer: Arc<Proposer>,
     clock: Arc<dyn Clock>,
-    pub board: Arc<Board>,
-    place: proxy::Place,
+    pub board: Arc<ServingStatus>,
+    place: proxy::SessionFolder,
     /// The cluster's name in Milvus, which its processes send to each other.
     pub cluster: String,
     /// The prefix of all paths in the object store (Milvus: minio.rootPath).
@@ -67,7 +67,7 @@ impl ServingTask {
             proposer,
             clock: Arc::new(SystemClock::default()),
             board: Arc::default(),
-            place: proxy::Place::under(root),
+            place: proxy::SessionFolder::under(root),
             cluster: cluster.to_owned(),
             files: files.to_owned(),
         })

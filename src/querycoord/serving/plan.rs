@@ -22,7 +22,7 @@ const UNEVEN_PART: i64 = 10;
 
 /// A live query node as the planner sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct NodeView {
     /// Whether the node holds sealed segments.
     pub is_worker: bool,
     /// Whether the node runs in a streaming node and may be a delegator.
@@ -43,7 +43,7 @@ pub struct Place {
 pub struct Scene<'s> {
     pub target: &'s Target,
     pub teams: &'s [Team],
-    pub nodes: &'s BTreeMap<i64, Place>,
+    pub nodes: &'s BTreeMap<i64, NodeView>,
     /// The data of the collection on each node.
     pub held: &'s BTreeMap<i64, Arc<Held>>,
     /// The streaming node that writes each vchannel's log.
@@ -124,13 +124,13 @@ impl<'s> Planner<'s> {
         }
     }
 
-    fn place(&self, node: i64) -> Place {
+    fn place(&self, node: i64) -> NodeView {
         self.scene.nodes.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns the nodes that may get new data.
     fn open<'l>(&'l self, list: &'l [i64]) -> impl Iterator<Item = i64> + 'l {
-        let is_open = |place: &Place| !place.leaving && !place.avoided;
+        let is_open = |place: &NodeView| !place.leaving && !place.avoided;
         list.iter().copied().filter(move |node| self.scene.nodes.get(node).is_some_and(is_open))
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::plan::Place;
+use super::plan::NodeView;
 use crate::pb::store;
 use crate::state::ServedReplica;
 
@@ -19,12 +19,12 @@ pub struct Team {
     pub shares: bool,
 }
 
-type Nodes = BTreeMap<i64, Place>;
+type Nodes = BTreeMap<i64, NodeView>;
 
 /// Assigns the nodes to replicas. A node stays with its replica, unless another replica would have two nodes fewer.
 /// `homes` contains the resource group of each node.
 pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes: &BTreeMap<i64, String>) -> Vec<Team> {
-    let of = |kind: fn(&Place) -> bool| nodes.iter().filter(move |(_, place)| kind(place)).map(|(id, _)| *id);
+    let of = |kind: fn(&NodeView) -> bool| nodes.iter().filter(move |(_, place)| kind(place)).map(|(id, _)| *id);
     let (workers, streamers): (Vec<i64>, Vec<i64>) =
         (of(|place| place.is_worker).collect(), of(|place| place.is_streamer).collect());
     let group = |at: usize| load.replicas.get(at).map(|replica| replica.resource_group.as_str());

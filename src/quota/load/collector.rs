@@ -21,7 +21,7 @@ use crate::cluster::replica::Replica;
 use crate::config::Quota;
 use crate::limits;
 use crate::nodes::milvus_channel::{Introduced, dial};
-use crate::nodes::proxy::Place;
+use crate::nodes::proxy::SessionFolder;
 use crate::pb::common;
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use crate::pb::store::{Worker, WorkerRole};
@@ -40,7 +40,7 @@ pub struct Collector {
     replica: Arc<dyn Replica>,
     clock: Arc<dyn Clock>,
     quota: Arc<Quota>,
-    place: Place,
+    place: SessionFolder,
     /// Milvus' name of the cluster, which its processes send with each call.
     cluster: String,
     loads: Arc<NodeLoads>,
@@ -67,7 +67,7 @@ impl Collector {
         cluster: &str,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        let (place, cluster) = (Place::under(root), cluster.to_owned());
+        let (place, cluster) = (SessionFolder::under(root), cluster.to_owned());
         Arc::new(Collector { replica, clock, quota, place, cluster, loads })
     }
 

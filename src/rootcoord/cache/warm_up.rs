@@ -14,9 +14,9 @@ use crate::state::View;
 const PAGE: usize = 64;
 
 /// The shared position of the threads.
-pub(super) struct Cursor(Mutex<Place>);
+pub(super) struct Cursor(Mutex<Progress>);
 
-struct Place {
+struct Progress {
     /// Databases that are not finished yet; the last one is next.
     databases: Vec<store::Database>,
     after: Option<String>,
@@ -65,7 +65,7 @@ impl Cursor {
     pub(super) fn first(cache: &MetadataCache) -> io::Result<Self> {
         cache.collections.run_pending_tasks();
         let room = cache.settings.capacity_bytes.saturating_sub(cache.collections.weighted_size());
-        Ok(Cursor(Mutex::new(Place { databases: databases(cache)?, after: None, room, read: 0 })))
+        Ok(Cursor(Mutex::new(Progress { databases: databases(cache)?, after: None, room, read: 0 })))
     }
 
     /// Stops the threads after their current pages.

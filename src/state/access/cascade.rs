@@ -6,7 +6,7 @@ use std::io;
 
 use super::command::AccessEvent;
 use super::grant::{self, GrantKey};
-use super::shift::{self, Fate, Place, SHIFTS_SINCE, Shifts, USERS_CUT_SINCE};
+use super::shift::{self, Fate, ObjectName, SHIFTS_SINCE, Shifts, USERS_CUT_SINCE};
 use super::{AccessView, role};
 use crate::error::Rejection;
 use crate::pb::store;
@@ -88,7 +88,7 @@ pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::
 }
 
 /// Returns the stored grants on a collection with their fate, or `None` if there are too many to change each row.
-fn lying_on(ctx: &CommandContext<'_, '_>, shifts: &mut Shifts, place: &Place) -> io::Result<Option<Vec<Lying>>> {
+fn lying_on(ctx: &CommandContext<'_, '_>, shifts: &mut Shifts, place: &ObjectName) -> io::Result<Option<Vec<Lying>>> {
     let most = most(ctx);
     let page = OBJECT_GRANTS.page(ctx.txn, &place.name(), None, most.saturating_add(1))?;
     if page.len() > most {
@@ -113,7 +113,7 @@ pub(in crate::state) fn delete_object_grants(
     database: &str,
     object: &str,
 ) -> Result<(), Refusal> {
-    let place = Place::new(database, object);
+    let place = ObjectName::new(database, object);
     match lying_on(ctx, &mut Shifts::read(ctx.txn)?, &place)? {
         None => shift::record(ctx, &place, None)?,
         Some(lying) => {
@@ -134,7 +134,7 @@ pub(in crate::state) fn rename_object(
     from: (&str, &str),
     to: (&str, &str),
 ) -> Result<(), Refusal> {
-    let (from, to) = (Place::new(from.0, from.1), Place::new(to.0, to.1));
+    let (from, to) = (ObjectName::new(from.0, from.1), ObjectName::new(to.0, to.1));
     let mut shifts = Shifts::read(ctx.txn)?;
     match lying_on(ctx, &mut shifts, &from)? {
         None => {

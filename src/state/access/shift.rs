@@ -42,14 +42,14 @@ const AT_HOME: u64 = u64::MAX;
 
 /// A database and a collection in it, as named by grants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct ObjectName {
     pub(super) database: String,
     pub(super) object: String,
 }
 
-impl Place {
+impl ObjectName {
     pub(super) fn new(database: &str, object: &str) -> Self {
-        Place { database: database.to_owned(), object: object.to_owned() }
+        ObjectName { database: database.to_owned(), object: object.to_owned() }
     }
 
     pub(super) fn of(key: &GrantKey) -> Self {
@@ -66,15 +66,15 @@ impl Place {
     }
 }
 
-impl From<store::GrantPlace> for Place {
+impl From<store::GrantPlace> for ObjectName {
     fn from(row: store::GrantPlace) -> Self {
-        Place { database: row.database, object: row.object }
+        ObjectName { database: row.database, object: row.object }
     }
 }
 
 impl GrantKey {
     /// Returns the same grant on another object.
-    pub(super) fn on(&self, place: &Place) -> Self {
+    pub(super) fn on(&self, place: &ObjectName) -> Self {
         GrantKey { database: place.database.clone(), object: place.object.clone(), ..self.clone() }
     }
 }
@@ -85,7 +85,7 @@ pub(super) enum Fate {
     /// The grant is valid as stored.
     AtHome,
     /// The grant was moved to this object by this shift.
-    Moved { to: Place, by: u64 },
+    Moved { to: ObjectName, by: u64 },
     /// The grant was deleted by this shift.
     Gone { by: u64 },
     /// The grant belonged to an earlier role of the same name.
@@ -112,7 +112,7 @@ pub(super) struct Shifts {
     any: bool,
     cuts: BTreeMap<String, store::RoleCut>,
     /// Numbers and targets of the shifts, by object.
-    of: BTreeMap<Place, Vec<(u64, Option<Place>)>>,
+    of: BTreeMap<ObjectName, Vec<(u64, Option<ObjectName>)>>,
 }
 
 impl Shifts {
@@ -131,7 +131,7 @@ impl Shifts {
         if !is_on_collection(key) {
             return Ok(Fate::AtHome);
         }
-        let shift = self.shifts_of(read, Place::of(key))?.iter().find(|(number, _)| row.written < *number);
+        let shift = self.shifts_of(read, ObjectName::of(key))?.iter().find(|(number, _)| row.written < *number);
         Ok(match shift {
             None => Fate::AtHome,
             Some((by, Some(to))) => Fate::Moved { to: to.clone(), by: *by },
@@ -155,12 +155,12 @@ impl Shifts {
     }
 
     /// Returns the shifts of an object, the earliest first.
-    fn shifts_of(&mut self, read: &dyn Read, place: Place) -> io::Result<&[(u64, Option<Place>)]> {
+    fn shifts_of(&mut self, read: &dyn Read, place: ObjectName) -> io::Result<&[(u64, Option<ObjectName>)]> {
         match self.of.entry(place) {
             Entry::Occupied(known) => Ok(known.into_mut()),
             Entry::Vacant(new) => {
                 let page = GRANT_SHIFTS.page(read, &new.key().name(), None, usize::MAX)?;
-                let shifts = page.into_iter().map(|((_, number), row)| (number, row.to.map(Place::from)));
+                let shifts = page.into_iter().map(|((_, number), row)| (number, row.to.map(ObjectName::from)));
                 Ok(new.insert(shifts.collect()))
             }
         }
@@ -178,7 +178,7 @@ impl Shifts {
         if !self.any || !is_on_collection(key) {
             return Ok(found);
         }
-        for (number, from) in sources(read, &Place::of(key))?.into_iter().rev() {
+        for (number, from) in sources(read, &ObjectName::of(key))?.into_iter().rev() {
             let lies = key.on(&from);
             if let Some(row) = GRANTS.get(read, &lies)?
                 && matches!(self.fate(read, &lies, &row)?, Fate::Moved { by, .. } if by == number)
@@ -226,7 +226,7 @@ pub(super) fn is_on_collection(key: &GrantKey) -> bool {
 }
 
 /// Returns the objects whose grants were moved to this one, by number of the shift.
-pub(super) fn sources(read: &dyn Read, place: &Place) -> io::Result<Vec<(u64, Place)>> {
+pub(super) fn sources(read: &dyn Read, place: &ObjectName) -> io::Result<Vec<(u64, ObjectName)>> {
     let page = GRANT_SOURCES.page(read, &place.name(), None, MAX_GRANT_SOURCES)?;
     Ok(page.into_iter().map(|((_, number), from)| (number, from.into())).collect())
 }
@@ -244,9 +244,9 @@ fn next(ctx: &mut CommandContext<'_, '_>, is_new: bool) -> io::Result<u64> {
 }
 
 /// Deletes all present grants on the object, or moves them to another one.
-pub(super) fn record(ctx: &mut CommandContext<'_, '_>, place: &Place, to: Option<&Place>) -> io::Result<()> {
+pub(super) fn record(ctx: &mut CommandContext<'_, '_>, place: &ObjectName, to: Option<&ObjectName>) -> io::Result<()> {
     let number = next(ctx, true)?;
-    let row = store::GrantShift { to: to.map(Place::row), after: Vec::new() };
+    let row = store::GrantShift { to: to.map(ObjectName::row), after: Vec::new() };
     GRANT_SHIFTS.put(ctx.txn, &(place.name(), number), &row);
     if let Some(to) = to {
         GRANT_SOURCES.put(ctx.txn, &(to.name(), number), &place.row());
@@ -256,12 +256,16 @@ pub(super) fn record(ctx: &mut CommandContext<'_, '_>, place: &Place, to: Option
 }
 
 /// Redirects earlier shifts to this object to its new place, or deletes their grants.
-pub(super) fn redirect(ctx: &mut CommandContext<'_, '_>, place: &Place, to: Option<&Place>) -> io::Result<()> {
+pub(super) fn redirect(
+    ctx: &mut CommandContext<'_, '_>,
+    place: &ObjectName,
+    to: Option<&ObjectName>,
+) -> io::Result<()> {
     for (number, from) in sources(ctx.txn, place)? {
         GRANT_SOURCES.delete(ctx.txn, &(place.name(), number));
         let key = (from.name(), number);
         let mut row = GRANT_SHIFTS.get(ctx.txn, &key)?.ok_or_else(|| GRANT_SHIFTS.missing(&key))?;
-        row.to = to.map(Place::row);
+        row.to = to.map(ObjectName::row);
         GRANT_SHIFTS.put(ctx.txn, &key, &row);
         if let Some(to) = to {
             GRANT_SOURCES.put(ctx.txn, &(to.name(), number), &from.row());

@@ -4,7 +4,7 @@
 use std::io;
 
 use super::grant::{self, GrantKey};
-use super::shift::{Fate, Place, Shifts};
+use super::shift::{Fate, ObjectName, Shifts};
 use super::{count, role};
 use crate::pb::store;
 use crate::state::Reply;
@@ -18,7 +18,7 @@ pub(super) fn apply(ctx: &mut CommandContext<'_, '_>) -> Outcome {
     if let Some((role, cut)) = ROLE_CUTS.page(ctx.txn, &(), None, 1)?.pop() {
         sweep_role(ctx, &role, cut)?;
     } else if let Some(((place, number), shift)) = GRANT_SHIFTS.page(ctx.txn, &(), None, 1)?.pop() {
-        let place = Place { database: place.0.into(), object: place.1.into() };
+        let place = ObjectName { database: place.0.into(), object: place.1.into() };
         sweep_object(ctx, &place, number, shift)?;
     }
     Ok(Reply::AccessChanged)
@@ -86,7 +86,7 @@ fn sweep_users(
 
 fn sweep_object(
     ctx: &mut CommandContext<'_, '_>,
-    place: &Place,
+    place: &ObjectName,
     number: u64,
     mut shift: store::GrantShift,
 ) -> io::Result<()> {
@@ -122,7 +122,7 @@ fn sweep_object(
         _ => {
             GRANT_SHIFTS.delete(ctx.txn, &key);
             if let Some(to) = shift.to {
-                GRANT_SOURCES.delete(ctx.txn, &(Place::from(to).name(), number));
+                GRANT_SOURCES.delete(ctx.txn, &(ObjectName::from(to).name(), number));
             }
             swept(ctx)
         }

@@ -90,7 +90,7 @@ fn check(orders: &[OrderCompaction]) -> Result<(), Rejection> {
         return Err(Rejection::ParameterTooLarge { detail });
     }
     match orders.iter().find(|order| !queue::is_compaction(order.kind())) {
-        Some(order) => Err(Rejection::invalid(format!("a work of kind {} is no compaction", order.kind))),
+        Some(order) => Err(Rejection::invalid(format!("a work of kind {} is not a compaction", order.kind))),
         None => Ok(()),
     }
 }

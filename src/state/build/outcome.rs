@@ -95,7 +95,7 @@ pub(super) fn finish(
             targets = add_deletes(ctx, &work, made)?;
             drop_inputs(ctx, segments, &[])?;
         }
-        _ => return Err(Rejection::invalid(format!("work {id} is of another kind than what was made")).into()),
+        _ => return Err(Rejection::invalid(format!("the result does not match the kind of work {id}")).into()),
     }
     end(ctx, &work, CompactionPlanState::Completed, targets)?;
     Ok(BuildReply::Done)

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use roost_raft::kv::{Read, Space, Txn};
 
-use super::session::{Place, SessionValue, folder, role_name};
+use super::session::{SessionKey, SessionValue, folder, role_name};
 use super::{all, find, number};
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
@@ -80,7 +80,7 @@ impl<'r, 't> Rows<'r, 't> {
 
     /// Updates the worker whose session this key may be.
     fn refresh(&mut self, key: &[u8]) -> io::Result<()> {
-        let Some(place) = Place::of(key).filter(|place| place.folder == self.book.session_prefix) else {
+        let Some(place) = SessionKey::of(key).filter(|place| place.folder == self.book.session_prefix) else {
             return Ok(());
         };
         let known = find(self.txn, place.id, place.role)?;
@@ -101,7 +101,7 @@ impl<'r, 't> Rows<'r, 't> {
     }
 
     /// Returns the row of a newly registered worker.
-    fn registered(&self, place: Place<'_>, value: SessionValue, row: &store::KeyRow) -> store::Worker {
+    fn registered(&self, place: SessionKey<'_>, value: SessionValue, row: &store::KeyRow) -> store::Worker {
         store::Worker {
             id: place.id,
             role: place.role.into(),
@@ -120,7 +120,7 @@ impl<'r, 't> Rows<'r, 't> {
         }
     }
 
-    fn update(&mut self, place: Place<'_>, known: &store::Worker, value: SessionValue, row: &store::KeyRow) {
+    fn update(&mut self, place: SessionKey<'_>, known: &store::Worker, value: SessionValue, row: &store::KeyRow) {
         let now = self.registered(place, value, row);
         if known.created_revision != now.created_revision || known.lease != now.lease {
             // Another process has the same id.

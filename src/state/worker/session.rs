@@ -64,7 +64,7 @@ pub fn role_named(name: &str) -> Option<WorkerRole> {
 
 /// The parts of a session key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place<'k> {
+pub(super) struct SessionKey<'k> {
     /// The folder with a trailing `/`.
     pub folder: &'k str,
     pub role: WorkerRole,
@@ -82,7 +82,7 @@ pub fn is_below_sessions(key: &[u8]) -> bool {
     key.windows(FOLDER.len()).any(|part| part == FOLDER.as_bytes())
 }
 
-impl<'k> Place<'k> {
+impl<'k> SessionKey<'k> {
     pub fn of(key: &'k [u8]) -> Option<Self> {
         let key = std::str::from_utf8(key).ok()?;
         let (folder, name) = key.split_at(key.rfind('/')? + 1);
@@ -90,7 +90,7 @@ impl<'k> Place<'k> {
         let role = role_named(role)?;
         let number: i64 = id.parse().ok()?;
         // Rejects `+5` and `05`, so that an id has only one key.
-        (number > 0 && number.to_string() == id).then_some(Place { folder, role, id: number })
+        (number > 0 && number.to_string() == id).then_some(SessionKey { folder, role, id: number })
     }
 }
 
@@ -106,7 +106,7 @@ impl SessionValue {
     }
 
     /// Parses the row of a session key. Returns `None` if it is not a valid session for this key.
-    pub(super) fn of(place: &Place<'_>, row: &store::KeyRow) -> Option<Self> {
+    pub(super) fn of(place: &SessionKey<'_>, row: &store::KeyRow) -> Option<Self> {
         if row.lease == 0 || row.value.len() > MAX_SESSION_BYTES {
             return None;
         }

@@ -18,7 +18,7 @@ use crate::state::{Command, PChannelCommand, View};
 
 /// The stream of one pchannel. It is locked while it is opened, so that other callers wait for it.
 #[derive(Default)]
-struct Place {
+struct Slot {
     producer: Option<Arc<Producer>>,
     /// The last term that the node rejected and that was reported to the balancer.
     reported: i64,
@@ -31,7 +31,7 @@ pub(super) struct Producers {
     nodes: Arc<Nodes>,
     term: u64,
     /// By pchannel. Only existing pchannels have an entry, which bounds the map.
-    places: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Place>>>>,
+    places: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Slot>>>>,
 }
 
 impl Producers {

@@ -95,7 +95,7 @@ pub enum Fault {
     /// A fault of simulated nodes.
     Worker(Trouble),
     /// A fault of simulated nodes, followed by a fault of the coordinator before the first one is handled.
-    Meanwhile(Trouble, Toll),
+    Meanwhile(Trouble, Outage),
 }
 
 /// The stages of a rolling upgrade, in order.
@@ -116,7 +116,7 @@ impl Stage {
 
 /// The coordinator's fault during a fault of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Toll {
+pub enum Outage {
     /// The leader is killed.
     Leader,
     /// All nodes of the coordinator are killed.
@@ -205,14 +205,14 @@ impl Fault {
                 25 => Fault::Drift(Who::any(random), random.random_range(-500_000..500_000)),
                 26 => Fault::SnapshotMidway,
                 27..33 => Fault::Worker(Trouble::any(random)),
-                33 => Fault::Meanwhile(Trouble::any(random), Toll::All),
+                33 => Fault::Meanwhile(Trouble::any(random), Outage::All),
                 36 => {
                     let lasting = Duration::from_millis(random.random_range(1500..4000));
                     Fault::Suspend { hidden: random.random(), lasting }
                 }
                 37 => Fault::SnapshotInUse,
                 38 => Fault::Members { replace: random.random() },
-                _ => Fault::Meanwhile(Trouble::any(random), Toll::Leader),
+                _ => Fault::Meanwhile(Trouble::any(random), Outage::Leader),
             };
             if means.allow(&fault) {
                 return fault;
@@ -276,10 +276,10 @@ impl Fault {
             Fault::Worker(Trouble::Reject),
             Fault::Worker(Trouble::Drain),
             Fault::Worker(Trouble::Leave),
-            Fault::Meanwhile(Trouble::Crash, Toll::Leader),
-            Fault::Meanwhile(Trouble::Pause, Toll::Leader),
-            Fault::Meanwhile(Trouble::Drain, Toll::Leader),
-            Fault::Meanwhile(Trouble::Isolate, Toll::All),
+            Fault::Meanwhile(Trouble::Crash, Outage::Leader),
+            Fault::Meanwhile(Trouble::Pause, Outage::Leader),
+            Fault::Meanwhile(Trouble::Drain, Outage::Leader),
+            Fault::Meanwhile(Trouble::Isolate, Outage::All),
         ];
         tour.retain(|fault| means.allow(fault));
         tour
@@ -356,8 +356,8 @@ impl fmt::Display for Fault {
             Fault::Upgrade(Stage::Most) => write!(f, "all nodes but one upgraded"),
             Fault::Upgrade(Stage::Last) => write!(f, "the last node upgraded"),
             Fault::Worker(trouble) => write!(f, "{trouble}"),
-            Fault::Meanwhile(trouble, Toll::Leader) => write!(f, "{trouble}, and the leader is killed"),
-            Fault::Meanwhile(trouble, Toll::All) => write!(f, "{trouble}, and all nodes are killed"),
+            Fault::Meanwhile(trouble, Outage::Leader) => write!(f, "{trouble}, and the leader is killed"),
+            Fault::Meanwhile(trouble, Outage::All) => write!(f, "{trouble}, and all nodes are killed"),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::fault::{Fault, Toll, Trouble, Who};
+use crate::fault::{Fault, Outage, Trouble, Who};
 use crate::history::Checker;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -102,7 +102,7 @@ impl Mutation {
             Mutation::WatchTwice | Mutation::LeaseEarly | Mutation::ReuseIds => vec![Fault::Kill(Who::Follower)],
             Mutation::KeepBrokenLink => vec![Fault::Resets],
             Mutation::AppendWithoutFence => vec![Fault::Worker(Trouble::Pause)],
-            Mutation::AssignBeforeCommit => vec![Fault::Meanwhile(Trouble::Crash, Toll::Leader)],
+            Mutation::AssignBeforeCommit => vec![Fault::Meanwhile(Trouble::Crash, Outage::Leader)],
             Mutation::AcknowledgeUnreached => vec![Fault::Worker(Trouble::Crash)],
             Mutation::LeaseNotExtended => vec![Fault::Kill(Who::Leader)],
             Mutation::TrustClock => vec![Fault::Suspend { hidden: true, lasting: second * 5 / 2 }],

@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, HIDES_PAUSES, SESSION, SMALL_DISK, STREAMING, WORKERS};
-use crate::fault::{Fault, Toll, Trouble, Who};
+use crate::fault::{Fault, Outage, Trouble, Who};
 use crate::load::Load;
 use crate::proxy::Rule;
 
@@ -153,13 +153,13 @@ impl Strike<'_> {
                 self.trouble(*trouble).await?;
                 self.last(*trouble, lasts).await;
             }
-            Fault::Meanwhile(trouble, toll) => {
+            Fault::Meanwhile(trouble, outage) => {
                 self.trouble(*trouble).await?;
                 // Before a session expires, during the reassignment of channels, or after it.
                 sleep(SESSION.mul_f64(self.random.random_range(0.0..2.0))).await;
-                let victims = match toll {
-                    Toll::Leader => self.victims(Who::Leader).await?,
-                    Toll::All => self.cluster.places(),
+                let victims = match outage {
+                    Outage::Leader => self.victims(Who::Leader).await?,
+                    Outage::All => self.cluster.places(),
                 };
                 for place in victims {
                     self.cluster.node(place)?.kill()?;

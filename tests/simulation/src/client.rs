@@ -13,8 +13,8 @@ use roost::state::{Command, Reply};
 use tokio::time::{Instant, sleep, timeout};
 use turmoil::net::TcpStream;
 
-use crate::door::{self, Answer, Question};
 use crate::load::Shared;
+use crate::protocol::{self, Answer, Question};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer than a node works on a question.
@@ -138,10 +138,10 @@ async fn ask(
         Some(stream) => stream,
         None => {
             let name = shared.nodes.get(node).cloned().unwrap_or_default();
-            timeout(CONNECT_TIMEOUT, TcpStream::connect((name, door::PORT))).await??
+            timeout(CONNECT_TIMEOUT, TcpStream::connect((name, protocol::PORT))).await??
         }
     };
-    door::send(&mut stream, question).await?;
-    let answer = door::receive(&mut stream).await?;
+    protocol::send(&mut stream, question).await?;
+    let answer = protocol::receive(&mut stream).await?;
     Ok((answer, stream))
 }

@@ -21,7 +21,7 @@ use roost_chaos::request::{found_by, number, parse, swap, text};
 use tokio::time::sleep;
 
 use crate::client::Client;
-use crate::door::{Answer, PROPERTY, Question};
+use crate::protocol::{Answer, PROPERTY, Question};
 use crate::trace::Trace;
 
 /// Few, so that clients conflict.

@@ -2,7 +2,7 @@
 //! that another run with the same seed shows the same. `scripts/chaos --simulate` builds and runs it.
 //!
 //! [`node`] is the production host, state machine, peer protocol, proposer and oracle, on an in-memory [`disk`] and on
-//! turmoil's network and time. [`client`] and [`load`] are the clients, which connect to its [`door`]. [`fault`] draws
+//! turmoil's network and time. [`client`] and [`load`] are the clients, which speak its [`protocol`]. [`fault`] draws
 //! the faults and [`run`] applies them. [`verify`] applies the checkers of roost-chaos to the record of the clients.
 //! [`farm`] executes each run in a separate process. [`mutation`] lists the deliberate errors that must be detected.
 //!
@@ -11,12 +11,12 @@
 
 mod client;
 mod disk;
-mod door;
 mod farm;
 mod fault;
 mod load;
 mod mutation;
 mod node;
+mod protocol;
 mod run;
 mod trace;
 mod verify;

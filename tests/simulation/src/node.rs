@@ -1,5 +1,5 @@
 //! One node: the production host on a simulated disk, network and clock, together with parts of roostd. These are the
-//! extension of the timestamp window, the reclaiming of history, the removal of dropped collections, and a [`Door`] for
+//! extension of the timestamp window, the reclaiming of history, the removal of dropped collections, and a [`Handler`] for
 //! clients.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use tonic::transport::Server;
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::disk::Disk;
-use crate::door::{self, Door};
+use crate::protocol::{self, Handler};
 use crate::trace::Trace;
 
 const PEER_PORT: u16 = 23125;
@@ -78,7 +78,7 @@ pub fn places(count: u64, dir: &std::path::Path, seed: u64, trace: &Trace) -> Ve
     let name = |id| format!("node{id}");
     let member = |id| {
         let at = |port| format!("{}:{port}", name(id));
-        Member { peer: at(PEER_PORT), client: at(door::PORT), internal: String::new() }
+        Member { peer: at(PEER_PORT), client: at(protocol::PORT), internal: String::new() }
     };
     let members: BTreeMap<NodeId, Member> = (1..=count).map(|id| (id, member(id))).collect();
     let place = |id| {
@@ -184,11 +184,11 @@ async fn start(place: &Arc<Place>, all: Vec<Weak<Place>>) -> anyhow::Result<()> 
     let eraser = DroppedCollectionGc::new(replica.clone(), proposer.clone());
     tokio::spawn(leader::run(replica.clone(), vec![keeper, history, eraser]));
 
-    let door = Arc::new(Door { replica, proposer, oracle });
-    let clients = TcpListener::bind(("0.0.0.0", door::PORT)).await?;
+    let handler = Arc::new(Handler { replica, proposer, oracle });
+    let clients = TcpListener::bind(("0.0.0.0", protocol::PORT)).await?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = clients.accept().await {
-            tokio::spawn(door.clone().serve(stream));
+            tokio::spawn(handler.clone().serve(stream));
         }
     });
     obey(place, host);

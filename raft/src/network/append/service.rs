@@ -16,7 +16,7 @@ use super::{Answer, Request, request};
 use crate::codec;
 use crate::host::HostCore;
 use crate::machine::Machine;
-use crate::network::demux::Arrival;
+use crate::network::demux::Accepted;
 use crate::network::frames::Frames;
 use crate::network::handshake::{GREETING_BYTES_MAX, be_greeted};
 use crate::network::service::admit;
@@ -30,7 +30,7 @@ const REQUESTS_MAX: usize = 64;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// Serves one append connection until it ends.
-pub type AppendService = Arc<dyn Fn(Arrival) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type AppendService = Arc<dyn Fn(Accepted) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Returns the service for leaders that append to `host`.
 pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
@@ -48,7 +48,7 @@ pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
     })
 }
 
-async fn serve<M: Machine>(host: Arc<HostCore<M>>, arrival: Arrival) -> io::Result<()> {
+async fn serve<M: Machine>(host: Arc<HostCore<M>>, arrival: Accepted) -> io::Result<()> {
     let mut frames = arrival.frames(GREETING_BYTES_MAX);
     let greeted = be_greeted(&mut frames, |claims| admit(&host, claims, true).map(|_| ()));
     if tokio::time::timeout(GREETING_TIMEOUT, greeted).await?? {

@@ -17,7 +17,7 @@ use super::node::{Node, Trouble};
 use super::order::{Matter, Order};
 use super::runs::Runs;
 use super::target::Target;
-use super::{Board, ServingTask};
+use super::{ServingStatus, ServingTask};
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::LeaderTerm;
 use crate::limits;
@@ -90,7 +90,7 @@ enum Ended {
 }
 
 /// Clears the shared state when the leader's term ends, however it ends.
-struct Closing<'b>(&'b Board);
+struct Closing<'b>(&'b ServingStatus);
 
 impl Drop for Closing<'_> {
     fn drop(&mut self) {

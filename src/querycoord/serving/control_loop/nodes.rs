@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::super::held;
 use super::super::node::{Node, Trouble, ask, is_streamer};
 use super::super::order::{Matter, Order};
-use super::super::plan::Place;
+use super::super::plan::NodeView;
 use super::{Ended, LeaderState};
 use crate::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
 use crate::limits;
@@ -231,10 +231,10 @@ impl LeaderState<'_> {
     }
 
     /// Returns the nodes in the form that the planner needs.
-    pub(super) fn places(&self) -> BTreeMap<i64, Place> {
+    pub(super) fn places(&self) -> BTreeMap<i64, NodeView> {
         let now = Instant::now();
         let place = |(id, node): (&i64, &Node)| {
-            let place = Place {
+            let place = NodeView {
                 is_worker: !node.worker.is_embedded(),
                 is_streamer: is_streamer(&node.worker),
                 leaving: node.worker.draining,

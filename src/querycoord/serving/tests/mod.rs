@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::order::Order;
-use super::plan::Place;
+use super::plan::NodeView;
 use super::team::teams;
 use crate::pb::store;
 use model::{Deed, World};
@@ -98,12 +98,12 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
 
 #[test]
 fn nodes_stay_with_their_replica_and_are_shared_evenly() {
-    let place = Place { is_worker: true, ..Place::default() };
-    let mut nodes: BTreeMap<i64, Place> = (1..=5).map(|id| (id, place)).collect();
+    let place = NodeView { is_worker: true, ..NodeView::default() };
+    let mut nodes: BTreeMap<i64, NodeView> = (1..=5).map(|id| (id, place)).collect();
     let replica = |id| store::Replica { id, resource_group: "g".into() };
     let load = store::Load { replicas: vec![replica(7), replica(8)], ..Default::default() };
     let mut told = store::Serving::default();
-    let workers = |told: &mut store::Serving, nodes: &BTreeMap<i64, Place>| {
+    let workers = |told: &mut store::Serving, nodes: &BTreeMap<i64, NodeView>| {
         let homes = nodes.iter().filter(|(_, place)| !place.leaving).map(|(id, _)| (*id, "g".to_owned())).collect();
         let teams = teams(&load, told, nodes, &homes);
         told.replicas = teams.iter().map(|team| store::ServingReplica::from(&team.served(Vec::new()))).collect();
@@ -117,7 +117,7 @@ fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     nodes.remove(&6);
     assert_eq!(workers(&mut told, &nodes), [vec![1, 3], vec![5]]);
     // A leaving node continues to serve, and another node replaces it.
-    nodes.insert(5, Place { leaving: true, ..place });
+    nodes.insert(5, NodeView { leaving: true, ..place });
     assert_eq!(workers(&mut told, &nodes), [vec![1], vec![3, 5]]);
 }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::super::held::{Held, Sealed, Shard};
 use super::super::order::Order;
-use super::super::plan::{Place, Plan, Scene, plan};
+use super::super::plan::{NodeView, Plan, Scene, plan};
 use super::super::target::{Channel, Sealed as Wanted, Target};
 use super::super::team::{Team, teams};
 use crate::pb::data::VchannelInfo;
@@ -31,7 +31,7 @@ pub enum Deed {
 
 #[derive(Default)]
 pub struct Node {
-    place: Place,
+    place: NodeView,
     pub held: Held,
     /// The data that searches use, by vchannel.
     reads: BTreeMap<Arc<str>, Reads>,
@@ -95,7 +95,7 @@ impl World {
         self.nodes.iter().filter(|(_, node)| node.place.is_worker).map(|(id, _)| *id).collect()
     }
 
-    fn add(&mut self, place: Place) {
+    fn add(&mut self, place: NodeView) {
         self.nodes.insert(self.next_node, Node { place, ..Node::default() });
         self.next_node += 1;
     }
@@ -151,8 +151,8 @@ impl World {
                     node.place.leaving = true;
                 }
             }
-            Deed::AddWorker => self.add(Place { is_worker: true, ..Place::default() }),
-            Deed::AddStreamer => self.add(Place { is_streamer: true, ..Place::default() }),
+            Deed::AddWorker => self.add(NodeView { is_worker: true, ..NodeView::default() }),
+            Deed::AddStreamer => self.add(NodeView { is_streamer: true, ..NodeView::default() }),
             Deed::NewLeader => self.version += 1,
         }
     }
@@ -179,7 +179,7 @@ impl World {
     pub fn step(&mut self, mut is_done: impl FnMut(&Order) -> bool) -> Vec<String> {
         let target = self.target();
         self.look();
-        let nodes: BTreeMap<i64, Place> = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect();
+        let nodes: BTreeMap<i64, NodeView> = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect();
         let held: BTreeMap<i64, Arc<Held>> =
             self.nodes.iter().map(|(id, node)| (*id, Arc::new(node.held.clone()))).collect();
         let held = held.into_iter().filter(|(_, held)| **held != Held::default()).collect();

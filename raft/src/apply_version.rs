@@ -5,7 +5,7 @@ use crate::machine::Machine;
 
 /// Returns the version that this process announces. It does not execute entries of a newer one.
 #[cfg(feature = "failpoints")]
-pub fn apply_version<M: Machine>() -> u32 {
+pub fn supported<M: Machine>() -> u32 {
     use std::sync::OnceLock;
 
     static OLDER: OnceLock<Option<u32>> = OnceLock::new();
@@ -17,6 +17,6 @@ pub fn apply_version<M: Machine>() -> u32 {
 /// Returns the version that this process announces. It does not execute entries of a newer one.
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
-pub fn apply_version<M: Machine>() -> u32 {
+pub fn supported<M: Machine>() -> u32 {
     M::APPLY_VERSION
 }

@@ -63,13 +63,13 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<
 }
 
 /// One node's side of the protocol.
-pub struct Door {
+pub struct Handler {
     pub replica: Arc<dyn Replica>,
     pub proposer: Arc<Proposer>,
     pub oracle: Arc<Oracle>,
 }
 
-impl Door {
+impl Handler {
     /// Answers questions on one connection until it breaks.
     pub async fn serve(self: Arc<Self>, mut stream: TcpStream) {
         while let Ok(question) = receive(&mut stream).await {
