@@ -11,6 +11,7 @@ use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::Replica;
 use crate::error::Rejection;
 use crate::limits;
+use crate::pb::schema::DataType;
 use crate::pb::store;
 use crate::state::{BroadcastCommand, Command, View};
 
@@ -86,7 +87,8 @@ impl Announcer {
     }
 }
 
-/// Returns all collections that lack a start position in some log.
+/// Returns all collections that lack a start position in some log. Leaves out those with a Text field, which
+/// older versions of Roost accepted: it would stop every streaming node of Milvus 2.6.20 that reads the log.
 fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
     let is_missing = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
     let (mut found, mut database) = (Vec::new(), None);
@@ -97,8 +99,45 @@ fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
             let page = view.collections(current.id, after.as_deref(), limits::LIST_PAGE)?;
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
-            found.extend(page.iter().filter(|row| is_missing(row)).map(|row| row.id));
+            for row in page.iter().filter(|row| is_missing(row)) {
+                if row.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text) {
+                    tracing::warn!(collection = row.name, "a collection with a Text field cannot store rows; drop it");
+                } else {
+                    found.push(row.id);
+                }
+            }
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+    use crate::pb::schema::{CollectionSchema, FieldSchema};
+    use crate::state::Reply;
+    use crate::state::tests::support::{World, create_collection};
+
+    #[test]
+    fn collections_with_a_text_field_are_not_announced() {
+        let mut world = World::default();
+        let [plain, _] = [DataType::VarChar, DataType::Text].map(|data_type| {
+            let mut create = create_collection("", data_type.as_str_name());
+            let mut schema = CollectionSchema::decode(create.schema.as_slice()).unwrap();
+            schema.fields.push(FieldSchema {
+                field_id: 150,
+                name: "body".into(),
+                data_type: data_type.into(),
+                ..Default::default()
+            });
+            create.schema = schema.encode_to_vec();
+            match world.run(Command::CreateCollection(create)) {
+                Reply::CollectionCreated { collection_id, .. } => collection_id,
+                other => panic!("{other:?}"),
+            }
+        });
+        assert_eq!(unannounced(&world.view()).unwrap(), [plain]);
+    }
 }
