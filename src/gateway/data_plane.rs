@@ -4,10 +4,11 @@
 use super::Gateway;
 use crate::cluster::call_error::CallError;
 use crate::dataplane::NO_PROXY;
-use crate::error::Rejection;
+use crate::error::{Rejection, ok_status};
+use crate::pb::internal::ListImportsRequestInternal;
 use crate::pb::milvus::{
-    DeleteRequest, HybridSearchRequest, ImportRequest, ImportResponse, InsertRequest, QueryRequest, SearchRequest,
-    UpsertRequest,
+    DeleteRequest, GetImportStateRequest, GetImportStateResponse, HybridSearchRequest, ImportRequest, ImportResponse,
+    InsertRequest, ListImportTasksRequest, ListImportTasksResponse, QueryRequest, SearchRequest, UpsertRequest,
 };
 use crate::rpc::handler::CallContext;
 
@@ -59,5 +60,30 @@ impl Gateway {
         let ImportRequest { db_name, collection_name } = &asked.message;
         self.datacoord.collection(asked, db_name, collection_name).await?;
         refused("Import").await
+    }
+
+    /// Rejects a request for the state of an import. A missing import is reported first.
+    pub(super) async fn import_state(
+        &self,
+        asked: &CallContext<GetImportStateRequest>,
+    ) -> Result<GetImportStateResponse, CallError> {
+        self.datacoord.require_import(&asked.call, asked.message.task).await?;
+        refused("GetImportState").await
+    }
+
+    /// Answers only if there are no imports to list.
+    pub(super) async fn import_tasks(
+        &self,
+        asked: &CallContext<ListImportTasksRequest>,
+    ) -> Result<ListImportTasksResponse, CallError> {
+        let collection_id = match asked.message.collection_name.as_str() {
+            "" => 0,
+            name => self.datacoord.collection(asked, &asked.message.db_name, name).await?.id,
+        };
+        let listing = asked.about(ListImportsRequestInternal { collection_id, ..Default::default() });
+        if !self.datacoord.list_imports(&listing).await?.states.is_empty() {
+            return refused("ListImportTasks").await;
+        }
+        Ok(ListImportTasksResponse { status: Some(ok_status()) })
     }
 }

@@ -315,9 +315,9 @@ impl MilvusService for Gateway {
             |this, asked| this.datacoord.compaction_plans(asked);
         import(ImportRequest) -> ImportResponse = |this, asked| this.refuse_import(asked);
         get_import_state(GetImportStateRequest) -> GetImportStateResponse =
-            |this, asked| this.datacoord.import_state(asked);
+            |this, asked| this.import_state(asked);
         list_import_tasks(ListImportTasksRequest) -> ListImportTasksResponse =
-            |this, asked| this.datacoord.import_tasks(asked);
+            |this, asked| this.import_tasks(asked);
         load_balance(LoadBalanceRequest) -> common::Status = |this, asked| this.querycoord.load_balance(asked);
         create_resource_group(CreateResourceGroupRequest) -> common::Status =
             |this, asked| this.querycoord.create_named_group(asked);

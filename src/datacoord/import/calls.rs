@@ -17,9 +17,6 @@ use crate::pb::internal::{
     GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
     ListImportsRequestInternal, ListImportsResponse,
 };
-use crate::pb::milvus::{
-    GetImportStateRequest, GetImportStateResponse, ListImportTasksRequest, ListImportTasksResponse,
-};
 use crate::pb::store::{self, ImportStage};
 use crate::rpc::handler::CallContext;
 use crate::state::import::{ImportView, SubmitImport};
@@ -118,31 +115,14 @@ impl DataCoord {
         self.read_imports(&asked.call, read).await
     }
 
-    /// Answers a client of an older API, whose messages contain no details. The collection must exist if it is named.
-    pub async fn import_tasks(
-        &self,
-        asked: &CallContext<ListImportTasksRequest>,
-    ) -> Result<ListImportTasksResponse, CallError> {
-        let ListImportTasksRequest { db_name, collection_name } = &asked.message;
-        if !collection_name.is_empty() {
-            self.collection(asked, db_name, collection_name).await?;
-        }
-        Ok(ListImportTasksResponse { status: Some(common::Status::default()) })
-    }
-
-    /// Tells a client of an older API whether an import exists and has not failed.
-    pub async fn import_state(
-        &self,
-        asked: &CallContext<GetImportStateRequest>,
-    ) -> Result<GetImportStateResponse, CallError> {
-        let id = asked.message.task;
-        self.read_imports(&asked.call, move |view| existing(view, id)).await?;
-        Ok(GetImportStateResponse { status: Some(common::Status::default()) })
+    /// Checks that an import exists.
+    pub async fn require_import(&self, call: &Call, id: i64) -> Result<(), CallError> {
+        self.read_imports(call, move |view| existing(view, id).map(drop)).await
     }
 
     /// Aborts an import for an operator. None of its rows was visible. Returns false if it had ended already.
     pub async fn abort_import(&self, call: &Call, id: i64) -> Result<bool, CallError> {
-        self.read_imports(call, move |view| existing(view, id)).await?;
+        self.require_import(call, id).await?;
         let command = ImportCommand::Fail { job: id, reason: "aborted by an operator".to_owned() };
         let replied = reply!(Reply::Import(reply) => reply);
         let reply = self.metastore.propose(call, Command::Import(command), replied).await?;
