@@ -11,6 +11,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .extern_path(".milvus.proto.common", "::roost::pb::common")
         .extern_path(".milvus.proto.schema", "::roost::pb::schema")
+        .extern_path(".milvus.proto.milvus.RunAnalyzerRequest", "::roost::pb::milvus::RunAnalyzerRequest")
+        .extern_path(".milvus.proto.milvus.RunAnalyzerResponse", "::roost::pb::milvus::RunAnalyzerResponse")
+        .extern_path(".milvus.proto.milvus.ListImportTasksRequest", "::roost::pb::milvus::ListImportTasksRequest")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())
 }

@@ -8,6 +8,7 @@ mod filter;
 mod fusion;
 mod insert;
 mod output;
+mod passed;
 mod rows;
 mod search;
 mod server;

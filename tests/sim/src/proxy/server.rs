@@ -12,8 +12,8 @@ use super::Proxy;
 use super::collection::unserved;
 use super::rows::milvus_service_server::{MilvusService, MilvusServiceServer};
 use super::rows::{
-    Connected, DeleteRequest, Health, HybridSearchRequest, MutationResult, QueryRequest, QueryResults, Refused,
-    SearchRequest, SearchResults, State, States, Unread, Version, WriteRequest,
+    Connected, DeleteRequest, Health, HybridSearchRequest, ImportTasks, MutationResult, QueryRequest, QueryResults,
+    Refused, SearchRequest, SearchResults, State, States, Unread, Version, WriteRequest,
 };
 use super::told::Told;
 use crate::component::Answer;
@@ -21,6 +21,7 @@ use crate::node::Node;
 use roost::MILVUS_VERSION;
 use roost::error::{Rejection, ok_status};
 use roost::pb::common::{self, ServerInfo, StateCode};
+use roost::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
 use roost::pb::proxy::proxy_server::ProxyServer;
 use roost::rpc::handler::{Reply, connection_database};
 
@@ -66,7 +67,7 @@ macro_rules! replies {
     )* };
 }
 
-replies!(Connected, Health, MutationResult, QueryResults, Refused, SearchResults);
+replies!(Connected, Health, ImportTasks, MutationResult, QueryResults, Refused, SearchResults);
 
 fn answer<T: Reply>(outcome: Result<T, common::Status>) -> Answer<T> {
     Ok(Response::new(outcome.unwrap_or_else(T::refused)))
@@ -144,11 +145,12 @@ impl MilvusService for Server {
         hybrid_search(HybridSearchRequest) -> SearchResults =
             |proxy, database, asked| proxy.hybrid_search(database, asked);
         query(QueryRequest) -> QueryResults = |proxy, database, asked| proxy.query(database, asked);
+        run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |proxy, _, asked| proxy.analyze(asked);
+        list_import_tasks(ListImportTasksRequest) -> ImportTasks =
+            |proxy, database, asked| proxy.imports(database, asked);
 
         calc_distance(Unread) -> Refused = |_, _, _| refused("CalcDistance");
-        run_analyzer(Unread) -> Refused = |_, _, _| refused("RunAnalyzer");
         import(Unread) -> Refused = |_, _, _| refused("Import");
         get_import_state(Unread) -> Refused = |_, _, _| refused("GetImportState");
-        list_import_tasks(Unread) -> Refused = |_, _, _| refused("ListImportTasks");
     }
 }
