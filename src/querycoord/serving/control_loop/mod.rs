@@ -222,12 +222,16 @@ impl<'t> LeaderState<'t> {
                 Event::WorkerChanged { .. } => self.sessions_changed = true,
                 Event::LoadChanged { collection_id }
                 | Event::LoadEnded { collection_id }
-                | Event::SegmentsChanged { collection_id }
-                | Event::BuildsChanged { collection_id }
                 | Event::IndexDropped { collection_id, .. }
                 | Event::PartitionCreated { collection_id, .. }
                 | Event::PartitionDropped { collection_id, .. }
                 | Event::CollectionDropped { collection_id, .. } => self.renew(*collection_id),
+                // Every save of a streaming node has such an event, also for collections without a target.
+                Event::SegmentsChanged { collection_id } | Event::BuildsChanged { collection_id }
+                    if self.known.contains_key(collection_id) =>
+                {
+                    self.renew(*collection_id);
+                }
                 // Only delegators that start later need the new positions.
                 Event::CheckpointsChanged { collection_id } => {
                     let is_old = |known: &Known| known.read_at.elapsed() > limits::SERVING_POSITIONS_INTERVAL;
