@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+use super::order;
 use super::task::Subject;
 use crate::datacoord::files;
 use crate::pb::data::{ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse};
@@ -80,9 +81,13 @@ fn scanned(subject: &Subject, payload: &[u8]) -> Answer {
 
 /// Returns the shards and partitions of a file's rows. Another attempt would find the same ones.
 fn places(subject: &Subject, stats: &ImportFileStats) -> Result<Vec<store::ImportPlace>, String> {
+    // Generated keys do not exist yet. A node then divides the rows by the number of shards and rounds down, so rows may
+    // arrive where it has counted none.
+    let schema = order::schema(&subject.input).unwrap_or_default();
+    let is_estimate = stats.total_rows > 0 && schema.fields.iter().any(|field| field.auto_id);
     let mut places = Vec::new();
     for (vchannel, shares) in &stats.hashed_stats {
-        for (partition, _) in shares.partition_rows.iter().filter(|(_, rows)| **rows > 0) {
+        for (partition, _) in shares.partition_rows.iter().filter(|(_, rows)| is_estimate || **rows > 0) {
             let of_vchannel = subject.job.vchannels.iter().position(|own| own == vchannel);
             let of_partition = subject.job.partitions.iter().position(|own| own == partition);
             let number = |position: Option<usize>| position.and_then(|position| u32::try_from(position).ok());

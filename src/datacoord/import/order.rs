@@ -94,7 +94,7 @@ pub(super) fn write(subject: &Subject, room: i64, cluster: &str, storage: &Objec
 }
 
 /// Returns the schema. The state machine has already decoded it once.
-fn schema(input: &store::ImportInput) -> Option<CollectionSchema> {
+pub(super) fn schema(input: &store::ImportInput) -> Option<CollectionSchema> {
     CollectionSchema::decode(input.schema.as_slice()).ok()
 }
 

@@ -1,5 +1,6 @@
 //! The leader's part of imports, with data nodes on real sockets that answer as Milvus' own do.
 
+mod answers;
 mod node;
 mod requests;
 

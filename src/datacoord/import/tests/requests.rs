@@ -9,7 +9,7 @@ use crate::pb::internal::ImportFile;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 
-fn subject(writes: bool) -> Subject {
+pub(super) fn subject(writes: bool) -> Subject {
     let field = |field_id| FieldSchema { field_id, ..FieldSchema::default() };
     let schema = CollectionSchema { name: "c3".into(), fields: vec![field(100), field(101)], ..Default::default() };
     let place = |vchannel, partition| store::ImportPlace { vchannel, partition, bytes: 0 };

@@ -1,0 +1,41 @@
+//! Answers of data nodes of Milvus 2.6.20.
+
+use prost::Message;
+
+use super::super::answer::{Answer, answer};
+use super::requests::subject;
+use crate::pb::data::{ImportFileStats, PartitionImportStats, QueryPreImportResponse};
+use crate::pb::index::{JobState, QueryTaskResponse};
+use crate::pb::schema::{CollectionSchema, FieldSchema};
+use crate::pb::store;
+
+/// Returns the number of places of a file, if a node has counted `rows` in two partitions of each of two shards.
+fn places(auto_id: bool, total_rows: i64, rows: [i64; 2]) -> usize {
+    let mut subject = subject(false);
+    let key = FieldSchema { is_primary_key: true, auto_id, ..FieldSchema::default() };
+    subject.input.schema = CollectionSchema { fields: vec![key], ..CollectionSchema::default() }.encode_to_vec();
+    let shares = PartitionImportStats { partition_rows: [(88, rows[0]), (89, rows[1])].into(), ..Default::default() };
+    let stats = ImportFileStats {
+        import_file: subject.input.files.first().cloned(),
+        total_rows,
+        hashed_stats: subject.job.vchannels.iter().map(|vchannel| (vchannel.clone(), shares.clone())).collect(),
+        ..ImportFileStats::default()
+    };
+    let response = QueryTaskResponse {
+        payload: QueryPreImportResponse { file_stats: vec![stats], ..Default::default() }.encode_to_vec(),
+        properties: [("task_state".to_owned(), JobState::Finished.as_str_name().to_owned())].into(),
+        ..QueryTaskResponse::default()
+    };
+    match answer(&subject, response) {
+        Answer::Scanned(files) => store::ImportedFiles::decode(files.as_slice()).unwrap().files[0].places.len(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn rows_with_generated_keys_may_arrive_where_none_were_counted() {
+    assert_eq!(places(true, 1, [0, 0]), 4);
+    assert_eq!(places(true, 11, [5, 0]), 4);
+    assert_eq!(places(true, 0, [0, 0]), 0);
+    assert_eq!(places(false, 10, [5, 0]), 2);
+}
