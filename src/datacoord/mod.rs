@@ -1,6 +1,6 @@
 //! DataCoord manages the segments of collections with their files, the checkpoints of vchannels, and indexes.
 //!
-//! - `segments`: segments and vchannels; `files`: names of files;
+//! - `segments`: segments and vchannels; `files`: names of files; `objects`: the object store;
 //! - `recovery`: which segments and log positions make up a collection;
 //! - `flush`: flushes; `statistics`: numbers of rows, and sizes;
 //! - `index`: index calls of clients, by name; `index_calls`: those of Milvus' proxies, by id;
@@ -20,6 +20,7 @@ mod index;
 mod index_calls;
 mod kinds;
 mod metrics;
+mod objects;
 mod operator;
 mod params;
 mod path;

@@ -10,11 +10,11 @@ use object_store::path::Path;
 use roost_raft::kv::Read;
 
 use super::loaded::Loaded;
-use super::store::Store;
 use crate::cluster::call_error::CallError;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::Replica;
 use crate::config::ObjectStorage;
+use crate::datacoord::objects::Store;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::garbage::{Progress, Step};

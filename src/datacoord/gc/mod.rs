@@ -3,7 +3,7 @@
 //!
 //! - `collector`: one run with its steps; `records`: dropped segments and indexes; `scan`: files without records;
 //! - `unused`: finds records that can be discarded; `judge`: decides whether a file has a record;
-//! - `names`: the files of a record; `loaded`: the segments that query nodes use; `store`: the object store;
+//! - `names`: the files of a record; `loaded`: the segments that query nodes use;
 //! - `calls`: the calls about garbage collection.
 
 mod calls;
@@ -13,7 +13,6 @@ mod loaded;
 mod names;
 mod records;
 mod scan;
-mod store;
 #[cfg(test)]
 mod tests;
 mod unused;
@@ -23,10 +22,10 @@ use std::time::Duration;
 
 use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
-use self::store::Store;
 use super::work::drive::Shared;
 use crate::cluster::call_error::CallError;
 use crate::config::ObjectStorage;
+use crate::datacoord::objects::Store;
 use crate::error::Rejection;
 use crate::nodes::proxy::SessionFolder;
 use crate::state::garbage::{GarbageView, Progress, Schedule};

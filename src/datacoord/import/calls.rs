@@ -4,7 +4,7 @@ use prost::Message as _;
 use roost_raft::kv::Read;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::{options, progress};
+use super::{backup, options, progress};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::metastore::reply;
@@ -31,11 +31,15 @@ impl DataCoord {
         let request = &asked.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
+        let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
+        if options::of_backup(&request.options) {
+            files = backup::segments(&self.storage, &files).await?;
+        }
         let submit = SubmitImport {
             collection_id: request.collection_id,
             partitions: request.partition_i_ds.clone(),
             schema: schema.encode_to_vec(),
-            files: request.files.iter().map(|file| file.paths.clone()).collect(),
+            files,
             options: request.options.iter().map(|option| (option.key.clone(), option.value.clone())).collect(),
             of_deletes: options::of_deletes(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,

@@ -2,11 +2,12 @@
 //! executes them.
 //!
 //! - `calls`: the calls of proxies and clients; `options`: the options of a request; `progress`: what users see of a
-//!   job;
+//!   job; `backup`: finds the segments of a backup;
 //! - `jobs`: the leader's task; `drive`: executes one job; `task`: executes one task of a job on data nodes;
 //! - `order`: the requests to a node, as Milvus' own coordinator sends them; `answer`: interprets its answers.
 
 mod answer;
+mod backup;
 mod calls;
 mod drive;
 mod jobs;

@@ -40,6 +40,10 @@ pub(super) fn skips_disk_quota(options: &[KeyValuePair]) -> bool {
     is_set(options, WITHOUT_QUOTA) && (is_set(options, OF_BACKUP) || is_set(options, OF_DELETES))
 }
 
+pub(super) fn of_backup(options: &[KeyValuePair]) -> bool {
+    is_set(options, OF_BACKUP)
+}
+
 pub(super) fn of_deletes(options: &[KeyValuePair]) -> bool {
     is_set(options, OF_DELETES)
 }

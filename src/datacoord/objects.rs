@@ -1,4 +1,4 @@
-//! The object store of Milvus' nodes, as garbage collection uses it: it lists and deletes files.
+//! The object store of Milvus' nodes. Roost only lists and deletes files.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,6 +63,14 @@ impl Store {
         Ok(Store { in_bulk, ..Self::new(inner, settings.root().trim_start_matches('/'))? })
     }
 
+    /// Connects to the configured store without its root path, as users name the files of an import.
+    pub(super) fn open_whole(settings: &ObjectStorage) -> Result<Self, String> {
+        if settings.kind == StorageKind::Local {
+            return Self::new(Box::new(LocalFileSystem::new()), "");
+        }
+        Ok(Store { root: Path::default(), ..Self::open(settings)? })
+    }
+
     /// Returns the full name of a file.
     pub(super) fn path(&self, file: &str) -> Result<Path, Error> {
         match self.root.as_ref() {
@@ -85,6 +93,20 @@ impl Store {
             Ok(folder) => self.inner.list(Some(&folder)),
             Err(error) => stream::once(async { Err(error) }).boxed(),
         }
+    }
+
+    /// Lists the names in one folder that begin with the prefix, in order. Names of folders end with a slash.
+    pub(super) async fn entries(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let folder = prefix.trim_end_matches(|letter: char| letter != '/');
+        let path = self.path(folder)?;
+        let found = self.inner.list_with_delimiter(Some(&path)).await?;
+        let name = |path: &Path, end: &str| format!("{folder}{}{end}", path.filename().unwrap_or_default());
+        let mut names: Vec<String> = found.common_prefixes.iter().map(|inner| name(inner, "/")).collect();
+        // Some tools store an empty file under the name of the folder itself.
+        names.extend(found.objects.iter().filter(|file| file.location != path).map(|file| name(&file.location, "")));
+        names.retain(|name| name.starts_with(prefix));
+        names.sort();
+        Ok(names)
     }
 
     /// Deletes files, and returns those that are left with the reasons. Missing files count as deleted.
