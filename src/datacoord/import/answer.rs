@@ -81,8 +81,8 @@ fn scanned(subject: &Subject, payload: &[u8]) -> Answer {
 
 /// Returns the shards and partitions of a file's rows. Another attempt would find the same ones.
 fn places(subject: &Subject, stats: &ImportFileStats) -> Result<Vec<store::ImportPlace>, String> {
-    // Generated keys do not exist yet. A node then divides the rows by the number of shards and rounds down, so rows may
-    // arrive where it has counted none.
+    // Generated keys do not exist yet. A node then divides the rows by the number of shards and rounds down, so rows
+    // may arrive where it has counted none.
     let schema = order::schema(&subject.input).unwrap_or_default();
     let is_estimate = stats.total_rows > 0 && schema.fields.iter().any(|field| field.auto_id);
     let mut places = Vec::new();
