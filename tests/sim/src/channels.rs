@@ -11,7 +11,7 @@ use super::wal::{Refused, Wal, Wals};
 use crate::limits;
 use roost::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 
-/// See the module.
+/// The pchannels that a streaming node serves or has served under one server id.
 #[derive(Debug)]
 pub struct Channels {
     server_id: i64,

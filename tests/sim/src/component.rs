@@ -19,7 +19,7 @@ use roost::pb::streaming::streaming_node_state_service_server::StreamingNodeStat
 
 pub(super) type Answer<T> = Result<Response<T>, Status>;
 
-/// See the module.
+/// The gRPC services of one node.
 #[derive(Clone)]
 pub struct Component {
     pub(super) node: Arc<Node>,

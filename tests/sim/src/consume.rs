@@ -28,7 +28,7 @@ const CONSUMERS_MAX: usize = 1024;
 /// Messages that are read for one consumer before the others get their turn.
 const TURN: usize = 64;
 
-/// See the module.
+/// The readers that share one stream of a pchannel.
 pub struct Consumers {
     node: Arc<Node>,
     open: Arc<Open>,

@@ -16,7 +16,7 @@ use roost::pb::sim::{
 /// Collections that a node may be told to report.
 const COLLECTIONS_MAX: usize = 65_536;
 
-/// See the module.
+/// The server of the control API.
 pub struct Control {
     /// By number, from 1.
     pub nodes: Vec<Arc<Node>>,

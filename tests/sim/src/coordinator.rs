@@ -15,7 +15,7 @@ use roost::process::backoff::Backoff;
 /// What generated clients are made of.
 pub type Link = InterceptedService<Channel, Authenticate>;
 
-/// See the module.
+/// A client of all Roost nodes, which turns to the next node when one fails.
 pub struct Coordinator {
     endpoints: Vec<String>,
     peers: Peers,

@@ -30,7 +30,7 @@ const COUNTER_ATTEMPTS: usize = 64;
 /// The label of a query node that is part of a streaming node.
 const EMBEDDED: &str = "STREAMING-EMBEDDED";
 
-/// See the module.
+/// A client of the etcd API that creates and renews sessions.
 pub struct Etcd {
     /// Client listeners.
     endpoints: Vec<String>,

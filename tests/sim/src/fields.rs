@@ -15,7 +15,7 @@ use roost::pb::schema::{FieldData, FieldSchema, ValueField};
 /// The maximum size of all fields in the process.
 const FIELD_BYTES_MAX: usize = 256 << 20;
 
-/// See the module.
+/// The values of all rows, which are found by row id.
 #[derive(Default)]
 pub struct Fields {
     state: Mutex<State>,

@@ -38,7 +38,7 @@ const STORAGE_VERSION: i64 = 2;
 /// Records that are taken in between two looks at the clock.
 const TURN: usize = 64;
 
-/// See the module.
+/// Saves the rows and deletes of one pchannel while its node owns it.
 pub struct Flusher {
     node: Arc<Node>,
     open: Arc<Open>,

@@ -44,7 +44,7 @@ pub fn producer_of(info: PChannelInfo) -> String {
     BASE64_STANDARD.encode(CreateProducerRequest { pchannel: Some(info) }.encode_to_vec())
 }
 
-/// See the module.
+/// The service of a streaming node for producers and consumers.
 pub struct Handler {
     node: Arc<Node>,
 }

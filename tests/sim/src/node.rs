@@ -36,7 +36,7 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// A session that ends by so much before its time may be a matter of rounding.
 const EARLY_LEAST: Duration = Duration::from_millis(20);
 
-/// See the module.
+/// A Milvus process of any role. It keeps its number and address when it restarts.
 pub struct Node {
     number: u32,
     address: SocketAddr,

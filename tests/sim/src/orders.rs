@@ -19,7 +19,7 @@ use roost::pb::streaming::{
     streaming_node_wal_metrics,
 };
 
-/// See the module.
+/// The service by which the coordinator assigns pchannels to a node.
 pub struct Orders {
     node: Arc<Node>,
 }

@@ -23,7 +23,7 @@ pub struct Registrar {
     pub way: Way,
 }
 
-/// See the module.
+/// The API by which a node registers.
 #[derive(Clone)]
 pub enum Way {
     Sessions(Coordinators),

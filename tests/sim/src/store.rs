@@ -25,7 +25,7 @@ const SCALARS: i64 = 1;
 /// Rows by segment and log.
 type Logs = BTreeMap<(i64, i64), Arc<Vec<Row>>>;
 
-/// See the module.
+/// Files by their names below the root path.
 #[derive(Default)]
 pub struct Store {
     logs: Mutex<Logs>,

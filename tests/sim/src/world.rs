@@ -18,7 +18,7 @@ use roost::pb::rootcoord::root_coord_client::RootCoordClient;
 /// Ids that are taken from the coordinator at once.
 const IDS: u32 = 1000;
 
-/// See the module.
+/// The state that the nodes of one process share.
 pub struct World {
     pub wals: Arc<Wals>,
     pub store: Store,

@@ -21,7 +21,7 @@ const DEFAULT_PARTITION: &str = "_default";
 /// Fields of Milvus itself have lower ids.
 const USER_FIELDS_FROM: i64 = 100;
 
-/// See the module.
+/// What a proxy must know of a collection to serve a call.
 pub struct Collection {
     pub id: i64,
     pub name: String,

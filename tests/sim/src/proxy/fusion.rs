@@ -14,7 +14,7 @@ const RANK_CONSTANT: f64 = 60.0;
 /// The supported parameters. A search with any other one is refused.
 const KNOWN: [&str; 5] = ["strategy", "params", "limit", "offset", "round_decimal"];
 
-/// See the module.
+/// The method by which a hybrid search scores its hits.
 pub enum Fusion {
     /// The score of a hit is 1 / (constant + rank).
     Ranks(f64),

@@ -42,7 +42,7 @@ pub use server::routes;
 /// How long a proxy tries.
 const PROXY_WAIT: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// Writes, flushes and reads rows on behalf of clients.
 pub struct Proxy {
     pub world: Arc<World>,
 }

@@ -28,7 +28,7 @@ use roost::rpc::handler::{Reply, connection_database};
 /// The maximum size of a request: the default of Milvus' `proxy.grpc.serverMaxRecvSize`.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 
-/// See the module.
+/// The service that clients call on a proxy.
 struct Server {
     node: Arc<Node>,
     proxy: Proxy,

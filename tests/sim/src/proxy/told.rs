@@ -16,7 +16,7 @@ use roost::pb::proxy::{
     RefreshPolicyInfoCacheRequest, SetRatesRequest,
 };
 
-/// See the module.
+/// The service that the coordinator calls on a proxy.
 pub struct Told {
     node: Arc<Node>,
 }

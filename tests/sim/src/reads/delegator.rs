@@ -19,7 +19,7 @@ use roost::pb::messages::{InsertMessageHeader, MessageType};
 use roost::pb::msg::MsgPosition;
 use roost::pb::query::WatchDmChannelsRequest;
 
-/// See the module.
+/// The shard leader of one virtual channel.
 pub struct Delegator {
     pub collection_id: i64,
     pub version: i64,

@@ -18,7 +18,7 @@ pub use segments::Segments;
 use roost::error::ok_status;
 use roost::pb::common::{ErrorCode, Status};
 
-/// See the module.
+/// The delegators and segments of one node. They are lost when it restarts.
 #[derive(Default)]
 pub struct Reads {
     delegators: Mutex<BTreeMap<String, Arc<Delegator>>>,

@@ -9,7 +9,7 @@ use crate::store::{Row, Store};
 use roost::pb::data::FieldBinlog;
 use roost::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
 
-/// See the module.
+/// The sealed segments that one node has loaded.
 #[derive(Default)]
 pub struct Segments {
     by_id: Mutex<BTreeMap<i64, Loaded>>,
