@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::datacoord::files::{Kind, Place, with_paths};
-use crate::datacoord::recovery::{Recovery, recovery as whole};
+use crate::datacoord::recovery::{Recovery, later_deletes, recovery as whole};
 use crate::datacoord::{builds, definition, segments as records};
 use crate::pb::data::SegmentInfo;
 use crate::pb::index;
@@ -30,6 +30,8 @@ pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<Segm
         for (kind, list) in lists {
             *list = with_paths(root, kind, place, list);
         }
+        // Queries return to the inputs of a compaction while its result has no index.
+        info.deltalogs.extend(later_deletes(view, id, root)?);
     }
     Ok(found)
 }
