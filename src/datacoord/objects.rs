@@ -12,7 +12,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, Error, ObjectMeta, ObjectStore, RetryConfig};
 
-use crate::config::{ObjectStorage, StorageKind};
+use crate::config::{ObjectStorage, Secret, StorageKind};
 
 /// Requests that are repeated at once. A later run repeats the others.
 const RETRIES: usize = 2;
@@ -29,12 +29,14 @@ pub(super) struct Store {
     root: Path,
     /// Whether one request can delete many files.
     in_bulk: bool,
+    /// Errors must not show them. S3 quotes the key id in its refusals, and Azure has it in every URL.
+    credentials: Vec<Secret>,
 }
 
 impl Store {
     pub(super) fn new(inner: Box<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
-        Ok(Store { inner, root, in_bulk: false })
+        Ok(Store { inner, root, in_bulk: false, credentials: Vec::new() })
     }
 
     /// Connects to the configured store. The error contains no secrets.
@@ -60,7 +62,20 @@ impl Store {
         };
         // Google's S3 protocol has no request that deletes several files.
         let in_bulk = !matches!(provider, "azure" | "gcpnative" | "gcp");
-        Ok(Store { in_bulk, ..Self::new(inner, settings.root().trim_start_matches('/'))? })
+        let credentials = vec![settings.secret_access_key.clone(), settings.access_key_id.clone()];
+        Ok(Store { in_bulk, credentials, ..Self::new(inner, settings.root().trim_start_matches('/'))? })
+    }
+
+    /// Describes a failed request for operators, without credentials.
+    pub(super) fn explain(&self, error: &Error) -> String {
+        let mut text = error.to_string();
+        // The text of a network error omits its cause, such as a refused connection or an unknown certificate.
+        let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
+        if let Some(cause) = causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+            text = format!("{cause}: {text}");
+        }
+        let credentials = self.credentials.iter().map(Secret::expose).filter(|secret| !secret.is_empty());
+        credentials.fold(text, |text, secret| text.replace(secret, "***"))
     }
 
     /// Connects to the configured store without its root path, as users name the files of an import.
@@ -117,7 +132,7 @@ impl Store {
         let delete = |path: Path| async move {
             match self.inner.delete(&path).await {
                 Ok(()) | Err(Error::NotFound { .. }) => None,
-                Err(error) => Some((path, error.to_string())),
+                Err(error) => Some((path, self.explain(&error))),
             }
         };
         let deletions: Vec<_> = files.iter().cloned().map(delete).collect();
@@ -133,7 +148,7 @@ impl Store {
             match answer {
                 Ok(path) => _ = deleted.insert(path),
                 // It may concern one file or the whole request, so it does not tell which files are left.
-                Err(error) => why = why.or(Some(error.to_string())),
+                Err(error) => why = why.or_else(|| Some(self.explain(&error))),
             }
         }
         let left = files.iter().filter(|path| !deleted.contains(*path));

@@ -180,8 +180,12 @@ impl Collector {
     }
 
     /// Lists the files in a folder that belongs to one collection.
-    pub(super) async fn files_in(&self, folder: &str, collection_id: i64) -> Result<Vec<Target>, object_store::Error> {
+    pub(super) async fn files_in(&self, folder: &str, collection_id: i64) -> Result<Vec<Target>, Halt> {
         let target = |file: object_store::ObjectMeta| Target { path: file.location, bytes: file.size, collection_id };
-        self.store.list(folder).map_ok(target).try_collect().await
+        self.store.list(folder).map_ok(target).try_collect().await.map_err(|error| self.cannot_list(folder, &error))
+    }
+
+    pub(super) fn cannot_list(&self, folder: &str, error: &object_store::Error) -> Halt {
+        Halt::Failed(format!("cannot list {folder}: {}", self.store.explain(error)))
     }
 }

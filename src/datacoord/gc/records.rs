@@ -163,8 +163,7 @@ impl Collector {
             targets.push(Target { path, bytes, collection_id });
         }
         for folder in &files.folders {
-            let found = self.files_in(folder, collection_id).await;
-            targets.extend(found.map_err(|error| Halt::Failed(format!("{folder}: {error}")))?);
+            targets.extend(self.files_in(folder, collection_id).await?);
         }
         targets.sort_by(|one, other| one.path.cmp(&other.path));
         targets.dedup_by(|one, other| one.path == other.path);

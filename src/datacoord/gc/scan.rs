@@ -41,7 +41,7 @@ impl Collector {
         for folder in FOLDERS {
             let mut listing = self.store.list(folder).try_chunks(FILES_AT_ONCE);
             while let Some(files) = listing.next().await {
-                let files = files.map_err(|error| Halt::Failed(format!("cannot list {folder}: {error}")))?;
+                let files = files.map_err(|error| self.cannot_list(folder, &error.1))?;
                 let orphans = self.orphans(files).await?;
                 if orphans.foreign && !self.run.dry {
                     self.propose(GarbageCommand::Hold { reason: FOREIGN.to_owned() }).await?;
