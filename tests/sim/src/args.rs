@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -176,6 +177,9 @@ pub struct Run {
     /// Milvus' etcd.rootPath, for the same
     #[arg(long, default_value = "by-dev")]
     pub root_path: String,
+    /// Keep the files of segments in this folder instead of memory; Roost's object_storage.root_path, if it is local
+    #[arg(long, value_name = "DIR")]
+    pub store: Option<PathBuf>,
     /// The IP address of the nodes
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     pub listen: IpAddr,

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use prost::Message;
 
 use super::data_node::Outcome;
 use super::reads::{Refusal, code};
-use super::store::{Row, Store, binlog, primary_key};
+use super::store::{Row, Store};
+use roost::datacoord::files::Place;
 use roost::error::ok_status;
 use roost::pb::data::{
     FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, ImportTaskStateV2, PartitionImportStats,
@@ -181,23 +181,18 @@ fn write(store: &Store, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<
         let segment = request.request_segments.iter().find(fits);
         let segment = segment.ok_or_else(|| format!("no segment for partition {partition} in {vchannel}"))?;
         let row = |&key: &i64| Row { time_tick: request.ts, key, id: 0 };
-        let rows: Arc<Vec<Row>> = Arc::new(keys.iter().map(row).collect());
-        let mut next = || ids.next().unwrap_or_default();
-        let statistics = FieldBinlog {
-            field_id: primary_key(&schema),
-            binlogs: vec![binlog(next(), &rows)],
-            child_fields: Vec::new(),
-        };
-        let binlogs = store.write(segment.segment_id, &schema, &rows, &mut next);
+        let rows: Vec<Row> = keys.iter().map(row).collect();
+        let place =
+            Place { collection_id: request.collection_id, partition_id: partition, segment_id: segment.segment_id };
+        let files = store.write(place, &schema, &rows, || ids.next().unwrap_or_default());
         if ids.is_empty() {
             return Err("the ids do not suffice for the files".to_owned());
         }
-        let place = format!("{}/{partition}/{}", request.collection_id, segment.segment_id);
         written.push(ImportSegmentInfo {
             segment_id: segment.segment_id,
             imported_rows: number(rows.len()),
-            binlogs: named("insert_log", &place, binlogs),
-            statslogs: named("stats_log", &place, vec![statistics]),
+            binlogs: named("insert_log", place, files.inserts),
+            statslogs: named("stats_log", place, files.stats),
             ..ImportSegmentInfo::default()
         });
     }
@@ -205,7 +200,7 @@ fn write(store: &Store, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<
 }
 
 /// Replaces the numbers of files by their names, as real nodes report them.
-fn named(kind: &str, place: &str, mut groups: Vec<FieldBinlog>) -> Vec<FieldBinlog> {
+fn named(kind: &str, place: Place, mut groups: Vec<FieldBinlog>) -> Vec<FieldBinlog> {
     for group in &mut groups {
         for log in &mut group.binlogs {
             log.log_path = format!("files/{kind}/{place}/{}/{}", group.field_id, std::mem::take(&mut log.log_id));

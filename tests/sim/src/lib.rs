@@ -6,7 +6,7 @@
 //! accepted from whom is written down, so that tests can check that a term had one owner, that no append came under an
 //! older term and that broadcasts arrived everywhere in one order; and a node that was declared dead before its time.
 //!
-//! They hold rows too: written to a log, saved to an object store in memory, sorted, loaded and found through shard
+//! They hold rows too: written to a log, saved to an object store, sorted, loaded and found through shard
 //! leaders, by the rules of Milvus' nodes. An answer of the coordinator that would make those lose, double or undelete
 //! rows does so here. Tests write rows that consist of keys. Milvus' clients write and search complete rows through a
 //! simulated proxy, to which Roost's client port forwards their calls.
@@ -62,6 +62,7 @@ use etcd::Etcd;
 use node::Node;
 use proxy::Proxy;
 use register::{Registrar, Way};
+use store::Store;
 use wal::Wals;
 use world::World;
 
@@ -106,7 +107,8 @@ async fn simulate(run: Run) -> io::Result<()> {
     telemetry::init(&Log { level: run.log_level.clone(), format: LogFormat::Text }).map_err(io::Error::other)?;
     let (_trigger, shutdown) = shutdown::on_signals()?;
     let wals = Arc::new(Wals::new(!run.unfenced));
-    let world = World::new(wals.clone(), run.endpoints.clone(), run.secret.as_deref());
+    let store = run.store.clone().map_or_else(Store::default, Store::Folder);
+    let world = World::new(wals.clone(), store, run.endpoints.clone(), run.secret.as_deref());
     let ways = Ways::of(&run);
     let mut nodes = Vec::new();
     for (role, number) in roles(&run)?.into_iter().zip(1..) {

@@ -1,14 +1,13 @@
 //! Rows on their way from a log into a segment's files, and the call that records them.
 
-use std::sync::Arc;
-
 use tonic::Status;
 
 use super::coordinator::{Said, ask, said};
 use super::flusher::Ending;
-use super::store::{Row, binlog, primary_key};
+use super::store::Row;
 use super::world::World;
 use crate::limits;
+use roost::datacoord::files::{Kind, Place};
 use roost::pb::common::MsgBase;
 use roost::pb::data::data_coord_client::DataCoordClient;
 use roost::pb::data::{
@@ -86,22 +85,17 @@ impl Saver<'_> {
         at: &MsgPosition,
         ending: Ending,
     ) -> Result<Result<(), i32>, Status> {
-        let rows = Arc::new(std::mem::take(&mut buffer.rows));
+        let rows = std::mem::take(&mut buffer.rows);
         if !rows.is_empty() {
             let mut ids = Vec::new();
             // One for each group of columns, and one for the statistics.
             for _ in 0..schema.fields.len() + 2 {
                 ids.push(self.world.id().await?);
             }
-            let mut next = || ids.pop().unwrap_or_default();
-            let stats = next();
-            add(&mut buffer.logs, self.world.store.write(segment_id, schema, &rows, next));
-            let entry = FieldBinlog {
-                field_id: primary_key(schema),
-                binlogs: vec![binlog(stats, &rows)],
-                child_fields: Vec::new(),
-            };
-            add(&mut buffer.stats, vec![entry]);
+            let place = Place { collection_id: self.collection_id, partition_id: buffer.partition_id, segment_id };
+            let written = self.world.store.write(place, schema, &rows, || ids.pop().unwrap_or_default());
+            add(&mut buffer.logs, written.inserts);
+            add(&mut buffer.stats, written.stats);
         }
         let start_position = buffer.start.take();
         let start_positions =
@@ -128,13 +122,11 @@ impl Saver<'_> {
     /// Deletes are a segment of their own.
     pub async fn save_deletes(&self, deletes: Vec<Row>, first: MsgPosition, last: &MsgPosition) -> Result<(), Status> {
         let (segment_id, log_id) = (self.world.id().await?, self.world.id().await?);
-        let deletes = Arc::new(deletes);
-        self.world.store.put(segment_id, log_id, deletes.clone());
-        let deltalogs =
-            vec![FieldBinlog { field_id: 100, binlogs: vec![binlog(log_id, &deletes)], child_fields: Vec::new() }];
+        let place = Place { collection_id: self.collection_id, partition_id: -1, segment_id };
+        let deltalogs = vec![self.world.store.write_log(Kind::Deltas, place, 100, log_id, &deletes)];
         let request = SaveBinlogPathsRequest {
             segment_id,
-            partition_id: -1,
+            partition_id: place.partition_id,
             deltalogs,
             check_points: vec![CheckPoint { segment_id, position: Some(last.clone()), num_of_rows: 0 }],
             start_positions: vec![SegmentStartPosition { start_position: Some(first), segment_id }],

@@ -1,10 +1,13 @@
-//! The object store of the simulated nodes: what they saved of segments, found by the names that the coordinator gives.
+//! The object store of the simulated nodes. Files have Milvus' names, but contain only the keys and times of rows.
+//! They are in memory, or in a folder from which the coordinator's garbage collection can delete them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
+use roost::datacoord::files::{Kind, Place};
 use roost::pb::data::{Binlog, FieldBinlog};
 use roost::pb::schema::{CollectionSchema, DataType};
 
@@ -17,73 +20,125 @@ pub struct Row {
     pub id: i64,
 }
 
+impl Row {
+    fn to_line(self) -> String {
+        format!("{} {} {}\n", self.time_tick, self.key, self.id)
+    }
+
+    fn from_line(line: &str) -> Option<Self> {
+        let (time_tick, rest) = line.split_once(' ')?;
+        let (key, id) = rest.split_once(' ')?;
+        Some(Row { time_tick: time_tick.parse().ok()?, key: key.parse().ok()?, id: id.parse().ok()? })
+    }
+}
+
 /// Milvus' fields for the row's number and time.
 const SYSTEM_FIELDS: [i64; 2] = [0, 1];
 /// The column group of all scalars but those of the first.
 const SCALARS: i64 = 1;
-
-/// Rows by segment and log.
-type Logs = BTreeMap<(i64, i64), Arc<Vec<Row>>>;
+/// The folders below the root path in which simulated nodes have files.
+const FOLDERS: [&str; 4] = ["insert_log/", "stats_log/", "delta_log/", "index_files/"];
 
 /// Files by their names below the root path.
-#[derive(Default)]
-pub struct Store {
-    logs: Mutex<Logs>,
-    indexes: Mutex<BTreeSet<String>>,
+pub enum Store {
+    Memory(Mutex<BTreeMap<String, Vec<Row>>>),
+    Folder(PathBuf),
+}
+
+impl Default for Store {
+    fn default() -> Self {
+        Store::Memory(Mutex::default())
+    }
+}
+
+/// The new files of a segment.
+pub struct Written {
+    pub inserts: Vec<FieldBinlog>,
+    pub stats: Vec<FieldBinlog>,
 }
 
 impl Store {
-    pub fn put(&self, segment_id: i64, log_id: i64, rows: Arc<Vec<Row>>) {
-        self.logs.lock().insert((segment_id, log_id), rows);
+    /// Writes a file. The root path at the start of `path` is optional.
+    pub fn put(&self, path: &str, rows: &[Row]) {
+        match self {
+            Store::Memory(files) => _ = files.lock().insert(below_root(path).to_owned(), rows.to_vec()),
+            Store::Folder(root) => {
+                if let Err(error) = write_file(&root.join(below_root(path)), rows) {
+                    tracing::error!(path, %error, "a file was not written, so its readers will fail");
+                }
+            }
+        }
     }
 
-    pub fn get(&self, segment_id: i64, log_id: i64) -> Option<Arc<Vec<Row>>> {
-        self.logs.lock().get(&(segment_id, log_id)).cloned()
+    /// Reads a file. The root path at the start of `path` is optional.
+    pub fn open(&self, path: &str) -> Option<Vec<Row>> {
+        match self {
+            Store::Memory(files) => files.lock().get(below_root(path)).cloned(),
+            Store::Folder(root) => {
+                fs::read_to_string(root.join(below_root(path))).ok()?.lines().map(Row::from_line).collect()
+            }
+        }
     }
 
-    /// The keys in all files of a segment. As in Milvus' statistics, some may not be there.
-    pub fn keys(&self, segment_id: i64) -> BTreeSet<i64> {
-        let logs = self.logs.lock();
-        let own = logs.range((segment_id, i64::MIN)..=(segment_id, i64::MAX));
-        own.flat_map(|(_, rows)| rows.iter().map(|row| row.key)).collect()
+    /// Reads logs of a segment by their numbers. The error names a missing file.
+    pub fn read(&self, kind: Kind, place: Place, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
+        let mut rows = Vec::new();
+        for group in groups {
+            for log in &group.binlogs {
+                let name = name(kind, place, group.field_id, log.log_id);
+                rows.extend(self.open(&name).ok_or_else(|| format!("there is no file {name}"))?);
+            }
+        }
+        Ok(rows)
     }
 
-    /// What a path names: `…/<kind>/<collection>/<partition>/<segment>/[<field>/]<log>`.
-    pub fn open(&self, path: &str) -> Option<Arc<Vec<Row>>> {
-        let parts: Vec<&str> = path.split('/').collect();
-        let kind = parts.iter().rposition(|part| matches!(*part, "insert_log" | "delta_log"))?;
-        let segment_id = parts.get(kind + 3)?.parse().ok()?;
-        self.get(segment_id, parts.last()?.parse().ok()?)
-    }
-
-    pub fn put_index(&self, path: String) {
-        self.indexes.lock().insert(path);
-    }
-
-    pub fn has_index(&self, path: &str) -> bool {
-        self.indexes.lock().contains(path)
-    }
-
-    /// Writes rows as Milvus' nodes do, one log for each group of columns.
+    /// Writes rows as Milvus' nodes do: the statistics of their keys, and one log for each group of columns.
     pub fn write(
         &self,
-        segment_id: i64,
+        place: Place,
         schema: &CollectionSchema,
-        rows: &Arc<Vec<Row>>,
+        rows: &[Row],
         mut log_id: impl FnMut() -> i64,
-    ) -> Vec<FieldBinlog> {
-        let mut groups = Vec::new();
-        for (group, fields) in column_groups(schema) {
-            let log = log_id();
-            self.put(segment_id, log, rows.clone());
-            groups.push(FieldBinlog { field_id: group, binlogs: vec![binlog(log, rows)], child_fields: fields });
+    ) -> Written {
+        let stats = vec![self.write_log(Kind::Stats, place, primary_key(schema), log_id(), rows)];
+        let mut inserts = Vec::new();
+        for (group, child_fields) in column_groups(schema) {
+            inserts.push(FieldBinlog { child_fields, ..self.write_log(Kind::Insert, place, group, log_id(), rows) });
         }
-        groups
+        Written { inserts, stats }
+    }
+
+    /// Writes one log, and returns its entry for the coordinator.
+    pub fn write_log(&self, kind: Kind, place: Place, field_id: i64, log_id: i64, rows: &[Row]) -> FieldBinlog {
+        self.put(&name(kind, place, field_id, log_id), rows);
+        FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows)], child_fields: Vec::new() }
     }
 }
 
+/// Returns Milvus' name of a log. Roost's function is not used, so that tests notice an error in it.
+fn name(kind: Kind, place: Place, field_id: i64, log_id: i64) -> String {
+    let segment = format!("{}/{}/{}", place.collection_id, place.partition_id, place.segment_id);
+    match kind {
+        Kind::Insert => format!("insert_log/{segment}/{field_id}/{log_id}"),
+        Kind::Stats => format!("stats_log/{segment}/{field_id}/{log_id}"),
+        Kind::Bm25 => format!("bm25_stats/{segment}/{field_id}/{log_id}"),
+        Kind::Deltas => format!("delta_log/{segment}/{log_id}"),
+    }
+}
+
+/// Removes the root path. The result is empty, and so names no file, for a path outside the known folders.
+fn below_root(path: &str) -> &str {
+    let start = FOLDERS.iter().filter_map(|folder| path.rfind(folder)).max();
+    start.and_then(|start| path.get(start..)).unwrap_or_default()
+}
+
+fn write_file(file: &Path, rows: &[Row]) -> std::io::Result<()> {
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(file, rows.iter().copied().map(Row::to_line).collect::<String>())
+}
+
 /// The entry of a log in a list.
-pub fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
+fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
     let count = i64::try_from(rows.len()).unwrap_or(i64::MAX);
     let ticks = || rows.iter().map(|row| row.time_tick);
     Binlog {
@@ -98,7 +153,7 @@ pub fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
 }
 
 /// The primary key's field.
-pub fn primary_key(schema: &CollectionSchema) -> i64 {
+fn primary_key(schema: &CollectionSchema) -> i64 {
     schema.fields.iter().find(|field| field.is_primary_key).map_or(100, |field| field.field_id)
 }
 

@@ -55,7 +55,7 @@ impl Lab {
         let way = Way::Sessions(Coordinators::new(Vec::new(), None));
         let registration = Registration { role: Role::StreamingNode, ..Registration::default() };
         let registrar = Registrar { registration, way };
-        let world = World::new(self.wals.clone(), Vec::new(), None);
+        let world = World::new(self.wals.clone(), crate::store::Store::default(), Vec::new(), None);
         let node = Arc::new(Node::new(1, address, world, registrar));
         tokio::spawn(node.clone().serve(listener));
         node.begin_life(server_id);

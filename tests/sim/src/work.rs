@@ -9,6 +9,7 @@ use prost::Message;
 
 use super::data_node::Outcome;
 use super::store::Store;
+use roost::datacoord::files::{Kind, Place};
 use roost::error::ok_status;
 use roost::pb::common::IndexState;
 use roost::pb::data::{CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState};
@@ -59,8 +60,8 @@ pub fn lost_plan(id: &str) -> QueryTaskResponse {
 
 /// One file for each index.
 pub fn index(store: &Store, job: &CreateJobRequest) -> Outcome {
-    let logs = job.insert_logs.iter().flat_map(|group| &group.binlogs);
-    let known = logs.clone().count() > 0 && logs.clone().all(|log| store.get(job.segment_id, log.log_id).is_some());
+    let place = Place { collection_id: job.collection_id, partition_id: job.partition_id, segment_id: job.segment_id };
+    let known = store.read(Kind::Insert, place, &job.insert_logs).is_ok_and(|rows| !rows.is_empty());
     let has_store = job.storage_config.is_some();
     let reason = match (known && has_store, job.num_rows > 0) {
         (true, true) => String::new(),
@@ -71,7 +72,7 @@ pub fn index(store: &Store, job: &CreateJobRequest) -> Outcome {
     let file = "part_0".to_owned();
     if reason.is_empty() {
         let (build, version, partition, segment) = (job.build_id, job.index_version, job.partition_id, job.segment_id);
-        store.put_index(format!("{}/{build}/{version}/{partition}/{segment}/{file}", job.index_file_prefix));
+        store.put(&format!("{}/{build}/{version}/{partition}/{segment}/{file}", job.index_file_prefix), &[]);
     }
     let result = IndexTaskInfo {
         build_id: job.build_id,

@@ -32,11 +32,11 @@ pub struct World {
 
 impl World {
     /// `endpoints` are internal listeners of the coordinator's nodes. Must be called within a runtime.
-    pub fn new(wals: Arc<Wals>, endpoints: Vec<String>, secret: Option<&str>) -> Arc<Self> {
+    pub fn new(wals: Arc<Wals>, store: Store, endpoints: Vec<String>, secret: Option<&str>) -> Arc<Self> {
         let acks = Acks::new(endpoints.clone(), secret);
         let coordinator = Coordinator::new(endpoints, secret);
         let (nodes, ids) = (OnceLock::new(), tokio::sync::Mutex::new((0, 0)));
-        Arc::new(World { wals, store: Store::default(), fields: Fields::default(), coordinator, acks, nodes, ids })
+        Arc::new(World { wals, store, fields: Fields::default(), coordinator, acks, nodes, ids })
     }
 
     /// Tells the nodes of each other, once.

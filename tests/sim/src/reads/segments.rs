@@ -40,8 +40,9 @@ impl Segments {
             let said = format!("segment {} has {} rows and not {}", info.segment_id, rows.len(), info.num_of_rows);
             return Err(Refusal(code::OTHER, said));
         }
+        read(store, &info.statslogs)?;
         for index in info.index_infos.iter().flat_map(|index| &index.index_file_paths) {
-            if !store.has_index(index) {
+            if store.open(index).is_none() {
                 return Err(Refusal(code::OTHER, format!("there is no index file {index}")));
             }
         }
@@ -114,7 +115,7 @@ pub fn read(store: &Store, logs: &[FieldBinlog]) -> Result<Vec<Row>, Refusal> {
     for log in logs.iter().flat_map(|log| &log.binlogs) {
         let found = store.open(&log.log_path);
         let found = found.ok_or_else(|| Refusal(code::SEGMENT_NOT_FOUND, format!("no file `{}`", log.log_path)))?;
-        rows.extend(found.iter().copied());
+        rows.extend(found);
     }
     Ok(rows)
 }

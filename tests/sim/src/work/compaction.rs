@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
-use crate::store::{Row, Store, binlog, primary_key};
+use crate::store::{Row, Store};
 use roost::datacoord::files::{Kind, Place, with_paths};
 use roost::pb::data::{
     CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
@@ -112,15 +111,15 @@ impl Task<'_> {
                 return Err(format!("segment {} has no rows", input.segment_id));
             }
             let mut deleted = BTreeMap::new();
-            for row in self.read(input.segment_id, &input.deltalogs)? {
+            for row in self.read(Kind::Deltas, input, &input.deltalogs)? {
                 let last = deleted.entry(row.key).or_insert(row.time_tick);
                 *last = row.time_tick.max(*last);
             }
             // Every group of columns has all rows.
             let first = input.field_binlogs.first().map_or(&[][..], std::slice::from_ref);
-            let rows = self.read(input.segment_id, first)?;
+            let rows = self.read(Kind::Insert, input, first)?;
             for group in &input.field_binlogs {
-                if self.read(input.segment_id, std::slice::from_ref(group))?.len() != rows.len() {
+                if self.read(Kind::Insert, input, std::slice::from_ref(group))?.len() != rows.len() {
                     return Err(format!("segment {}: the groups of columns differ in length", input.segment_id));
                 }
             }
@@ -141,14 +140,8 @@ impl Task<'_> {
         ttl_ms > 0 && physical_ms(row.time_tick).saturating_add(ttl_ms) <= now_ms
     }
 
-    fn read(&self, segment_id: i64, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
-        let mut rows = Vec::new();
-        for log in groups.iter().flat_map(|group| &group.binlogs) {
-            let found = self.store.get(segment_id, log.log_id);
-            let found = found.ok_or_else(|| format!("segment {segment_id}: no file of log {}", log.log_id))?;
-            rows.extend(found.iter().copied());
-        }
-        Ok(rows)
+    fn read(&self, kind: Kind, of: &CompactionSegmentBinlogs, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
+        self.store.read(kind, place(of, of.segment_id), groups)
     }
 
     fn write(
@@ -171,21 +164,14 @@ impl Task<'_> {
         if rows.is_empty() {
             return Ok(common);
         }
-        let (rows, place) = (Arc::new(rows), place(input, id));
-        let logs = &mut self.logs;
-        let mut next = || logs.next().unwrap_or_default();
-        let stats = FieldBinlog {
-            field_id: primary_key(self.schema),
-            binlogs: vec![binlog(next(), &rows)],
-            child_fields: Vec::new(),
-        };
-        let binlogs = self.store.write(id, self.schema, &rows, next);
+        let place = place(input, id);
+        let files = self.store.write(place, self.schema, &rows, || self.logs.next().unwrap_or_default());
         if self.logs.is_empty() {
             return Err("too few ids for logs".to_owned());
         }
         Ok(CompactionSegment {
-            insert_logs: self.named(Kind::Insert, place, &binlogs),
-            field2_statslog_paths: self.named(Kind::Stats, place, &[stats]),
+            insert_logs: self.named(Kind::Insert, place, &files.inserts),
+            field2_statslog_paths: self.named(Kind::Stats, place, &files.stats),
             ..common
         })
     }
@@ -210,7 +196,7 @@ impl Task<'_> {
         }
         let mut deletes = Vec::new();
         for input in inputs {
-            deletes.extend(self.read(input.segment_id, &input.deltalogs)?);
+            deletes.extend(self.read(Kind::Deltas, input, &input.deltalogs)?);
         }
         if i64::try_from(deletes.len()) != Ok(self.plan.total_rows) {
             return Err(format!("there are {} deletes and not {}", deletes.len(), self.plan.total_rows));
@@ -220,18 +206,18 @@ impl Task<'_> {
             if target.field2_statslog_paths.iter().all(|group| group.binlogs.is_empty()) {
                 return Err(format!("segment {} has no statistics of its keys", target.segment_id));
             }
-            let keys = self.store.keys(target.segment_id);
+            let statistics = self.read(Kind::Stats, target, &target.field2_statslog_paths)?;
+            let keys: BTreeSet<i64> = statistics.iter().map(|row| row.key).collect();
             let own: Vec<Row> = deletes.iter().filter(|row| keys.contains(&row.key)).copied().collect();
             if own.is_empty() {
                 continue;
             }
-            let (log_id, own) = (self.logs.next().ok_or("too few ids for logs")?, Arc::new(own));
-            self.store.put(target.segment_id, log_id, own.clone());
-            let group = FieldBinlog { binlogs: vec![binlog(log_id, &own)], ..FieldBinlog::default() };
+            let (log_id, place) = (self.logs.next().ok_or("too few ids for logs")?, place(target, target.segment_id));
+            let group = self.store.write_log(Kind::Deltas, place, 0, log_id, &own);
             changed.push(CompactionSegment {
                 plan_id: self.plan.plan_id,
                 segment_id: target.segment_id,
-                deltalogs: self.named(Kind::Deltas, place(target, target.segment_id), &[group]),
+                deltalogs: self.named(Kind::Deltas, place, &[group]),
                 channel: self.plan.channel.clone(),
                 ..CompactionSegment::default()
             });
