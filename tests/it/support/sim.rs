@@ -20,21 +20,26 @@ use super::client::channel;
 const CALL: Duration = Duration::from_secs(10);
 /// Calls on behalf of a proxy's users have to wait for nodes.
 const USER: Duration = Duration::from_secs(60);
+/// The maximum number of log lines that a failed test prints.
+const TAIL_LINES: usize = 40;
 
 pub struct Sim {
     child: Child,
     control: SimClient<Channel>,
+    /// Stays readable when the cluster has removed its directory.
+    log: File,
 }
 
 impl Sim {
     /// Starts the simulation. It logs to `home` and listens for control calls at `control`.
     pub fn start(program: &Path, home: &Path, control: &str, arguments: &[String]) -> io::Result<Self> {
-        let log = File::create(home.join("roost-sim.log"))?;
+        let path = home.join("roost-sim.log");
+        let log = File::create(&path)?;
         let mut command = Command::new(program);
         command.env_remove("ROOST_CLUSTER_SECRET").args(["run", "--log-level", "info,roost=debug"]);
         command.args(["--control", control]).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        Ok(Sim { child: command.spawn()?, control: SimClient::new(channel(control)) })
+        Ok(Sim { child: command.spawn()?, control: SimClient::new(channel(control)), log: File::open(path)? })
     }
 
     /// Returns a client for other control calls.
@@ -118,5 +123,10 @@ impl Drop for Sim {
         // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = io::read_to_string(&self.log).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().filter(|line| !line.contains("DEBUG")).collect();
+            eprintln!("---- roost-sim\n{}", lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n"));
+        }
     }
 }

@@ -1,0 +1,198 @@
+//! A cluster with simulated nodes and one collection, and the keys that its searches must return.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use roost::pb::common::{IndexState, KeyValuePair, LoadState};
+use roost::pb::milvus::{
+    CreateIndexRequest, CreatePartitionRequest, DescribeCollectionRequest, DescribeIndexRequest, DropPartitionRequest,
+    GetLoadStateRequest, LoadCollectionRequest, ReleaseCollectionRequest, ShowPartitionsRequest,
+};
+use roost::pb::schema::CollectionSchema;
+use roost::pb::sim::{Node, Power, WriteRequest};
+use tempfile::TempDir;
+
+use super::RECOVERY;
+use super::leader::{Leader, ask};
+use crate::support::client::{answered, new_collection};
+use crate::support::config::Settings;
+use crate::support::etcd::enabled;
+use crate::support::sim::Sim;
+use crate::support::{Client, Cluster, eventually, program, soon};
+
+pub const NAME: &str = "rows";
+
+/// Three Roost nodes, two Milvus nodes of each kind, and one collection.
+pub struct Life {
+    pub cluster: Cluster,
+    pub sim: Sim,
+    /// The object store of Roost and the simulated nodes.
+    pub store: TempDir,
+    pub leader: Leader,
+    pub collection_id: i64,
+    pub schema: CollectionSchema,
+    /// The keys that a search must return.
+    pub keys: BTreeSet<i64>,
+    /// The keys of writes with an unknown outcome.
+    pub unknown: BTreeSet<i64>,
+}
+
+impl Life {
+    pub async fn begin() -> Self {
+        Self::begin_with(Settings::new()).await
+    }
+
+    pub async fn begin_with(mut settings: Settings) -> Self {
+        let store = tempfile::Builder::new().prefix("roost-store-").tempdir().unwrap();
+        let root = store.path().display().to_string();
+        settings.extend(enabled());
+        settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
+        settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", root.clone()));
+        let mut cluster = Cluster::start_with(3, settings).await;
+        let mut arguments: Vec<String> =
+            ["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd", "--ttl=3"].map(Into::into).into();
+        arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
+        arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
+        arguments.push(format!("--store={root}"));
+        let program = &program("roost-sim");
+        let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+        soon("the streaming nodes have all channels", async || {
+            let nodes = sim.nodes().await.ok()?;
+            (nodes.iter().map(|node| node.channels.len()).sum::<usize>() == 16).then_some(())
+        })
+        .await;
+        let leader = Leader::of(&mut cluster).await;
+        let (schema, keys, unknown) = Default::default();
+        let mut life = Life { cluster, sim, store, leader, collection_id: 0, schema, keys, unknown };
+        let mut request = new_collection(NAME).into_inner();
+        request.shards_num = 2;
+        ask!(life, milvus.create_collection(request));
+        let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
+        let described = ask!(life, milvus.describe_collection(request));
+        Life { collection_id: described.collection_id, schema: described.schema.unwrap(), ..life }
+    }
+
+    /// Returns a client of a running node.
+    pub fn client(&mut self) -> Client {
+        let id = self.cluster.answering().into_iter().next_back().unwrap();
+        self.cluster.client(id)
+    }
+
+    pub async fn insert(&mut self, keys: Range<i64>, partition_id: i64) {
+        let inserts: Vec<i64> = keys.collect();
+        self.keys.extend(&inserts);
+        let collection_id = self.collection_id;
+        let request = WriteRequest { collection_id, partition_id, inserts, deletes: Vec::new() };
+        self.sim.write(request).await.unwrap();
+    }
+
+    pub async fn delete(&mut self, keys: impl IntoIterator<Item = i64>) {
+        let deletes: Vec<i64> = keys.into_iter().collect();
+        self.keys.retain(|key| !deletes.contains(key));
+        let collection_id = self.collection_id;
+        self.sim.write(WriteRequest { collection_id, deletes, ..WriteRequest::default() }).await.unwrap();
+    }
+
+    /// Returns the segments that were sealed.
+    pub async fn flush(&mut self) -> Vec<i64> {
+        self.sim.flush(self.collection_id).await.unwrap()
+    }
+
+    /// Creates a partition unless it exists, and returns its id.
+    pub async fn partition(&mut self, name: &str) -> i64 {
+        let request =
+            CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
+        ask!(self, milvus.create_partition(request));
+        let request = ShowPartitionsRequest { collection_name: NAME.into(), ..Default::default() };
+        let shown = ask!(self, milvus.show_partitions(request));
+        shown.partition_i_ds[shown.partition_names.iter().position(|shown| shown == name).unwrap()]
+    }
+
+    pub async fn drop_partition(&mut self, name: &str) {
+        let request =
+            DropPartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
+        ask!(self, milvus.drop_partition(request));
+    }
+
+    pub async fn release(&mut self) {
+        let request = ReleaseCollectionRequest { collection_name: NAME.into(), ..Default::default() };
+        ask!(self, milvus.release_collection(request));
+    }
+
+    pub async fn index(&mut self) {
+        let params = [("index_type", "IVF_FLAT"), ("metric_type", "L2"), ("nlist", "8")];
+        let extra_params =
+            params.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect();
+        let request = CreateIndexRequest {
+            collection_name: NAME.into(),
+            field_name: "vector".into(),
+            extra_params,
+            ..CreateIndexRequest::default()
+        };
+        ask!(self, milvus.create_index(request));
+    }
+
+    /// Waits until the index covers all flushed rows.
+    pub async fn indexed(&mut self, rows: i64) {
+        let client = self.client();
+        eventually("the index is built", RECOVERY, async || {
+            let request = DescribeIndexRequest { collection_name: NAME.into(), ..DescribeIndexRequest::default() };
+            let answer = answered(client.milvus.clone().describe_index(request)).await.ok()?;
+            let index = answer.index_descriptions.first()?;
+            assert_ne!(index.state(), IndexState::Failed, "{index:?}");
+            (index.state() == IndexState::Finished && index.indexed_rows == rows).then_some(())
+        })
+        .await;
+    }
+
+    pub async fn load(&mut self) {
+        let client = self.client();
+        let request = LoadCollectionRequest { collection_name: NAME.into(), ..LoadCollectionRequest::default() };
+        ask!(self, milvus.load_collection(request));
+        eventually("the collection is loaded", RECOVERY, async || {
+            let request = GetLoadStateRequest { collection_name: NAME.into(), ..GetLoadStateRequest::default() };
+            let answer = answered(client.milvus.clone().get_load_state(request)).await.ok()?;
+            (answer.state() == LoadState::Loaded).then_some(())
+        })
+        .await;
+    }
+
+    /// Searches until a search succeeds, and asserts that its answer is correct. Returns the keys that it found.
+    pub async fn check(&mut self, when: &str) -> BTreeSet<i64> {
+        let began = Instant::now();
+        loop {
+            let refused = match self.sim.keys(self.collection_id).await {
+                Ok(found) => {
+                    let twice: Vec<_> = found.windows(2).filter(|pair| pair[0] == pair[1]).take(5).collect();
+                    let found: BTreeSet<i64> = found.iter().copied().collect();
+                    let (lost, undead) = (self.keys.difference(&found), found.difference(&self.keys));
+                    let known = |key: &&i64| !self.unknown.contains(*key);
+                    let lost: Vec<_> = lost.filter(known).take(5).collect();
+                    let undead: Vec<_> = undead.filter(known).take(5).collect();
+                    let nothing = twice.is_empty() && lost.is_empty() && undead.is_empty();
+                    assert!(nothing, "{when}: twice {twice:?}, lost {lost:?}, deleted and found {undead:?}");
+                    return found;
+                }
+                Err(status) => status,
+            };
+            assert!(began.elapsed() < RECOVERY, "{when}: no search is answered: {refused}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Returns the number of a running node with this role. A streaming node must have channels.
+    pub async fn one(&self, role: &str) -> u32 {
+        let fits = |node: &&Node| {
+            node.role == role
+                && node.power() == Power::Running
+                && (role != "streamingnode" || !node.channels.is_empty())
+        };
+        soon("such a node runs", async || Some(self.sim.nodes().await.ok()?.iter().find(fits)?.number)).await
+    }
+
+    pub async fn end(self) {
+        assert_eq!(self.sim.early_deaths().await.unwrap(), [""; 0]);
+        assert_eq!(self.sim.wals().await.unwrap().violations, [""; 0]);
+    }
+}
