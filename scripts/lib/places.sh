@@ -24,6 +24,10 @@ NEWEST_VENV=${ROOST_NEWEST_VENV:-$CACHE/roost-newest-venv}
 # scripts/bench.
 MILVUS_VENV=${ROOST_MILVUS_VENV:-$CACHE/roost-milvus-venv}
 
+# Programs that only scripts/test needs: Python's linters and an S3 server, and a server of Azure's Blob Storage.
+export ROOST_TOOLS_VENV=${ROOST_TOOLS_VENV:-$CACHE/roost-tools-venv}
+export ROOST_AZURITE=${ROOST_AZURITE:-$CACHE/roost-azurite}
+
 # Cargo's profile: release for users and benchmarks, dev for tests.
 export ROOST_PROFILE=${ROOST_PROFILE:-release}
 

@@ -8,6 +8,10 @@ source "$(dirname "${BASH_SOURCE[0]}")/rocksdb.sh"
 # The oldest compiler that can build Roost, as in rust-version of Cargo.toml.
 RUST_MINOR_MIN=88
 
+# This Azurite runs on Debian 12's Node.js 18. Its dependencies are pinned by a date, so no lock file is needed.
+AZURITE_VERSION=3.34.0
+AZURITE_DATE=2025-03-15
+
 # Prints the missing Debian packages. Each line checks for what its package provides. With SETUP_FOR=tests, includes the
 # packages that only tests need.
 setup_missing_packages() {
@@ -23,6 +27,9 @@ setup_missing_packages() {
     # A real etcd, with which Roost's etcd API is compared, and etcdctl.
     command -v etcd >/dev/null || echo etcd-server
     command -v etcdctl >/dev/null || echo etcd-client
+    # For Azurite.
+    command -v node >/dev/null || echo nodejs
+    command -v npm >/dev/null || echo npm
 }
 
 setup_packages() {
@@ -62,14 +69,14 @@ setup_rust() {
     return 0
 }
 
-# setup_environment DIRECTORY REQUIREMENTS WHAT: creates a Python environment with exactly these packages.
+# setup_environment DIRECTORY REQUIREMENTS WHAT [PIP_OPTION...]: creates a Python environment with these packages.
 setup_environment() {
     local environment=$1 wanted=$2 what=$3 installed=$1/requirements.installed
     [[ -x $environment/bin/python ]] && cmp -s "$wanted" "$installed" && return 0
     step "Installing $what into $environment"
     [[ -x $environment/bin/python ]] || python3 -m venv --clear "$environment"
     with_progress "installing $what" "$environment/bin/python" -m pip install --quiet --disable-pip-version-check \
-        --requirement "$wanted" >&2
+        --requirement "$wanted" "${@:4}" >&2
     cp "$wanted" "$installed"
 }
 
@@ -77,6 +84,21 @@ setup_python() { setup_environment "$VENV" "$CHECKOUT/tests/pymilvus/requirement
 
 # The newest client comes from another project. If it cannot be installed, the tests run without it.
 setup_newest_python() { setup_environment "$NEWEST_VENV" "$CHECKOUT/tests/pymilvus/newest.txt" 'the newest pymilvus'; }
+
+# Few of their modules are ever loaded, so compiling all of them would only take time.
+setup_python_tools() {
+    setup_environment "$ROOST_TOOLS_VENV" "$CHECKOUT/tests/pymilvus/tools.txt" 'ruff, mypy and moto' --no-compile
+}
+
+setup_azurite() {
+    local installed=$ROOST_AZURITE/$AZURITE_VERSION-$AZURITE_DATE.installed
+    [[ -e $installed ]] && return 0
+    step "Installing Azurite into $ROOST_AZURITE"
+    mkdir -p "$ROOST_AZURITE"
+    with_progress 'installing Azurite' npm install --prefix "$ROOST_AZURITE" --before "$AZURITE_DATE" --ignore-scripts \
+        --no-package-lock --no-audit --no-fund --no-update-notifier --loglevel error "azurite@$AZURITE_VERSION" >&2
+    touch "$installed"
+}
 
 # A real Milvus server, which takes 300 MB.
 setup_milvus() {
