@@ -12,13 +12,18 @@ import logging
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
 
-from pymilvus import DataType, MilvusClient, MilvusException
+from pymilvus import CollectionSchema, DataType, MilvusClient, MilvusException
 
 CALL_SECONDS = 2.0  # a node that does not answer within this time counts as down
 RETURN_SECONDS = 30.0  # how long a call may fail on all nodes before the demo gives up
 BOOKS = "roost_demo_books"  # the collection that the demo does not drop
+
+Result = TypeVar("Result")
 
 
 @dataclass
@@ -35,7 +40,7 @@ class Node:
     missing: list[str] = field(default_factory=list)
     checked: bool = False
 
-    def call(self, work):
+    def call(self, work: Callable[[MilvusClient], Result]) -> Result | None:
         """Returns the result of `work(client)`, or None if the node does not answer."""
         try:
             if self.client is None:
@@ -49,7 +54,7 @@ class Node:
                 raise  # an error other than "unreachable" or "not ready" would also occur on another node
             return None
 
-    def disconnect(self):
+    def disconnect(self) -> None:
         """Closes the connection. An old one backs off after failures, so a new one reaches a restarted node sooner."""
         if self.client is not None:
             try:
@@ -59,7 +64,7 @@ class Node:
         self.client = None
 
 
-def book_schema():
+def book_schema() -> CollectionSchema:
     schema = MilvusClient.create_schema(auto_id=False, enable_dynamic_field=True, description="a Roost demo")
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("title", DataType.VARCHAR, max_length=200)
@@ -67,7 +72,15 @@ def book_schema():
     return schema
 
 
-def through_some_node(nodes, first, work):
+def create(name: str, client: MilvusClient) -> None:
+    client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
+
+
+def drop(name: str, client: MilvusClient) -> None:
+    client.drop_collection(name, timeout=CALL_SECONDS)
+
+
+def through_some_node(nodes: list[Node], first: int, work: Callable[[MilvusClient], object]) -> Node:
     """Runs `work` through the preferred node, then through the others, until one succeeds. Returns that node."""
     deadline = time.monotonic() + RETURN_SECONDS
     turn = first
@@ -80,7 +93,7 @@ def through_some_node(nodes, first, work):
     sys.exit(f"no node acknowledged a call for {RETURN_SECONDS:.0f} s")
 
 
-def look(node, name):
+def look(node: Node, name: str) -> None:
     """Describes and lists one acknowledged collection through one node."""
     described = node.call(lambda client: client.describe_collection(name, timeout=CALL_SECONDS))
     if described is not None:
@@ -93,7 +106,7 @@ def look(node, name):
             node.missing.append(name)
 
 
-def final_check(node, acknowledged):
+def final_check(node: Node, acknowledged: list[str]) -> None:
     """Checks that one node lists every acknowledged collection. Waits for a node that is just restarting."""
     deadline = time.monotonic() + CALL_SECONDS * 3
     while not node.checked and time.monotonic() < deadline:
@@ -105,7 +118,7 @@ def final_check(node, acknowledged):
         node.missing += sorted(set(acknowledged) - set(listed))
 
 
-def print_table(nodes):
+def print_table(nodes: list[Node]) -> None:
     print(f"\n{'NODE':<18} {'VERSION':<22} {'CREATED':>7} {'DESCRIBED':>9} {'LISTED':>6} {'LOST':>4}  STATE")
     for node in nodes:
         state = "up" if node.checked else "down"
@@ -113,7 +126,7 @@ def print_table(nodes):
         print(f"{node.address:<18} {node.version:<22} {row}")
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("nodes", nargs="+", metavar="HOST:PORT")
     parser.add_argument("--seconds", type=float, default=6.0, help="how long to create collections")
@@ -125,7 +138,7 @@ def main():
 
     nodes = [Node(address) for address in options.nodes]
     run = f"roost_demo_{time.time_ns() // 1_000_000}"
-    acknowledged = []
+    acknowledged: list[str] = []
     longest_wait = 0.0
     midway = options.midway
     started = time.monotonic()
@@ -136,8 +149,7 @@ def main():
             midway = None
         name = BOOKS if not acknowledged else f"{run}_{len(acknowledged)}"
         asked = time.monotonic()
-        create = lambda client: client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
-        through_some_node(nodes, len(acknowledged), create).created += 1
+        through_some_node(nodes, len(acknowledged), partial(create, name)).created += 1
         longest_wait = max(longest_wait, time.monotonic() - asked)
         acknowledged.append(name)
         for node in nodes:
@@ -151,7 +163,7 @@ def main():
     print(f"\n{len(acknowledged)} collections acknowledged, the slowest after {longest_wait * 1000:.0f} ms")
 
     for position, name in enumerate(acknowledged[1:]):
-        through_some_node(nodes, position, lambda client: client.drop_collection(name, timeout=CALL_SECONDS))
+        through_some_node(nodes, position, partial(drop, name))
     print(f"dropped all collections except {BOOKS}")
     if any(node.missing for node in nodes):
         sys.exit("LOST: " + "; ".join(f"{node.address} lacks {sorted(set(node.missing))}" for node in nodes))

@@ -9,8 +9,10 @@ import argparse
 import logging
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
-from pymilvus import DataType, MilvusClient, MilvusException
+from pymilvus import CollectionSchema, DataType, MilvusClient, MilvusException
 
 NAME = "roost_walk"
 DIMENSION = 8
@@ -23,11 +25,19 @@ UNAVAILABLE = 2  # Milvus' code, here: no proxy is known yet
 class Walk:
     """Makes calls one by one and prints a line about each."""
 
-    def __init__(self, address):
+    def __init__(self, address: str) -> None:
         self.client = MilvusClient(uri=f"http://{address}", timeout=CALL_SECONDS)
         self.started = time.monotonic()
 
-    def __call__(self, what, method, *arguments, expected=None, seen=None, **named):
+    def __call__(
+        self,
+        what: str,
+        method: str,
+        *arguments: object,
+        expected: object = None,
+        seen: Callable[[Any], object] | None = None,
+        **named: object,
+    ) -> object:
         """`expected`: what the answer must be; `seen`: what of it is told and compared."""
         started = time.monotonic()
         try:
@@ -42,16 +52,16 @@ class Walk:
         return answer
 
 
-def vector(row):
+def vector(row: float) -> list[float]:
     """Rows lie on a line: the nearest to row N are N and its neighbours, at distances that are known."""
     return [float(row)] + [0.0] * (DIMENSION - 1)
 
 
-def book(row):
+def book(row: int) -> dict[str, object]:
     return {"id": row, "title": f"book {row}", "year": 1900 + row % 100, "embedding": vector(row), "shelf": row % 7}
 
 
-def schema():
+def schema() -> CollectionSchema:
     declared = MilvusClient.create_schema(auto_id=False, enable_dynamic_field=True, description="walks on Roost")
     declared.add_field("id", DataType.INT64, is_primary=True)
     declared.add_field("title", DataType.VARCHAR, max_length=64)
@@ -60,7 +70,7 @@ def schema():
     return declared
 
 
-def wait_for_proxy(client):
+def wait_for_proxy(client: MilvusClient) -> None:
     """A node of Roost hands rows on as soon as it has found a proxy."""
     deadline = time.monotonic() + PROXY_SECONDS
     while True:
@@ -73,15 +83,15 @@ def wait_for_proxy(client):
             time.sleep(0.1)
 
 
-def ids(hits):
+def ids(hits: list[dict[str, int]]) -> list[int]:
     return [hit["id"] for hit in hits]
 
 
-def count(answer):
+def count(answer: list[dict[str, int]]) -> int:
     return answer[0]["count(*)"]
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("address", metavar="HOST:PORT", help="of any node of Roost")
     options = parser.parse_args()
@@ -100,20 +110,20 @@ def main():
     index.add_index("embedding", index_type="FLAT", metric_type="L2")
     walk("build an index", "create_index", NAME, index)
     walk("load", "load_collection", NAME)
-    strongly = {"consistency_level": "Strong"}
+    strongly: dict[str, Any] = {"consistency_level": "Strong"}
     walk("count", "query", NAME, output_fields=["count(*)"], seen=count, expected=ROWS, **strongly)
-    near = {"data": [vector(500.25)], "anns_field": "embedding", "limit": 3, **strongly}
+    near: dict[str, Any] = {"data": [vector(500.25)], "anns_field": "embedding", "limit": 3, **strongly}
     walk("search near row 500", "search", NAME, seen=lambda found: ids(found[0]), expected=[500, 501, 499], **near)
-    fields = {"output_fields": ["title", "year", "shelf"], **strongly}
+    fields: dict[str, Any] = {"output_fields": ["title", "year", "shelf"], **strongly}
     told = [{"id": 7, "title": "book 7", "year": 1907, "shelf": 0}]
-    walk("read one row", "query", NAME, ids=[7], seen=lambda found: [dict(row) for row in found], expected=told, **fields)
+    walk("read one row", "query", NAME, ids=[7], seen=lambda found: list(map(dict, found)), expected=told, **fields)
     between = "id >= 10 and id < 13"
     walk(f"query: {between}", "query", NAME, filter=between, seen=ids, expected=[10, 11, 12], **fields)
     walk("delete two rows", "delete", NAME, ids=[500, 501], seen=lambda done: done["delete_count"], expected=2)
     changed = {**book(499), "title": "another book"}
     walk("upsert a row", "upsert", NAME, [changed], seen=lambda done: done["upsert_count"], expected=1)
     walk("search again", "search", NAME, seen=lambda found: ids(found[0]), expected=[499, 502, 498], **near)
-    title = {"seen": lambda found: found[0]["title"], "expected": "another book"}
+    title: dict[str, Any] = {"seen": lambda found: found[0]["title"], "expected": "another book"}
     walk("read the row that changed", "query", NAME, ids=[499], **title, **fields)
     walk("count again", "query", NAME, output_fields=["count(*)"], seen=count, expected=ROWS - 2, **strongly)
     walk("release", "release_collection", NAME)

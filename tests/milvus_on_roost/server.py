@@ -66,7 +66,7 @@ def main():
     config.resolve_storage()
     others = [key for key in config.configurable_items if key.endswith("_port") and key != "proxy_port"]
     config.set("proxy_port", options.port)
-    for key, port in zip(others, free_ports(len(others))):
+    for key, port in zip(others, free_ports(len(others)), strict=True):
         config.set(key, port)
     if options.root_coord_port:
         config.set("root_coord_port", options.root_coord_port)

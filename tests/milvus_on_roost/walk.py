@@ -91,7 +91,7 @@ def check_search(calls, collection):
         output_fields=["title"],
         consistency_level="Strong",
     )
-    for row, hits in zip(PROBES, found):
+    for row, hits in zip(PROBES, found, strict=True):
         first, second = hits[0], hits[1]
         right = (
             first.id == row

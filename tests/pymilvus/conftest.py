@@ -170,7 +170,7 @@ def kill_the_leader_while_writing(cluster):
         assert after, f"node {node} acknowledged nothing after the leader was killed"
         # The longest gap that begins before or after the kill is the outage that this writer saw.
         marks = [0.0, *after]
-        waits.append(max(later - earlier for earlier, later in zip(marks, marks[1:])))
+        waits.append(max(later - earlier for earlier, later in itertools.pairwise(marks)))
     before = sum(when <= killed_at for marks in acknowledged.values() for _, when in marks)
     written = [name for marks in acknowledged.values() for name, _ in marks]
     cluster.acknowledged.update(written)

@@ -1,4 +1,4 @@
-"""Users, roles, grants and privilege groups: every call of MilvusClient and the ORM about them, without authorization."""
+"""Users, roles, grants and privilege groups: all calls of MilvusClient and the ORM, without authorization."""
 
 import time
 
@@ -7,14 +7,42 @@ from local_cluster import CALL_SECONDS
 from pymilvus import MilvusClient, MilvusException, Role, connections, utility
 
 PASSWORD = "pass-word"
-GROUPS = ["ClusterReadOnly", "ClusterReadWrite", "ClusterAdmin", "DatabaseReadOnly", "DatabaseReadWrite",
-          "DatabaseAdmin", "CollectionReadOnly", "CollectionReadWrite", "CollectionAdmin"]
+GROUPS = [
+    "ClusterReadOnly",
+    "ClusterReadWrite",
+    "ClusterAdmin",
+    "DatabaseReadOnly",
+    "DatabaseReadWrite",
+    "DatabaseAdmin",
+    "CollectionReadOnly",
+    "CollectionReadWrite",
+    "CollectionAdmin",
+]
 
 # 22 for each of four roles: more than 64 on one collection.
 ON_A_COLLECTION = (
-    "Compaction", "CreateIndex", "CreatePartition", "Delete", "DropIndex", "DropPartition", "Flush", "GetFlushState",
-    "GetLoadState", "GetLoadingProgress", "GetStatistics", "HasPartition", "Import", "IndexDetail", "Insert", "Load",
-    "LoadBalance", "Query", "Release", "Search", "ShowPartitions", "Upsert",
+    "Compaction",
+    "CreateIndex",
+    "CreatePartition",
+    "Delete",
+    "DropIndex",
+    "DropPartition",
+    "Flush",
+    "GetFlushState",
+    "GetLoadState",
+    "GetLoadingProgress",
+    "GetStatistics",
+    "HasPartition",
+    "Import",
+    "IndexDetail",
+    "Insert",
+    "Load",
+    "LoadBalance",
+    "Query",
+    "Release",
+    "Search",
+    "ShowPartitions",
+    "Upsert",
 )
 
 
@@ -79,7 +107,9 @@ def test_users(client, others, user):
 
 
 def test_refused_users(client, user, refused):
-    create = lambda name, password=PASSWORD: lambda: client.create_user(name, password, timeout=CALL_SECONDS)
+    def create(name, password=PASSWORD):
+        return lambda: client.create_user(name, password, timeout=CALL_SECONDS)
+
     refused(1100, f"user already exists: {user}", create(user))
     refused(1100, "user already exists: root", create("root"))
     refused(1100, "the first character must be a letter, but got 1", create("1st"))
@@ -87,7 +117,10 @@ def test_refused_users(client, user, refused):
     refused(1100, "the length of username must be less than 32", create("u" * 33))
     refused(1100, "invalid password length", create("short", "12345"))
     refused(1100, "invalid password length", create("long", "x" * 73))
-    change = lambda old, new: lambda: client.update_password(user, old, new, timeout=CALL_SECONDS)
+
+    def change(old, new):
+        return lambda: client.update_password(user, old, new, timeout=CALL_SECONDS)
+
     refused(1400, f"old password not correct for {user}", change("wrong-one", "another"))
     refused(1100, "invalid password length", change(PASSWORD, "12345"))
     refused(1401, "root user cannot be deleted", lambda: client.drop_user("root", timeout=CALL_SECONDS))
@@ -144,17 +177,28 @@ def test_grants_by_object_type(client, others, role, refused):
     client.revoke_privilege(role, "Collection", "Insert", "books", timeout=CALL_SECONDS)
     client.revoke_privilege(role, "Collection", "Insert", "books", timeout=CALL_SECONDS)
     assert len(client.describe_role(role, timeout=CALL_SECONDS)["privileges"]) == 1
-    wrong = lambda *what: lambda: client.grant_privilege(role, *what, timeout=CALL_SECONDS)
+
+    def wrong(*what):
+        return lambda: client.grant_privilege(role, *what, timeout=CALL_SECONDS)
+
     refused(1100, "the object entity in the request is nil or invalid", wrong("Nothing", "Insert", "books"))
-    refused(1100, "not found the privilege name[CreateCollection] in object[Collection]",
-            wrong("Collection", "CreateCollection", "*"))
+    refused(
+        1100,
+        "not found the privilege name[CreateCollection] in object[Collection]",
+        wrong("Collection", "CreateCollection", "*"),
+    )
     refused(1100, "can not operate the built-in privilege group [ClusterAdmin]", wrong("Global", "ClusterAdmin", "*"))
-    refused(1100, 'the role "none" does not exist', lambda: client.grant_privilege(
-        "none", "Global", "CreateCollection", "*", timeout=CALL_SECONDS))
+    refused(
+        1100,
+        'the role "none" does not exist',
+        lambda: client.grant_privilege("none", "Global", "CreateCollection", "*", timeout=CALL_SECONDS),
+    )
 
 
 def test_grants_by_name_and_level(client, others, role, group, refused):
-    grant = lambda *what: client.grant_privilege_v2(role, *what, timeout=CALL_SECONDS)
+    def grant(*what):
+        return client.grant_privilege_v2(role, *what, timeout=CALL_SECONDS)
+
     grant("CollectionReadOnly", "books", "default")
     grant("DatabaseAdmin", "*", "default")
     grant("ClusterReadOnly", "*", "*")
@@ -164,16 +208,25 @@ def test_grants_by_name_and_level(client, others, role, group, refused):
     for reader in [client, *others]:
         grants = reader.describe_role(role, timeout=CALL_SECONDS)["privileges"]
         assert {(g["privilege"], g["db_name"], g["object_name"]) for g in grants} == {
-            ("CollectionReadOnly", "default", "books"), ("DatabaseAdmin", "default", "*"),
-            ("ClusterReadOnly", "*", "*"), ("Search", "default", "books"), (group, "default", "*"),
+            ("CollectionReadOnly", "default", "books"),
+            ("DatabaseAdmin", "default", "*"),
+            ("ClusterReadOnly", "*", "*"),
+            ("Search", "default", "books"),
+            (group, "default", "*"),
         }
     text = f"privilege group [{group}] is used by role [{role}], Use REVOKE API to revoke it first"
     refused(1100, text, lambda: client.drop_privilege_group(group, timeout=CALL_SECONDS))
     client.revoke_privilege_v2(role, group, "*", "default", timeout=CALL_SECONDS)
-    refused(1100, "dbName and collectionName should be * for the cluster level privilege: ClusterAdmin",
-            lambda: grant("ClusterAdmin", "*", "default"))
-    refused(1100, "collectionName should be * for the database level privilege: DatabaseAdmin",
-            lambda: grant("DatabaseAdmin", "books", "default"))
+    refused(
+        1100,
+        "dbName and collectionName should be * for the cluster level privilege: ClusterAdmin",
+        lambda: grant("ClusterAdmin", "*", "default"),
+    )
+    refused(
+        1100,
+        "collectionName should be * for the database level privilege: DatabaseAdmin",
+        lambda: grant("DatabaseAdmin", "books", "default"),
+    )
     refused(800, "database not found[database=*]", lambda: grant("CollectionAdmin", "books", "*"))
     refused(1100, "not found the privilege name[Nonsense]", lambda: grant("Nonsense", "*", "*"))
 
@@ -182,15 +235,22 @@ def test_privilege_groups(client, others, group, refused):
     client.add_privileges_to_group(group, ["Load", "Search"], timeout=CALL_SECONDS)
     client.remove_privileges_from_group(group, ["Load"], timeout=CALL_SECONDS)
     for reader in [client, *others]:
-        listed = {one["privilege_group"]: one["privileges"]
-                  for one in reader.list_privilege_groups(timeout=CALL_SECONDS)}
+        listed = {
+            one["privilege_group"]: one["privileges"] for one in reader.list_privilege_groups(timeout=CALL_SECONDS)
+        }
         assert set(GROUPS) <= set(listed) and "CreateCollection" in listed["DatabaseAdmin"]
         assert list(listed[group]) == ["Search"]
-    add = lambda *names: lambda: client.add_privileges_to_group(group, list(names), timeout=CALL_SECONDS)
+
+    def add(*names):
+        return lambda: client.add_privileges_to_group(group, list(names), timeout=CALL_SECONDS)
+
     refused(1100, "privileges are not the same privilege level", add("CreateDatabase"))
     refused(1100, "privileges are not the same privilege level", add("CollectionReadOnly"))
     refused(1100, "there is no privilege name or privilege group name [Nonsense] defined in system", add("Nonsense"))
-    create = lambda name: lambda: client.create_privilege_group(name, timeout=CALL_SECONDS)
+
+    def create(name):
+        return lambda: client.create_privilege_group(name, timeout=CALL_SECONDS)
+
     refused(1100, f"privilege group name [{group}] is defined by users", create(group))
     refused(1100, "is defined by built in privileges or privilege groups in system", create("ClusterAdmin"))
     refused(1402, "the first character of a privilege group name %s must be an underscore or letter", create("1"))
@@ -206,7 +266,9 @@ def test_the_orms_functions(orm, name):
     assert role.is_exist() and not Role("none", using=orm).is_exist()
     role.add_user(name)
     assert list(role.get_users()) == [name]
-    assert [(one.username, list(one.roles)) for one in utility.list_user(name, True, using=orm).groups] == [(name, [name])]
+    assert [(one.username, list(one.roles)) for one in utility.list_user(name, True, using=orm).groups] == [
+        (name, [name])
+    ]
     listed = {one.role_name: list(one.users) for one in utility.list_roles(True, using=orm).groups}
     assert listed[name] == [name]
     role.grant("Collection", "books", "Search")

@@ -6,7 +6,15 @@ import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS
 from pymilvus import (
-    AnnSearchRequest, AsyncMilvusClient, Collection, DataType, MilvusClient, Partition, RRFRanker, connections, db,
+    AnnSearchRequest,
+    AsyncMilvusClient,
+    Collection,
+    DataType,
+    MilvusClient,
+    Partition,
+    RRFRanker,
+    connections,
+    db,
     utility,
 )
 from pymilvus.client.types import LoadState
@@ -66,15 +74,25 @@ def test_a_description_in_full(create, caller, client, name):
         "description": "books",
         "fields": [
             {
-                "field_id": 100, "name": "id", "description": "", "type": DataType.INT64, "params": {},
+                "field_id": 100,
+                "name": "id",
+                "description": "",
+                "type": DataType.INT64,
+                "params": {},
                 "is_primary": True,
             },
             {
-                "field_id": 101, "name": "title", "description": "", "type": DataType.VARCHAR,
+                "field_id": 101,
+                "name": "title",
+                "description": "",
+                "type": DataType.VARCHAR,
                 "params": {"max_length": 200},
             },
             {
-                "field_id": 102, "name": "embedding", "description": "", "type": DataType.FLOAT_VECTOR,
+                "field_id": 102,
+                "name": "embedding",
+                "description": "",
+                "type": DataType.FLOAT_VECTOR,
                 "params": {"dim": 8},
             },
         ],
@@ -134,7 +152,10 @@ def test_what_needs_a_proxy_is_refused_at_once_and_by_name(create, client, orm, 
     assert unknown.startswith("import job does not exist, jobID=1")
     nobody = refused(2, lambda: client.run_analyzer("text", {"type": "english"}, **options))
     assert "no streaming node is there" in nobody
-    balance = lambda: utility.load_balance(name, 1, [2], [3], using=orm, **options)
+
+    def balance():
+        return utility.load_balance(name, 1, [2], [3], using=orm, **options)
+
     assert refused(901, balance).startswith("source node not found in any replica")
 
     async def work(call):

@@ -99,7 +99,9 @@ def raw(cluster, node, token, request=None, method="ShowCollections"):
         stub = milvus_pb2_grpc.MilvusServiceStub(channel)
         metadata = [] if token is None else [("authorization", token)]
         with pytest.raises(grpc.RpcError) as error:
-            getattr(stub, method)(request or milvus_pb2.ShowCollectionsRequest(), metadata=metadata, timeout=CALL_SECONDS)
+            getattr(stub, method)(
+                request or milvus_pb2.ShowCollectionsRequest(), metadata=metadata, timeout=CALL_SECONDS
+            )
         return error.value.code(), error.value.details()
 
 
@@ -119,7 +121,10 @@ def test_wrong_and_missing_credentials_and_malformed_tokens(secured, node, root)
     unauthenticated = grpc.StatusCode.UNAUTHENTICATED
     assert raw(secured, node, None) == (unauthenticated, "missing authorization in header")
     assert raw(secured, node, "!!!") == (unauthenticated, "invalid token format")
-    assert raw(secured, node, encoded("key")) == (unauthenticated, "auth check failure, please check api key is correct")
+    assert raw(secured, node, encoded("key")) == (
+        unauthenticated,
+        "auth check failure, please check api key is correct",
+    )
     for wrong in ["root:wrong", "nobody:Milvus", "root:", ":", "Root:Milvus"]:
         assert raw(secured, node, encoded(wrong)) == (unauthenticated, WRONG)
     for method, request in [("Connect", milvus_pb2.ConnectRequest()), ("GetVersion", milvus_pb2.GetVersionRequest())]:
@@ -132,8 +137,11 @@ def test_wrong_and_missing_credentials_and_malformed_tokens(secured, node, root)
 
 def test_a_user_without_grants_may_only_look_at_itself(everywhere, user, name):
     for client in everywhere:
-        denied(lambda: client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS),
-               "PrivilegeCreateCollection", user)
+        denied(
+            lambda: client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS),
+            "PrivilegeCreateCollection",
+            user,
+        )
         denied(lambda: client.list_users(timeout=CALL_SECONDS), "PrivilegeSelectOwnership", user)
         denied(lambda: client.describe_user("root", timeout=CALL_SECONDS), "PrivilegeSelectUser", user)
         denied(lambda: client.create_user("other", PASSWORD, timeout=CALL_SECONDS), "PrivilegeCreateOwnership", user)
@@ -156,7 +164,8 @@ def test_a_grant_counts_on_every_node_at_once_and_so_does_its_end(secured, root,
             # Rows need a proxy, and there is none: whoever may insert is told so, with code 2.
             with pytest.raises(MilvusException) as error:
                 login(secured, node, user).insert(
-                    name, [{"id": 1, "title": "one", "embedding": [0.0] * 8}], timeout=CALL_SECONDS)
+                    name, [{"id": 1, "title": "one", "embedding": [0.0] * 8}], timeout=CALL_SECONDS
+                )
             assert error.value.code == 2
         root.revoke_privilege_v2(user, "CollectionReadWrite", name, "default", timeout=CALL_SECONDS)
     root.drop_collection(name, timeout=CALL_SECONDS)
@@ -205,17 +214,30 @@ def test_admins_groups_and_the_older_form(root, everywhere, user, name):
     group = f"g_{name}"
     root.create_privilege_group(group, timeout=CALL_SECONDS)
     root.add_privileges_to_group(group, ["CreateCollection", "DropCollection"], timeout=CALL_SECONDS)
-    work = lambda client: (client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS),
-                           client.drop_collection(name, timeout=CALL_SECONDS))
+
+    def work(client):
+        return (
+            client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS),
+            client.drop_collection(name, timeout=CALL_SECONDS),
+        )
+
     for give, take in [
-        (lambda: root.grant_privilege_v2(user, group, "*", "*", timeout=CALL_SECONDS),
-         lambda: root.revoke_privilege_v2(user, group, "*", "*", timeout=CALL_SECONDS)),
-        (lambda: root.grant_privilege(user, "Global", "*", "*", timeout=CALL_SECONDS),
-         lambda: root.revoke_privilege(user, "Global", "*", "*", timeout=CALL_SECONDS)),
-        (lambda: root.grant_privilege(user, "Global", "All", "*", timeout=CALL_SECONDS),
-         lambda: root.revoke_privilege(user, "Global", "All", "*", timeout=CALL_SECONDS)),
-        (lambda: root.grant_role(user, "admin", timeout=CALL_SECONDS),
-         lambda: root.revoke_role(user, "admin", timeout=CALL_SECONDS)),
+        (
+            lambda: root.grant_privilege_v2(user, group, "*", "*", timeout=CALL_SECONDS),
+            lambda: root.revoke_privilege_v2(user, group, "*", "*", timeout=CALL_SECONDS),
+        ),
+        (
+            lambda: root.grant_privilege(user, "Global", "*", "*", timeout=CALL_SECONDS),
+            lambda: root.revoke_privilege(user, "Global", "*", "*", timeout=CALL_SECONDS),
+        ),
+        (
+            lambda: root.grant_privilege(user, "Global", "All", "*", timeout=CALL_SECONDS),
+            lambda: root.revoke_privilege(user, "Global", "All", "*", timeout=CALL_SECONDS),
+        ),
+        (
+            lambda: root.grant_role(user, "admin", timeout=CALL_SECONDS),
+            lambda: root.revoke_role(user, "admin", timeout=CALL_SECONDS),
+        ),
     ]:
         give()
         for client in everywhere:
@@ -229,7 +251,10 @@ def test_admins_groups_and_the_older_form(root, everywhere, user, name):
 def test_conditions_and_explanations_by_roostctl(secured, root, everywhere, user, name):
     root.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
     root.grant_privilege_v2(user, "Insert", name, "default", timeout=CALL_SECONDS)
-    insert = lambda client: client.insert(name, [{"id": 1, "title": "one", "embedding": [0.0] * 8}], timeout=CALL_SECONDS)
+
+    def insert(client):
+        return client.insert(name, [{"id": 1, "title": "one", "embedding": [0.0] * 8}], timeout=CALL_SECONDS)
+
     place = ["--database", "default", "--collection", name]
     secured.command("ctl", "grant", "condition", user, "Insert", *place, "address == '10.1.2.3'")
     for client in everywhere:
@@ -250,8 +275,11 @@ def test_conditions_and_explanations_by_roostctl(secured, root, everywhere, user
 
 def test_denied_and_writing_calls_are_in_the_audit_log(secured, everywhere, user, name):
     for client in everywhere:
-        denied(lambda: client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS),
-               "PrivilegeCreateCollection", user)
+        denied(
+            lambda: client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS),
+            "PrivilegeCreateCollection",
+            user,
+        )
     logs = secured.logs()
     lines = [line for line in logs.splitlines() if " audit" in line and user in line]
     assert any('outcome="denied"' in line and "CreateCollection" in line and name in line for line in lines), lines

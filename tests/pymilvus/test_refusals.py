@@ -13,7 +13,10 @@ def create(client, name, schema=None, **options):
 @pytest.mark.parametrize(
     ("bad", "text"),
     [
-        ("1st", "Invalid collection name: 1st. the first character of a collection name must be an underscore or letter"),
+        (
+            "1st",
+            "Invalid collection name: 1st. the first character of a collection name must be an underscore or letter",
+        ),
         ("with-dash", "collection name can only contain numbers, letters and underscores"),
         ("n" * 256, "the length of a collection name must be less than 255 characters"),
     ],

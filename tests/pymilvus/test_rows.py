@@ -1,7 +1,7 @@
 """Rows, through nodes of Roost to simulated Milvus nodes.
 
-`scripts/cluster milvus --simulated` starts them and checks a collection's whole life. The tests then check what its walk
-does not: the same rows through each node, and refusals.
+`scripts/cluster milvus --simulated` starts them and checks a collection's whole life. The tests then check what its
+walk does not: the same rows through each node, and refusals.
 """
 
 import time
