@@ -40,8 +40,8 @@ impl Collector {
                 return Ok(());
             }
         };
-        let known = loaded.clone();
-        let unused = self.read(move |read| unused.without_needed(read, &known)).await?;
+        let (known, dry) = (loaded.clone(), self.run.dry);
+        let unused = self.read(move |read| unused.without_needed(read, &known, dry)).await?;
         match self.run.dry {
             true => self.show(unused).await?,
             false => self.discard(&unused).await?,

@@ -61,7 +61,7 @@ impl Collector {
         self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
         let named = |file: ObjectMeta| Some((self.store.name(&file.location)?.to_owned(), file));
         let files: Vec<_> = files.into_iter().filter_map(named).collect();
-        let tolerance_ms = self.settings.gc_missing_tolerance_ms;
+        let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
         self.read(move |read| {
             let (garbage, now_ms, mut judge) = (GarbageView::new(read), View::new(read).clock_ms()?, Judge::new(read)?);
             let (since_ms, mut found) = (garbage.status()?.since_ms, Orphans::default());
@@ -71,7 +71,7 @@ impl Collector {
                     continue;
                 }
                 let Some(collection_id) = judge.orphan(&name)? else { continue };
-                if !garbage.is_paused(collection_id)? {
+                if dry || !garbage.is_paused(collection_id)? {
                     found.foreign |= written_ms.saturating_add(CLOCK_MS) < since_ms;
                     found.files.push(Target { path: file.location, bytes: file.size, collection_id });
                 }

@@ -47,15 +47,15 @@ impl Unused {
     }
 
     /// Removes the records that queries need, and those of paused collections. `loaded` contains the segments that
-    /// query nodes use.
-    pub(super) fn without_needed(mut self, read: &dyn Read, loaded: &BTreeSet<i64>) -> io::Result<Self> {
+    /// query nodes use. A dry run ignores pauses, because an operator must see what is deleted after them.
+    pub(super) fn without_needed(mut self, read: &dyn Read, loaded: &BTreeSet<i64>, dry: bool) -> io::Result<Self> {
         let garbage = GarbageView::new(read);
         let collections = self.segments.iter().map(|row| row.collection_id);
         let collections: BTreeSet<i64> = collections.chain(self.indexes.iter().map(|row| row.collection_id)).collect();
         let (mut needed, mut paused) = (BTreeMap::new(), BTreeSet::new());
         for id in collections {
             needed.insert(id, of_queries(read, id)?);
-            if garbage.is_paused(id)? {
+            if !dry && garbage.is_paused(id)? {
                 paused.insert(id);
             }
         }
