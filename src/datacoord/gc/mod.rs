@@ -42,8 +42,8 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     loop {
         match run_next(shared).await {
             Ok(()) => tokio::time::sleep(LOOK_EVERY).await,
-            // The cluster is being upgraded.
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) => tokio::time::sleep(RETRY_DELAY).await,
+            // The cluster is new or being upgraded.
+            Err(CallError::Rejected(Rejection::NotSupported { .. })) => tokio::time::sleep(LOOK_EVERY).await,
             Err(error) => {
                 tracing::warn!(%error, "garbage collection was interrupted");
                 tokio::time::sleep(RETRY_DELAY).await;
