@@ -38,12 +38,7 @@ async fn inputs_stay_until_the_result_has_its_indexes() {
     let site = Site::new().await;
     site.add(OLD, &[]).await;
     let inputs = site.names(OLD);
-    let result = rows::Segment { rows: 5000, ..site.add(NEW, &[OLD]).await };
-    let files = site.view(|view| view.segments().files(OLD).unwrap());
-    // The small segment's index needs no build, that of a large one does.
-    let indexes = site.view(|view| view.builds().indexes(NEW).unwrap());
-    site.write(|txn| indexes.iter().for_each(|row| SEGMENT_INDEXES.delete(txn, &(NEW, row.index_id))));
-    site.replica.write(|txn| write(txn, &result, &files));
+    site.add_with_rows(NEW, &[OLD], 5000).await;
     site.drop_segment(OLD);
     assert_eq!(site.collect().await.unwrap().state(), GarbageRunState::Completed);
     assert!(site.has(OLD, &inputs).await, "queries still use them");
@@ -57,11 +52,7 @@ async fn inputs_stay_until_the_result_has_its_indexes() {
 #[tokio::test]
 async fn a_dropped_index_leaves_with_all_its_attempts() {
     let site = Site::new().await;
-    let large = rows::Segment { rows: 5000, ..site.add(OLD, &[]).await };
-    let files = site.view(|view| view.segments().files(OLD).unwrap());
-    let indexes = site.view(|view| view.builds().indexes(OLD).unwrap());
-    site.write(|txn| indexes.iter().for_each(|row| SEGMENT_INDEXES.delete(txn, &(OLD, row.index_id))));
-    site.replica.write(|txn| write(txn, &large, &files));
+    site.add_with_rows(OLD, &[], 5000).await;
     let built = site.view(|view| view.builds().indexes(OLD).unwrap()).pop().unwrap();
     let file = |attempt: i64| format!("index_files/{}/{attempt}/7/{OLD}/part_0", built.build_id);
     site.put(&file(1)).await;

@@ -129,7 +129,11 @@ impl Site {
 
     /// Writes a sorted segment with its files. It is small, so queries need no index.
     async fn add(&self, id: i64, inputs: &[i64]) -> rows::Segment {
-        let (segment, files) = flushed(id, &self.collection, 10);
+        self.add_with_rows(id, inputs, 10).await
+    }
+
+    async fn add_with_rows(&self, id: i64, inputs: &[i64], count: i64) -> rows::Segment {
+        let (segment, files) = flushed(id, &self.collection, count);
         let position = Some(MsgPosition { timestamp: 5, ..MsgPosition::default() });
         let inputs = inputs.to_vec();
         let segment = rows::Segment {
