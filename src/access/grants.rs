@@ -1,6 +1,6 @@
 //! Grants, in both forms: by object type and object (v1), and by a privilege's name and level (v2).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::built_in::{BuiltInGroup, legacy_group};
 use super::groups::{every_group, is_defined};
@@ -144,7 +144,7 @@ impl Accounts {
             if let Some((object_type, object)) = of_object {
                 grants.retain(|(key, _)| key.object_type == object_type && key.object == object);
             }
-            Ok(grants.into_iter().map(|(key, row)| entity_of(key, row)).collect())
+            Ok(with_implied(grants).into_iter().map(|(key, row)| entity_of(key, row)).collect())
         };
         let entities = self.read(&asked.call, read).await;
         let entities = entities.map_err(|error| of_coordinator(error, ErrorCode::SelectGrantFailure))?;
@@ -170,6 +170,19 @@ impl Accounts {
         };
         self.read(&asked.call, read).await
     }
+}
+
+/// Adds the privileges that come with the granted ones. Milvus lists them as grants of their own.
+fn with_implied(grants: Vec<(GrantKey, store::Grant)>) -> BTreeMap<GrantKey, store::Grant> {
+    let mut all = BTreeMap::new();
+    for (key, row) in grants {
+        for implied in Privilege::stored(&key.privilege).into_iter().flat_map(|one| one.with_implied().iter()) {
+            let privilege = implied.stored_name().to_owned();
+            all.entry(GrantKey { privilege, ..key.clone() }).or_insert_with(|| row.clone());
+        }
+        all.insert(key, row);
+    }
+    all
 }
 
 pub(super) fn named(role: Option<&RoleEntity>) -> String {

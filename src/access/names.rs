@@ -1,6 +1,6 @@
 //! Validation of passwords and of names of users, roles, objects, privileges and groups, with Milvus' error texts.
 
-use crate::error::Rejection;
+use crate::error::{Rejection, inserted};
 use crate::limits::{Limits, MAX_NAME_BYTES};
 use crate::state::access::ANY;
 use crate::state::limits::MAX_DESCRIPTION_BYTES;
@@ -104,6 +104,7 @@ pub fn group(name: &str) -> Result<(), Rejection> {
             refused("the first character of a privilege group name %s must be an underscore or letter").within(name)
         }
         Some(Fault::Rest(..)) => {
+            let name = inserted(name);
             Rejection::invalid(format!("privilege group name {name} can only contain numbers, letters and underscores"))
         }
     })
@@ -131,12 +132,12 @@ fn plain(what: &str, name: &str) -> Result<(), Rejection> {
             detail: format!("the first character of {what} must be an underscore or letter"),
         }),
         Some(Fault::Rest(wrong, at)) => {
-            // Milvus prints the byte as a character of Latin-1, and drops blanks.
+            // Milvus prints the byte as a character of Latin-1.
             let wrong = char::from(wrong).to_string();
             Err(Rejection::invalid(format!(
                 "{what} can only contain numbers, letters, underscores, and allowed characters ({ALLOWED}), found {} \
                  at {at}",
-                wrong.trim_end()
+                inserted(&wrong)
             )))
         }
     }

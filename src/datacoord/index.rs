@@ -112,6 +112,8 @@ impl DataCoord {
         let (infos, schema) = (self.infos(asked, row.id, index_name).await?, row.decoded_schema()?);
         let described = |info: IndexInfo| IndexDescription {
             field_name: field_of(&schema, &info).map(|field| field.name.clone()).unwrap_or_default(),
+            params: if info.user_index_params.is_empty() { &info.index_params } else { &info.user_index_params }
+                .clone(),
             ..description(info)
         };
         let index_descriptions = infos.into_iter().map(described).collect();

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{kinds, metrics, scalar};
-use crate::error::Rejection;
+use crate::error::{Rejection, inserted};
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 use crate::schema;
@@ -42,7 +42,7 @@ pub(super) fn named_field<'a>(schema: &'a CollectionSchema, name: &str) -> Resul
     let dynamic = || schema.fields.iter().find(|field| field.is_dynamic);
     declared
         .or_else(dynamic)
-        .ok_or_else(|| Rejection::invalid(format!("cannot create index on non-exist field: {name}")))
+        .ok_or_else(|| Rejection::invalid(format!("cannot create index on non-exist field: {}", inserted(name))))
 }
 
 /// Validates and completes the parameters for a field. `asked_field` is the field's name in the request.
@@ -108,11 +108,14 @@ fn flat(extra: &[KeyValuePair]) -> Result<Map, Rejection> {
             asked.insert(key.clone(), value.clone());
             continue;
         }
-        let inner: BTreeMap<String, serde_json::Value> = serde_json::from_str(value)
+        let inner: Option<BTreeMap<String, serde_json::Value>> = serde_json::from_str(value)
             .map_err(|error| Rejection::invalid(format!("unmarshal params failed, {error}")))?;
-        for (key, value) in inner {
+        for (key, value) in inner.unwrap_or_default() {
             let value = match value {
                 serde_json::Value::String(text) => text,
+                serde_json::Value::Null => "<nil>".to_owned(),
+                // As in Go, 128.0 is the integer 128.
+                number if number.is_f64() => number.as_f64().unwrap_or_default().to_string(),
                 other => other.to_string(),
             };
             asked.insert(key, value);
@@ -127,9 +130,7 @@ fn of_scalar(wanted: &mut Wanted, asked: &mut Map, field: &FieldSchema) -> Resul
         wanted.is_auto = true;
     }
     let index_type = asked.get(INDEX_TYPE).cloned().unwrap_or_default();
-    for (key, value) in scalar::required(&index_type) {
-        asked.insert((*key).to_owned(), (*value).to_owned());
-    }
+    scalar::complete(&index_type, asked);
     match kinds::named(&index_type) {
         Some(_) => Err(Rejection::invalid(format!("index {index_type} only supports vector data type"))),
         None => scalar::check(&index_type, field, asked),

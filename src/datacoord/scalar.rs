@@ -14,6 +14,9 @@ const NGRAM: &str = "NGRAM";
 const RTREE: &str = "RTREE";
 const SORTED: &str = "STL_SORT";
 
+/// The number of distinct values up to which a hybrid index is a bitmap.
+const CARDINALITY: &str = "bitmap_cardinality_limit";
+const CARDINALITY_MAX: i64 = 1000;
 const CASTS: [&str; 7] = ["BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"];
 
 /// Whether users may request this type.
@@ -53,15 +56,12 @@ pub(super) fn automatic(field: &FieldSchema) -> Result<&'static str, Rejection> 
     })
 }
 
-/// Returns the parameters without which data nodes cannot build an index of this type.
-pub(super) fn required(index_type: &str) -> &'static [(&'static str, &'static str)] {
-    match index_type {
-        HYBRID => &[
-            ("bitmap_cardinality_limit", "100"),
-            ("hybrid_low_cardinality_index_type", BITMAP),
-            ("hybrid_high_cardinality_index_type", SORTED),
-        ],
-        _ => &[],
+/// Adds the parameters without which data nodes cannot build an index of this type.
+pub(super) fn complete(index_type: &str, params: &mut Map) {
+    if index_type == HYBRID {
+        params.entry(CARDINALITY.to_owned()).or_insert_with(|| "100".to_owned());
+        params.insert("hybrid_low_cardinality_index_type".to_owned(), BITMAP.to_owned());
+        params.insert("hybrid_high_cardinality_index_type".to_owned(), SORTED.to_owned());
     }
 }
 
@@ -85,7 +85,8 @@ pub(super) fn check(index_type: &str, field: &FieldSchema, params: &Map) -> Resu
             Err(Rejection::invalid(format!("RTREE index can only be built on geometry field, got {name}")))
         }
         NGRAM => check_ngram(data_type, params),
-        INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | RTREE | HYBRID => Ok(()),
+        HYBRID => check_cardinality(params),
+        INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | RTREE => Ok(()),
         other => Err(Rejection::invalid(format!("invalid index type: {other}"))),
     }
 }
@@ -122,6 +123,15 @@ fn check_bitmap(field: &FieldSchema, data_type: DataType) -> Result<(), Rejectio
         _ => return Ok(()),
     };
     Err(Rejection::invalid(fault))
+}
+
+fn check_cardinality(params: &Map) -> Result<(), Rejection> {
+    match params.get(CARDINALITY).and_then(|limit| limit.parse::<i64>().ok()) {
+        Some(1..=CARDINALITY_MAX) => Ok(()),
+        _ => Err(Rejection::invalid(format!(
+            "failed to check bitmap cardinality limit, should be larger than 0 and smaller than {CARDINALITY_MAX}"
+        ))),
+    }
 }
 
 /// Checks the type that the values at a JSON path are converted to.

@@ -256,6 +256,11 @@ impl Rejection {
     }
 }
 
+/// Returns a value as Milvus inserts it into the detail of an error: without blanks and line ends behind it.
+pub fn inserted(value: &str) -> &str {
+    value.trim_end_matches([' ', '\n'])
+}
+
 /// The status of success. All of its fields are zero, which clients check for.
 pub fn ok_status() -> Status {
     Status::default()

@@ -8,7 +8,8 @@ use crate::pb::milvus::{
     AddCollectionFieldRequest, AlterAliasRequest, AlterCollectionFieldRequest, AlterCollectionRequest,
     AlterDatabaseRequest, CreateAliasRequest, CreatePartitionRequest, DescribeAliasRequest, DescribeAliasResponse,
     DropPartitionRequest, HasPartitionRequest, ListAliasesRequest, ListAliasesResponse, RenameCollectionRequest,
-    ShowPartitionsRequest, ShowPartitionsResponse, ShowType, TruncateCollectionRequest, TruncateCollectionResponse,
+    ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse, ShowType,
+    TruncateCollectionRequest, TruncateCollectionResponse,
 };
 use crate::rootcoord::Which;
 use crate::rpc::handler::CallContext;
@@ -96,6 +97,18 @@ impl Gateway {
         schema::collection_name(&asked.message.collection_name)?;
         schema::partition_name(asked.message.partition_name.trim())?;
         self.catalog.has_partition(asked).await
+    }
+
+    /// Names are checked only in a request for loaded collections.
+    pub(super) async fn show_valid_collections(
+        &self,
+        asked: &CallContext<ShowCollectionsRequest>,
+    ) -> Result<ShowCollectionsResponse, CallError> {
+        let ShowCollectionsRequest { r#type, collection_names, .. } = &asked.message;
+        if *r#type == i32::from(ShowType::InMemory) {
+            collection_names.iter().try_for_each(|name| schema::collection_name(name))?;
+        }
+        self.catalog.show_collections(asked).await
     }
 
     pub(super) async fn show_partitions(

@@ -95,7 +95,7 @@ impl Gateway {
         &self,
         asked: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
-        let mut list = self.catalog.show_collections(asked).await?;
+        let mut list = self.show_valid_collections(asked).await?;
         self.accounts.sight(&self.policy, &asked.call)?.filter(asked.database(&asked.message.db_name), &mut list);
         Ok(list)
     }

@@ -1,6 +1,6 @@
 //! Selects the fields of a collection that are loaded: all loadable ones, or the requested ones.
 
-use crate::error::Rejection;
+use crate::error::{Rejection, inserted};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::schema;
 
@@ -46,7 +46,7 @@ fn of_name<'a>(schema: &'a CollectionSchema, name: &str) -> Result<Vec<&'a Field
     match user_fields.find(|field| field.name == name) {
         Some(field) => Ok(vec![field]),
         None => {
-            let detail = format!("failed to get field schema by name: fieldName({name}) not found");
+            let detail = format!("failed to get field schema by name: fieldName({}) not found", inserted(name));
             Err(Rejection::invalid(detail))
         }
     }
@@ -61,12 +61,12 @@ fn check(schema: &CollectionSchema, named: &[String], chosen: &[&FieldSchema]) -
     };
     let detail = if let Some(name) = lacks(|field| field.is_primary_key) {
         format!("{list} primary key field {name}")
+    } else if !chosen.iter().any(|field| is_vector(field)) {
+        format!("{list} vector field")
     } else if let Some(name) = lacks(|field| field.is_partition_key) {
         format!("{list} partition key field {name}")
     } else if let Some(name) = lacks(|field| field.is_clustering_key) {
         format!("{list} clustering key field {name}")
-    } else if !chosen.iter().any(|field| is_vector(field)) {
-        format!("{list} vector field")
     } else {
         return Ok(());
     };

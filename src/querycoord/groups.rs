@@ -314,8 +314,9 @@ fn read(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig, Rejecti
         node_labels: labels.map(|label| (label.key.clone(), label.value.clone())).collect(),
     };
     if config.requests.is_none() || config.limits.is_none() {
+        let config = known.text(config.requests.is_some(), config.limits.is_some());
         let (group, detail) = (name.to_owned(), "requests or limits is required".to_owned());
-        return Err(Rejection::ResourceGroupConfig { group, config: known.to_string(), detail });
+        return Err(Rejection::ResourceGroupConfig { group, config, detail });
     }
     Ok(known)
 }

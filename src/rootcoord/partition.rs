@@ -21,10 +21,10 @@ impl Catalog {
     /// Must run on the leader. Creating an existing partition is a success.
     pub async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<(), CallError> {
         let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        schema::partition_name(partition_name.trim())?;
+        state::name::padded_partition_name(partition_name)?;
         let command = CreatePartition {
             database: asked.database(db_name).to_owned(),
-            name: partition_name.trim().to_owned(),
+            name: partition_name.clone(),
             collection: collection_name.clone(),
             ts: self.metastore.timestamp(&asked.call).await?,
             limits: state::Limits::from(self.metastore.limits.as_ref()),
@@ -38,7 +38,7 @@ impl Catalog {
         let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         let command = DropPartition {
             database: asked.database(db_name).to_owned(),
-            name: partition_name.trim().to_owned(),
+            name: partition_name.clone(),
             collection: collection_name.clone(),
         };
         let done = reply!(Reply::PartitionDropped { .. } => ());
@@ -51,7 +51,7 @@ impl Catalog {
         let view = self.metastore.view(&asked.call).await?;
         let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
-        Ok(view.partition(row.id, partition_name.trim())?.is_some())
+        Ok(view.partition(row.id, partition_name)?.is_some())
     }
 
     /// Returns all partitions of a collection, ordered by id and therefore by age. The type InMemory requests the

@@ -8,7 +8,6 @@ use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use super::normal::{DYNAMIC_FIELD, NAMESPACE_FIELD, ROW_ID_FIELD, TIMESTAMP_FIELD};
 use super::{names, params, properties, types};
 
-const MMAP_ENABLED: &str = "mmap.enabled";
 const WARMUP: &str = "warmup";
 /// A field with this switch is not loaded into memory.
 const SKIP_LOAD: &str = "field.skipLoad";
@@ -105,15 +104,10 @@ pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> R
         types::check_length(field, collection, limits)?;
     }
     if is_array {
-        types::check_element(field.element_type)?;
         types::check_capacity(field, collection, limits)?;
     }
     if data_type == DataType::ArrayOfVector {
         let detail = format!("array of vector can only be in the struct array field, field name: {}", field.name);
-        return Err(Rejection::invalid(detail));
-    }
-    if is_vector && params::get(&field.index_params, MMAP_ENABLED).is_some() {
-        let detail = "mmap index is not supported to config for the collection in auto index mode";
         return Err(Rejection::invalid(detail));
     }
     check_warmup(&field.type_params, "field", &field.name)

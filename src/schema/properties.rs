@@ -1,7 +1,7 @@
 //! Properties of a collection. Milvus validates only some of their values; others are stored unseen.
 
 use super::{params, times};
-use crate::error::Rejection;
+use crate::error::{Rejection, inserted};
 use crate::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use crate::pb::common::{ConsistencyLevel, KeyValuePair};
 
@@ -102,9 +102,10 @@ pub(super) fn check_query_mode(pairs: &[KeyValuePair]) -> Result<(), Rejection> 
 
 /// Checks the policy for loading data into memory.
 pub fn check_warmup(policy: &str) -> Result<(), Rejection> {
+    let shown = inserted(policy);
     match policy {
         "sync" | "disable" => Ok(()),
-        _ => Err(Rejection::invalid(format!("invalid warmup policy: {policy}, must be 'disable' or 'sync'"))),
+        _ => Err(Rejection::invalid(format!("invalid warmup policy: {shown}, must be 'disable' or 'sync'"))),
     }
 }
 

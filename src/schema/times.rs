@@ -5,7 +5,7 @@ use chrono::{DateTime, Duration, NaiveDate, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::Tz;
 
 use super::params;
-use crate::error::Rejection;
+use crate::error::{Rejection, inserted};
 use crate::pb::common::KeyValuePair;
 use crate::state::TIME_ZONE;
 
@@ -17,7 +17,7 @@ const OFFSETS: std::ops::RangeInclusive<i64> = -12..=14;
 pub(super) fn check_zone(properties: &[KeyValuePair]) -> Result<(), Rejection> {
     match params::get(properties, TIME_ZONE) {
         Some(name) if zone(name).is_none() => {
-            Err(Rejection::invalid(format!("unknown or invalid IANA Time Zone ID: {name}")))
+            Err(Rejection::invalid(format!("unknown or invalid IANA Time Zone ID: {}", inserted(name))))
         }
         _ => Ok(()),
     }

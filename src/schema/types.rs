@@ -54,6 +54,7 @@ pub(super) fn check_stored(field: &FieldSchema) -> Result<(), Rejection> {
             actual: format!("field data type: {} is not supported", type_name(field.data_type)),
             detail: String::new(),
         }),
+        Ok(DataType::Array) => check_element(field.element_type),
         Ok(_) => Ok(()),
     }
 }

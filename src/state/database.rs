@@ -49,7 +49,7 @@ pub struct AlterDatabase {
 impl CreateDatabase {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         name::database_name(&self.name)?;
-        let properties = property::stored(&self.properties)?;
+        let properties = property::stored(&self.properties, ctx.apply_version)?;
         if DATABASE_NAMES.get(ctx.txn, &self.name)?.is_some() {
             return Err(Rejection::invalid(format!("database already exist: {}", self.name)).into());
         }
@@ -95,7 +95,7 @@ impl AlterDatabase {
             return Err(Rejection::invalid(detail).into());
         }
         let mut row = find(ctx, &self.name)?;
-        let properties = property::changed(&row.properties, &self.set, &self.delete)?;
+        let properties = property::changed(&row.properties, &self.set, &self.delete, ctx.apply_version)?;
         let changed = properties != row.properties;
         if changed {
             row.properties = properties;
@@ -204,7 +204,8 @@ pub(super) fn remove_alias(txn: &mut Txn<'_>, database_id: i64) -> io::Result<()
 /// Returns the maximum number of collections in the database: its own property, which may be any number, or else the
 /// cluster's limit.
 pub fn max_collections(row: &store::Database, limits: &Limits) -> Result<i128, Rejection> {
-    let own = own_maximum::<i128>(row)?;
+    let is_empty = row.properties.iter().any(|own| own.key == MAX_COLLECTIONS_PROPERTY && own.value.is_empty());
+    let own = if is_empty { None } else { own_maximum::<i128>(row)? };
     Ok(own.unwrap_or(i128::from(limits.max_collections_per_database)))
 }
 

@@ -117,7 +117,7 @@ impl CreateIndex {
             return Err(Rejection::FieldNotFound { field: self.field_id.to_string() }.into());
         }
         let present = of_collection(ctx.txn, collection.id)?;
-        let wanted = self.wanted(&present)?;
+        let wanted = self.wanted(&present, ctx.apply_version)?;
         for index in &present {
             let same_place = index.field_id == wanted.field_id && index.json_path() == wanted.json_path();
             if index.name == wanted.name {
@@ -147,13 +147,13 @@ impl CreateIndex {
     }
 
     /// Returns the requested row, without its id.
-    fn wanted(&self, present: &[store::Index]) -> Result<store::Index, Rejection> {
+    fn wanted(&self, present: &[store::Index], apply_version: u32) -> Result<store::Index, Rejection> {
         let mut index = store::Index {
             collection_id: self.collection_id,
             field_id: self.field_id,
-            type_params: property::stored(&self.type_params)?,
-            index_params: property::stored(&self.index_params)?,
-            user_params: property::stored(&self.user_params)?,
+            type_params: property::stored(&self.type_params, apply_version)?,
+            index_params: property::stored(&self.index_params, apply_version)?,
+            user_params: property::stored(&self.user_params, apply_version)?,
             is_auto: self.is_auto,
             created_ts: self.ts,
             updated_ts: self.ts,
@@ -199,8 +199,8 @@ impl AlterIndex {
         let Some(mut index) = INDEXES.get(ctx.txn, &key)? else {
             return Err(Rejection::IndexNotFound { index: self.name.clone() }.into());
         };
-        let user_params = property::changed(&index.user_params, &self.set, &self.delete)?;
-        let index_params = property::changed(&index.index_params, &self.set, &self.delete)?;
+        let user_params = property::changed(&index.user_params, &self.set, &self.delete, ctx.apply_version)?;
+        let index_params = property::changed(&index.index_params, &self.set, &self.delete, ctx.apply_version)?;
         let changed = user_params != index.user_params || index_params != index.index_params;
         if changed {
             index.user_params = user_params;

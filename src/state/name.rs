@@ -75,6 +75,11 @@ pub fn partition_name(name: &str) -> Result<(), Rejection> {
     Err(Rejection::invalid(format!("Invalid partition name: {}. {fault}", quoted(name))))
 }
 
+/// Like [`partition_name`], but allows surrounding blanks. They are part of the name, and count towards its length.
+pub fn padded_partition_name(name: &str) -> Result<(), Rejection> {
+    partition_name(if name.len() > MAX_NAME_BYTES { name } else { name.trim() })
+}
+
 /// Returns the default database for an empty name.
 pub fn database_or_default(name: &str) -> &str {
     if name.is_empty() { DEFAULT_DATABASE } else { name }

@@ -18,6 +18,8 @@ use crate::pb::store;
 /// The first apply version in which a rejection states the number of existing partitions, as Milvus does, and not one
 /// more.
 const AS_THERE_ARE_SINCE: u32 = 8;
+/// The first apply version in which a name may have surrounding blanks, as in Milvus.
+const PADDED_SINCE: u32 = 9;
 
 /// Idempotent: creating an existing partition succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +42,10 @@ pub struct DropPartition {
 
 impl CreatePartition {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        name::partition_name(&self.name)?;
+        match ctx.apply_version < PADDED_SINCE {
+            true => name::partition_name(&self.name)?,
+            false => name::padded_partition_name(&self.name)?,
+        }
         let mut row = collection::find(ctx, &self.database, &self.collection)?;
         if schema::has_partition_key(&row.decoded_schema()?) {
             return Err(Rejection::invalid("disable create partition if partition key mode is used").into());

@@ -15,6 +15,9 @@ use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
 
+/// The first apply version in which a key may be empty, as in Milvus.
+const EMPTY_KEY_SINCE: u32 = 9;
+
 /// Unsorted pairs. If a key is repeated, the last value counts.
 pub type Properties = Vec<(String, String)>;
 
@@ -47,7 +50,7 @@ impl AlterCollectionProperties {
         }
         let mut row = collection::find(ctx, &self.database, &self.collection)?;
         collection::alterable::check(ctx, &row, &self.set, &self.delete)?;
-        let properties = changed(&row.properties, &self.set, &self.delete)?;
+        let properties = changed(&row.properties, &self.set, &self.delete, ctx.apply_version)?;
         let changed = properties != row.properties;
         if changed {
             row.properties = properties;
@@ -95,8 +98,8 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// Converts new properties to their stored form.
-pub(super) fn stored(properties: &Properties) -> Result<Vec<store::Property>, Rejection> {
-    changed(&[], properties, &[])
+pub(super) fn stored(properties: &Properties, apply_version: u32) -> Result<Vec<store::Property>, Rejection> {
+    changed(&[], properties, &[], apply_version)
 }
 
 /// Returns the stored form of `old` after setting and deleting properties.
@@ -104,6 +107,7 @@ pub(super) fn changed(
     old: &[store::Property],
     set: &Properties,
     delete: &[String],
+    apply_version: u32,
 ) -> Result<Vec<store::Property>, Rejection> {
     let mut map: BTreeMap<&str, &str> =
         old.iter().map(|property| (property.key.as_str(), property.value.as_str())).collect();
@@ -119,7 +123,7 @@ pub(super) fn changed(
         );
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    if map.contains_key("") {
+    if apply_version < EMPTY_KEY_SINCE && map.contains_key("") {
         return Err(Rejection::invalid("property key should not be empty"));
     }
     Ok(map.into_iter().map(|(key, value)| store::Property { key: key.to_owned(), value: value.to_owned() }).collect())

@@ -273,8 +273,9 @@ def test_the_orms_functions(orm, name):
     assert listed[name] == [name]
     role.grant("Collection", "books", "Search")
     role.grant_v2("Load", "books", db_name="default")
-    assert [one.privilege for one in role.list_grant("Collection", "books").groups] == ["Load", "Search"]
-    assert len(role.list_grants().groups) == 2
+    granted = [one.privilege for one in role.list_grant("Collection", "books").groups]
+    assert granted == ["GetLoadState", "GetLoadingProgress", "Load", "Search"]
+    assert len(role.list_grants().groups) == 4
     role.revoke("Collection", "books", "Search")
     role.revoke_v2("Load", "books", db_name="default")
     role.create_privilege_group(f"orm_{name}")

@@ -1,5 +1,7 @@
 //! Lists all collections of a database, or the loaded ones.
 
+use std::collections::BTreeSet;
+
 use super::read::was_there;
 use crate::access::keep_lines;
 use crate::cluster::call_error::CallError;
@@ -16,8 +18,8 @@ use crate::state::View;
 use crate::{limits, schema};
 
 impl Catalog {
-    /// Returns all collections of a database, or the loaded ones. If the request names loaded collections, only those
-    /// are returned, and all of them must be loaded.
+    /// Returns all collections of a database, or the loaded ones. If the request names collections, only those are
+    /// returned. In a request for loaded ones, all of them must be loaded.
     pub async fn show_collections(
         &self,
         asked: &CallContext<ShowCollectionsRequest>,
@@ -28,7 +30,11 @@ impl Catalog {
             return self.show_loaded(asked).await;
         }
         let mut list = self.listing(asked).await?.reply()?;
-        let seen: Vec<bool> = list.created_timestamps.iter().map(|created| was_there(*created, *time_stamp)).collect();
+        let named: BTreeSet<&String> = named.iter().collect();
+        let is_seen = |(name, created): (&String, &u64)| {
+            (named.is_empty() || named.contains(name)) && was_there(*created, *time_stamp)
+        };
+        let seen: Vec<bool> = list.collection_names.iter().zip(&list.created_timestamps).map(is_seen).collect();
         if seen.contains(&false) {
             keep_lines(&mut list, &seen);
         }

@@ -207,10 +207,6 @@ fn invalid_fields_get_milvus_error_texts() {
             "invalid parameter[expected=Invalid field][actual=field data type: Text is not supported]",
         ),
         (
-            vec![id(), FieldSchema { index_params: pairs(&[("mmap.enabled", "true")]), ..vector() }],
-            "mmap index is not supported to config for the collection in auto index mode: invalid parameter",
-        ),
-        (
             vec![id(), vector(), field("n", DataType::Int64, &[("warmup", "eager")])],
             "invalid warmup policy for field n: invalid warmup policy: eager, must be 'disable' or 'sync': invalid \
              parameter: invalid parameter",

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::alterable;
 use super::edit::{self, Target};
-use crate::error::Rejection;
+use crate::error::{Rejection, inserted};
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::context::{CommandContext, Outcome};
@@ -68,6 +68,7 @@ impl AlterField {
         let row = edit::judged(ctx, &target)?;
         let loaded = alterable::is_loaded(ctx, &row)?;
         let (lenient, quoted) = (ctx.apply_version >= LENIENT_SINCE, ctx.quoted(&self.field));
+        let quoted = if lenient { inserted(&quoted) } else { quoted.as_str() };
         let asked_name = if lenient { collection } else { &row.name };
         let in_memory = |what| {
             let (collection, detail) = (asked_name.clone(), format!("can not {what} if collection loaded"));

@@ -54,7 +54,7 @@ const LIMITS_FIRST_SINCE: u32 = 9;
 
 impl CreateCollection {
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let (declared, mut properties) = self.check()?;
+        let (declared, mut properties) = self.check(ctx.apply_version)?;
         let database = database::find(ctx, &self.database)?;
         let partitions = self.partitions.len() as u64;
         if ctx.apply_version >= LIMITS_FIRST_SINCE {
@@ -108,7 +108,7 @@ impl CreateCollection {
     }
 
     /// Checks everything that does not depend on other rows.
-    fn check(&self) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
+    fn check(&self, apply_version: u32) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
         name::collection_name(&self.name)?;
         let (shards, max_shards) = (u64::from(self.shards), self.limits.max_shards);
         if shards == 0 {
@@ -125,7 +125,7 @@ impl CreateCollection {
         }
         self.check_partitions()?;
         let declared = schema::check(&self.schema, &self.name)?;
-        Ok((declared, property::stored(&self.properties)?))
+        Ok((declared, property::stored(&self.properties, apply_version)?))
     }
 
     fn check_partitions(&self) -> Result<(), Rejection> {

@@ -45,7 +45,7 @@ impl AlterSettings {
         let mut row = edit::judged(ctx, &Target { database, collection, judged_id: 0, ts })?;
         alterable::check(ctx, &row, &self.set, &[])?;
         let before = row.clone();
-        row.properties = property::changed(&row.properties, &self.set, &[])?;
+        row.properties = property::changed(&row.properties, &self.set, &[], ctx.apply_version)?;
         if let Some(description) = &self.description {
             if description.len() > MAX_PROPERTY_BYTES {
                 let detail = format!("description of {} bytes, at most {MAX_PROPERTY_BYTES}", description.len());

@@ -48,20 +48,25 @@ pub struct ChangeReplicas {
 
 type Applied = Result<ServingReply, Refusal>;
 
-/// Prints the configuration as protobuf does, because Milvus shows it in this form.
 impl fmt::Display for GroupConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes = |count: i32| if count == 0 { String::new() } else { format!("node_num:{count}") };
-        write!(f, "requests:{{{}}} limits:{{{}}}", nodes(self.requests), nodes(self.limits))?;
-        let groups = self.transfer_from.iter().map(|name| ("transfer_from", name));
-        for (field, name) in groups.chain(self.transfer_to.iter().map(|name| ("transfer_to", name))) {
-            write!(f, " {field}:{{resource_group:{name:?}}}")?;
-        }
-        Ok(())
+        f.write_str(&self.text(true, true))
     }
 }
 
 impl GroupConfig {
+    /// Prints the configuration as protobuf does, because Milvus shows it in this form. A request may lack the numbers.
+    pub fn text(&self, has_requests: bool, has_limits: bool) -> String {
+        let nodes = |count: i32| if count == 0 { String::new() } else { format!("node_num:{count}") };
+        let mut parts: Vec<String> = Vec::new();
+        parts.extend(has_requests.then(|| format!("requests:{{{}}}", nodes(self.requests))));
+        parts.extend(has_limits.then(|| format!("limits:{{{}}}", nodes(self.limits))));
+        for (field, names) in [("transfer_from", &self.transfer_from), ("transfer_to", &self.transfer_to)] {
+            parts.extend(names.iter().map(|name| format!("{field}:{{resource_group:{name:?}}}")));
+        }
+        parts.join(" ")
+    }
+
     fn named(&self, name: &str) -> ResourceGroup {
         let label = |(key, value): &(String, String)| store::Property { key: key.clone(), value: value.clone() };
         ResourceGroup {

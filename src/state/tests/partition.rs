@@ -39,7 +39,7 @@ fn refusals() {
     assert_eq!(world.rejected(drop_partition("missing", "p")).code(), 100);
     let refusal = world.rejected(drop_partition("books", "_default"));
     assert_eq!(refusal.reason(), "default partition cannot be deleted: invalid parameter");
-    for bad in ["", " p", "p ", "-p", "p.q", &"p".repeat(256)] {
+    for bad in ["", " ", "p q", "-p", "p.q", &"p".repeat(256)] {
         let refusal = world.rejected(create_partition("books", bad));
         assert!(refusal.reason().starts_with("Invalid partition name: "), "{bad}");
     }
@@ -80,4 +80,15 @@ fn partitions_are_deleted_with_their_collection() {
     world.run(drop_collection("", "books"));
     assert_eq!((world.count(0x40), world.count(0x41)), (1, 1));
     assert_eq!(world.view().partitions(100).unwrap(), []);
+}
+
+#[test]
+fn blanks_around_a_name_and_empty_keys_need_apply_version_9() {
+    for command in [create_partition("books", " p "), alter("books", &[("", "x")], &[])] {
+        let mut world = world();
+        world.apply_version = 8;
+        assert_eq!(world.rejected(command.clone()).code(), 1100);
+        world.apply_version = 9;
+        world.run(command).into_result().unwrap();
+    }
 }

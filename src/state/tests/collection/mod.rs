@@ -187,7 +187,7 @@ fn limits_come_with_the_command() {
 
 #[test]
 fn malformed_commands_are_refused() {
-    let bad: [(Spoil<CreateCollection>, i32); 14] = [
+    let bad: [(Spoil<CreateCollection>, i32); 13] = [
         (|command| command.name = "1x".into(), 1100),
         (|command| command.name.clear(), 1100),
         (|command| command.database = "nowhere".into(), 800),
@@ -200,7 +200,6 @@ fn malformed_commands_are_refused() {
         (|command| command.schema = vec![0xff, 0xff], 1100),
         (|command| command.schema = schema("other").encode_to_vec(), 1100),
         (|command| command.schema.clear(), 1100),
-        (|command| command.properties = vec![(String::new(), "x".into())], 1100),
         (|command| command.properties = vec![("k".into(), "x".repeat(70_000))], 1102),
     ];
     for (number, (spoil, code)) in bad.into_iter().enumerate() {
