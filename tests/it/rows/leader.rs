@@ -64,7 +64,8 @@ macro_rules! ask {
     ($life:expr, $client:ident.$method:ident($request:expr), $check:path) => {{
         let request = &$request;
         let call = async |mut leader: $crate::rows::leader::Leader| {
-            $check($crate::support::client::answered(leader.$client.$method(Clone::clone(request))).await?)
+            let answer = $crate::support::client::answered(leader.$client.$method(Clone::clone(request))).await?;
+            $check(answer)
         };
         $life.leader.insist(&mut $life.cluster, stringify!($method), call).await
     }};
