@@ -43,7 +43,7 @@ async fn other_requests_are_answered_by_the_server() {
         let loaded = Show { r#type: ShowType::InMemory.into(), ..Show::default() };
         assert!(client.show_collections(loaded).await.unwrap().into_inner().collection_names.is_empty());
         let named = Show { collection_names: vec!["a".into()], ..Show::default() };
-        assert_eq!(client.show_collections(named).await.unwrap().into_inner(), all, "names are for loaded ones");
+        assert_eq!(client.show_collections(named).await.unwrap().into_inner().collection_names, ["a"]);
         let nowhere = Show { db_name: "nowhere".into(), ..Show::default() };
         assert_eq!(client.show_collections(nowhere).await.unwrap().into_inner().status.unwrap().code, 800);
         let mut elsewhere = Request::new(Show::default());
