@@ -1,7 +1,11 @@
-"""The answers of a real Milvus 2.6.20 to 2,913 calls of MilvusService, compared with Roost's.
+"""The answers of a real Milvus 2.6.20 to calls of MilvusService, compared with Roost's.
 
 `recorded/answers.jsonl.xz` has one call a line: scene, call, request and answer. The calls of a scene build on each
 other. `recorded/exceptions.json` lists the answers that differ on purpose, each with its reason.
+
+`recorded/generated.jsonl.xz` has the same form. Its calls combine random values and faults. They were answered by
+Milvus' Go code without its C++ engine. Calls are left out if the engine decides them, if two runs disagreed, or if
+`docs/milvus.md` lists their difference.
 """
 
 import json
@@ -26,8 +30,8 @@ ROOT = (("authorization", "cm9vdDpNaWx2dXM="),)
 IGNORED = {"extra_info", "detail"}
 
 
-def recorded() -> list[dict]:
-    with lzma.open(RECORDED / "answers.jsonl.xz", "rt", encoding="utf-8") as lines:
+def recorded(name: str) -> list[dict]:
+    with lzma.open(RECORDED / f"{name}.jsonl.xz", "rt", encoding="utf-8") as lines:
         return [json.loads(line) for line in lines]
 
 
@@ -80,7 +84,7 @@ def milvus(tmp_path_factory):
 def test_every_call_is_answered_as_by_milvus(milvus):
     exceptions = json.loads((RECORDED / "exceptions.json").read_text(encoding="utf-8"))
     used, different = set(), []
-    for case in recorded():
+    for case in recorded("answers") + recorded("generated"):
         call, fields = case["call"], case["req"]
         if call == "pause":
             time.sleep(fields["seconds"])
