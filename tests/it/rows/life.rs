@@ -40,10 +40,10 @@ pub struct Life {
 
 impl Life {
     pub async fn begin() -> Self {
-        Self::begin_with(Settings::new()).await
+        Self::begin_with(Settings::new(), 3).await
     }
 
-    pub async fn begin_with(mut settings: Settings) -> Self {
+    pub async fn begin_with(mut settings: Settings, session_s: u32) -> Self {
         let store = tempfile::Builder::new().prefix("roost-store-").tempdir().unwrap();
         let root = store.path().display().to_string();
         settings.extend(enabled());
@@ -51,10 +51,10 @@ impl Life {
         settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", root.clone()));
         let mut cluster = Cluster::start_with(3, settings).await;
         let mut arguments: Vec<String> =
-            ["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd", "--ttl=3"].map(Into::into).into();
+            ["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd"].map(Into::into).into();
         arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
         arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
-        arguments.push(format!("--store={root}"));
+        arguments.extend([format!("--store={root}"), format!("--ttl={session_s}")]);
         let program = &program("roost-sim");
         let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
         soon("the streaming nodes have all channels", async || {

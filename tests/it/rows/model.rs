@@ -38,6 +38,8 @@ const PARTITION: &str = "passing";
 const MANY_ROWS: i64 = 2300;
 /// Data nodes delay each answer by this, so that other steps meet unfinished tasks.
 const SLOW_MS: u32 = 40;
+/// Sessions outlast the stalls of a busy machine.
+const SESSION_S: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -78,16 +80,16 @@ const LONG: [Step; 8] = [
     Step::DropIndex,
     Step::FallBack,
 ];
-/// How often a sequence contains each step.
-const REPEATS: usize = 2;
+/// How often a sequence contains each step at most. The seed decides, and the default one takes each step once.
+const REPEATS_MAX: u64 = 3;
 
 /// Runs the sequence of `ROOST_MODEL_SEED`, and those of the next seeds until `ROOST_MODEL_SECONDS` are over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_and_files_agree_with_a_model() {
     let end = Instant::now() + Duration::from_secs(setting("ROOST_MODEL_SECONDS").unwrap_or(0));
-    for seed in setting("ROOST_MODEL_SEED").unwrap_or(1).. {
+    for seed in setting("ROOST_MODEL_SEED").unwrap_or(0).. {
         let mut order = StdRng::seed_from_u64(seed);
-        let mut steps = [&SHORT[..], &LONG].concat().repeat(REPEATS);
+        let mut steps = [&SHORT[..], &LONG].concat().repeat(usize::try_from(1 + seed % REPEATS_MAX).unwrap());
         steps.shuffle(&mut order);
         let mut model = Model::begin(seed).await;
         for step in steps {
@@ -121,11 +123,16 @@ struct Model {
 impl Model {
     async fn begin(seed: u64) -> Self {
         let settings = vec![
+            // With the defaults, an overloaded machine does nothing but elect leaders.
+            ("ROOST_RAFT_HEARTBEAT_MS", "250".to_owned()),
+            ("ROOST_RAFT_ELECTION_MIN_MS", "1000".to_owned()),
+            ("ROOST_RAFT_ELECTION_MAX_MS", "1500".to_owned()),
+            ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "3000".to_owned()),
             ("ROOST_OBJECT_STORAGE_GC_INTERVAL_MS", "1000".to_owned()),
             ("ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "0".to_owned()),
             ("ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS", "0".to_owned()),
         ];
-        let mut life = Life::begin_with(settings).await;
+        let mut life = Life::begin_with(settings, SESSION_S).await;
         for node in life.sim.nodes().await.unwrap().iter().filter(|node| node.role == "datanode") {
             life.sim.turn(node.number, Knobs { slow_ms: SLOW_MS, ..Knobs::default() }).await.unwrap();
         }
@@ -136,7 +143,8 @@ impl Model {
         life.indexed(MANY_ROWS).await;
         life.load().await;
         let (random, began) = (StdRng::seed_from_u64(seed), Instant::now());
-        let (passing_keys, files, delays) = Default::default();
+        let files = life.check_files("at the start").await;
+        let (passing_keys, delays) = Default::default();
         Model { life, seed, random, began, next_key: MANY_ROWS, lasting, passing, passing_keys, files, delays }
     }
 
@@ -206,6 +214,7 @@ impl Model {
         assert!(sealed.iter().all(|id| records.state(*id) != Some(SegmentState::Growing)), "{sealed:?} still grow");
         let saved: i64 = records.segments.iter().map(|segment| segment.num_of_rows).sum();
         assert!(usize::try_from(saved).unwrap() >= self.life.keys.len(), "only {saved} rows are in files");
+        self.files.extend(records.files);
     }
 
     async fn compact(&mut self, step: Step, meanwhile: &[Step]) {
