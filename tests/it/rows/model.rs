@@ -173,7 +173,7 @@ impl Model {
 
     /// Takes one of these steps in the middle of another one.
     async fn meanwhile(&mut self, steps: &[Step]) {
-        let step = *steps.choose(&mut self.random).unwrap();
+        let Some(&step) = steps.choose(&mut self.random) else { return };
         print!("  meanwhile ");
         Box::pin(self.step(step)).await;
     }
@@ -218,6 +218,14 @@ impl Model {
     }
 
     async fn compact(&mut self, step: Step, meanwhile: &[Step]) {
+        if self.try_compact(step, meanwhile).await.is_none() {
+            // Roost gives up applying deletes when it meets an import, or a new segment without a start position.
+            assert_eq!(step, Step::ApplyDeletes, "the compaction failed");
+            eventually("the deletes are applied", RECOVERY, async || self.try_compact(step, &[]).await).await;
+        }
+    }
+
+    async fn try_compact(&mut self, step: Step, meanwhile: &[Step]) -> Option<()> {
         let kind = if step == Step::ApplyDeletes { "deletes" } else { "" };
         let request = RunCompactionRequest { collection: NAME.into(), kind: kind.into(), ..Default::default() };
         // The leader's own compactions may take the segments first.
@@ -233,13 +241,17 @@ impl Model {
         let parts = eventually("the compaction ends", RECOVERY, async || {
             self.life.check("during a compaction").await;
             let parts = ask!(self.life, operator.describe_compaction(DescribeCompactionRequest { id })).parts;
-            assert!(parts.iter().all(|part| part.state != "failed"), "{parts:?}");
-            parts.iter().all(|part| part.state == "completed").then_some(parts)
+            parts.iter().all(|part| matches!(part.state.as_str(), "completed" | "failed")).then_some(parts)
         })
         .await;
+        if parts.iter().any(|part| part.state == "failed") {
+            println!("  given up: {parts:?}");
+            return None;
+        }
         let records = self.life.records().await;
         let sources: Vec<i64> = parts.iter().flat_map(|part| part.sources.clone()).collect();
         assert!(!sources.is_empty() && sources.iter().all(|id| records.state(*id).is_none()), "{parts:?}");
+        Some(())
     }
 
     /// Imports rows and deletes some of them meanwhile. Returns whether the import completed.
