@@ -357,9 +357,9 @@ impl Model {
     async fn fall_back(&mut self) -> Option<()> {
         let pause = PauseGarbageCollectionRequest { seconds: 3600, ..Default::default() };
         ask!(self.life, operator.pause_garbage_collection(pause));
-        self.compact(Step::Merge, &[Step::Write]).await;
+        self.compact(Step::Merge, &[]).await;
         self.delete(self.life.keys.iter().copied().take(2).collect()).await;
-        self.compact(Step::ApplyDeletes, &[Step::Write]).await;
+        self.compact(Step::ApplyDeletes, &[]).await;
         self.switch_data_nodes(Power::Stopped).await;
         self.drop_index().await;
         self.life.check("without indexes").await;
