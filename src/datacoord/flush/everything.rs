@@ -1,16 +1,21 @@
 //! Flushes all logs: one message goes to each pchannel, and everything that was written before it is saved to files.
 
 use std::collections::BTreeMap;
+use std::io;
+
+use prost::Message as _;
 
 use super::in_base_36;
 use crate::cluster::call_error::CallError;
 use crate::datacoord::DataCoord;
 use crate::error::Rejection;
+use crate::limits::LIST_PAGE;
 use crate::pb::common::{self, ImmutableMessage};
 use crate::pb::data::{FlushAllRequest, FlushAllResponse};
 use crate::pb::messages::{FlushAllMessageHeader, MessageType};
 use crate::pb::milvus::{ClusterInfo, GetFlushAllStateRequest, GetFlushAllStateResponse};
-use crate::pb::streaming::ProduceMessageResponseResult;
+use crate::pb::store;
+use crate::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use crate::rpc::handler::CallContext;
 use crate::state::View;
 use crate::state::broadcast::{ResourceKey, Submit, message};
@@ -91,12 +96,17 @@ impl DataCoord {
         let request = &asked.message;
         let (all_ts, by_pchannel) = (request.flush_all_ts, request.flush_all_tss.clone());
         let read = move |view: &View<'_>| {
+            let own = if by_pchannel.is_empty() { flush_until(view, all_ts)? } else { BTreeMap::new() };
             for (vchannel, position) in view.segments().checkpoints()? {
                 if by_pchannel.is_empty() && all_ts == 0 {
                     return Err(Rejection::missing("FlushAllTss or FlushAllTs is required").into());
                 }
                 let pchannel = message::pchannel_of(&vchannel);
-                let wanted = if by_pchannel.is_empty() { Some(&all_ts) } else { by_pchannel.get(pchannel) };
+                let wanted = if by_pchannel.is_empty() {
+                    own.get(pchannel).or(Some(&all_ts))
+                } else {
+                    by_pchannel.get(pchannel)
+                };
                 let Some(&wanted) = wanted.filter(|ts| **ts != 0) else {
                     let detail = format!("FlushAllTs not found for pchannel {pchannel}");
                     return Err(Rejection::invalid(detail).into());
@@ -113,6 +123,33 @@ impl DataCoord {
     }
 }
 
+/// Returns the timestamps of a flush by pchannel, or none if it is unknown. pymilvus sends only the greatest of them. A
+/// node reports a checkpoint when it passes the flush of its own log, and the next one only a minute later.
+fn flush_until(view: &View<'_>, greatest: u64) -> io::Result<BTreeMap<String, u64>> {
+    let mut after = None;
+    loop {
+        let page = view.broadcasts().tasks(after, LIST_PAGE)?;
+        let Some(last) = page.last() else { return Ok(BTreeMap::new()) };
+        after = Some(last.id);
+        if let Some(found) = page.iter().find_map(|task| timestamps(task, greatest)) {
+            return Ok(found);
+        }
+    }
+}
+
+/// Returns the timestamps of a broadcast by pchannel, if it is the flush with this greatest one.
+fn timestamps(task: &store::BroadcastTask, greatest: u64) -> Option<BTreeMap<String, u64>> {
+    if task.message_type != i32::from(MessageType::FlushAll) {
+        return None;
+    }
+    let one = |channel: &store::BroadcastChannel| {
+        let ts = AckedCheckpoint::decode(channel.checkpoint.as_slice()).ok()?.time_tick;
+        (ts > 0).then(|| (message::pchannel_of(&channel.vchannel).to_owned(), ts))
+    };
+    let all: BTreeMap<String, u64> = task.channels.iter().filter_map(one).collect();
+    (all.values().max() == Some(&greatest)).then_some(all)
+}
+
 /// Returns the message as it is now in the log.
 fn written(
     properties: &[(String, String)],
@@ -127,4 +164,27 @@ fn written(
     ];
     let properties = properties.iter().cloned().chain(added).collect();
     ImmutableMessage { id: result.id, payload: Vec::new(), properties }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flush_is_found_by_its_greatest_timestamp() {
+        let channel = |vchannel: String, time_tick: u64| store::BroadcastChannel {
+            vchannel,
+            acked: true,
+            checkpoint: AckedCheckpoint { time_tick, ..AckedCheckpoint::default() }.encode_to_vec(),
+        };
+        let mut task = store::BroadcastTask {
+            message_type: MessageType::FlushAll.into(),
+            channels: vec![channel(message::control_channel("dml_0"), 9), channel("dml_1".to_owned(), 5)],
+            ..store::BroadcastTask::default()
+        };
+        assert_eq!(timestamps(&task, 9), Some(BTreeMap::from([("dml_0".to_owned(), 9), ("dml_1".to_owned(), 5)])));
+        assert_eq!(timestamps(&task, 5), None);
+        task.message_type = MessageType::Import.into();
+        assert_eq!(timestamps(&task, 9), None);
+    }
 }
