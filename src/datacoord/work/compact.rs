@@ -6,6 +6,9 @@ use crate::config::ObjectStorage;
 use crate::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange};
 use crate::pb::store::{self, WorkKind};
 
+/// The folder that Milvus names if no task has analyzed the rows.
+const NO_ANALYSIS: &str = "analyze_stats/0/0";
+
 pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &ObjectStorage) -> CompactionPlan {
     let common = CompactionPlan {
         segment_binlogs: subject.inputs().map(|(segment, files)| sort::input(segment, files)).collect(),
@@ -20,7 +23,7 @@ pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &O
     };
     match work.kind() {
         WorkKind::Deletes => deletes(subject, common),
-        WorkKind::Cluster => cluster(subject, common),
+        WorkKind::Cluster => cluster(subject, common, storage),
         _ => CompactionPlan { r#type: CompactionType::MixCompaction.into(), ..common },
     }
 }
@@ -48,7 +51,7 @@ fn deletes(subject: &Subject, common: CompactionPlan) -> CompactionPlan {
     }
 }
 
-fn cluster(subject: &Subject, common: CompactionPlan) -> CompactionPlan {
+fn cluster(subject: &Subject, common: CompactionPlan, storage: &ObjectStorage) -> CompactionPlan {
     let logs = subject.inputs().flat_map(|(_, files)| &files.binlogs).flat_map(|group| &group.binlogs);
     let size = logs.map(|log| log.memory_size).fold(0, i64::saturating_add);
     let rows = i128::from(common.total_rows) * i128::from(common.max_size) / i128::from(size.max(1));
@@ -56,6 +59,11 @@ fn cluster(subject: &Subject, common: CompactionPlan) -> CompactionPlan {
     CompactionPlan {
         r#type: CompactionType::ClusteringCompaction.into(),
         clustering_key_field: subject.clustering_key().unwrap_or_default(),
+        // A scalar key needs no analysis, but the node takes the root path for its statistics from this name.
+        analyze_result_path: match storage.root() {
+            "" => NO_ANALYSIS.to_owned(),
+            root => format!("{root}/{NO_ANALYSIS}"),
+        },
         max_segment_rows: count(rows),
         // Milvus' dataCoord.compaction.clustering.preferSegmentSizeRatio.
         prefer_segment_rows: count(rows * 4 / 5),

@@ -117,6 +117,7 @@ fn the_plan_of_a_clustering() {
     assert_eq!((plan.r#type(), plan.total_rows, room), (CompactionType::ClusteringCompaction, 900, 65_535));
     assert_eq!((plan.clustering_key_field, plan.max_segment_rows), (102, 16_614_246));
     assert_eq!(plan.prefer_segment_rows, 13_291_396);
+    assert_eq!(plan.analyze_result_path, "/storage/analyze_stats/0/0");
 }
 
 impl Solo {
