@@ -33,7 +33,7 @@ async fn list(store: &Store, prefix: &str) -> Result<Vec<String>, Rejection> {
     if prefix.is_empty() {
         return Ok(Vec::new());
     }
-    store.entries(prefix).await.map_err(unlisted)
+    store.entries(prefix).await.map_err(|error| unlisted(store.explain(&error)))
 }
 
 fn unlisted(why: impl std::fmt::Display) -> Rejection {
