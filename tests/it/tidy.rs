@@ -17,6 +17,8 @@ const UNFINISHED: [&str; 5] = [
     concat!("to", "do!"),
     concat!("unimple", "mented!"),
 ];
+/// Phrases that hide what a comment is about.
+const VAGUE: [&str; 4] = ["see the module", "whoever", "nobody", "on its way"];
 const PANICS: [&str; 5] = [".unwrap()", ".unwrap_err()", ".expect(", ".expect_err(", "panic!("];
 
 struct Source {
@@ -184,6 +186,16 @@ fn nothing_is_unfinished() {
         }
     }
     assert_none(found, "file an issue for open work instead of a mark in the code");
+}
+
+#[test]
+fn comments_name_their_subject() {
+    let sources = sources();
+    let found = search(&sources, Source::is_product, |_, _, line| {
+        let comment = line.trim_start().strip_prefix("//")?.to_lowercase();
+        VAGUE.into_iter().find(|phrase| comment.contains(phrase)).map(str::to_owned)
+    });
+    assert_none(found, "name the caller, the node or the request");
 }
 
 #[test]

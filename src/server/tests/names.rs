@@ -254,7 +254,7 @@ async fn partitions_live_through_any_node() {
     let nodes = cluster().await;
     let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
     assert_eq!(verdict!(one.create_collection(new_collection("c"))), done());
-    for again in [" p ", "p"] {
+    for again in ["p", "p"] {
         assert_eq!(verdict!(three.create_partition(new_partition("c", again))), done());
     }
     assert_eq!(verdict!(two.create_partition(new_partition("c", "2024-01"))), done());

@@ -1,5 +1,5 @@
 //! Says to the coordinator which parts of broadcasts the logs have, where a broadcast wants every node to say so. One
-//! queue for all simulated nodes: a real node that dies leaves this to whoever reads the log after it.
+//! queue for all simulated nodes: a real node that dies leaves this to the next reader of the log.
 
 use std::sync::Arc;
 

@@ -60,7 +60,7 @@ impl Consumers {
             }
             let request = tokio::select! {
                 () = self.open.closed() => {
-                    // Nobody may be there to hear it.
+                    // The receiver may be gone.
                     let _ = self.answers.send(Err(gone(&self.open))).await;
                     return;
                 }

@@ -82,7 +82,7 @@ impl Etcd {
         Ok(membership)
     }
 
-    /// Says in the session's key that the node is on its way out.
+    /// Marks the node as stopping in its session's key.
     pub async fn stopping(&self, registration: &Registration, membership: &Membership) -> Result<(), Status> {
         let puts = self.sessions(registration, membership, true)?;
         let lease = membership.lease_id;
@@ -188,7 +188,7 @@ impl Etcd {
         let asked = |channel, request| async move { AuthClient::new(channel).authenticate(request).await };
         match self.ask(asked, request).await {
             Ok(answer) => *self.token.lock() = answer.token.parse().ok(),
-            // On loopback nobody asks for a token.
+            // No token is required on loopback.
             Err(status) if status.code() == Code::FailedPrecondition => {}
             Err(status) => return Err(status),
         }

@@ -97,7 +97,7 @@ pub fn main() -> ExitCode {
 }
 
 fn failed(error: &io::Error) -> ExitCode {
-    // A closed stderr is nobody's loss.
+    // A closed stderr is ignored.
     let _ = writeln!(io::stderr(), "roost-sim: {error}");
     ExitCode::FAILURE
 }

@@ -55,7 +55,7 @@ async fn by_sessions(coordinators: &Coordinators, registration: Registration, no
     loop {
         match &*standing.borrow_and_update() {
             Standing::Live(membership) => node.begin_life(membership.server_id),
-            // Nobody has told it that it is dead.
+            // The node has not been notified of its death.
             Standing::Lost(_) => {}
             Standing::Joining { .. } | Standing::Left => node.end_life(),
         }
@@ -68,7 +68,7 @@ async fn by_sessions(coordinators: &Coordinators, registration: Registration, no
             _ = standing.changed() => {}
             () = switched.changed() => {}
             () = node.leaving() => {
-                // Whoever is not heard is declared dead later.
+                // If the call fails, the session expires later.
                 let drained = session.drain(limits::CALL_WAIT).await;
                 node.emptied().await;
                 let left = session.leave(limits::CALL_WAIT).await;

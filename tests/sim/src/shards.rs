@@ -60,7 +60,7 @@ impl Shards {
         self.by_vchannel.get(vchannel)
     }
 
-    /// The rows of a collection that nobody knows any more are nobody's.
+    /// Rows of a dropped collection are discarded.
     pub fn forget(&mut self, vchannel: &str) {
         self.by_vchannel.remove(vchannel);
     }

@@ -56,7 +56,7 @@ impl Wire {
         Wire { stream, life, current, change, _slot: slot }
     }
 
-    /// Ready while the node runs; whoever waits is woken when it is resumed or cut off.
+    /// Ready while the node runs; a waiting task is woken when it is resumed or cut off.
     fn poll_current(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let current = *self.current.borrow_and_update();
@@ -72,7 +72,7 @@ impl Wire {
     }
 }
 
-/// Ends when the value is another one than `current` has seen, and never if nobody can change it.
+/// Ends when the value differs from the one that `current` has seen, and never if its sender is gone.
 fn changed(mut current: watch::Receiver<Current>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(async move {
         if current.changed().await.is_err() {

@@ -26,7 +26,7 @@ pub struct World {
     pub coordinator: Coordinator,
     pub acks: Acks,
     nodes: OnceLock<Vec<Arc<Node>>>,
-    /// Ids that nobody has taken yet: the next one, and the first that is not ours.
+    /// Unused ids: the next one, and the first that is not ours.
     ids: tokio::sync::Mutex<(i64, i64)>,
 }
 

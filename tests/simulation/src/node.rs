@@ -1,6 +1,6 @@
 //! One node: the production host on a simulated disk, network and clock, together with parts of roostd. These are the
-//! extension of the timestamp window, the reclaiming of history, the removal of dropped collections, and a [`Handler`] for
-//! clients.
+//! extension of the timestamp window, the reclaiming of history, the removal of dropped collections, and a [`Handler`]
+//! for clients.
 
 use std::collections::BTreeMap;
 use std::io;

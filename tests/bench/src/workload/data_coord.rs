@@ -37,7 +37,7 @@ const fn metric(workload: &'static str, clients: u64, unit: &'static str, most: 
 
 const VIEW: Metric = metric("recovery view of 10,000 segments, median", 1, "ms", 30.0);
 const FLUSH: Metric = metric("a flush among many segments over one among 1,000, median", 1, "x", 1.25);
-const ROUND: Metric = metric("planning round over all segments, median", 0, "ms", 300.0);
+const ROUND: Metric = metric("planning round over all segments, without reads, median", 0, "ms", 300.0);
 const DISTURBED: Metric = metric("SaveBinlogPaths, p99 during rounds over between them", 1, "x", 1.5);
 const SAVE: Metric =
     Metric { workload: "SaveBinlogPaths", clients: CLIENTS as u64, unit: "/s", goal: Goal::OursAtLeast(5000.0) };

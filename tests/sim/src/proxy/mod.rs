@@ -64,7 +64,7 @@ impl Proxy {
         Ok(channels)
     }
 
-    /// Whoever has a channel's log now; waits for one.
+    /// Returns the current owner of a channel's log, and waits until there is one.
     async fn owner(&self, vchannel: &str) -> Result<Arc<Open>, Status> {
         let since = Instant::now();
         loop {

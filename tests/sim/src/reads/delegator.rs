@@ -37,7 +37,7 @@ pub(super) struct State {
     /// Those that can be searched.
     pub partitions: BTreeSet<i64>,
     pub growing: BTreeMap<i64, Growing>,
-    /// Growing segments whose rows are read elsewhere, or by nobody any more.
+    /// Growing segments whose rows are read elsewhere, or were dropped.
     pub done: BTreeSet<i64>,
     pub routes: BTreeMap<i64, Route>,
     /// In the order of the log.

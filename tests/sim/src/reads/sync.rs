@@ -46,7 +46,7 @@ impl Delegator {
         for id in &request.segment_i_ds {
             if request.scope() == DataScope::Streaming {
                 state.growing.remove(id);
-                // Without a place in the log its later rows are nobody's.
+                // Without a position in the log, all its later rows are ignored.
                 if request.checkpoint.is_none() {
                     state.done.insert(*id);
                 }
