@@ -114,8 +114,8 @@ fn flat(extra: &[KeyValuePair]) -> Result<Map, Rejection> {
             let value = match value {
                 serde_json::Value::String(text) => text,
                 serde_json::Value::Null => "<nil>".to_owned(),
-                // As in Go, 128.0 is the integer 128.
-                number if number.is_f64() => number.as_f64().unwrap_or_default().to_string(),
+                // As in Go, 128.0 is the integer 128, but large numbers keep their exponent.
+                number if number.is_f64() => number.to_string().trim_end_matches(".0").to_owned(),
                 other => other.to_string(),
             };
             asked.insert(key, value);

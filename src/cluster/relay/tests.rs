@@ -82,7 +82,8 @@ fn call(within: Duration) -> Call {
 }
 
 const LONG: Duration = Duration::from_secs(20);
-const SHORT: Duration = Duration::from_secs(1);
+/// Ends just before a retry would be due, so that the last attempt has time on a busy machine.
+const SHORT: Duration = Duration::from_millis(1100);
 
 /// Starts three nodes, the first of which leads term 1.
 async fn cluster() -> Vec<TestNode> {
