@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -11,17 +10,15 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Ur
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::net::TcpStream;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
-use tower::util::MapResponse;
 
-use super::coalesce::Coalescing;
 use super::proxies::{Answers, Busy, Proxies};
 use crate::error::Rejection;
 use crate::limits;
 use crate::rpc::body::held;
+use std::time::Duration;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
 const PROXY_CONNECT_WAIT: Duration = Duration::from_secs(2);
@@ -52,8 +49,7 @@ const OF_CONNECTIONS: [HeaderName; 7] = [
 const PROBE: &str = "/milvus.proto.milvus.MilvusService/GetVersion";
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
 
-pub(super) type Client = legacy::Client<MapResponse<HttpConnector, Wrap>, Body>;
-type Wrap = fn(TokioIo<TcpStream>) -> TokioIo<Coalescing<TcpStream>>;
+pub(super) type Client = legacy::Client<HttpConnector, Body>;
 
 /// The protocol of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,12 +176,7 @@ pub(super) fn client(http2: bool) -> Client {
             .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
             .http2_keep_alive_timeout(limits::KEEPALIVE_TIMEOUT);
     }
-    let wrap: Wrap = if http2 {
-        |socket| TokioIo::new(Coalescing::new(socket.into_inner(), true))
-    } else {
-        |socket| TokioIo::new(Coalescing::new(socket.into_inner(), false))
-    };
-    builder.build(MapResponse::new(connector, wrap))
+    builder.build(connector)
 }
 
 /// Returns which callers the Milvus proxy at `address` answers, or why no proxy answers there.
