@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 
 use super::etcd::kv;
 use super::*;
+use crate::cluster::replica::Replica;
 use crate::pb::etcd::api::lease_client::LeaseClient;
 use crate::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use crate::pb::internal::{GetQuotaMetricsRequest, RateType};
@@ -18,6 +19,7 @@ use crate::pb::proxy::proxy_server::{Proxy, ProxyServer};
 use crate::pb::proxy::*;
 use crate::proxies::ProxyLine;
 use crate::proxies::report::Report;
+use crate::state::access::{AccessView, ROOT};
 
 #[derive(Default)]
 struct Told {
@@ -132,6 +134,9 @@ fn session(role: &str, id: i64, address: &str) -> String {
 
 /// Registers a proxy as Milvus does: by a key with a lease, whose id is the proxy's.
 pub(super) async fn register(node: &Running, id: i64, address: &str) {
+    // The creation of root invalidates whole caches, which would replace the single invalidations that tests expect.
+    let has_root = || AccessView::new(node.replica.view().unwrap().as_ref()).user(ROOT).unwrap().is_some();
+    soon("root exists", has_root).await;
     LeaseClient::new(dial(&node.client).await).lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
     put(node, &format!("proxy-{id}"), &session("proxy", id, address), id).await;
 }
