@@ -41,6 +41,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".roost.relay.v1") // commands are handed on as they came, without a copy
         .btree_map(".") // a message's bytes must depend on its value alone: rows and state hashes are made of them
         .include_file("packages.rs");
+    // roostctl prints these messages as they are.
+    for package in [".roost.monitor.v1", ".roost.serving.v1", ".roost.access.v1.CollectionUse"] {
+        config = config.message_attribute(package, "#[derive(serde::Serialize)]");
+    }
     for (package, path) in ELSEWHERE {
         config = config.extern_path(package, path);
     }

@@ -35,6 +35,8 @@ pub mod datacoord;
 pub mod querycoord;
 pub mod rootcoord;
 
+pub mod monitor;
+
 pub mod etcd;
 
 pub mod dataplane;

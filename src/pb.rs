@@ -1,7 +1,6 @@
 //! The wire, one module for each package of `proto/`.
 //! `common`, `schema`, `milvus`, `internal`, `rootcoord`, `proxy`, `query`, `data`, `streaming`, `messages`, `msg`,
-//! `index`, `feder` and `rg` are Milvus 2.6's contract, `etcd` is etcd v3's; `admin`, `relay`, `session`, `tso`,
-//! `store`, `roost_data` and `roost_streaming` are Roost's.
+//! `index`, `feder` and `rg` are Milvus 2.6's contract, `etcd` is etcd v3's; all others are Roost's.
 
 /// Generated code names sibling packages by relative paths, so it keeps the packages' own nesting.
 #[allow(clippy::all, clippy::pedantic, missing_docs, rustdoc::all, unreachable_pub, reason = "generated code")]
@@ -17,7 +16,9 @@ pub use packages::roost::access::v1 as access;
 pub use packages::roost::admin::v1 as admin;
 pub use packages::roost::catalog::v1 as catalog;
 pub use packages::roost::data::v1 as roost_data;
+pub use packages::roost::monitor::v1 as monitor;
 pub use packages::roost::relay::v1 as relay;
+pub use packages::roost::serving::v1 as serving;
 pub use packages::roost::session::v1 as session;
 pub use packages::roost::sim::v1 as sim;
 pub use packages::roost::store::v1 as store;

@@ -250,8 +250,12 @@ impl Read for Txn<'_> {
         if let Some(value) = find(&self.rows, space, key) {
             return Ok(value.clone());
         }
+        let mut known = self.known.lock();
+        if let Some(row) = find(&known.rows, space, key) {
+            return Ok(row.clone());
+        }
         let row = self.base.get(space, key)?;
-        self.known.lock().remember(space, key, row.as_deref());
+        known.remember(space, key, row.as_deref());
         Ok(row)
     }
 

@@ -19,8 +19,8 @@ use crate::config::Security;
 use crate::error::Rejection;
 use crate::pb::access::access_server::Access;
 use crate::pb::access::{
-    ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, ListGrantsResponse, RelevantGrant, SetConditionRequest,
-    SetConditionResponse,
+    CollectionUse, ExplainRequest, ExplainResponse, GetCollectionUseRequest, Grant, LimitCollectionsRequest,
+    ListGrantsRequest, ListGrantsResponse, RelevantGrant, SetConditionRequest, SetConditionResponse,
 };
 use crate::state::access::{ANY, AccessCommand, AccessView, GrantKey, ObjectType, SetCondition};
 use crate::state::{DEFAULT_DATABASE, name};
@@ -34,6 +34,20 @@ pub struct GrantService {
 }
 
 impl GrantService {
+    async fn collection_use(&self, call: &Call, user: String) -> Result<CollectionUse, CallError> {
+        let read = move |view: AccessView<'_>| {
+            let limit = view.user(&user)?.ok_or_else(|| Rejection::invalid("user not found"))?.max_collections;
+            Ok(CollectionUse { collections: view.collections_of(&user)?, user, limit })
+        };
+        self.accounts.read(call, read).await
+    }
+
+    async fn limit(&self, call: &Call, request: LimitCollectionsRequest) -> Result<CollectionUse, CallError> {
+        let LimitCollectionsRequest { user, limit } = request;
+        self.accounts.propose(call, AccessCommand::LimitCollections { user: user.clone(), limit }).await?;
+        self.collection_use(call, user).await
+    }
+
     async fn list(&self, call: &Call, role: String) -> Result<ListGrantsResponse, CallError> {
         let read = move |view: AccessView<'_>| {
             let roles = match role.is_empty() {
@@ -102,6 +116,20 @@ impl GrantService {
 
 #[tonic::async_trait]
 impl Access for GrantService {
+    async fn get_collection_use(
+        &self,
+        request: Request<GetCollectionUseRequest>,
+    ) -> Result<Response<CollectionUse>, Status> {
+        call_error::grpc(self.collection_use(&Call::of(&request)?, request.into_inner().user).await)
+    }
+
+    async fn limit_collections(
+        &self,
+        request: Request<LimitCollectionsRequest>,
+    ) -> Result<Response<CollectionUse>, Status> {
+        call_error::grpc(self.limit(&Call::of(&request)?, request.into_inner()).await)
+    }
+
     async fn list_grants(&self, request: Request<ListGrantsRequest>) -> Result<Response<ListGrantsResponse>, Status> {
         call_error::grpc(self.list(&Call::of(&request)?, request.into_inner().role).await)
     }

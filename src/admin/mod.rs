@@ -15,6 +15,7 @@ mod member;
 pub mod moved;
 mod node;
 pub mod operations;
+pub mod pages;
 pub mod readiness;
 mod replace;
 mod service;

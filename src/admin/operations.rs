@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use futures::{StreamExt, stream};
+use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::pages::{PageRequest, bounded};
 use crate::cluster::call_error::CallError;
 use crate::cluster::replica::Replica;
 use crate::error::Rejection;
@@ -30,8 +31,10 @@ const STATISTICS_CHANNEL: &str = "rootcoord-statistics";
 const SEGMENT_INFO_CHANNEL: &str = "segment-info-channel";
 /// The setting that holds the cluster's name, and its default.
 const CLUSTER: (&str, &str) = ("msgChannel.chanNamePrefix.cluster", "by-dev");
-/// The only metric that can be requested.
-const SYSTEM_INFO: &str = "system_info";
+/// The metric that every component has.
+pub const SYSTEM_INFO: &str = "system_info";
+/// The coordinators that tools look for, with identifiers that no worker has.
+const COORDINATORS: [(i64, &str); 3] = [(-1, "rootcoord"), (-2, "datacoord"), (-3, "querycoord")];
 /// The format of times in these replies, which is Go's own.
 const TIME_FORMAT: &str = "%Y-%m-%d %H:%M:%S%.6f +0000 UTC";
 
@@ -70,48 +73,91 @@ impl Operations {
         Ok(ShowConfigurationsResponse { status: Some(common::Status::default()), configuations })
     }
 
-    /// Returns metrics in the form of Milvus' single coordinator: this node, and all workers with their own reports.
+    /// Returns metrics in the form of Milvus' single coordinator.
     pub async fn coordinator_metrics(
         &self,
         asked: &CallContext<GetMetricsRequest>,
     ) -> Result<GetMetricsResponse, CallError> {
         check_metric(&asked.message.request)?;
-        let workers = View::new(self.replica.view()?.as_ref()).workers()?;
+        Ok(self.reply("mixcoord", &json!({ "nodes_info": self.topology().await? })))
+    }
+
+    /// Returns this node as Milvus' three coordinators, and all workers with their own reports.
+    async fn topology(&self) -> Result<Vec<Value>, CallError> {
+        let mut workers = View::new(self.replica.view()?.as_ref()).workers()?;
         let reads: BTreeSet<i64> =
             workers.iter().filter(|worker| worker.role() == WorkerRole::QueryNode).map(|worker| worker.id).collect();
-        // Proxies report themselves. A streaming node that is also a query node is listed only as the latter.
-        let is_shown = |worker: &Worker| match worker.role() {
+        // Proxies report themselves. A streaming node answers at the address of its query node.
+        workers.retain(|worker| match worker.role() {
             WorkerRole::Proxy => false,
             WorkerRole::StreamingNode => !reads.contains(&worker.id),
             _ => true,
-        };
-        let workers: Vec<_> = workers.into_iter().filter(is_shown).collect();
-        let asking = stream::iter(workers.iter().map(|worker| self.worker_infos(worker)).collect::<Vec<_>>());
-        let infos: Vec<Value> = asking.buffered(limits::PROXY_CALLS_AT_ONCE).collect().await;
-        let edge = |worker: &Worker| {
-            let (id, role) = (worker.id, role_name(worker.role()));
-            json!({ "connected_identifier": id, "type": "manage", "target_type": role })
-        };
-        let own = json!({
-            "identifier": self.replica.node_id(),
-            "connected": workers.iter().map(edge).collect::<Vec<_>>(),
-            "infos": self.infos("mixcoord"),
         });
+        let coordinator = |(id, role): &(i64, &str)| {
+            let others =
+                COORDINATORS.iter().filter(|(other, _)| other != id).map(|(id, role)| edge(*id, "forward", role));
+            let manager =
+                |worker: &Worker| if worker.role() == WorkerRole::DataNode { "datacoord" } else { "querycoord" };
+            let managed = workers.iter().filter(|worker| manager(worker) == *role);
+            let edges: Value = others.chain(managed.map(|one| edge(one.id, "manage", role_name(one.role())))).collect();
+            json!({ "identifier": id, "connected": edges, "infos": self.infos(role) })
+        };
+        let mut nodes: Vec<Value> = COORDINATORS.iter().map(coordinator).collect();
+        let infos = self.infos_of(&workers).await;
         let node =
             |(worker, infos): (&Worker, Value)| json!({ "identifier": worker.id, "connected": [], "infos": infos });
-        let nodes: Vec<Value> = [own].into_iter().chain(workers.iter().zip(infos).map(node)).collect();
-        Ok(reply(self.name("mixcoord"), &json!({ "nodes_info": nodes })))
+        nodes.extend(workers.iter().zip(infos).map(node));
+        Ok(nodes)
+    }
+
+    /// Returns metrics in the form of QueryCoord.
+    pub async fn query_topology(&self) -> Result<Value, CallError> {
+        let nodes = self.infos_of(&self.workers(WorkerRole::QueryNode)?).await;
+        Ok(json!({
+            "cluster": { "self": self.infos("querycoord"), "connected_nodes": nodes },
+            "connections": { "name": self.name("querycoord"), "connected_components": [] },
+        }))
+    }
+
+    /// Passes a request to all workers of a role, and joins their lists. Fails only if none of them answers.
+    pub async fn rows_of_workers(&self, role: WorkerRole, request: &str) -> Result<Value, CallError> {
+        let workers = self.workers(role)?;
+        let answers = join_all(workers.iter().map(|worker| self.ask(worker, request)).collect::<Vec<_>>()).await;
+        if let Some(Err(detail)) = answers.first().filter(|_| answers.iter().all(Result::is_err)) {
+            return Err(Rejection::Unexpected { detail: detail.clone() }.into());
+        }
+        let list = |answer| if let Ok(Value::Array(rows)) = answer { rows } else { Vec::new() };
+        let rows: Vec<Value> = answers.into_iter().flat_map(list).collect();
+        bounded(rows.len())?;
+        Ok(rows.into())
+    }
+
+    fn workers(&self, role: WorkerRole) -> Result<Vec<Worker>, CallError> {
+        Ok(View::new(self.replica.view()?.as_ref()).workers()?.into_iter().filter(|one| one.role() == role).collect())
+    }
+
+    async fn infos_of(&self, workers: &[Worker]) -> Vec<Value> {
+        let mut all = join_all(workers.iter().map(|worker| self.worker_infos(worker)).collect::<Vec<_>>()).await;
+        for (worker, infos) in
+            workers.iter().zip(&mut all).filter(|(one, infos)| one.is_embedded() && infos.is_object())
+        {
+            infos["type"] = "streamingnode".into();
+            infos["name"] = format!("streamingnode{}", worker.id).into();
+        }
+        all
+    }
+
+    async fn ask(&self, worker: &Worker, request: &str) -> Result<Value, String> {
+        let channel = dial(self.cluster(), worker.id, &worker.address, limits::PROXY_CALL_WAIT);
+        let asking = load::answer(channel.map_err(|error| error.to_string())?, worker.role(), request);
+        let text = timeout(limits::PROXY_CALL_WAIT, asking).await.map_err(|_| "no answer in time".to_owned())??;
+        if text.is_empty() { Ok(Value::Null) } else { serde_json::from_str(&text).map_err(|error| error.to_string()) }
     }
 
     /// Returns a worker's report on itself, or why there is none.
-    async fn worker_infos(&self, worker: &Worker) -> Value {
+    pub async fn worker_infos(&self, worker: &Worker) -> Value {
         let role = worker.role();
-        let report = match dial(self.cluster(), worker.id, &worker.address, limits::PROXY_CALL_WAIT) {
-            Ok(channel) => timeout(limits::PROXY_CALL_WAIT, load::said(channel, role)).await,
-            Err(error) => Ok(Err(error.to_string())),
-        };
-        let report = report.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        let parsed = report.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()));
+        let parsed = self.ask(worker, &json!({ "metric_type": SYSTEM_INFO }).to_string()).await;
         parsed.unwrap_or_else(|reason| {
             let (name, hardware) = (format!("{}{}", role_name(role), worker.id), json!({ "ip": worker.address }));
             json!({
@@ -144,9 +190,9 @@ impl Operations {
         }
         let topology = json!({
             "cluster": { "self": own, "connected_data_nodes": [] },
-            "connections": { "name": name.clone(), "connected_components": [] },
+            "connections": { "name": name, "connected_components": [] },
         });
-        Ok(reply(name, &topology))
+        Ok(self.reply("datacoord", &topology))
     }
 
     /// Returns metrics in the form of a proxy: the system as clients see it. Every node is both proxy and coordinator.
@@ -155,14 +201,16 @@ impl Operations {
         asked: &CallContext<GetMetricsRequest>,
     ) -> Result<GetMetricsResponse, CallError> {
         check_metric(&asked.message.request)?;
-        let edge = json!({ "connected_identifier": 1, "type": "forward", "target_type": "rootcoord" });
-        let topology = json!({
-            "nodes_info": [
-                { "identifier": 0, "connected": [edge], "infos": self.infos("proxy") },
-                { "identifier": 1, "connected": [], "infos": self.infos("rootcoord") },
-            ],
-        });
-        Ok(reply(self.name("proxy"), &topology))
+        let edges = COORDINATORS.map(|(id, role)| edge(id, "forward", role));
+        let mut nodes = vec![json!({ "identifier": 0, "connected": edges, "infos": self.infos("proxy") })];
+        nodes.extend(self.topology().await?);
+        Ok(self.reply("proxy", &json!({ "nodes_info": nodes })))
+    }
+
+    /// Returns the answer of this node in a role.
+    pub fn reply(&self, role: &str, content: &Value) -> GetMetricsResponse {
+        let (response, component_name) = (content.to_string(), self.name(role));
+        GetMetricsResponse { status: Some(common::Status::default()), response, component_name }
     }
 
     pub async fn time_tick_channel(&self) -> Result<StringResponse, CallError> {
@@ -240,8 +288,8 @@ impl Operations {
     }
 }
 
-fn reply(component_name: String, topology: &Value) -> GetMetricsResponse {
-    GetMetricsResponse { status: Some(common::Status::default()), response: topology.to_string(), component_name }
+fn edge(to: i64, kind: &str, role: &str) -> Value {
+    json!({ "connected_identifier": to, "type": kind, "target_type": role })
 }
 
 fn time_text(time: SystemTime) -> String {
@@ -251,15 +299,10 @@ fn time_text(time: SystemTime) -> String {
     time.format(TIME_FORMAT).to_string()
 }
 
-/// Checks that a GetMetrics request names a metric that exists. Text that is not JSON names none.
+/// Checks that a GetMetrics request asks for `system_info`.
 pub fn check_metric(request: &str) -> Result<(), Rejection> {
-    let request: Value = serde_json::from_str(request).unwrap_or_default();
-    match request.get("req_type").or_else(|| request.get("metric_type")) {
-        None => Err(Rejection::invalid("metric_type or req_type not found in request")),
-        Some(Value::String(metric)) if metric == SYSTEM_INFO => Ok(()),
-        Some(Value::String(metric)) => Err(Rejection::MetricNotFound { metric: metric.clone() }),
-        Some(other) => Err(Rejection::MetricNotFound { metric: other.to_string() }),
-    }
+    let request = PageRequest::parse(request)?;
+    if request.metric == SYSTEM_INFO { Ok(()) } else { Err(request.unknown()) }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! - Worker nodes are treated alike, and their server ids are skipped too. Their sessions end. Otherwise a node of the
 //!   old cluster, which may still run, would be assigned channels and would fence out its own coordinator. Other leases
 //!   stay.
+//! - Events are deleted and their ids skipped, so that subscribers learn that they missed some.
 //! - Physical channels have no owner, and their next terms are beyond any that the old cluster assigned.
 //! - No files are deleted until an operator releases garbage collection, because the object store may have files that
 //!   are newer than the backup.
@@ -25,7 +26,7 @@ use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
 use crate::state::tables::{CLOCK, ID_COUNTER, REPLIES, REPLY_PAGES, RETIRED, SESSIONS};
-use crate::state::{View, garbage, keyspace, pchannel, worker};
+use crate::state::{View, garbage, journal, keyspace, pchannel, worker};
 
 /// Number of ids to skip: more than any cluster assigns between its last backup and its loss.
 const ID_MARGIN: i64 = 1 << 40;
@@ -59,6 +60,7 @@ fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
     worker::forget_all(txn)?;
     worker::skip_revisions(txn, REVISION_MARGIN.unsigned_abs())?;
     keyspace::skip_revisions(txn, REVISION_MARGIN)?;
+    journal::skip_ids(txn, REVISION_MARGIN.unsigned_abs())?;
     pchannel::skip_terms(txn, TERM_MARGIN)?;
     garbage::hold_back(txn, garbage::RESTORED)?;
     end_sessions(txn)

@@ -13,7 +13,7 @@ use super::{Args, Config, ConfigError};
 pub(super) const PREFIX: &str = "ROOST_";
 
 /// Sections that environment variables can set. Other variables with the prefix (`ROOST_HOME`) belong to the scripts.
-const SECTIONS: [&str; 19] = [
+const SECTIONS: [&str; 20] = [
     "node",
     "cluster",
     "listen",
@@ -31,6 +31,7 @@ const SECTIONS: [&str; 19] = [
     "broadcast",
     "object_storage",
     "compaction",
+    "query",
     "security",
     "log",
 ];

@@ -13,6 +13,7 @@ mod milvus;
 mod milvus_quota;
 mod network;
 mod object_storage;
+mod query;
 mod quota;
 mod sections;
 mod shown;
@@ -35,6 +36,7 @@ pub use error::{ConfigError, Problem};
 pub use milvus::{Milvus, Names};
 pub use network::Network;
 pub use object_storage::{ObjectStorage, StorageKind};
+pub use query::{Query, SegmentPolicy};
 pub use quota::{BufferProtection, CallRates, DataRates, Protections, Quota, Rate};
 pub use sections::{
     Advertise, Cache, Cluster, Etcd, Listen, Log, LogFormat, Member, Node, Raft, Secret, Security, Storage, Tso,
@@ -98,6 +100,9 @@ pub struct Config {
     /// Merges of segments.
     #[serde(deserialize_with = "sections::or_default")]
     pub compaction: Compaction,
+    /// The balance of query nodes.
+    #[serde(deserialize_with = "sections::or_default")]
+    pub query: Query,
     /// Users, roles and grants.
     #[serde(deserialize_with = "sections::or_default")]
     pub security: Security,

@@ -34,6 +34,8 @@ pub struct Streaming {
     /// Maximum time for a node to release or to open a channel, before another node is tried. Opening a channel
     /// recovers its log, and an interrupted recovery starts over, so the timeout is long.
     pub balancer_operation_timeout_ms: u64,
+    /// Moves the channels of a node whose process has exited at once, and not when its session ends.
+    pub fail_over_on_exit: bool,
 }
 
 impl Default for Streaming {
@@ -51,6 +53,7 @@ impl Default for Streaming {
             balancer_weights: policy.weights,
             balancer_preferred_labels: policy.preferred_labels,
             balancer_operation_timeout_ms: 30 * 60 * 1000,
+            fail_over_on_exit: true,
         }
     }
 }

@@ -18,19 +18,25 @@ mod connect;
 mod data;
 mod db;
 mod etcd;
+mod event;
 mod exit;
 mod gc;
 mod grant;
+mod group;
+mod health;
 mod import_job;
 mod index;
 mod leader;
+mod load;
 mod log;
 mod member;
 mod node;
 mod output;
 mod partition;
 mod property;
+mod query;
 mod quota;
+mod replica;
 mod role;
 mod schema_file;
 mod segment;
@@ -77,6 +83,12 @@ enum Noun {
     /// Check or initialize the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
+    /// Check members, coordinators, Milvus' nodes and loaded collections
+    #[command(after_help = health::JSON)]
+    Health(health::Command),
+    /// Show or follow what happens in the cluster
+    #[command(subcommand)]
+    Event(event::Command),
     /// List and change the members
     #[command(subcommand)]
     Member(member::Command),
@@ -125,6 +137,15 @@ enum Noun {
     /// Control the deletion of files that are no longer needed
     #[command(subcommand)]
     Gc(gc::Command),
+    /// Load and release collections, and control where their segments are
+    #[command(subcommand)]
+    Load(load::Command),
+    /// Manage the replicas of loaded collections
+    #[command(subcommand)]
+    Replica(replica::Command),
+    /// Manage resource groups of query nodes
+    #[command(subcommand)]
+    Group(group::Command),
     /// Manage physical channels and their streaming nodes
     #[command(subcommand)]
     Channel(channel::Command),
@@ -216,6 +237,11 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
         Noun::Compaction(command) => compaction::run(&context, command).await,
         Noun::ImportJob(command) => import_job::run(&context, command).await,
         Noun::Gc(command) => gc::run(&context, command).await,
+        Noun::Health(command) => health::run(&context, command).await,
+        Noun::Event(command) => event::run(&context, command).await,
+        Noun::Load(command) => load::run(&context, command).await,
+        Noun::Replica(command) => replica::run(&context, command).await,
+        Noun::Group(command) => group::run(&context, command).await,
         Noun::Channel(command) => channel::run(&context, command).await,
         Noun::User(command) => user::run(&context, command).await,
         Noun::Role(command) => role::run(&context, command).await,

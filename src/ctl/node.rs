@@ -1,4 +1,4 @@
-//! `roostctl node list|describe|drain|freeze`.
+//! `roostctl node list|describe|drain|freeze|recoveries`.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,13 @@ use clap::{Subcommand, ValueEnum, value_parser};
 use serde::Serialize;
 
 use super::Context;
+use super::data::time;
 use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, or_dash, table};
+use super::query::serving;
 use super::session::Secured;
 use roost::limits;
+use roost::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
 use roost::pb::session::session_client::SessionClient;
 use roost::pb::session::{DrainRequest, FreezeRequest, ListRequest, LoadReport, Resources, Worker};
 use roost::pb::store::WorkerRole;
@@ -21,6 +24,9 @@ JSON: {\"revision\", \"nodes\": [{\"id\", \"role\", \"address\", \"version\", \"
 \"capacity\": {\"cpu_millis\", \"memory_bytes\", \"disk_bytes\", \"network_bytes_per_s\"} or null, \"lease\", \
 \"draining\", \"frozen\", \"registered_ms\", \"revision\", \"load\": 0 to 1 or null, \"used\": as capacity, \
 \"load_age_ms\" or null}]}";
+const RECOVERIES_JSON: &str = "\
+JSON: {\"recoveries\": [{\"node\", \"state\", \"cause\", \"segments\", \"channels\", \"collections_left\",
+  \"detected_ms\", \"planned_ms\", \"completed_ms\", \"failures\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"node\", \"name\", \"done\"}";
 
 #[derive(Debug, Subcommand)]
@@ -56,6 +62,9 @@ pub enum Command {
         #[arg(long)]
         undo: bool,
     },
+    /// Show how failed and draining query nodes are replaced
+    #[command(after_help = RECOVERIES_JSON)]
+    Recoveries,
 }
 
 /// Accepts the ids of nodes. In a request, 0 means every node.
@@ -95,6 +104,10 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
                 return Err(Failure::Failed(format!("worker node {id} does not exist or is dead")));
             }
             context.output.print(&Described(nodes))
+        }
+        Command::Recoveries => {
+            let found = serving(context, ListRecoveriesRequest {}, async |api, it| api.list_recoveries(it).await);
+            context.output.print(&found.await?)
         }
         Command::Drain { id, undo } => {
             let session = context.dialer.with_leader().await?;
@@ -256,5 +269,22 @@ impl Report for Described {
             ])
         };
         self.0.nodes.iter().map(one).collect::<Vec<_>>().join("\n\n")
+    }
+}
+
+impl Report for ListRecoveriesResponse {
+    fn table(&self) -> String {
+        let row = |one: &Recovery| {
+            let took = or_dash(one.completed_ms.checked_sub(one.detected_ms).map(|ms| format!("{ms}ms")));
+            let counts = [one.segments, one.channels, one.collections_left].map(|count| count.to_string());
+            let first = [one.node.to_string(), one.state.clone(), time(one.detected_ms), took];
+            first.into_iter().chain(counts).chain([one_line(&one.cause)]).collect()
+        };
+        let header = ["NODE", "STATE", "DETECTED", "TOOK", "SEGMENTS", "CHANNELS", "COLLECTIONS_LEFT", "CAUSE"];
+        let mut lines = vec![table(&header, self.recoveries.iter().map(row))];
+        for Recovery { node, failures, .. } in &self.recoveries {
+            lines.extend(failures.iter().map(|failure| format!("node {node}: {}", one_line(failure))));
+        }
+        lines.join("\n")
     }
 }

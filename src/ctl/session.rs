@@ -14,7 +14,7 @@ use roost::pb::access::access_client::AccessClient;
 use roost::pb::admin::admin_client::AdminClient;
 use roost::pb::catalog::catalog_client::CatalogClient;
 use roost::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost::pb::{catalog, common, internal, milvus, rootcoord};
+use roost::pb::{catalog, common, internal, milvus, query, rootcoord};
 
 /// A connection whose calls carry the cluster's secret.
 pub type Secured = InterceptedService<Channel, Authenticate>;
@@ -85,7 +85,7 @@ impl Session {
         self.checked(self.answered(rpc(client, self.timed(message))).await?)
     }
 
-    fn checked<A: MilvusAnswer>(&self, answer: A) -> Result<A, Failure> {
+    pub fn checked<A: MilvusAnswer>(&self, answer: A) -> Result<A, Failure> {
         match answer.status() {
             Some(status) if status.code != 0 || status.error_code != 0 => Err(Failure::from_milvus(&self.node, status)),
             _ => Ok(answer),
@@ -109,13 +109,13 @@ impl Session {
         self.answered(rpc(self.channel.clone(), self.timed(message))).await
     }
 
-    fn timed<Q>(&self, message: Q) -> Request<Q> {
+    pub fn timed<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         request.set_timeout(self.remaining());
         request
     }
 
-    async fn answered<A>(&self, rpc: impl Future<Output = Result<Response<A>, Status>>) -> Result<A, Failure> {
+    pub async fn answered<A>(&self, rpc: impl Future<Output = Result<Response<A>, Status>>) -> Result<A, Failure> {
         match timeout_at(self.deadline, rpc).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(Failure::from_status(&self.node, &status)),
@@ -168,12 +168,15 @@ milvus_answers!(
     catalog::InspectCollectionResponse,
     internal::GetQuotaMetricsResponse,
     milvus::DescribeAliasResponse,
+    milvus::GetReplicasResponse,
     milvus::ListAliasesResponse,
     milvus::ListDatabasesResponse,
+    milvus::ListResourceGroupsResponse,
     milvus::SelectRoleResponse,
     milvus::SelectUserResponse,
     milvus::ShowCollectionsResponse,
     milvus::ShowPartitionsResponse,
+    query::DescribeResourceGroupResponse,
     rootcoord::DescribeDatabaseResponse,
 );
 

@@ -1,4 +1,4 @@
-//! `roostctl user list|describe|create|password|drop`.
+//! `roostctl user list|describe|create|password|limit|drop`.
 
 use std::fs;
 use std::io::{self, BufRead};
@@ -9,7 +9,8 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::output::{Done, Report, named};
+use super::output::{Done, Report, facts, named, or_dash};
+use roost::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
 use roost::pb::internal::CredentialInfo;
 use roost::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
 
@@ -46,6 +47,17 @@ pub enum Command {
         #[command(flatten)]
         password: PasswordArgs,
     },
+    /// Show or set how many collections a user may have created
+    #[command(after_help = "JSON: {\"user\", \"collections\", \"limit\": or null}")]
+    Limit {
+        name: String,
+        /// Set the limit; existing collections stay
+        #[arg(long, value_name = "COUNT")]
+        collections: Option<u64>,
+        /// Remove the limit
+        #[arg(long, conflicts_with = "collections")]
+        none: bool,
+    },
     /// Drop a user
     #[command(after_help = DONE_JSON)]
     Drop { name: String },
@@ -70,6 +82,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         }
         Command::Create { name, password, description } => create(context, name, &password, description).await,
         Command::Password { name, password } => set_password(context, name, &password).await,
+        Command::Limit { name, collections, none } => limit(context, name, collections, none).await,
         Command::Drop { name } => drop(context, name).await,
     }
 }
@@ -105,6 +118,24 @@ async fn set_password(context: &Context, name: String, from: &PasswordArgs) -> R
     let session = context.dialer.with_leader().await?;
     session.ask(request, |mut client, request| async move { client.update_credential(request).await }).await?;
     context.output.print(&Done { kind: "password", name: &name, done: "set" })
+}
+
+async fn limit(context: &Context, user: String, limit: Option<u64>, none: bool) -> Result<(), Failure> {
+    let session = context.dialer.with_leader().await?;
+    let found = if limit.is_some() || none {
+        let request = LimitCollectionsRequest { user, limit };
+        session.grants(request, |mut client, request| async move { client.limit_collections(request).await }).await?
+    } else {
+        let request = GetCollectionUseRequest { user };
+        session.grants(request, |mut client, request| async move { client.get_collection_use(request).await }).await?
+    };
+    context.output.print(&found)
+}
+
+impl Report for CollectionUse {
+    fn table(&self) -> String {
+        facts(&[("collections", self.collections.to_string()), ("limit", or_dash(self.limit))])
+    }
 }
 
 async fn drop(context: &Context, name: String) -> Result<(), Failure> {

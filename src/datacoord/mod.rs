@@ -8,7 +8,7 @@
 //! - `params`, `kinds`, `metrics`, `scalar`, `path`: validate the parameters of an index;
 //! - `work`: the tasks of data nodes;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
-//! - `operator`: the operators' API.
+//! - `operator`: the operators' API; `pages`: Milvus' web pages.
 
 pub mod builds;
 mod compaction;
@@ -22,6 +22,7 @@ mod kinds;
 mod metrics;
 mod objects;
 mod operator;
+mod pages;
 mod params;
 mod path;
 mod progress;

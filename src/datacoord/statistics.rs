@@ -53,10 +53,7 @@ impl DataCoord {
     }
 
     /// Returns the sizes on which disk quotas are based, and the metrics of this node.
-    pub(super) async fn metrics(
-        &self,
-        asked: &CallContext<GetMetricsRequest>,
-    ) -> Result<GetMetricsResponse, CallError> {
+    pub(super) async fn sizes(&self, asked: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
         let totals = self.metastore.list(&asked.call, |view| Ok(view.segments().all_totals()?)).await?;
         let (mut all, mut deleted) = (0_i64, BTreeMap::<i64, i64>::new());
         let (mut collections, mut partitions) = (BTreeMap::<i64, i64>::new(), BTreeMap::<i64, BTreeMap<_, _>>::new());
@@ -79,7 +76,7 @@ impl DataCoord {
         self.operations.data_metrics(asked, &quota)
     }
 
-    pub(super) async fn health<T>(&self, asked: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
+    pub async fn health<T>(&self, asked: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
         let read = |view: &View<'_>| {
             let now_ms = view.clock_ms()?;
             let mut reasons = Vec::new();

@@ -191,6 +191,8 @@ pub enum Rejection {
     ImportInvalid { detail: String },
     /// The maximum number of unfinished imports is reached.
     ImportLimit,
+    /// The node of a transfer is unknown or stopping.
+    NodeNotAvailable { node: i64 },
 }
 
 impl Rejection {

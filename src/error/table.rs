@@ -102,6 +102,7 @@ impl Rejection {
             FieldNotFound { field } => kind::FIELD_NOT_FOUND.field("field", field),
             ResourceGroupNotFound { group } => kind::RESOURCE_GROUP_NOT_FOUND.field("rg", group),
             NodeNotFound { node } => kind::NODE_NOT_FOUND.field("node", node),
+            NodeNotAvailable { node } => kind::NODE_NOT_AVAILABLE.field("node", node),
             RevisionDiffers { collection, expected, actual } => kind::PARAMETER_INVALID
                 .detail(format!("collection {collection} is at revision {actual}, not {expected}")),
             MetricNotFound { metric } => kind::METRIC_NOT_FOUND.field("metric", metric),

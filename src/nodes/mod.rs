@@ -13,6 +13,7 @@
 //! The node's side is `crate::client`.
 
 mod addressee;
+pub mod exit;
 mod metrics;
 pub mod milvus_channel;
 pub mod proxy;

@@ -36,6 +36,8 @@ pub struct Nodes {
     /// Milvus' name of the cluster.
     cluster: String,
     links: Mutex<BTreeMap<i64, NodeConnection>>,
+    /// Nodes whose process has ended, although their sessions may still exist.
+    exited: Mutex<BTreeSet<i64>>,
 }
 
 /// The connection to one node.
@@ -52,7 +54,16 @@ type Client = StreamingNodeManagerServiceClient<Introduced>;
 
 impl Nodes {
     pub fn new(cluster: String) -> Self {
-        Nodes { cluster, links: Mutex::default() }
+        Nodes { cluster, links: Mutex::default(), exited: Mutex::default() }
+    }
+
+    pub fn set_exited(&self, node: i64, has_exited: bool) {
+        let mut exited = self.exited.lock();
+        _ = if has_exited { exited.insert(node) } else { exited.remove(&node) };
+    }
+
+    pub fn exited(&self) -> BTreeSet<i64> {
+        self.exited.lock().clone()
     }
 
     /// Returns the connection to a node, for any of its services.

@@ -1,8 +1,10 @@
-//! Requests to move segments off a query node. Roost places segments by itself, so it checks such a request as Milvus
-//! does, and then rejects it if there is anything to move.
+//! The operators' requests to move segments and vchannels off a query node, within their replica.
 
+use super::release::until;
+use super::serving::Transfer;
 use super::{Progress, QueryCoord};
 use crate::cluster::call_error::CallError;
+use crate::cluster::replica;
 use crate::error::Rejection;
 use crate::pb::{milvus, query};
 use crate::rpc::handler::CallContext;
@@ -49,15 +51,108 @@ impl QueryCoord {
             let detail = "destination node not found in the same replica";
             return Err(Rejection::NodeNotFound { node: *stranger }.within(detail).into());
         }
-        let held = self.serving.board.of(collection).remove(&source);
-        let is_held = |id: &i64| held.as_ref().is_some_and(|held| held.sealed.contains_key(id));
-        if let Some(missing) = sealed_segment_i_ds.iter().find(|id| !is_held(id)) {
-            let missing = Rejection::SegmentNotFound { segment: *missing };
-            return Err(missing.within("segment not found in source node").into());
+        self.checked_all().await?;
+        let board = &self.serving.board;
+        let present: Vec<i64> = board.of(collection).segments_on(source).collect();
+        if let Some(missing) = sealed_segment_i_ds.iter().find(|id| present.binary_search(id).is_err()) {
+            return Err(not_on_source(*missing));
         }
-        match held.is_none_or(|held| held.sealed.is_empty()) {
+        let mut segments = if sealed_segment_i_ds.is_empty() { present } else { sealed_segment_i_ds.clone() };
+        let (targets, channels) = (dst_node_i_ds.clone(), Vec::new());
+        self.transfer(vec![Transfer { collection, source, targets, segments: segments.clone(), channels }]).await?;
+        let have_left = || {
+            let held = board.of(collection);
+            segments.retain(|segment| held.find(*segment, source).is_some());
+            segments.is_empty()
+        };
+        if board.wait(until(&asked.call, None), have_left).await {
+            return self.checked_all().await;
+        }
+        let why = board.trouble(collection).unwrap_or_else(|| "the moves continue".to_owned());
+        let detail = format!("{} segments are still on node {source}: {why}", segments.len());
+        Err(Rejection::OutcomeUnknown { detail }.into())
+    }
+
+    /// Answers TransferSegment, which does not wait for the moves.
+    pub(super) async fn move_segments(
+        &self,
+        asked: &CallContext<query::TransferSegmentRequest>,
+    ) -> Result<(), CallError> {
+        let request = &asked.message;
+        let target = (!request.to_all_nodes).then_some(request.target_node_id);
+        let mut all = self.everything(asked, request.source_node_id, target, request.copy_mode).await?;
+        for transfer in &mut all {
+            transfer.channels.clear();
+            transfer.segments.retain(|id| request.transfer_all || *id == request.segment_id);
+        }
+        match self.transfer(all).await? || request.transfer_all {
             true => Ok(()),
-            false => super::service::by_itself("LoadBalance").await,
+            false => Err(not_on_source(request.segment_id)),
         }
     }
+
+    /// Answers TransferChannel, which does not wait either.
+    pub(super) async fn move_channels(
+        &self,
+        asked: &CallContext<query::TransferChannelRequest>,
+    ) -> Result<(), CallError> {
+        let request = &asked.message;
+        let target = (!request.to_all_nodes).then_some(request.target_node_id);
+        let mut all = self.everything(asked, request.source_node_id, target, request.copy_mode).await?;
+        for transfer in &mut all {
+            transfer.segments.clear();
+            transfer.channels.retain(|name| request.transfer_all || *name == request.channel_name);
+        }
+        if self.transfer(all).await? || request.transfer_all {
+            return Ok(());
+        }
+        let missing = Rejection::ChannelNotFound { channel: request.channel_name.clone() };
+        Err(missing.within("channel not found in source node").into())
+    }
+
+    /// Returns the transfers of all data of a node.
+    async fn everything<T>(
+        &self,
+        asked: &CallContext<T>,
+        source: i64,
+        target: Option<i64>,
+        copies: bool,
+    ) -> Result<Vec<Transfer>, CallError> {
+        let nodes = self.live_nodes(asked).await?;
+        for (node, role) in [(source, "source")].into_iter().chain(target.map(|node| (node, "target"))) {
+            if !nodes.iter().any(|worker| worker.id == node && !worker.stopping) {
+                return Err(Rejection::NodeNotAvailable { node }.within(format!("the {role} node is invalid")).into());
+            }
+        }
+        if copies {
+            return Err(Rejection::invalid("copy_mode must be false: a replica has one copy of its data").into());
+        }
+        self.checked_all().await?;
+        let board = &self.serving.board;
+        let transfer = |collection| {
+            let (held, targets) = (board.of(collection), target.into_iter().collect());
+            let (segments, channels) = (held.segments_on(source).collect(), held.channels_on(source).collect());
+            Transfer { collection, source, targets, segments, channels }
+        };
+        Ok(board.collections().into_iter().filter(|id| board.target(*id).is_some()).map(transfer).collect())
+    }
+
+    /// Begins the transfers that contain anything. Returns whether there are any.
+    async fn transfer(&self, mut all: Vec<Transfer>) -> Result<bool, CallError> {
+        all.retain(|transfer| !transfer.segments.is_empty() || !transfer.channels.is_empty());
+        let any = !all.is_empty();
+        self.serving.ask(move |state| state.transfer(all)).await?.map(|()| any)
+    }
+
+    /// Has the call sent again unless this node leads and knows what the query nodes have.
+    async fn checked_all(&self) -> Result<(), CallError> {
+        match self.serving.ask(|state| state.has_seen_all).await? {
+            true => Ok(()),
+            false => Err(replica::Error::NotLeader.into()),
+        }
+    }
+}
+
+fn not_on_source(segment: i64) -> CallError {
+    Rejection::SegmentNotFound { segment }.within("segment not found in source node").into()
 }

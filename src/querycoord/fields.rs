@@ -3,6 +3,7 @@
 use crate::error::{Rejection, inserted};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::schema;
+use crate::state::usual_fields;
 
 /// Returns the ids of the fields to load.
 pub(super) fn to_load(schema: &CollectionSchema, named: &[String], skip_dynamic: bool) -> Result<Vec<i64>, Rejection> {
@@ -29,12 +30,7 @@ pub(super) fn by_id(schema: &CollectionSchema, named: &[i64]) -> Vec<i64> {
 }
 
 fn all(schema: &CollectionSchema, skip_dynamic: bool) -> Vec<i64> {
-    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let fields = schema.fields.iter().chain(members).filter(|field| schema::is_users_own(field));
-    fields
-        .filter(|field| !(schema::skips_loading(field) || (skip_dynamic && field.is_dynamic)))
-        .map(|field| field.field_id)
-        .collect()
+    usual_fields(schema).filter(|field| !(skip_dynamic && field.is_dynamic)).map(|field| field.field_id).collect()
 }
 
 /// Returns the field, or all members of the struct field.

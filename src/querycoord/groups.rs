@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::QueryCoord;
+use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
+use crate::cluster::metastore::{Metastore, reply};
 use crate::error::Rejection;
 use crate::pb::common::{self, NodeInfo};
 use crate::pb::rg::{
@@ -12,11 +13,13 @@ use crate::pb::rg::{
 };
 use crate::pb::{milvus, query, store};
 use crate::rpc::handler::CallContext;
-use crate::state::limits::MAX_REPLICAS;
 use crate::state::{
-    ChangeReplicas, Command, DEFAULT_GROUP, GroupConfig, Reply, ServingCommand, ServingReply, UNBOUNDED, View, name,
-    pairs,
+    ChangeReplicas, Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, UNBOUNDED,
+    View, name, pairs,
 };
+
+/// Maximum number of loads that one command changes.
+const LOADS_AT_ONCE: usize = 128;
 
 impl QueryCoord {
     /// Creates a group for a client. A proxy checks the name before it sends this call.
@@ -180,7 +183,9 @@ impl QueryCoord {
             let load = view.load(row.id)?;
             Ok(transferred(&view.resource_groups()?, load.as_ref(), &row.name, (source, target), *num_replica)?)
         });
-        self.change_replicas(asked, *collection_id, groups.await?).await
+        let (groups, ts) = (groups.await?, self.metastore.timestamp(&asked.call).await?);
+        let change = ChangeReplicas { collection_id: *collection_id, groups, ts };
+        self.serving_command(asked, ServingCommand::ChangeReplicas(change)).await
     }
 
     /// Changes the number of replicas or their groups for loaded collections. Omitted settings remain.
@@ -189,43 +194,43 @@ impl QueryCoord {
         asked: &CallContext<query::UpdateLoadConfigRequest>,
     ) -> Result<(), CallError> {
         let query::UpdateLoadConfigRequest { collection_i_ds, replica_number, resource_groups, .. } = &asked.message;
-        for id in collection_i_ds {
-            let load = {
-                let view = self.metastore.view(&asked.call).await?;
-                View::new(view.as_ref()).load(*id)?
-            };
-            let Some(load) = load else { continue };
-            let old: Vec<String> = load.replicas.into_iter().map(|replica| replica.resource_group).collect();
-            let count = usize::try_from(*replica_number).ok().filter(|count| *count > 0).unwrap_or(old.len());
-            if count > MAX_REPLICAS {
-                let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {count}");
-                return Err(Rejection::invalid(detail).into());
-            }
-            let named = if resource_groups.is_empty() { &old } else { resource_groups };
-            if !resource_groups.is_empty() && named.len() != 1 && named.len() != count {
-                let detail = format!("{} resource groups for {count} replicas", named.len());
-                return Err(Rejection::invalid(detail).into());
-            }
-            self.change_replicas(asked, *id, named.iter().cycle().take(count).cloned().collect()).await?;
-        }
-        Ok(())
+        let settings = LoadSettings { replicas: *replica_number, groups: resource_groups.clone() };
+        configure_loads(&self.metastore, &asked.call, collection_i_ds.clone(), Some(settings)).await
     }
 
-    async fn change_replicas<T>(
+    pub(super) async fn serving_command<T>(
         &self,
         asked: &CallContext<T>,
-        collection_id: i64,
-        groups: Vec<String>,
+        command: ServingCommand,
     ) -> Result<(), CallError> {
-        let ts = self.metastore.timestamp(&asked.call).await?;
-        let change = ChangeReplicas { collection_id, groups, ts };
-        self.serving_command(asked, ServingCommand::ChangeReplicas(change)).await
-    }
-
-    async fn serving_command<T>(&self, asked: &CallContext<T>, command: ServingCommand) -> Result<(), CallError> {
         let done = reply!(Reply::Serving(ServingReply::Recorded { .. }) => ());
         self.metastore.propose(&asked.call, Command::Serving(command), done).await
     }
+}
+
+/// Changes the replicas of those collections that are loaded. Without `settings` each follows its properties.
+pub async fn configure_loads(
+    metastore: &Metastore,
+    call: &Call,
+    collections: Vec<i64>,
+    settings: Option<LoadSettings>,
+) -> Result<(), CallError> {
+    let wanted = settings.clone().unwrap_or_default();
+    let loaded = metastore.list(call, move |view| {
+        let mut loaded = Vec::new();
+        for id in collections {
+            let Some(load) = view.load(id)? else { continue };
+            // Checked for all before the first one changes.
+            wanted.resolve(&load.replicas)?;
+            loaded.push(id);
+        }
+        Ok(loaded)
+    });
+    for some in loaded.await?.chunks(LOADS_AT_ONCE) {
+        let command = ServingCommand::ConfigureLoads { collections: some.to_vec(), settings: settings.clone() };
+        metastore.propose(call, Command::Serving(command), reply!(Reply::Serving(_) => ())).await?;
+    }
+    Ok(())
 }
 
 /// Returns the groups of all replicas after `count` of them have moved from `source` to `target`.

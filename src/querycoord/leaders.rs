@@ -1,15 +1,11 @@
 //! The delegators of each vchannel, which proxies need for a search. All data is in the replicated state, so a new
 //! leader returns the same answers.
 
-use std::collections::BTreeMap;
-
-use super::serving::live;
 use super::{Progress, QueryCoord};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::pb::common;
 use crate::pb::query::{GetShardLeadersRequest, GetShardLeadersResponse, ShardLeadersList};
-use crate::pb::store::Worker;
 use crate::rpc::handler::CallContext;
 use crate::state::View;
 
@@ -34,7 +30,6 @@ impl QueryCoord {
         if served.target_version == 0 {
             return Err(Rejection::CollectionRecovering { collection }.into());
         }
-        let nodes: BTreeMap<i64, Worker> = live(view.workers()?);
         let mut shards = Vec::with_capacity(served.channels.len());
         for channel in served.channels {
             let mut line = ShardLeadersList { channel_name: channel, ..Default::default() };
@@ -42,10 +37,10 @@ impl QueryCoord {
                 let is_asked_for = delegator.serviceable || with_unserviceable_shards;
                 if delegator.channel == line.channel_name
                     && is_asked_for
-                    && let Some(node) = nodes.get(&delegator.node)
+                    && let Some(node) = view.query_node(delegator.node)?
                 {
                     line.node_ids.push(delegator.node);
-                    line.node_addrs.push(node.address.clone());
+                    line.node_addrs.push(node.address);
                     line.serviceable.push(delegator.serviceable);
                 }
             }

@@ -12,12 +12,7 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::{query, store};
 use crate::rpc::handler::CallContext;
 use crate::schema;
-use crate::state::limits::MAX_REPLICAS;
-use crate::state::{Command, DEFAULT_GROUP, LoadCollection, LoadCommand, LoadPartitions, LoadReply, Reply, View};
-
-/// Properties of a collection and of its database that supply missing parameters of a load request.
-const REPLICAS: [&str; 2] = ["collection.replica.number", "database.replica.number"];
-const GROUPS: [&str; 2] = ["collection.resource_groups", "database.resource_groups"];
+use crate::state::{Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View};
 
 /// A validated load request.
 struct Wish {
@@ -116,6 +111,7 @@ impl QueryCoord {
     async fn load(&self, call: &Call, wish: Wish) -> Result<(), CallError> {
         let Wish { collection_id, partitions, fields, replicas, refresh } = wish;
         if refresh {
+            self.serving.ask(move |state| state.renew(collection_id)).await?;
             self.serving.board.refresh(collection_id);
             return Ok(());
         }
@@ -188,35 +184,6 @@ pub(super) fn replicas(
     row: &store::Collection,
     database: &store::Database,
 ) -> Result<Vec<String>, Rejection> {
-    let is_open = number <= 0 && groups.is_empty();
-    let property = |[own, shared]: [&str; 2]| {
-        let find =
-            |all: &[store::Property], key: &str| all.iter().find(|one| one.key == key).map(|one| one.value.clone());
-        find(&row.properties, own).or_else(|| find(&database.properties, shared)).filter(|_| is_open)
-    };
-    let own_number = Some(number).filter(|number| *number > 0);
-    let number: i32 = own_number.or_else(|| property(REPLICAS)?.parse().ok()).unwrap_or(1).max(1);
-    let mut groups = groups.to_vec();
-    if groups.is_empty() {
-        let listed = property(GROUPS).unwrap_or_default();
-        groups.extend(listed.split(',').map(str::trim).filter(|group| !group.is_empty()).map(str::to_owned));
-    }
-    if groups.is_empty() {
-        groups.push(DEFAULT_GROUP.to_owned());
-    }
-    let count = usize::try_from(number).unwrap_or(usize::MAX);
-    if count > MAX_REPLICAS {
-        let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {number}");
-        return Err(Rejection::invalid(detail));
-    }
-    if groups.len() != 1 && groups.len() != count {
-        return Err(Rejection::invalid(format!(
-            "replica=[{number}] resource group=[{}], resource group num can only be 0, 1 or same as replica number",
-            groups.join(",")
-        )));
-    }
-    if groups.len() > 1 {
-        return Ok(groups);
-    }
-    Ok(groups.into_iter().cycle().take(count).collect())
+    let given = LoadSettings { replicas: number.max(0), groups: groups.to_vec() };
+    if given == LoadSettings::default() { LoadSettings::of(row, database) } else { given }.resolve(&[])
 }

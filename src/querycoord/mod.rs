@@ -3,7 +3,8 @@
 //! - `load`, `release`, `partition`: validate load requests and commit them; `fields`, `room`: their checks;
 //! - `progress`, `shown`, `replicas`, `leaders`: read requests about loaded collections;
 //! - `groups`: resource groups; `nodes`: the operators' calls about query nodes;
-//! - `analyzer`: calls that a query node answers; `balance`: requests to move segments;
+//! - `analyzer`: calls that a query node answers; `balance`: requests to move segments and vchannels;
+//! - `operator`: the API for `roostctl`; `pages`: Milvus' web pages;
 //! - `serving`: the leader's task that controls the query nodes;
 //! - `service`: the calls of Milvus' own processes, by id. The clients' calls, by name, use the same functions.
 //!
@@ -16,6 +17,8 @@ mod groups;
 mod leaders;
 mod load;
 mod nodes;
+mod operator;
+mod pages;
 mod partition;
 mod progress;
 mod release;
@@ -27,12 +30,14 @@ mod shown;
 #[cfg(test)]
 mod tests;
 
+pub use groups::configure_loads;
 pub use progress::{Progress, collection_percent};
-pub use serving::ServingTask;
+pub use serving::{CollectionHealth, ServingTask};
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use prometheus_client::registry::Registry;
 use tonic::service::Routes;
 
 use crate::admin::operations::Operations;
@@ -42,6 +47,7 @@ use crate::cluster::lookup::named_collection;
 use crate::cluster::metastore::Metastore;
 use crate::error::Rejection;
 use crate::pb::query::query_coord_server::QueryCoordServer;
+use crate::pb::serving::serving_server::ServingServer;
 use crate::pb::store;
 use crate::rpc::component::{Component, limited};
 use crate::rpc::handler::CallContext;
@@ -64,6 +70,11 @@ impl QueryCoord {
     /// leader.
     pub fn loaded_segments(&self) -> BTreeSet<i64> {
         self.serving.board.segments()
+    }
+
+    /// Returns the health of loaded collections, and whether all of them were checked yet. Must run on the leader.
+    pub async fn served(&self) -> Result<(BTreeMap<i64, CollectionHealth>, bool), CallError> {
+        self.serving.ask(|state| state.health()).await
     }
 
     /// Reads a collection from one view. Fails if it does not exist.
@@ -106,14 +117,20 @@ impl QueryCoord {
 
 impl Component for QueryCoord {
     fn services(&self) -> &'static [&'static str] {
-        &["milvus.proto.query.QueryCoord"]
+        &["milvus.proto.query.QueryCoord", "roost.serving.v1.Serving"]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {
-        routes.add_service(limited!(QueryCoordServer<_>, self.clone()))
+        routes
+            .add_service(limited!(QueryCoordServer<_>, self.clone()))
+            .add_service(limited!(ServingServer<_>, self.clone()))
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         vec![self.serving.clone()]
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        self.serving.metrics.register(registry);
     }
 }

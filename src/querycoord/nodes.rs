@@ -2,36 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use futures::future::join_all;
-use serde_json::{Value, json};
-use tonic::Request;
-
-use super::serving::{connect, live};
+use super::serving::live;
 use super::{Progress, QueryCoord};
-use crate::admin::operations::check_metric;
 use crate::cluster::call_error::CallError;
 use crate::cluster::metastore::reply;
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::common;
-use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, GetMetricsRequest, GetMetricsResponse};
+use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse};
 use crate::pb::query::{
     CheckBalanceStatusResponse, CheckQueryNodeDistributionRequest, GetQueryNodeDistributionRequest,
     GetQueryNodeDistributionResponse, ListCheckersResponse, ListQueryNodeRequest, ListQueryNodeResponse, NodeInfo,
 };
+use crate::pb::serving::SetBalanceRequest;
 use crate::pb::store::Worker;
 use crate::rpc::handler::CallContext;
 use crate::state::{Command, Reply, View, WorkerCommand, WorkerReply};
-use std::time::Duration;
-
-/// How long a query node may take to return its metrics.
-const QUERY_NODE_METRICS_WAIT: Duration = Duration::from_secs(2);
 
 /// Maximum number of reasons in one answer.
 const REASONS_MAX: usize = 100;
 
 impl QueryCoord {
-    async fn live_nodes<T>(&self, asked: &CallContext<T>) -> Result<Vec<Worker>, CallError> {
+    pub(super) async fn live_nodes<T>(&self, asked: &CallContext<T>) -> Result<Vec<Worker>, CallError> {
         let view = self.metastore.view(&asked.call).await?;
         Ok(live(View::new(view.as_ref()).workers()?).into_values().collect())
     }
@@ -61,9 +53,9 @@ impl QueryCoord {
     fn held_by(&self, node: i64) -> (BTreeSet<String>, BTreeSet<i64>) {
         let (mut channels, mut segments) = (BTreeSet::new(), BTreeSet::new());
         let board = &self.serving.board;
-        for held in board.collections().into_iter().filter_map(|id| board.of(id).remove(&node)) {
-            channels.extend(held.shards.keys().map(ToString::to_string));
-            segments.extend(held.sealed.keys());
+        for held in board.collections().into_iter().map(|id| board.of(id)) {
+            channels.extend(held.channels_on(node));
+            segments.extend(held.segments_on(node));
         }
         (channels, segments)
     }
@@ -101,13 +93,15 @@ impl QueryCoord {
     }
 
     /// Turns balancing on or off. Missing segments are still loaded, and leaving nodes are still emptied.
-    pub(super) async fn set_balancing(&self, is_on: bool) -> Result<(), CallError> {
-        self.serving.board.set_balancing(is_on);
-        Ok(())
+    pub(super) async fn set_balancing<T>(&self, asked: &CallContext<T>, is_on: bool) -> Result<(), CallError> {
+        self.balance(&asked.about(SetBalanceRequest { policy: None, suspended: Some(!is_on) })).await.map(drop)
     }
 
-    pub(super) async fn is_balancing(&self) -> Result<CheckBalanceStatusResponse, CallError> {
-        let is_active = self.serving.board.is_balancing();
+    pub(super) async fn is_balancing<T>(
+        &self,
+        asked: &CallContext<T>,
+    ) -> Result<CheckBalanceStatusResponse, CallError> {
+        let is_active = !self.balance(&asked.about(SetBalanceRequest::default())).await?.suspended;
         Ok(CheckBalanceStatusResponse { status: Some(common::Status::default()), is_active })
     }
 
@@ -157,34 +151,5 @@ impl QueryCoord {
         let reasons = reasons.await?;
         let status = Some(common::Status::default());
         Ok(CheckHealthResponse { status, is_healthy: reasons.is_empty(), reasons, ..Default::default() })
-    }
-
-    /// Returns the metrics of this coordinator and of its query nodes.
-    pub(super) async fn metrics(
-        &self,
-        asked: &CallContext<GetMetricsRequest>,
-    ) -> Result<GetMetricsResponse, CallError> {
-        check_metric(&asked.message.request)?;
-        let cluster = &self.serving.cluster;
-        let described = self.live_nodes(asked).await?.into_iter().map(|worker| async move {
-            let name = format!("querynode{}", worker.id);
-            let failed = |why: String| json!({ "has_error": true, "error_reason": why, "name": name, "id": worker.id });
-            let Some(mut client) = connect(cluster, &worker) else { return failed("invalid address".to_owned()) };
-            let call = client.get_metrics(Request::new(asked.message.clone()));
-            match tokio::time::timeout(QUERY_NODE_METRICS_WAIT, call).await {
-                Ok(Ok(answer)) => serde_json::from_str::<Value>(&answer.into_inner().response)
-                    .unwrap_or_else(|error| failed(error.to_string())),
-                Ok(Err(status)) => failed(status.message().to_owned()),
-                Err(_) => failed("no answer in time".to_owned()),
-            }
-        });
-        let component_name = "querycoord".to_owned();
-        let own = json!({ "has_error": false, "error_reason": "", "name": component_name, "type": "querycoord" });
-        let topology = json!({
-            "cluster": { "self": own, "connected_nodes": join_all(described).await },
-            "connections": { "name": component_name, "connected_components": [] },
-        });
-        let status = Some(common::Status::default());
-        Ok(GetMetricsResponse { status, response: topology.to_string(), component_name })
     }
 }

@@ -105,7 +105,7 @@ impl QueryCoord {
 }
 
 /// Returns how long a call may wait for query nodes.
-fn until(call: &Call, most: Option<Duration>) -> Instant {
+pub(super) fn until(call: &Call, most: Option<Duration>) -> Instant {
     let last = call.deadline.checked_sub(ANSWER_TIME).unwrap_or(call.deadline);
     most.map_or(last, |most| last.min(Instant::now() + most))
 }

@@ -40,11 +40,9 @@ impl QueryCoord {
         let mut list = GetReplicasResponse { status: Some(common::Status::default()), replicas: Vec::new() };
         let Some(load) = view.load(collection_id)? else { return Ok(list) };
         let (served, nodes, groups) = (view.serving(collection_id)?, live(view.workers()?), view.resource_groups()?);
-        for replica in load.replicas {
-            let served = served.replicas.iter().find(|served| served.id == replica.id);
-            let served = served.cloned().unwrap_or_default();
-            let group = groups.get(&replica.resource_group).map(|group| group.nodes.as_slice()).unwrap_or_default();
-            let (workers, streamers) = members(&served, group, &nodes);
+        for replica in &load.replicas {
+            let (workers, streamers) = members(&load, replica, &served, &groups, &nodes);
+            let delegators = served.replicas.iter().filter(|one| one.id == replica.id).flat_map(|one| &one.delegators);
             let shard = |delegator: &store::Delegator| {
                 let leader = nodes.get(&delegator.node)?;
                 Some(ShardReplica {
@@ -57,9 +55,9 @@ impl QueryCoord {
             list.replicas.push(ReplicaInfo {
                 replica_id: replica.id,
                 collection_id,
-                shard_replicas: served.delegators.iter().filter_map(shard).collect(),
+                shard_replicas: delegators.filter_map(shard).collect(),
                 node_ids: workers.iter().chain(&streamers).copied().collect(),
-                resource_group_name: replica.resource_group,
+                resource_group_name: replica.resource_group.clone(),
                 ..ReplicaInfo::default()
             });
         }
@@ -110,11 +108,10 @@ impl QueryCoord {
         named: &[i64],
     ) -> Result<Vec<query::SegmentInfo>, CallError> {
         let board = &self.serving.board;
-        let wanted = board.wanted(collection);
+        let wanted = board.target(collection);
         let mut holders = BTreeMap::<i64, Vec<i64>>::new();
-        for (node, held) in board.of(collection) {
-            let sealed = held.sealed.keys().filter(|id| wanted.contains(id));
-            sealed.for_each(|id| holders.entry(*id).or_default().push(node));
+        for copy in board.of(collection).copies.iter().filter(|copy| wanted.iter().any(|one| one.has(copy.segment))) {
+            holders.entry(copy.segment).or_default().push(copy.node);
         }
         if let Some(missing) = named.iter().find(|id| !holders.contains_key(id)) {
             return Err(Rejection::SegmentNotLoaded { segment: *missing }.into());
@@ -151,11 +148,24 @@ impl QueryCoord {
     }
 }
 
-/// Returns a replica's live nodes: those that hold segments, and possible delegators. The former are all nodes of its
-/// group, unless the replica shares the group.
-fn members(served: &store::ServingReplica, group: &[i64], nodes: &BTreeMap<i64, Worker>) -> (Vec<i64>, Vec<i64>) {
-    let workers = if served.nodes.is_empty() { group } else { served.nodes.as_slice() };
-    let streams = |id: &i64| served.streaming_nodes.is_empty() || served.streaming_nodes.contains(id);
-    let embedded = nodes.iter().filter(|(id, worker)| worker.is_embedded() && streams(id)).map(|(id, _)| *id);
-    (workers.iter().copied().filter(|id| nodes.contains_key(id)).collect(), embedded.collect())
+/// Returns a replica's live nodes: those that hold segments, and possible delegators. A single replica has all nodes of
+/// its group, and no recorded ones.
+pub(super) fn members(
+    load: &store::Load,
+    replica: &store::Replica,
+    served: &store::Serving,
+    groups: &BTreeMap<String, store::ResourceGroup>,
+    nodes: &BTreeMap<i64, Worker>,
+) -> (Vec<i64>, Vec<i64>) {
+    let (mut workers, mut streamers) = match served.replicas.iter().find(|served| served.id == replica.id) {
+        _ if load.replicas.len() == 1 => {
+            let group = groups.get(&replica.resource_group).map(|group| group.nodes.clone());
+            (group.unwrap_or_default(), nodes.keys().copied().collect())
+        }
+        Some(served) => (served.nodes.clone(), served.streaming_nodes.clone()),
+        None => (Vec::new(), Vec::new()),
+    };
+    workers.retain(|id| nodes.contains_key(id));
+    streamers.retain(|id| nodes.get(id).is_some_and(Worker::is_embedded));
+    (workers, streamers)
 }

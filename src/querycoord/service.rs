@@ -27,10 +27,9 @@ impl query::query_coord_server::QueryCoord for QueryCoord {
             |this, asked| this.partition_states(asked);
         get_load_segment_info(query::GetSegmentInfoRequest) -> query::GetSegmentInfoResponse =
             |this, asked| this.load_segment_info(asked);
-        // Roost places segments automatically. Operators suspend a node to empty it.
         load_balance(query::LoadBalanceRequest) -> common::Status = |this, asked| this.load_balance_by_id(asked);
-        transfer_segment(query::TransferSegmentRequest) -> common::Status = |_, _| by_itself("TransferSegment");
-        transfer_channel(query::TransferChannelRequest) -> common::Status = |_, _| by_itself("TransferChannel");
+        transfer_segment(query::TransferSegmentRequest) -> common::Status = |this, asked| this.move_segments(asked);
+        transfer_channel(query::TransferChannelRequest) -> common::Status = |this, asked| this.move_channels(asked);
         show_configurations(internal::ShowConfigurationsRequest) -> internal::ShowConfigurationsResponse =
             |this, asked| this.operations.configurations(asked);
         get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse = |this, asked| this.metrics(asked);
@@ -55,16 +54,16 @@ impl query::query_coord_server::QueryCoord for QueryCoord {
         list_loaded_segments(query::ListLoadedSegmentsRequest) -> query::ListLoadedSegmentsResponse =
             |this, _| this.list_loaded_segments();
         list_checkers(query::ListCheckersRequest) -> query::ListCheckersResponse = |this, _| this.checkers();
-        activate_checker(query::ActivateCheckerRequest) -> common::Status = |_, _| by_itself("ActivateChecker");
-        deactivate_checker(query::DeactivateCheckerRequest) -> common::Status = |_, _| by_itself("DeactivateChecker");
+        activate_checker(query::ActivateCheckerRequest) -> common::Status = |_, _| no_checkers();
+        deactivate_checker(query::DeactivateCheckerRequest) -> common::Status = |_, _| no_checkers();
         list_query_node(query::ListQueryNodeRequest) -> query::ListQueryNodeResponse =
             |this, asked| this.list_nodes(asked);
         get_query_node_distribution(query::GetQueryNodeDistributionRequest) -> query::GetQueryNodeDistributionResponse =
             |this, asked| this.node_distribution(asked);
-        suspend_balance(query::SuspendBalanceRequest) -> common::Status = |this, _| this.set_balancing(false);
-        resume_balance(query::ResumeBalanceRequest) -> common::Status = |this, _| this.set_balancing(true);
+        suspend_balance(query::SuspendBalanceRequest) -> common::Status = |this, asked| this.set_balancing(asked, false);
+        resume_balance(query::ResumeBalanceRequest) -> common::Status = |this, asked| this.set_balancing(asked, true);
         check_balance_status(query::CheckBalanceStatusRequest) -> query::CheckBalanceStatusResponse =
-            |this, _| this.is_balancing();
+            |this, asked| this.is_balancing(asked);
         suspend_node(query::SuspendNodeRequest) -> common::Status =
             |this, asked| this.suspend(asked, asked.message.node_id, true);
         resume_node(query::ResumeNodeRequest) -> common::Status =
@@ -79,8 +78,7 @@ impl query::query_coord_server::QueryCoord for QueryCoord {
     }
 }
 
-/// Rejects calls that move single segments or channels.
-pub(super) async fn by_itself(method: &str) -> Result<(), CallError> {
-    let detail = format!("{method}: Roost spreads segments and channels by itself; SuspendNode empties a query node");
+async fn no_checkers() -> Result<(), CallError> {
+    let detail = "Roost has no checkers to switch; SuspendBalance stops the moves for balance".to_owned();
     Err(Rejection::Unimplemented { detail }.into())
 }

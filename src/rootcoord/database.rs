@@ -10,9 +10,10 @@ use crate::pb::common::{self, KeyValuePair};
 use crate::pb::internal::{BackupEzkRequest, BackupEzkResponse};
 use crate::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse};
 use crate::pb::store;
+use crate::querycoord::configure_loads;
 use crate::rpc::handler::CallContext;
 use crate::schema;
-use crate::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, Reply, View};
+use crate::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply, View};
 
 impl Catalog {
     /// Must run on the leader. The name must not exist.
@@ -41,7 +42,7 @@ impl Catalog {
         }
     }
 
-    /// Must run on the leader. Sets or deletes properties of a database.
+    /// Must run on the leader. Sets or deletes properties of a database. Loaded collections follow new settings.
     pub async fn alter_database(
         &self,
         call: &Call,
@@ -53,14 +54,28 @@ impl Catalog {
             return Err(Rejection::invalid("alter database failed, database name does not exists").into());
         }
         let set = schema::altered_database_properties(set, delete)?;
+        let changes_loads = LoadSettings::are_in(&set);
         let command = Command::AlterDatabase(AlterDatabase { name: name.to_owned(), set, delete: delete.to_vec() });
-        let altered = self.metastore.propose(call, command, reply!(Reply::DatabaseAltered { .. } => ())).await;
-        altered.map_err(|error| {
+        let altered = self
+            .metastore
+            .propose(call, command, reply!(Reply::DatabaseAltered { database_id, .. } => database_id))
+            .await;
+        let database_id = altered.map_err(|error| {
             error.map(|refusal| match refusal {
                 Rejection::DatabaseNotFound { .. } => refusal.within("failed to get database by name"),
                 other => other,
             })
-        })
+        })?;
+        if !changes_loads {
+            return Ok(());
+        }
+        let ids =
+            self.metastore.list(call, move |view| Ok(view.collection_ids(database_id, None, usize::MAX)?)).await?;
+        match configure_loads(&self.metastore, call, ids, None).await {
+            // Until the last member is upgraded, properties apply only to later loads.
+            Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
+            done => done,
+        }
     }
 
     /// Returns all databases, ordered by name.

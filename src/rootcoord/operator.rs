@@ -87,6 +87,7 @@ impl CatalogService {
         let (revision, load_percent) = (row.revision(), collection_percent(&view, row.id)?);
         let indexes = view.indexes(row.id)?.into_iter().map(|index| index.name).collect();
         Ok(InspectCollectionResponse {
+            created_by: row.created_by.clone(),
             status: Some(common::Status::default()),
             description: Some(describe::collection(&view, row, &database)?),
             revision,

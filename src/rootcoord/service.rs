@@ -8,9 +8,11 @@ use tonic::{Request, Response, Status};
 use super::{Catalog, Listing, Which, allocate_after};
 use crate::access::{Accounts, PolicyCache, Visibility};
 use crate::admin::operations::Operations;
+use crate::admin::pages::PageRequest;
 use crate::admin::readiness::Health;
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::tso::Oracle;
+use crate::datacoord::DataCoord;
 use crate::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,
@@ -41,6 +43,7 @@ use crate::pb::rootcoord::{
 };
 use crate::pb::{common, store};
 use crate::proxies::{ProxyStatuses, QuotaReports};
+use crate::querycoord::QueryCoord;
 use crate::rpc::handler::{CallContext, handlers};
 
 #[derive(Clone)]
@@ -53,6 +56,8 @@ pub struct RootCoordService {
     pub quota: Arc<QuotaReports>,
     pub operations: Arc<Operations>,
     pub proxies: Arc<ProxyStatuses>,
+    pub datacoord: DataCoord,
+    pub querycoord: QueryCoord,
 }
 
 /// Deprecated: DataCoord manages segments, and Milvus also returns an empty list.
@@ -61,6 +66,15 @@ async fn no_segments() -> Result<ShowSegmentsResponse, CallError> {
 }
 
 impl RootCoordService {
+    /// Proxies send the requests for all coordinators here.
+    async fn metrics(&self, asked: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
+        match PageRequest::parse(&asked.message.request)?.role.as_str() {
+            "datacoord" => self.datacoord.metrics(asked).await,
+            "querycoord" => self.querycoord.metrics(asked).await,
+            _ => self.operations.coordinator_metrics(asked).await,
+        }
+    }
+
     /// Returns without waiting for the proxies.
     async fn invalidate(&self, asked: &CallContext<InvalidateCollMetaCacheRequest>) -> Result<(), CallError> {
         Ok(self.proxies.invalidate(asked.message.clone())?)
@@ -149,7 +163,7 @@ impl RootCoord for RootCoordService {
     handlers! {
         show_configurations(ShowConfigurationsRequest) -> ShowConfigurationsResponse =
             |this, asked| this.operations.configurations(asked);
-        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, asked| this.operations.coordinator_metrics(asked);
+        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, asked| this.metrics(asked);
         get_time_tick_channel(GetTimeTickChannelRequest) -> StringResponse =
             |this, _| this.operations.time_tick_channel();
         get_statistics_channel(GetStatisticsChannelRequest) -> StringResponse =

@@ -4,13 +4,12 @@ use crate::error::Rejection;
 use crate::limits::Limits;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::state::SKIP_LOAD;
 
 use super::normal::{DYNAMIC_FIELD, NAMESPACE_FIELD, ROW_ID_FIELD, TIMESTAMP_FIELD};
 use super::{names, params, properties, types};
 
 const WARMUP: &str = "warmup";
-/// A field with this switch is not loaded into memory.
-const SKIP_LOAD: &str = "field.skipLoad";
 
 /// Checks the number of fields and of vector fields. A struct field counts as one, plus one for each member.
 pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result<(), Rejection> {
@@ -55,7 +54,7 @@ pub(super) fn no_system_names(schema: &CollectionSchema) -> Result<(), Rejection
 }
 
 /// Whether the field is skipped when its collection is loaded without a list of fields.
-pub fn skips_loading(field: &FieldSchema) -> bool {
+fn skips_loading(field: &FieldSchema) -> bool {
     params::is_on(field, SKIP_LOAD)
 }
 

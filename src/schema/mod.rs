@@ -38,7 +38,6 @@ pub use alterations::{
 pub use database::{
     altered_database_properties, check_database_alteration, database_without_replication, new_database_properties,
 };
-pub use fields::skips_loading;
 pub use names::{alias_name, collection_name, database_name, index_name, not_too_many, partition_name};
 pub use normal::{client_schema, is_users_own};
 pub use params::switch;

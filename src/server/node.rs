@@ -23,6 +23,7 @@ use crate::datacoord::{DataCoord, WorkTask};
 use crate::dataplane::{DataPlane, Proxies};
 use crate::etcd::HistoryTask;
 use crate::gateway::Gateway;
+use crate::monitor::Monitor;
 use crate::nodes::proxy::SessionFolder;
 use crate::nodes::{AddresseeLayer, SessionService, SessionTask, WorkerGauges, WorkerHub};
 use crate::pb::admin::admin_server::AdminServer;
@@ -102,6 +103,7 @@ pub struct Node {
     /// Ends the calls of clients: streams at once, and others once they are answered.
     pub(super) stop_calls: Trigger,
     pub(super) calls_stop: Shutdown,
+    monitor: Monitor,
     proposer: Arc<Proposer>,
     lessor: Arc<Lessor>,
     history: Arc<HistoryTask>,
@@ -140,8 +142,14 @@ impl Node {
         let (cluster, quota) = (etcd.names.cluster.clone(), access.quota.clone());
         let works =
             WorkTask::new(replica.clone(), proposer.clone(), cluster, storage.clone(), quota, config.compaction);
-        let serving =
-            ServingTask::new(replica.clone(), proposer.clone(), &etcd.root_path, &etcd.names.cluster, storage.root());
+        let serving = ServingTask::new(
+            replica.clone(),
+            proposer.clone(),
+            &etcd.root_path,
+            &etcd.names.cluster,
+            storage.root(),
+            config.query.balancer,
+        );
         let operations = Operations::new(replica.clone());
         let querycoord = QueryCoord::new(metastore.clone(), serving, operations.clone());
         let node_loads = Arc::<NodeLoads>::default();
@@ -232,9 +240,27 @@ impl Node {
             etcd.register(&metrics, lessor.clone());
         }
         let replication = broadcast.replication.clone();
-        let datacoord = DataCoord::new(metastore, broadcast.writer(), operations.clone(), storage, works);
-        let components: Vec<Arc<dyn Component>> =
-            vec![Arc::new(streaming), Arc::new(broadcast), Arc::new(datacoord.clone()), Arc::new(querycoord.clone())];
+        let datacoord = DataCoord::new(metastore.clone(), broadcast.writer(), operations.clone(), storage, works);
+        let rootcoord = RootCoordService {
+            catalog: catalog.clone(),
+            accounts: accounts.clone(),
+            policy: policy.clone(),
+            oracle: oracle.clone(),
+            health: health.clone(),
+            quota: quota_reports,
+            operations: operations.clone(),
+            proxies: board,
+            datacoord: datacoord.clone(),
+            querycoord: querycoord.clone(),
+        };
+        let monitor = Monitor::new(replica.clone(), metastore, rootcoord.clone());
+        let components: Vec<Arc<dyn Component>> = vec![
+            Arc::new(streaming),
+            Arc::new(broadcast),
+            Arc::new(datacoord.clone()),
+            Arc::new(querycoord.clone()),
+            Arc::new(monitor.clone()),
+        ];
         metrics.register(|registry| components.iter().for_each(|component| component.register(registry)));
         Ok(Node {
             gateway: Gateway {
@@ -245,20 +271,12 @@ impl Node {
                 policy: policy.clone(),
                 oracle: oracle.clone(),
                 health: health.clone(),
-                operations: operations.clone(),
+                operations,
                 replication,
             },
-            changes: CatalogService { catalog: catalog.clone() },
-            rootcoord: RootCoordService {
-                catalog,
-                accounts: accounts.clone(),
-                policy: policy.clone(),
-                oracle: oracle.clone(),
-                health: health.clone(),
-                quota: quota_reports,
-                operations,
-                proxies: board,
-            },
+            changes: CatalogService { catalog },
+            rootcoord,
+            monitor,
             timestamps: TimestampService::new(oracle.clone()),
             grants: GrantService {
                 accounts,
@@ -303,6 +321,7 @@ impl Node {
         if let Some(etcd) = &mut self.etcd {
             etcd.operate(node.clone(), others.clone(), self.peers.clone());
         }
+        self.monitor.admin.get_or_init(|| AdminService::new(node.clone(), others.clone()));
         self.admin = Some(AdminService::new(node, others).into_server());
         self
     }

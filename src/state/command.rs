@@ -75,6 +75,7 @@ impl Command {
             | Command::Index(_)
             | Command::Load(_) => 4,
             Command::Access(AccessCommand::Sweep) => 7,
+            Command::Access(AccessCommand::LimitCollections { .. }) => 9,
             Command::Access(_) => 4,
             Command::Worker(_) | Command::Conditional(_) => 6,
             Command::PChannel(command) => command.min_apply_version(),
@@ -90,7 +91,7 @@ impl Command {
     /// Whether the command states facts, so that executing it again changes nothing. Its reply is not stored for copies
     /// of the request, and one request may propose several such commands.
     pub fn is_repeatable(&self) -> bool {
-        matches!(self, Command::Segment(_))
+        matches!(self, Command::Segment(_) | Command::Serving(ServingCommand::ConfigureLoads { .. }))
     }
 
     /// Whether the command changes data that replicas of this cluster also have: the catalogue and access.

@@ -18,6 +18,9 @@ pub struct CommandContext<'s, 't> {
     pub index: u64,
     /// The apply version that all members agreed on. Commands whose meaning changed check it.
     pub apply_version: u32,
+    /// The caller's user name and address.
+    pub principal: &'s str,
+    pub source: &'s str,
     pub events: &'s mut Vec<Event>,
 }
 

@@ -146,7 +146,7 @@ pub enum Event {
     },
     /// Garbage collection was paused, resumed or run, or an operator asks for a run.
     GarbageChanged,
-    /// The target of the collection's query nodes changed. Id 0 means the resource groups.
+    /// The target of the collection's query nodes changed. Id 0 means the resource groups or the balance.
     ServingChanged {
         collection_id: i64,
     },

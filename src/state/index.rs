@@ -143,6 +143,7 @@ impl CreateIndex {
         INDEXES.put(ctx.txn, &(collection.id, index_id), &store::Index { id: index_id, ..wanted });
         build::index_created(ctx, &collection, index_id)?;
         ctx.events.push(Event::IndexCreated { collection_id: collection.id, index_id });
+        super::load::preload(ctx, &collection)?;
         Ok(IndexReply::Created { index_id, existed: false })
     }
 

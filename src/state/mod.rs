@@ -19,6 +19,8 @@
 //! | 0x02 | id counter            |                             | `IdCounter`      |
 //! | 0x03 | tso bound             |                             | `TsoBound`       |
 //! | 0x04 | totals                |                             | `Totals`         |
+//! | 0x05 | journal head          |                             | `JournalHead`    |
+//! | 0x06 | event                 | id u64                      | `monitor.Event`  |
 //! | 0x10 | session               | node u64                    | `Session`        |
 //! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
 //! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
@@ -32,6 +34,7 @@
 //! | 0x33 | alias                 | database i64, name          | `Reference`      |
 //! | 0x34 | collection's alias    | collection i64, name        | `Present`        |
 //! | 0x35 | dropping collection   | database, collection i64    | `Present`        |
+//! | 0x36 | user use              | name                        | `UserUse`        |
 //! | 0x40 | partition             | collection, partition i64   | `Partition`      |
 //! | 0x41 | partition name        | collection i64, name        | `Reference`      |
 //! | 0x50 | channel use           | pchannel number u16         | `ChannelUse`     |
@@ -44,6 +47,7 @@
 //! | 0x90 | load                  | collection i64              | `Load`           |
 //! | 0x91 | serving               | collection i64              | `Serving`        |
 //! | 0x92 | resource group        | name                        | `ResourceGroup`  |
+//! | 0x93 | balance               |                             | `Balance`        |
 //! | 0x70 | user                  | name                        | `User`           |
 //! | 0x71 | role                  | name                        | `Role`           |
 //! | 0x72 | user's role           | user n, role                | `Present`        |
@@ -140,6 +144,7 @@ pub mod garbage;
 pub mod id;
 pub mod import;
 mod index;
+pub mod journal;
 pub mod keyspace;
 pub mod limits;
 mod load;
@@ -190,7 +195,10 @@ pub use garbage::{GarbageCommand, GarbageReply};
 pub use import::{ImportCommand, ImportReply};
 pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
 pub use limits::Limits;
-pub use load::{LoadCollection, LoadCommand, LoadPartitions, LoadReply, ReleaseCollection, ReleasePartitions};
+pub use load::{
+    LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, ReleaseCollection, ReleasePartitions,
+    SKIP_LOAD, usual_fields,
+};
 pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
 pub use property::{Properties, pairs, switch};
 pub use reply::Reply;
@@ -238,7 +246,7 @@ impl Machine for Roost {
             Some(Admission::Refused(reply)) => return encoded(&reply),
         };
         let mut clock = clock::advance(txn, entry.at_ms)?;
-        let reply = execute(&entry.command, clock.now_ms, context, txn, events)?;
+        let reply = execute(&entry, clock.now_ms, context, txn, events)?;
         let bytes = encoded(&reply)?;
         if let Some(open) = open {
             match reply.for_copies(&bytes) {
@@ -280,7 +288,7 @@ impl Machine for Roost {
 
 /// Executes one command. A rejected command leaves neither rows nor events.
 fn execute(
-    command: &Command,
+    entry: &Entry,
     now_ms: u64,
     context: &ApplyContext,
     txn: &mut Txn<'_>,
@@ -288,7 +296,8 @@ fn execute(
 ) -> io::Result<Reply> {
     let (mark, before) = (txn.mark(), events.len());
     let (index, apply_version) = (context.index, context.apply_version);
-    let mut ctx = CommandContext { txn, now_ms, index, apply_version, events };
+    let Entry { command, principal, source, .. } = entry;
+    let mut ctx = CommandContext { txn, now_ms, index, apply_version, principal, source, events };
     let may = match command.is_replicated() {
         true => broadcast::check_may_change(&ctx),
         false => Ok(()),
@@ -299,6 +308,12 @@ fn execute(
     let reply = ctx.resolve(mark, outcome)?;
     if matches!(reply, Reply::Rejected(_)) {
         events.truncate(before);
+        return Ok(reply);
+    }
+    journal::follow(&mut ctx, before)?;
+    // Every leader begins with this command.
+    if matches!(command, Command::ExtendTso(_)) {
+        journal::led(&mut ctx, context.leader, context.term)?;
     }
     Ok(reply)
 }

@@ -10,7 +10,7 @@ use super::context::{CommandContext, Outcome};
 use super::event::Event;
 use super::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use super::reply::Reply;
-use super::{collection, name};
+use super::{collection, load, name};
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
@@ -62,6 +62,7 @@ impl AlterCollectionProperties {
                 collection_id: row.id,
                 name: row.name,
             });
+            load::follow(ctx, row.id, &self.set)?;
         }
         Ok(Reply::CollectionAltered { collection_id: row.id, changed })
     }

@@ -3,12 +3,15 @@
 use super::access::GrantKey;
 use super::broadcast::LockName;
 use super::table::{Name, Table};
-use crate::pb::store;
+use crate::pb::{monitor, store};
 
 pub const CLOCK: Table<(), store::Clock> = Table::new(0x01, "clock");
 pub const ID_COUNTER: Table<(), store::IdCounter> = Table::new(0x02, "id counter");
 pub const TSO_BOUND: Table<(), store::TsoBound> = Table::new(0x03, "tso bound");
 pub const TOTALS: Table<(), store::Totals> = Table::new(0x04, "totals");
+pub const JOURNAL_HEAD: Table<(), store::JournalHead> = Table::new(0x05, "journal head");
+/// Keyed by id.
+pub const JOURNAL: Table<u64, monitor::Event> = Table::new(0x06, "event");
 
 /// Keyed by node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");
@@ -35,6 +38,8 @@ pub const COLLECTION_NAMES: Table<(i64, String), store::Reference> = Table::new(
 pub const DATABASE_COLLECTIONS: Table<(i64, i64), store::Present> = Table::new(0x32, "database's collection");
 /// Keyed by database id, collection id.
 pub const DROPPING: Table<(i64, i64), store::Present> = Table::new(0x35, "dropping collection");
+/// Keyed by the name of the user who created the collections.
+pub const USER_USE: Table<String, store::UserUse> = Table::new(0x36, "user use");
 
 /// Keyed by database id, name. Rows refer to the collection.
 pub const ALIASES: Table<(i64, String), store::Reference> = Table::new(0x33, "alias");
@@ -59,6 +64,7 @@ pub const LOADS: Table<i64, store::Load> = Table::new(0x90, "load");
 /// Keyed by collection id.
 pub const SERVINGS: Table<i64, store::Serving> = Table::new(0x91, "serving");
 pub const RESOURCE_GROUPS: Table<String, store::ResourceGroup> = Table::new(0x92, "resource group");
+pub const BALANCE: Table<(), store::Balance> = Table::new(0x93, "balance");
 
 /// Keyed by id.
 pub const SEGMENTS: Table<i64, store::Segment> = Table::new(0xd0, "segment");

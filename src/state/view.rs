@@ -8,10 +8,11 @@ use roost_raft::kv::Read;
 use super::access::AccessView;
 use super::broadcast::BroadcastView;
 use super::build::BuildView;
+use super::import::ImportView;
 use super::segment::SegmentView;
 use super::tables::{
-    ALIASES, COLLECTION_LINES, COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES, DATABASE_USE,
-    DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
+    ALIASES, BALANCE, COLLECTION_LINES, COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES,
+    DATABASE_USE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
 };
 use super::worker::{self, WorkerChanges};
 use super::{
@@ -49,6 +50,11 @@ impl<'a> View<'a> {
     /// Returns the queries about the work of data nodes on segments.
     pub fn builds(&self) -> BuildView<'a> {
         BuildView::new(self.read)
+    }
+
+    /// Returns the queries about bulk imports.
+    pub fn imports(&self) -> ImportView<'a> {
+        ImportView::new(self.read)
     }
 
     /// Finds a database by name. An empty name means the default database.
@@ -188,6 +194,11 @@ impl<'a> View<'a> {
     /// Returns what query nodes serve of a loaded collection. All fields are zero until the first report.
     pub fn serving(&self, collection_id: i64) -> io::Result<store::Serving> {
         SERVINGS.get_or_default(self.read, &collection_id)
+    }
+
+    /// Returns the operators' choices for the balance of query nodes.
+    pub fn balance(&self) -> io::Result<store::Balance> {
+        BALANCE.get_or_default(self.read, &())
     }
 
     /// Returns the resource groups with their query nodes. The default group always exists.

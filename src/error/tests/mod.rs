@@ -275,6 +275,9 @@ fn table() -> Vec<Row> {
         row(R::ChannelLack { channel: text("c") }, 501, "channel lacks[channel=c]")
             .older(MetaFailed)
             .grpc(FailedPrecondition),
+        row(R::NodeNotAvailable { node: 9 }, 905, "node not available[node=9]")
+            .older(NoReplicaAvailable)
+            .grpc(FailedPrecondition),
         row(R::SegmentLack { segment: 9 }, 602, "segment lacks[segment=9]").grpc(FailedPrecondition),
         row(R::Denied { reason: d() }, 9, "quota exceeded[reason=why]").older(ForceDeny).grpc(ResourceExhausted),
         row(R::Unexpected { detail: d() }, 65535, "why").grpc(FailedPrecondition),

@@ -86,6 +86,7 @@ const STORED: &[&str] = &[
     "NotImplemented",
     "ImportInvalid",
     "ImportLimit",
+    "NodeNotAvailable",
 ];
 
 #[test]

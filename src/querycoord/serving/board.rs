@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
-use super::held::Held;
+use super::held::{Distribution, Held};
+use super::target::Target;
 
 /// Maximum number of collections whose load errors are kept.
 const SERVING_TROUBLES: usize = 1024;
@@ -17,36 +18,31 @@ const SERVING_TROUBLES: usize = 1024;
 pub struct ServingStatus {
     picture: Mutex<ServingSnapshot>,
     changes: watch::Sender<u64>,
-    bell: Notify,
 }
 
 #[derive(Default)]
 struct ServingSnapshot {
-    /// By collection, then by node.
-    held: BTreeMap<i64, BTreeMap<i64, Arc<Held>>>,
+    /// By collection.
+    held: BTreeMap<i64, Arc<Distribution>>,
     /// Collections whose query nodes do not match their target yet.
     unsettled: BTreeSet<i64>,
     /// Why a collection could not be loaded.
     troubles: BTreeMap<i64, String>,
     /// Collections for which a caller waits until all new data is loaded.
     refreshed: BTreeSet<i64>,
-    /// The segments of the newest targets.
-    wanted: BTreeMap<i64, Arc<BTreeSet<i64>>>,
-    /// Collections that the task must check again.
-    asked: BTreeSet<i64>,
-    /// Whether balancing is turned off.
-    is_still: bool,
+    /// The newest targets.
+    targets: BTreeMap<i64, Arc<Target>>,
 }
 
 impl Default for ServingStatus {
     fn default() -> Self {
-        ServingStatus { picture: Mutex::default(), changes: watch::Sender::new(0), bell: Notify::new() }
+        ServingStatus { picture: Mutex::default(), changes: watch::Sender::new(0) }
     }
 }
 
 impl ServingStatus {
-    /// Returns the data of a collection on each node.
-    pub fn of(&self, collection: i64) -> BTreeMap<i64, Arc<Held>> {
+    /// Returns the data of a collection on all nodes.
+    pub fn of(&self, collection: i64) -> Arc<Distribution> {
         self.picture.lock().held.get(&collection).cloned().unwrap_or_default()
     }
 
@@ -55,32 +51,14 @@ impl ServingStatus {
         self.picture.lock().held.keys().copied().collect()
     }
 
-    /// Replaces the data of a node. Returns the collections whose data has changed.
-    pub fn update_node(&self, node: i64, mut held: BTreeMap<i64, Held>) -> Vec<i64> {
-        let mut changed = Vec::new();
-        {
-            let mut picture = self.picture.lock();
-            for (collection, nodes) in &mut picture.held {
-                let new = held.remove(collection);
-                if nodes.get(&node).map(|old| &**old) == new.as_ref() {
-                    continue;
-                }
-                changed.push(*collection);
-                match new {
-                    Some(new) => nodes.insert(node, Arc::new(new)),
-                    None => nodes.remove(&node),
-                };
-            }
-            for (collection, new) in held {
-                changed.push(collection);
-                picture.held.entry(collection).or_default().insert(node, Arc::new(new));
-            }
-            picture.held.retain(|_, nodes| !nodes.is_empty());
+    /// Replaces a node's data of one collection.
+    pub fn update(&self, collection: i64, node: i64, held: Held) {
+        let mut picture = self.picture.lock();
+        let all = Arc::make_mut(picture.held.entry(collection).or_default());
+        all.replace(node, held);
+        if all.is_empty() {
+            picture.held.remove(&collection);
         }
-        if !changed.is_empty() {
-            self.notify();
-        }
-        changed
     }
 
     pub fn set_settled(&self, collection: i64, settled: bool) {
@@ -93,17 +71,17 @@ impl ServingStatus {
         }
     }
 
-    pub fn set_wanted(&self, collection: i64, segments: Option<BTreeSet<i64>>) {
+    pub fn set_target(&self, collection: i64, target: Option<Arc<Target>>) {
         let mut picture = self.picture.lock();
-        match segments {
-            Some(segments) => picture.wanted.insert(collection, Arc::new(segments)),
-            None => picture.wanted.remove(&collection),
+        match target {
+            Some(target) => picture.targets.insert(collection, target),
+            None => picture.targets.remove(&collection),
         };
     }
 
-    /// Returns the segments of the collection's newest target.
-    pub fn wanted(&self, collection: i64) -> Arc<BTreeSet<i64>> {
-        self.picture.lock().wanted.get(&collection).cloned().unwrap_or_default()
+    /// Returns the collection's newest target.
+    pub fn target(&self, collection: i64) -> Option<Arc<Target>> {
+        self.picture.lock().targets.get(&collection).cloned()
     }
 
     /// Whether the collection needs no changes, according to the last check.
@@ -111,35 +89,9 @@ impl ServingStatus {
         !self.picture.lock().unsettled.contains(&collection)
     }
 
-    /// Starts a refresh: a caller waits until all data that exists now is loaded.
+    /// Records that a caller waits until the collection is settled again.
     pub fn refresh(&self, collection: i64) {
-        {
-            let mut picture = self.picture.lock();
-            picture.refreshed.insert(collection);
-            picture.unsettled.insert(collection);
-            picture.asked.insert(collection);
-        }
-        self.bell.notify_one();
-    }
-
-    /// Waits for collections that must be checked again, and returns them. Only the leader's task may call this.
-    pub async fn asked(&self) -> BTreeSet<i64> {
-        loop {
-            let asked = std::mem::take(&mut self.picture.lock().asked);
-            if !asked.is_empty() {
-                return asked;
-            }
-            self.bell.notified().await;
-        }
-    }
-
-    /// Turns balancing of segments and vchannels on or off. The setting is lost with the leader, as in Milvus.
-    pub fn set_balancing(&self, is_on: bool) {
-        self.picture.lock().is_still = !is_on;
-    }
-
-    pub fn is_balancing(&self) -> bool {
-        !self.picture.lock().is_still
+        self.picture.lock().refreshed.insert(collection);
     }
 
     /// Whether the last refresh of the collection is complete.
@@ -169,11 +121,12 @@ impl ServingStatus {
 
     /// Returns the segments whose files query nodes need: loaded ones, and those that are to be loaded.
     pub fn segments(&self) -> BTreeSet<i64> {
-        let picture = self.picture.lock();
-        let held = picture.held.values().flat_map(BTreeMap::values);
-        let mut all: BTreeSet<i64> = held.flat_map(|held| held.sealed.keys()).copied().collect();
-        picture.wanted.values().for_each(|wanted| all.extend(wanted.iter()));
-        all
+        let (held, targets) = {
+            let picture = self.picture.lock();
+            (picture.held.clone(), picture.targets.clone())
+        };
+        let wanted = targets.values().flat_map(|target| target.channels.values()).flat_map(|one| one.sealed.keys());
+        held.values().flat_map(|held| &held.copies).map(|copy| copy.segment).chain(wanted.copied()).collect()
     }
 
     pub fn clear(&self) {

@@ -1,13 +1,15 @@
-//! The data that query nodes report, by collection.
+//! The data that query nodes have of one collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::pb::data::SegmentLevel;
-use crate::pb::query::{GetDataDistributionResponse, LeaderView, SegmentVersionInfo};
+use smallvec::SmallVec;
 
-/// The data of one collection on one node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The build ids of a segment's indexes.
+pub type Builds = SmallVec<[i64; 2]>;
+
+/// The data on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Held {
     /// Sealed segments by id.
     pub sealed: BTreeMap<i64, Sealed>,
@@ -15,15 +17,15 @@ pub struct Held {
     pub shards: BTreeMap<Arc<str>, Shard>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sealed {
     pub channel: Arc<str>,
-    /// Index id and build id of each index that was loaded with the segment.
-    pub indexes: BTreeMap<i64, i64>,
+    /// The indexes that were loaded with the segment.
+    pub builds: Builds,
 }
 
 /// A vchannel as its delegator reports it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Shard {
     /// Increases with each watch order: of two delegators the newer one leads.
     pub version: i64,
@@ -37,50 +39,70 @@ pub struct Shard {
     pub growing: BTreeSet<i64>,
 }
 
-/// Converts a node's report. Returns the data by collection, and the greatest version in it, which later orders must
-/// exceed.
-pub fn read(answer: GetDataDistributionResponse) -> (BTreeMap<i64, Held>, i64) {
-    let mut held = BTreeMap::<i64, Held>::new();
-    let mut names = BTreeSet::<Arc<str>>::new();
-    let mut name = |text: String| match names.get(text.as_str()) {
-        Some(known) => known.clone(),
-        None => {
-            let new: Arc<str> = text.into();
-            names.insert(new.clone());
-            new
-        }
-    };
-    let mut greatest = 0;
-    for segment in answer.segments {
-        let SegmentVersionInfo { id, collection, channel, version, index_info, level, .. } = segment;
-        greatest = greatest.max(version);
-        // Level 0 segments contain deletes and belong to their channel.
-        if level != i32::from(SegmentLevel::L0) {
-            let indexes = index_info.into_iter().map(|(id, info)| (id, info.build_id)).collect();
-            let sealed = Sealed { channel: name(channel), indexes };
-            held.entry(collection).or_default().sealed.insert(id, sealed);
-        }
+/// The data on all nodes. The lists are flat, because a node has only a few segments of most collections.
+#[derive(Clone, Debug, Default)]
+pub struct Distribution {
+    /// Sorted by segment and node.
+    pub copies: Vec<SegmentCopy>,
+    pub delegators: Vec<Delegator>,
+    /// The names that the copies share.
+    channels: Vec<Arc<str>>,
+}
+
+/// A sealed segment on one node.
+#[derive(Clone, Debug)]
+pub struct SegmentCopy {
+    pub segment: i64,
+    pub node: i64,
+    pub channel: Arc<str>,
+    pub builds: Builds,
+}
+
+#[derive(Clone, Debug)]
+pub struct Delegator {
+    pub node: i64,
+    pub channel: Arc<str>,
+    pub shard: Shard,
+}
+
+impl Distribution {
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty() && self.delegators.is_empty()
     }
-    for view in answer.leader_views {
-        let LeaderView { collection, channel, segment_dist, growing_segments, target_version, status, .. } = view;
-        let status = status.unwrap_or_default();
-        greatest = segment_dist.values().map(|place| place.version).fold(greatest.max(target_version), i64::max);
-        let shard = Shard {
-            version: 0,
-            target: target_version,
-            serviceable: status.serviceable,
-            catching_up: status.catching_up_streaming_data,
-            routes: segment_dist.into_iter().map(|(id, place)| (id, place.node_id)).collect(),
-            growing: growing_segments.into_keys().collect(),
-        };
-        held.entry(collection).or_default().shards.insert(name(channel), shard);
-    }
-    for channel in answer.channels {
-        greatest = greatest.max(channel.version);
-        let shards = held.get_mut(&channel.collection).map(|held| &mut held.shards);
-        if let Some(shard) = shards.and_then(|shards| shards.get_mut(channel.channel.as_str())) {
-            shard.version = channel.version;
+
+    /// Replaces the data of one node.
+    pub fn replace(&mut self, node: i64, held: Held) {
+        self.delegators.retain(|delegator| delegator.node != node);
+        self.delegators.extend(held.shards.into_iter().map(|(channel, shard)| Delegator { node, channel, shard }));
+        self.copies.retain(|copy| copy.node != node);
+        for (segment, Sealed { channel, builds }) in held.sealed {
+            let known = self.channels.iter().find(|known| **known == channel).cloned();
+            self.channels.extend(known.is_none().then(|| channel.clone()));
+            self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), builds });
         }
+        self.copies.sort_by_key(|copy| (copy.segment, copy.node));
     }
-    (held, greatest)
+
+    /// Returns the position of a copy.
+    pub fn find(&self, segment: i64, node: i64) -> Option<usize> {
+        self.copies_of(segment).find(|(_, copy)| copy.node == node).map(|(at, _)| at)
+    }
+
+    /// Returns the copies of a segment with their positions.
+    pub fn copies_of(&self, segment: i64) -> impl Iterator<Item = (usize, &SegmentCopy)> {
+        let first = self.copies.partition_point(|copy| copy.segment < segment);
+        (first..).zip(&self.copies[first..]).take_while(move |(_, copy)| copy.segment == segment)
+    }
+
+    pub fn delegators_of<'d>(&'d self, channel: &'d str) -> impl Iterator<Item = &'d Delegator> {
+        self.delegators.iter().filter(move |delegator| *delegator.channel == *channel)
+    }
+
+    pub fn segments_on(&self, node: i64) -> impl Iterator<Item = i64> {
+        self.copies.iter().filter(move |copy| copy.node == node).map(|copy| copy.segment)
+    }
+
+    pub fn channels_on(&self, node: i64) -> impl Iterator<Item = String> {
+        self.delegators.iter().filter(move |one| one.node == node).map(|one| one.channel.to_string())
+    }
 }

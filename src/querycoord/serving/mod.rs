@@ -1,11 +1,11 @@
 //! The leader's task for loaded collections. It makes query nodes load and serve the required data, and release
 //! everything else.
 //!
-//! - `held`: the data on the nodes; `target`: the data that they should have; `team`: the nodes of each replica;
-//! - `plan`: derives the next orders from these three; `order`, `request`: an order, and its gRPC call;
-//! - `sources`: reads segments from DataCoord's state;
-//! - `node`: the client of a node; `runs`: orders in flight; `board`: data for other calls;
-//! - `control_loop`: the main loop.
+//! - `report`, `held`: the data on the nodes; `target`: the data that they should have; `team`: each replica's nodes;
+//! - `plan`: derives the next orders from these; `layout`: the balance policies; `explain`: a plan in words;
+//! - `order`, `request`, `inherit`: an order, and its gRPC call; `sources`: reads segments from DataCoord's state;
+//! - `node`: the client of a node; `runs`: open orders; `recovery`: the replacement of nodes;
+//! - `control_loop`: the main loop; `board`: its data for other calls.
 //!
 //! The data on the nodes is not in the log: each leader requests it again before it decides anything. The delegators of
 //! each vchannel and the searched partitions are committed (`state/serving`). A new leader can therefore answer proxies
@@ -13,10 +13,16 @@
 
 mod board;
 mod control_loop;
+mod explain;
 mod held;
+mod inherit;
+mod layout;
+mod metrics;
 mod node;
 mod order;
 mod plan;
+mod recovery;
+mod report;
 mod request;
 mod runs;
 pub mod sources;
@@ -25,19 +31,27 @@ mod team;
 #[cfg(test)]
 mod tests;
 
+use std::io;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
 use tonic::async_trait;
 
+use crate::cluster::call_error::CallError;
 use crate::cluster::leader::clock::{Clock, SystemClock};
 use crate::cluster::leader::{LeaderTask, LeaderTerm};
 use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{self, Replica};
+use crate::config::SegmentPolicy;
 use crate::nodes::proxy;
+use crate::state::View;
+use control_loop::{LeaderState, Question};
 
 pub use board::ServingStatus;
-pub use control_loop::live;
+pub use control_loop::{CollectionHealth, Transfer, live};
 pub use node::{Trouble, connect};
+pub use order::Order;
 pub use request::index_info;
 
 /// The leader task that controls the query nodes, with the state that other calls read.
@@ -51,6 +65,11 @@ pub struct ServingTask {
     pub cluster: String,
     /// The prefix of all paths in the object store (Milvus: minio.rootPath).
     files: String,
+    /// The policy until an operator chooses another one.
+    configured: SegmentPolicy,
+    /// The way to the loop of the latest term.
+    questions: Mutex<Option<mpsc::Sender<Question>>>,
+    pub(super) metrics: metrics::Metrics,
 }
 
 impl ServingTask {
@@ -61,6 +80,7 @@ impl ServingTask {
         root: &str,
         cluster: &str,
         files: &str,
+        configured: SegmentPolicy,
     ) -> Arc<Self> {
         Arc::new(ServingTask {
             replica,
@@ -70,7 +90,28 @@ impl ServingTask {
             place: proxy::SessionFolder::under(root),
             cluster: cluster.to_owned(),
             files: files.to_owned(),
+            configured,
+            questions: Mutex::default(),
+            metrics: metrics::Metrics::default(),
         })
+    }
+
+    /// Returns the policy in use, and whether moves for balance are suspended.
+    pub(super) fn balance(&self, view: &View<'_>) -> io::Result<(SegmentPolicy, bool)> {
+        let chosen = view.balance()?;
+        Ok((chosen.policy.parse().unwrap_or(self.configured), chosen.suspended))
+    }
+
+    /// Runs a short function in the leader's loop, and returns its result.
+    pub(super) async fn ask<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&mut LeaderState<'_>) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (sender, answer) = oneshot::channel();
+        let questions = self.questions.lock().clone().ok_or(replica::Error::NotLeader)?;
+        let question: Question = Box::new(move |state| _ = sender.send(question(state)));
+        questions.send(question).await.map_err(|_| replica::Error::NotLeader)?;
+        Ok(answer.await.map_err(|_| replica::Error::NotLeader)?)
     }
 }
 

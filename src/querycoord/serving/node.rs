@@ -2,23 +2,32 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use http::uri::PathAndQuery;
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+use tonic::client::Grpc;
 use tonic::{Request, Response, Status};
 
+use super::report::{self, Report, Summary, Undecoded};
 use super::request::Call;
 use crate::error::code::INTERNAL;
 use crate::limits;
 use crate::nodes::milvus_channel::{Introduced, dial};
 use crate::pb::common::{self, MsgBase};
+use crate::pb::query::GetDataDistributionRequest;
 use crate::pb::query::query_node_client::QueryNodeClient;
-use crate::pb::query::{GetDataDistributionRequest, GetDataDistributionResponse};
-use crate::pb::store::Worker;
+use crate::pb::store::{Worker, WorkerRole};
+use crate::quota::load;
 
 /// How long a node may take to report its data (Milvus: queryCoord.distRequestTimeout).
-const HELD_WAIT: Duration = Duration::from_secs(5);
+pub const HELD_WAIT: Duration = Duration::from_secs(5);
 /// The maximum size of a query node's report: some 100 bytes for each segment.
 const HELD_BYTES_MAX: usize = 256 << 20;
+/// Larger reports are decoded on a thread that may block.
+const HELD_BYTES_SMALL: usize = 64 << 10;
 /// How long a query node may take to connect.
 const QUERY_NODE_CONNECT_WAIT: Duration = Duration::from_secs(3);
 
@@ -48,25 +57,36 @@ pub enum Trouble {
 /// A query node that has a session.
 pub struct Node {
     pub worker: Worker,
-    pub client: Option<Client>,
+    /// `None` if its address is invalid.
+    pub channel: Option<Introduced>,
     /// Whether the node has reported its data at least once.
     pub has_reported: bool,
+    pub last: Arc<Summary>,
     /// The number of consecutive requests without an answer, and of those that found no process.
     pub missed: u32,
     pub absent: u32,
-    pub asking: bool,
-    /// When to send the next request.
+    pub answered_at: Instant,
+    /// Whether the node has not answered for so long that others serve its data.
+    pub is_silent: bool,
+    /// When the open request was sent.
+    pub asked: Option<Instant>,
+    /// When to send the next request, and the earliest time for it.
     pub due: Instant,
-    /// Whether the next request asks for a complete report, and when a complete report is due.
-    pub whole: bool,
+    pub rested_at: Instant,
+    /// When a complete report is due.
     pub whole_at: Instant,
-    /// The node's own time of its last change.
-    pub changed: i64,
-    /// Whether a delegator on the node is not ready yet.
-    pub awaited: bool,
     pub avoided_until: Option<Instant>,
-    /// The number of its segments and vchannels.
-    pub has: usize,
+    /// The task that waits for the end of the node's process.
+    pub exit: Option<AbortHandle>,
+    /// Its open searches, and when to ask for them again.
+    pub searches: Option<usize>,
+    pub searches_at: Instant,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.exit.iter().for_each(AbortHandle::abort);
+    }
 }
 
 /// Whether the node may be a delegator.
@@ -76,31 +96,33 @@ pub fn is_streamer(worker: &Worker) -> bool {
 
 /// Connects to a query node. Returns `None` if its address is invalid.
 pub fn connect(cluster: &str, worker: &Worker) -> Option<Client> {
-    let channel = dial(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok()?;
-    Some(
-        QueryNodeClient::new(channel)
-            .max_decoding_message_size(HELD_BYTES_MAX)
-            .max_encoding_message_size(HELD_BYTES_MAX),
-    )
+    dial(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok().map(client)
+}
+
+fn client(channel: Introduced) -> Client {
+    QueryNodeClient::new(channel).max_decoding_message_size(HELD_BYTES_MAX).max_encoding_message_size(HELD_BYTES_MAX)
 }
 
 impl Node {
     pub fn new(cluster: &str, worker: Worker) -> Self {
-        let (client, now) = (connect(cluster, &worker), Instant::now());
+        let now = Instant::now();
         Node {
+            channel: dial(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok(),
             worker,
-            client,
             has_reported: false,
+            last: Arc::default(),
             missed: 0,
             absent: 0,
-            asking: false,
+            answered_at: now,
+            is_silent: false,
+            asked: None,
             due: now,
-            whole: true,
+            rested_at: now,
             whole_at: now,
-            changed: 0,
-            awaited: false,
             avoided_until: None,
-            has: 0,
+            exit: None,
+            searches: None,
+            searches_at: now,
         }
     }
 
@@ -114,23 +136,54 @@ impl Node {
         self.absent >= GONE_AFTER
     }
 
-    /// Requests a complete report now.
+    /// Requests a complete report soon.
     pub fn hurry(&mut self) {
-        (self.due, self.whole) = (Instant::now(), true);
+        (self.due, self.whole_at) = (self.due.min(self.rested_at), Instant::now());
+    }
+
+    /// Checks at once whether the node's process is still there.
+    pub fn doubt(&mut self) {
+        (self.due, self.exit) = (Instant::now(), None);
     }
 }
 
-/// Requests a node's data. If nothing has changed after `since`, a time of the node itself, the report may be empty.
-pub async fn ask(mut client: Client, node: i64, since: i64) -> Result<GetDataDistributionResponse, Trouble> {
+/// Requests a node's data. If nothing has changed after `since`, a time of the node itself, there may be no report.
+pub async fn ask(
+    channel: Introduced,
+    node: i64,
+    since: i64,
+    last: Arc<Summary>,
+    decoding: Arc<Semaphore>,
+) -> Result<Option<Report>, Trouble> {
     let base = Some(MsgBase { source_id: node, target_id: node, ..Default::default() });
-    let request = GetDataDistributionRequest { base, last_update_ts: since, ..Default::default() };
-    let answer = within(HELD_WAIT, client.get_data_distribution(Request::new(request))).await?;
-    checked(answer.status.clone().unwrap_or_default())?;
-    Ok(answer)
+    let request = Request::new(GetDataDistributionRequest { base, last_update_ts: since, ..Default::default() });
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(HELD_BYTES_MAX);
+    let call = async {
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let path = PathAndQuery::from_static("/milvus.proto.query.QueryNode/GetDataDistribution");
+        grpc.unary(request, path, Undecoded).await
+    };
+    let bytes = within(HELD_WAIT, call).await?;
+    if bytes.len() <= HELD_BYTES_SMALL {
+        return report::read(&bytes, since, &last);
+    }
+    let _turn = decoding.acquire().await;
+    let read = tokio::task::spawn_blocking(move || report::read(&bytes, since, &last)).await;
+    read.unwrap_or_else(|error| Err(Trouble::Unreachable(error.to_string())))
+}
+
+/// Returns the length of a node's queues of searches, if its metrics contain them.
+pub async fn open_searches(channel: Introduced) -> Option<usize> {
+    let text = tokio::time::timeout(HELD_WAIT, load::said(channel, WorkerRole::QueryNode)).await.ok()?.ok()?;
+    let metrics: serde_json::Value = serde_json::from_str(&text).ok()?;
+    let queues = metrics.pointer("/quota_metrics/SearchQueue")?;
+    let lengths = ["UnsolvedQueue", "ReadyQueue", "ReceiveChan", "ExecuteChan"].map(|name| queues[name].as_u64());
+    usize::try_from(lengths.into_iter().flatten().fold(0, u64::saturating_add)).ok()
 }
 
 /// Executes a call and waits for its end. Loading may take minutes.
-pub async fn carry_out(mut client: Client, call: Call) -> Result<(), Trouble> {
+pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), Trouble> {
+    let mut client = client(channel);
     let status = match call {
         Call::Watch(request) => {
             within(limits::QUERY_NODE_LOAD_WAIT, client.watch_dm_channels(Request::new(*request))).await?

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::order::Order;
-use super::sources;
+use super::order::{Order, Purpose};
 use super::target::{Channel, Target};
+use super::{inherit, sources};
 use crate::cluster::call_error::CallError;
 use crate::pb::common::{KeyValuePair, LoadPriority, MsgBase, MsgType};
 use crate::pb::msg::MsgPosition;
@@ -68,7 +68,7 @@ impl<'t> Frame<'t> {
         schema.db_name.clone_from(&database.name);
         schema.properties = pairs(&row.properties);
         schema.version = row.schema_version;
-        apply_to_fields(&mut schema);
+        inherit::to_fields(&mut schema);
         let meta = LoadMetaInfo {
             load_type: LoadType::LoadCollection.into(),
             collection_id: row.id,
@@ -108,7 +108,9 @@ impl<'t> Frame<'t> {
             Order::Load { segment, channel, worker, delegator, replica, .. }
             | Order::Index { segment, channel, worker, delegator, replica } => {
                 let (load_scope, urgent) = match order {
-                    Order::Load { urgent, .. } => (LoadScope::Full, *urgent),
+                    Order::Load { purpose, .. } => {
+                        (LoadScope::Full, !matches!(purpose, Purpose::Fresh | Purpose::Balance))
+                    }
                     _ => (LoadScope::Index, false),
                 };
                 self.load_info(*segment, channel, urgent).map(|(mut info, at)| {
@@ -251,7 +253,7 @@ impl<'t> Frame<'t> {
             num_of_rows: info.num_of_rows,
             statslogs: info.statslogs.clone(),
             deltalogs: info.deltalogs.clone(),
-            index_infos: built.iter().map(|built| prioritized(index_info(built), priority)).collect(),
+            index_infos: built.iter().map(|built| to_load(built, &self.schema, priority)).collect(),
             insert_channel: channel.to_owned(),
             start_position: start,
             delta_position: at.clone(),
@@ -338,19 +340,11 @@ pub fn index_info(built: &index::IndexFilePathInfo) -> FieldIndexInfo {
     }
 }
 
-fn prioritized(mut info: FieldIndexInfo, priority: LoadPriority) -> FieldIndexInfo {
+/// Returns an index with the settings for loading it.
+fn to_load(built: &index::IndexFilePathInfo, schema: &CollectionSchema, priority: LoadPriority) -> FieldIndexInfo {
+    let mut info = index_info(built);
+    inherit::to_index(schema, &mut info);
     let urgency = if priority == LoadPriority::High { "HIGH" } else { "LOW" };
     info.index_params.push(KeyValuePair { key: "load_priority".into(), value: urgency.into() });
     info
-}
-
-/// Copies the collection's mmap setting to the fields that have none.
-fn apply_to_fields(schema: &mut CollectionSchema) {
-    const MMAP: &str = "mmap.enabled";
-    let Some(mmap) = schema.properties.iter().find(|property| property.key == MMAP).cloned() else { return };
-    for field in schema.fields.iter_mut().filter(|field| field.field_id >= 100) {
-        if field.type_params.iter().all(|param| param.key != MMAP) {
-            field.type_params.push(mmap.clone());
-        }
-    }
 }

@@ -1,62 +1,144 @@
-//! Orders in flight. An order is complete when the nodes that it changed have confirmed the change, in a report
-//! requested after the order.
+//! Orders that are not complete. Loads wait in a queue for their node, the most urgent first. An order is complete when
+//! the nodes that it changed have confirmed the change, in a report requested after the order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use tokio::task::AbortHandle;
 
-use super::order::Matter;
+use super::order::{Matter, Order, Purpose};
 use crate::limits;
 use crate::process::backoff::Backoff;
 
 /// Pause before an order is repeated if the node has executed it without the expected result.
 const SERVING_REPEATED: Duration = Duration::from_secs(1);
+/// Maximum number of segments and vchannels that one query node loads at the same time.
+const LOADS_PER_NODE: usize = 32;
+/// An order that has failed this often in a row is reported to operators.
+const FAILURES_REPORTED: u32 = 3;
 
 type Key = (i64, Matter);
+/// A place in a queue.
+type Ticket = (Purpose, u64);
 
 /// Tracks orders by collection and subject.
 #[derive(Default)]
 pub struct Runs {
-    running: BTreeMap<Key, Run>,
-    failed: BTreeMap<Key, (Backoff, Instant)>,
-    /// The number of segments that each worker is loading.
-    loading: BTreeMap<i64, usize>,
+    open: BTreeMap<Key, Run>,
+    failed: BTreeMap<Key, Failure>,
+    /// By node.
+    queues: BTreeMap<i64, Queue>,
+    tickets: u64,
     /// The last orders that do not change a node's report, with their target and time.
     repeatable: BTreeMap<Key, (i64, Instant)>,
 }
 
 struct Run {
-    task: Option<AbortHandle>,
-    /// Nodes that must report after `done`.
-    nodes: BTreeSet<i64>,
-    done: Option<Instant>,
-    loads_on: Option<i64>,
+    order: Order,
+    stage: Stage,
+}
+
+enum Stage {
+    Waiting(Ticket),
+    /// The call's task is missing until its request is built.
+    Running(Option<AbortHandle>),
+    /// These nodes must still report.
+    Done {
+        at: Instant,
+        nodes: BTreeSet<i64>,
+    },
+}
+
+struct Failure {
+    backoff: Backoff,
+    retry_at: Instant,
+    count: u32,
+    error: String,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: BTreeMap<Ticket, Key>,
+    running: usize,
+    /// Executed orders that need the node's report, oldest first.
+    unconfirmed: VecDeque<(Instant, Key)>,
+}
+
+fn of<T>(map: &BTreeMap<Key, T>, collection: i64) -> impl Iterator<Item = (&Matter, &T)> {
+    let all = map.range((collection, Matter::Shard(String::new(), i64::MIN))..);
+    all.take_while(move |((id, _), _)| *id == collection).map(|((_, matter), value)| (matter, value))
 }
 
 impl Runs {
-    /// Whether an order is in flight, or failed and waits for its next attempt.
-    pub fn is_busy(&self, collection: i64, matter: &Matter) -> bool {
-        let key = (collection, matter.clone());
-        self.running.contains_key(&key) || self.failed.get(&key).is_some_and(|(_, until)| *until > Instant::now())
+    /// Returns the subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
+    pub fn busy(&self, collection: i64) -> BTreeMap<Matter, Option<i64>> {
+        let paused = of(&self.failed, collection).filter(|(_, failure)| failure.retry_at > Instant::now());
+        let open = of(&self.open, collection).map(|(matter, run)| (matter, run.order.loads().and(run.order.worker())));
+        paused.map(|(matter, _)| (matter, None)).chain(open).map(|(matter, worker)| (matter.clone(), worker)).collect()
     }
 
     pub fn concerns(&self, collection: i64) -> bool {
-        let first = (collection, Matter::Shard(String::new(), i64::MIN));
-        self.running.range(first..).next().is_some_and(|((id, _), _)| *id == collection)
+        of(&self.open, collection).next().is_some()
     }
 
-    pub fn loading(&self, worker: i64) -> usize {
-        self.loading.get(&worker).copied().unwrap_or_default()
+    /// Whether a load of the collection waits for its node.
+    pub fn is_waiting(&self, collection: i64) -> bool {
+        of(&self.open, collection).any(|(_, run)| matches!(run.stage, Stage::Waiting(_)))
     }
 
-    pub fn begin(&mut self, key: Key, task: AbortHandle, nodes: BTreeSet<i64>, loads_on: Option<i64>) {
-        if let Some(worker) = loads_on {
-            *self.loading.entry(worker).or_default() += 1;
+    /// Whether an order of the collection has failed lately.
+    pub fn has_failed(&self, collection: i64) -> bool {
+        of(&self.failed, collection).next().is_some()
+    }
+
+    /// Returns the error of an order that keeps failing.
+    pub fn failure(&self, collection: i64) -> Option<String> {
+        let is_needed = |matter: &Matter, failure: &Failure| {
+            failure.retry_at > Instant::now() || self.open.contains_key(&(collection, matter.clone()))
+        };
+        let found =
+            of(&self.failed, collection).find(|(matter, one)| one.count >= FAILURES_REPORTED && is_needed(matter, one));
+        found.map(|(_, failure)| failure.error.clone())
+    }
+
+    /// Returns all orders with their collections, and whether they were sent.
+    pub fn all(&self) -> impl ExactSizeIterator<Item = (i64, &Order, bool)> {
+        self.open.iter().map(|((id, _), run)| (*id, &run.order, !matches!(run.stage, Stage::Waiting(_))))
+    }
+
+    /// Returns the number of a node's running and waiting loads.
+    pub fn loading(&self, node: i64) -> usize {
+        self.queues.get(&node).map_or(0, |queue| queue.running + queue.waiting.len())
+    }
+
+    /// Adds an order, unless its subject has one. Returns whether it must be sent now, because it needs no queue.
+    pub fn add(&mut self, collection: i64, order: &Order) -> bool {
+        let key = (collection, order.matter());
+        if self.open.contains_key(&key) {
+            return false;
         }
-        let replaced = self.running.insert(key, Run { task: Some(task), nodes, done: None, loads_on });
-        if let Some(worker) = replaced.and_then(|run| run.loads_on) {
-            self.unload(worker);
+        let stage = order.queue().map_or(Stage::Running(None), |(node, purpose)| {
+            self.tickets += 1;
+            self.queues.entry(node).or_default().waiting.insert((purpose, self.tickets), key.clone());
+            Stage::Waiting((purpose, self.tickets))
+        });
+        self.open.insert(key, Run { order: order.clone(), stage });
+        order.queue().is_none()
+    }
+
+    /// Takes the most urgent waiting order whose node has room. It must be sent or cancelled.
+    pub fn take(&mut self) -> Option<(i64, Order)> {
+        let free = self.queues.values_mut().filter(|queue| queue.running < LOADS_PER_NODE && !queue.waiting.is_empty());
+        let queue = free.min_by_key(|queue| queue.waiting.keys().next().copied())?;
+        let (_, key) = queue.waiting.pop_first()?;
+        let run = self.open.get_mut(&key)?;
+        (run.stage, queue.running) = (Stage::Running(None), queue.running + 1);
+        Some((key.0, run.order.clone()))
+    }
+
+    pub fn sent(&mut self, key: &Key, task: AbortHandle) {
+        if let Some(run) = self.open.get_mut(key) {
+            run.stage = Stage::Running(Some(task));
         }
     }
 
@@ -72,81 +154,88 @@ impl Runs {
         }
     }
 
-    /// Records that the nodes have executed the order.
-    pub fn done(&mut self, key: &Key) {
-        self.failed.remove(key);
-        let Some(run) = self.running.get_mut(key) else { return };
-        (run.task, run.done) = (None, Some(Instant::now()));
-        if let Some(worker) = run.loads_on.take() {
-            self.unload(worker);
+    /// Records the result of a call. A failed order is retried after a pause that grows with each failure.
+    pub fn ended(&mut self, collection: i64, order: &Order, outcome: Result<(), String>) {
+        let (key, now) = ((collection, order.matter()), Instant::now());
+        // The order may have been cancelled just after its call ended.
+        if !self.open.get(&key).is_some_and(|run| run.order == *order && matches!(run.stage, Stage::Running(_))) {
+            return;
         }
-        if self.running.get(key).is_some_and(|run| run.nodes.is_empty()) {
-            self.running.remove(key);
+        self.cancel(&key);
+        let first = (Backoff::new(limits::SERVING_RETRY_MIN, limits::SERVING_RETRY_MAX), 0);
+        let (mut backoff, count) = self.failed.remove(&key).map_or(first, |last| (last.backoff, last.count));
+        if let Err(error) = outcome {
+            let (retry_at, error) = (now + backoff.pause(), format!("{order}: {error}"));
+            self.failed.insert(key, Failure { backoff, retry_at, count: count.saturating_add(1), error });
+            return;
         }
+        order.nodes().for_each(|node| self.queues.entry(node).or_default().unconfirmed.push_back((now, key.clone())));
+        let stage = Stage::Done { at: now, nodes: order.nodes().collect() };
+        self.open.insert(key, Run { order: order.clone(), stage });
     }
 
-    /// Records a failure. The order is retried after a pause that grows with each failure.
-    pub fn failed(&mut self, key: Key) {
-        self.end(&key);
-        let first = Backoff::new(limits::SERVING_RETRY_MIN, limits::SERVING_RETRY_MAX);
-        let (mut backoff, _) = self.failed.get(&key).copied().unwrap_or((first, Instant::now()));
-        let retry_at = Instant::now() + backoff.pause();
-        self.failed.insert(key, (backoff, retry_at));
-    }
-
-    fn end(&mut self, key: &Key) {
-        let Some(run) = self.running.remove(key) else { return };
-        if let Some(task) = run.task {
+    /// Forgets an order, and aborts its call.
+    pub fn cancel(&mut self, key: &Key) {
+        let Some(Run { order, stage }) = self.open.remove(key) else { return };
+        if let Stage::Running(Some(task)) = &stage {
             task.abort();
         }
-        if let Some(worker) = run.loads_on {
-            self.unload(worker);
+        match (stage, order.queue().and_then(|(node, _)| self.queues.get_mut(&node))) {
+            (Stage::Waiting(ticket), Some(queue)) => _ = queue.waiting.remove(&ticket),
+            (Stage::Running(_), Some(queue)) => queue.running = queue.running.saturating_sub(1),
+            _ => {}
         }
     }
 
-    fn unload(&mut self, worker: i64) {
-        if let Some(count) = self.loading.get_mut(&worker) {
-            *count = count.saturating_sub(1);
-        }
+    /// Cancels the orders that `is_void` selects, which also learns whether they were sent. Returns their collections.
+    pub fn cancel_where(&mut self, is_void: impl Fn(&Order, bool) -> bool) -> Vec<i64> {
+        let void = self.all().filter(|(_, order, sent)| is_void(order, *sent));
+        let keys: Vec<Key> = void.map(|(id, order, _)| (id, order.matter())).collect();
+        keys.iter().for_each(|key| self.cancel(key));
+        keys.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Processes a node's report that was requested at `asked`. Returns the collections whose orders were completed by
-    /// it.
-    pub fn confirm(&mut self, node: i64, asked: Instant) -> BTreeSet<i64> {
-        let mut over = BTreeSet::new();
-        self.running.retain(|(collection, _), run| {
-            if run.done.is_some_and(|done| done <= asked) {
-                run.nodes.remove(&node);
+    /// Cancels the waiting orders of a collection.
+    pub fn cancel_waiting(&mut self, collection: i64) {
+        let waiting = of(&self.open, collection).filter(|(_, run)| matches!(run.stage, Stage::Waiting(_)));
+        let keys: Vec<Key> = waiting.map(|(matter, _)| (collection, matter.clone())).collect();
+        keys.iter().for_each(|key| self.cancel(key));
+    }
+
+    /// Processes a node's report that was requested at `asked`. Returns the collections whose orders it completes.
+    pub fn confirm(&mut self, node: i64, asked: Instant) -> Vec<i64> {
+        let Some(Queue { unconfirmed, .. }) = self.queues.get_mut(&node) else { return Vec::new() };
+        let mut completed = Vec::new();
+        for (_, key) in unconfirmed.drain(..unconfirmed.partition_point(|(done, _)| *done <= asked)) {
+            if let Some(Run { stage: Stage::Done { at, nodes }, .. }) = self.open.get_mut(&key)
+                && *at <= asked
+                && nodes.remove(&node)
+                && nodes.is_empty()
+            {
+                self.open.remove(&key);
+                completed.push(key.0);
             }
-            let ended = run.done.is_some() && run.nodes.is_empty();
-            if ended {
-                over.insert(*collection);
-            }
-            !ended
-        });
-        over
+        }
+        completed
     }
 
     /// Whether a report of this node is needed to complete an order.
     pub fn awaits(&self, node: i64) -> bool {
-        self.running.values().any(|run| run.done.is_some() && run.nodes.contains(&node))
+        self.queues.get(&node).is_some_and(|queue| !queue.unconfirmed.is_empty())
     }
 
-    /// Aborts the orders of a dead node.
-    pub fn remove_node(&mut self, node: i64) {
-        let keys: Vec<Key> =
-            self.running.iter().filter(|(_, run)| run.nodes.contains(&node)).map(|(key, _)| key.clone()).collect();
-        keys.iter().for_each(|key| self.end(key));
-        let stays = |matter: &Matter| !matches!(matter, Matter::Shard(_, at) | Matter::Segment(_, at) if *at == node);
-        self.failed.retain(|(_, matter), _| stays(matter));
-        self.repeatable.retain(|(_, matter), _| stays(matter));
-        self.loading.remove(&node);
+    /// Cancels the orders of a node that is dead or silent. Returns their collections.
+    pub fn remove_node(&mut self, node: i64) -> Vec<i64> {
+        let collections = self.cancel_where(|order, _| order.nodes().any(|one| one == node));
+        self.queues.remove(&node);
+        // Orders to other nodes may have failed because of this one.
+        self.failed.clear();
+        collections
     }
 
     /// Deletes old failures.
     pub fn sweep(&mut self) {
-        let old = Instant::now().checked_sub(limits::SERVING_ROUND);
-        self.failed.retain(|_, (_, until)| old.is_none_or(|old| *until > old));
+        self.failed.retain(|_, failure| failure.retry_at.elapsed() < limits::SERVING_ROUND);
         self.repeatable.retain(|_, (_, at)| at.elapsed() < SERVING_REPEATED);
     }
 }

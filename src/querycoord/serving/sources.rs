@@ -1,6 +1,6 @@
 //! Reads segments and their indexes from DataCoord's state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 
 use crate::datacoord::files::{Kind, Place, with_paths};
@@ -39,16 +39,6 @@ pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<Segm
 /// Returns the finished indexes of segments, by segment.
 pub fn built(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<BTreeMap<i64, Vec<index::IndexFilePathInfo>>> {
     Ok(builds::infos(view, root, ids)?.into_iter().collect())
-}
-
-/// Returns index id and build id of a segment's indexes that have files. `present` contains the ids of existing
-/// indexes.
-pub fn with_files(view: &View<'_>, present: &BTreeSet<i64>, segment: i64) -> io::Result<Vec<(i64, i64)>> {
-    let built = view.builds().indexes(segment)?.into_iter();
-    Ok(built
-        .filter(|built| !built.files.is_empty() && present.contains(&built.index_id))
-        .map(|built| (built.index_id, built.build_id))
-        .collect())
 }
 
 /// Returns the definitions of a collection's indexes.

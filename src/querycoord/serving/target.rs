@@ -5,8 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Instant;
 
+use super::held::Builds;
 use crate::datacoord::recovery::Recovery;
+use crate::pb::common::IndexState;
 use crate::pb::data::VchannelInfo;
+use crate::pb::store;
 
 /// The target of a collection at one moment.
 #[derive(Clone, Debug)]
@@ -16,6 +19,8 @@ pub struct Target {
     pub channels: BTreeMap<String, Channel>,
     /// The loaded partitions, ascending.
     pub partitions: Vec<i64>,
+    /// The ids of the collection's indexes.
+    pub indexes: Vec<i64>,
     pub made: Instant,
 }
 
@@ -27,14 +32,15 @@ pub struct Channel {
     pub sealed: BTreeMap<i64, Sealed>,
     /// Segments whose rows are in `sealed` or deleted, so that they must no longer be read from the log.
     pub over: BTreeSet<i64>,
-    /// Index id and build id of each index of a sealed segment that has files.
-    pub indexes: BTreeMap<i64, Vec<(i64, i64)>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sealed {
     pub partition: i64,
     pub rows: i64,
+    /// Its indexes that have files, and whether all of its indexes are finished.
+    pub builds: Builds,
+    pub is_indexed: bool,
 }
 
 /// How a target differs from the previous one.
@@ -66,24 +72,52 @@ impl Target {
                 && wanted
                 && segment.num_of_rows > 0
             {
-                let sealed = Sealed { partition: segment.partition_id, rows: segment.num_of_rows };
+                let sealed = Sealed { partition: segment.partition_id, rows: segment.num_of_rows, ..Sealed::default() };
                 channel.sealed.insert(segment.id, sealed);
             }
         }
-        (!channels.is_empty()).then(|| Target { version, channels, partitions, made: Instant::now() })
+        // A map that is built at once needs half the memory.
+        channels
+            .values_mut()
+            .for_each(|channel| channel.sealed = std::mem::take(&mut channel.sealed).into_iter().collect());
+        (!channels.is_empty()).then(|| Target {
+            version,
+            channels,
+            partitions,
+            indexes: Vec::new(),
+            made: Instant::now(),
+        })
     }
 
-    /// Adds the finished indexes of each sealed segment.
-    pub fn add_indexes(&mut self, mut built: impl FnMut(i64) -> io::Result<Vec<(i64, i64)>>) -> io::Result<()> {
-        for channel in self.channels.values_mut() {
-            for segment in channel.sealed.keys() {
-                let indexes = built(*segment)?;
-                if !indexes.is_empty() {
-                    channel.indexes.insert(*segment, indexes);
+    /// Adds the finished indexes of each sealed segment. These never change, so they are taken from the `old` target.
+    pub fn add_indexes(
+        &mut self,
+        indexes: Vec<i64>,
+        old: Option<&Target>,
+        read: impl Fn(i64, i64) -> io::Result<Option<store::SegmentIndex>>,
+    ) -> io::Result<()> {
+        for (name, channel) in &mut self.channels {
+            let old = old.filter(|old| old.indexes == indexes).and_then(|old| old.channels.get(name));
+            for (segment, sealed) in &mut channel.sealed {
+                sealed.is_indexed = true;
+                if let Some(known) = old.and_then(|old| old.sealed.get(segment)).filter(|known| known.is_indexed) {
+                    sealed.builds.clone_from(&known.builds);
+                    continue;
+                }
+                for index in &indexes {
+                    let built = read(*segment, *index)?.filter(|built| built.state() == IndexState::Finished);
+                    sealed.is_indexed &= built.is_some();
+                    sealed.builds.extend(built.filter(|built| !built.files.is_empty()).map(|built| built.build_id));
                 }
             }
         }
+        self.indexes = indexes;
         Ok(())
+    }
+
+    /// Whether searches are to read this segment from files.
+    pub fn has(&self, segment: i64) -> bool {
+        self.channels.values().any(|channel| channel.sealed.contains_key(&segment))
     }
 
     pub fn change_to(&self, new: &Target) -> Change {
@@ -95,7 +129,7 @@ impl Target {
                 let VchannelInfo { unflushed_segment_ids, level_zero_segment_ids, .. } = info;
                 (unflushed_segment_ids.clone(), level_zero_segment_ids.clone())
             };
-            old.sealed == new.sealed && old.over == new.over && lists(&old.info) == lists(&new.info)
+            old.rows() == new.rows() && old.over == new.over && lists(&old.info) == lists(&new.info)
         };
         let same_channels =
             self.channels.keys().eq(new.channels.keys()) && self.channels.values().zip(new.channels.values()).all(same);

@@ -242,8 +242,13 @@ pub async fn ask(channel: Introduced, role: WorkerRole) -> Result<NodeMetrics, S
 
 /// Requests a node's metrics as JSON.
 pub async fn said(channel: Introduced, role: WorkerRole) -> Result<String, String> {
+    answer(channel, role, milvus::REQUEST).await
+}
+
+/// Sends any request of GetMetrics to a node.
+pub async fn answer(channel: Introduced, role: WorkerRole, request: &str) -> Result<String, String> {
     let method = method(role).ok_or_else(|| "nodes of this role have no metrics".to_owned())?;
-    let request = GetMetricsRequest { request: milvus::REQUEST.to_owned(), ..GetMetricsRequest::default() };
+    let request = GetMetricsRequest { request: request.to_owned(), ..GetMetricsRequest::default() };
     let failed = |status: Status| format!("{:?}: {}", status.code(), status.message());
     let mut grpc = Grpc::new(channel).max_decoding_message_size(NODE_METRICS_BYTES_MAX);
     grpc.ready().await.map_err(|error| error.to_string())?;

@@ -13,7 +13,7 @@ mod tests;
 
 use std::collections::{BTreeMap, btree_map};
 
-pub use collector::{Collector, ask, said};
+pub use collector::{Collector, answer, ask, said};
 pub use node_loads::{LoadSnapshot, NodeLine, NodeLoads};
 
 use super::deny::{DISK_QUOTA_USED, Denial, Denied};

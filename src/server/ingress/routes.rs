@@ -75,13 +75,16 @@ pub(super) const ROUTES: &[(&str, Route, &[&str])] = &[
     (MILVUS, Route::Log, &["OperatePrivilegeV2", "UpdateReplicateConfiguration"]),
     ("milvus.proto.streaming.StreamingCoordBroadcastService", Route::Log, &["Broadcast", "Ack"]),
     (ROOT_COORD, Route::Log, ACCESS_WRITES),
-    ("roost.access.v1.Access", Route::Log, &["SetCondition"]),
+    ("roost.access.v1.Access", Route::Log, &["SetCondition", "LimitCollections"]),
     ("roost.catalog.v1.Catalog", Route::Log, &["CreateCollection", "AlterCollection", "DropCollection"]),
     (STREAMING_ASSIGNMENT, Route::Log, &["UpdateWALBalancePolicy", "UpdateReplicateConfiguration"]),
     // These calls use the leader's balancer.
     ("roost.streaming.v1.Streaming", Route::Leader, &["Plan", "DescribeBroadcast", "Balance"]),
     ("roost.streaming.v1.Streaming", Route::Log, &["MoveChannel", "AbandonBroadcast"]),
     ("roost.data.v1.Data", Route::Log, DATA_WRITES),
+    ("roost.serving.v1.Serving", Route::Leader, &["ListLoads", "PlanLoad", "ListRecoveries"]),
+    ("roost.serving.v1.Serving", Route::Log, &["SetBalance"]),
+    ("roost.monitor.v1.Monitor", Route::Leader, &["CheckHealth"]),
     (TIMESTAMP, Route::Leader, &["Allocate"]),
     (SESSION, Route::Log, &["Register", "Leave", "Drain", "Freeze"]),
     // Only the leader has the loads.

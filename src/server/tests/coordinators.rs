@@ -14,16 +14,14 @@ use crate::server::ingress::Methods;
 const UNIMPLEMENTED: i32 = 10;
 
 /// The rejected calls, and a phrase from each reason.
-const REFUSED: [(&str, &str); 9] = [
+const REFUSED: [(&str, &str); 7] = [
     ("DataCoord/AddFileResource", "not served"),
     ("DataCoord/AssignSegmentID", "begin segments themselves"),
     ("DataCoord/GetInsertBinlogPaths", "not served"),
     ("DataCoord/ListFileResources", "not served"),
     ("DataCoord/RemoveFileResource", "not served"),
-    ("QueryCoord/ActivateChecker", "by itself"),
-    ("QueryCoord/DeactivateChecker", "by itself"),
-    ("QueryCoord/TransferChannel", "by itself"),
-    ("QueryCoord/TransferSegment", "by itself"),
+    ("QueryCoord/ActivateChecker", "SuspendBalance"),
+    ("QueryCoord/DeactivateChecker", "SuspendBalance"),
 ];
 
 /// Reports of older nodes, whose information now comes from elsewhere.

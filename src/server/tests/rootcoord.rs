@@ -112,13 +112,13 @@ async fn a_node_reports_on_itself_and_its_machine() {
     assert_eq!((reply.status.unwrap().code, reply.component_name.as_str()), (0, "mixcoord2"));
     let told: serde_json::Value = serde_json::from_str(&reply.response).unwrap();
     let own = &told["nodes_info"][0]["infos"];
-    assert_eq!((own["id"].as_u64(), own["type"].as_str()), (Some(2), Some("mixcoord")));
+    assert_eq!((own["id"].as_u64(), own["type"].as_str()), (Some(2), Some("rootcoord")));
     assert_eq!(own["hardware_infos"]["ip"].as_str(), Some(nodes[1].internal.as_str()));
     assert!(own["hardware_infos"]["memory"].as_u64() > own["hardware_infos"]["memory_usage"].as_u64());
     let reply = nodes[2].milvus().await.get_metrics(request).await.unwrap().into_inner();
     let told: serde_json::Value = serde_json::from_str(&reply.response).unwrap();
     let kinds: Vec<_> = told["nodes_info"].as_array().unwrap().iter().map(|node| &node["infos"]["name"]).collect();
-    assert_eq!(kinds, ["proxy3", "rootcoord3"]);
+    assert_eq!(kinds, ["proxy3", "rootcoord3", "datacoord3", "querycoord3"]);
     let unknown = GetMetricsRequest { request: "{\"metric_type\":\"x\"}".into(), ..Default::default() };
     let refused = nodes[0].rootcoord().await.get_metrics(unknown).await.unwrap().into_inner().status.unwrap();
     assert_eq!((refused.code, refused.reason.as_str()), (1200, "metric not found[metric=x]"));

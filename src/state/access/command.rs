@@ -33,6 +33,11 @@ pub enum AccessCommand {
     Restore(Restore),
     /// Proposed by the leader: sweeps some of the grants that drops and renames left in place. Since apply version 7.
     Sweep,
+    /// Sets or removes the limit on a user's collections. Since apply version 9.
+    LimitCollections {
+        user: String,
+        limit: Option<u64>,
+    },
 }
 
 /// A change by a command, with names only. Subscribers that need the rows read them at that revision or later.
@@ -67,6 +72,7 @@ impl AccessCommand {
             AccessCommand::ChangeGroup(_) => "change_privilege_group",
             AccessCommand::Restore(_) => "restore_access",
             AccessCommand::Sweep => "sweep_grants",
+            AccessCommand::LimitCollections { .. } => "limit_collections",
         }
     }
 
@@ -101,6 +107,7 @@ impl AccessCommand {
             AccessCommand::ChangeGroup(command) => command.apply(ctx),
             AccessCommand::Restore(command) => command.apply(ctx),
             AccessCommand::Sweep => sweep::apply(ctx),
+            AccessCommand::LimitCollections { user, limit } => super::user::limit_collections(ctx, user, *limit),
         }
     }
 }
@@ -136,6 +143,7 @@ impl fmt::Display for AccessCommand {
                 command.groups.len()
             ),
             AccessCommand::Sweep => write!(f, "sweep grants"),
+            AccessCommand::LimitCollections { user, .. } => write!(f, "limit collections of user {}", name(user)),
         }
     }
 }

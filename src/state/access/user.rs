@@ -11,7 +11,7 @@ use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::limits::{MAX_DESCRIPTION_BYTES, MAX_HASH_BYTES};
 use crate::state::table::Name;
-use crate::state::tables::{USER_ROLES, USERS};
+use crate::state::tables::{USER_ROLES, USER_USE, USERS};
 use crate::state::{Event, Reply};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +94,7 @@ pub(super) fn put_new(
         description: description.to_owned(),
         generation,
         created_ms: ctx.now_ms,
+        max_collections: None,
     };
     USERS.put(ctx.txn, &name.to_owned(), &row);
     count(ctx.txn, |totals| {
@@ -117,6 +118,19 @@ impl CreateUser {
         put_new(ctx, &self.name, &self.password_hash, &self.description)?;
         outbox::user_set(ctx, &self.name, true)?;
         Ok(Reply::AccessChanged)
+    }
+}
+
+pub(super) fn limit_collections(ctx: &mut CommandContext<'_, '_>, name: &String, limit: Option<u64>) -> Outcome {
+    let row = USERS.get(ctx.txn, name)?.ok_or_else(|| Rejection::invalid("user not found"))?;
+    USERS.put(ctx.txn, name, &store::User { max_collections: limit, ..row });
+    Ok(Reply::AccessChanged)
+}
+
+impl AccessView<'_> {
+    /// Returns the number of existing collections that a user has created.
+    pub fn collections_of(&self, user: &str) -> std::io::Result<u64> {
+        Ok(USER_USE.get_or_default(self.read, &user.to_owned())?.collections)
     }
 }
 

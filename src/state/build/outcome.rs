@@ -12,8 +12,8 @@ use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, WorkKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::segment;
 use crate::state::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, WORKS};
+use crate::state::{journal, segment};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +124,18 @@ pub(super) fn end(
 ) -> Result<(), Refusal> {
     remove(ctx.txn, work);
     record::end(ctx.txn, work, state, targets)?;
+    let event = match (work.kind(), state == CompactionPlanState::Completed) {
+        (WorkKind::Index, done) => {
+            let event = journal::event(journal::INDEX, if done { "built" } else { "failed" }, work.index_id);
+            Some(event.detail(format!("for segment {}", work.segment_id)))
+        }
+        (kind, done) if is_compaction(kind) => {
+            let event = journal::event(journal::COMPACTION, if done { "completed" } else { "failed" }, work.id);
+            Some(event.detail(journal::ids("of segments", &work.inputs)))
+        }
+        _ => None,
+    };
+    event.map_or(Ok(()), |event| event.of(work.collection_id).write(ctx))?;
     if is_compaction(work.kind()) || work.kind() == WorkKind::Sort {
         // Works that were held may begin.
         ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });

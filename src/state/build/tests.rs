@@ -58,8 +58,15 @@ pub fn write(txn: &mut Txn<'_>, segment: &store::Segment, files: &store::Segment
     let mut events = Vec::new();
     segment::write(txn, segment).unwrap();
     SEGMENT_FILES.put(txn, &segment.id, files);
-    let mut ctx =
-        CommandContext { txn, now_ms: START_MS, index: 1, apply_version: Roost::APPLY_VERSION, events: &mut events };
+    let mut ctx = CommandContext {
+        txn,
+        now_ms: START_MS,
+        index: 1,
+        apply_version: Roost::APPLY_VERSION,
+        principal: "",
+        source: "",
+        events: &mut events,
+    };
     follow(&mut ctx, segment).unwrap();
     events
 }

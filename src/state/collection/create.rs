@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{lookup, revision};
+use super::{creator, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
@@ -99,6 +99,7 @@ impl CreateCollection {
             truncated_ts: 0,
             revision: 0,
             start_positions: Vec::new(),
+            created_by: creator::add(ctx, &database.name)?,
         };
         revision::save(ctx, &mut row);
         COLLECTION_NAMES.put(ctx.txn, &(database.id, row.name.clone()), &store::Reference { id });

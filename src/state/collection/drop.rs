@@ -6,7 +6,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::lookup;
+use super::{creator, lookup};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
@@ -50,6 +50,7 @@ impl DropCollection {
         outbox::collection_dropped(ctx, &row)?;
         totals::remove_capacity(ctx.txn, row.partitions.into(), row.shards)?;
         totals::remove_collection(ctx.txn)?;
+        creator::remove(ctx.txn, &row.created_by)?;
         database::remove_collection(ctx.txn, database_id)?;
         COLLECTION_NAMES.delete(ctx.txn, &(database_id, row.name.clone()));
         DATABASE_COLLECTIONS.delete(ctx.txn, &(database_id, id));

@@ -7,6 +7,7 @@ pub(super) mod alterable;
 mod change;
 mod conditional;
 mod create;
+mod creator;
 mod drop;
 mod edit;
 mod functions;

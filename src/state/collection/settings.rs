@@ -12,9 +12,9 @@ use crate::pb::common::ConsistencyLevel;
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::event::Event;
 use crate::state::limits::MAX_PROPERTY_BYTES;
-use crate::state::name;
 use crate::state::property::{self, Properties};
 use crate::state::reply::Reply;
+use crate::state::{load, name};
 
 /// Sets properties, and settings that clients pass as properties. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,9 @@ impl AlterSettings {
         if row == before {
             return Ok(Reply::CollectionAltered { collection_id: row.id, changed: false });
         }
-        edit::write(ctx, row, ts)
+        let reply = edit::write(ctx, row, ts)?;
+        load::follow(ctx, before.id, &self.set)?;
+        Ok(reply)
     }
 }
 

@@ -2,6 +2,7 @@
 //! nothing of it is loaded.
 
 mod replicas;
+mod settings;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,6 +21,8 @@ use crate::error::Rejection;
 use crate::pb::store::{self, LoadType};
 
 pub(super) use replicas::change_replicas;
+pub use settings::{LoadSettings, SKIP_LOAD, usual_fields};
+pub(super) use settings::{configure, follow, preload};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use crate::pb::store::{self, PChannelState};
 use crate::state::channel::{self, ChannelNames};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
+use crate::state::journal;
 use crate::state::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED, PCHANNEL_TERMS_KEPT};
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 
@@ -196,6 +197,9 @@ fn mark(
         change(ctx.txn, ctx.now_ms, &mut row)?;
         row.changed_ms = ctx.now_ms;
         PCHANNEL_ROWS.put(ctx.txn, name, &row);
+        let action = if row.state() == PChannelState::Assigned { "assigned" } else { "unavailable" };
+        let detail = format!("node {}, term {term}", row.node.map_or(0, |node| node.server_id));
+        journal::event(journal::CHANNEL, action, name).detail(detail).write(ctx)?;
         count += 1;
     }
     if count > 0 {

@@ -44,6 +44,7 @@ impl AllocSegment {
         }
         rows::write(ctx.txn, &row)?;
         rows::changed(ctx, row.collection_id);
+        rows::announce(ctx, &row)?;
         Ok(SegmentReply::Done)
     }
 

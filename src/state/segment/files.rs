@@ -26,6 +26,7 @@ pub struct GroupChange {
     /// How many of the group's first files stay.
     pub kept: u32,
     /// An encoded `data.FieldBinlog` with the group and the files after those that stay.
+    #[serde(with = "serde_bytes")]
     pub added: Vec<u8>,
 }
 

@@ -8,11 +8,11 @@ use super::state_key;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::FieldBinlog;
 use crate::pb::store;
-use crate::state::build;
 use crate::state::context::CommandContext;
 use crate::state::event::Event;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
+use crate::state::{build, journal};
 
 /// Returns a segment in any state.
 pub(in crate::state) fn find(read: &dyn Read, id: i64) -> io::Result<Option<store::Segment>> {
@@ -92,6 +92,7 @@ pub(in crate::state) fn drop_one(ctx: &mut CommandContext<'_, '_>, mut row: stor
         mark_dropped(&mut row, ctx.now_ms);
         write(ctx.txn, &row)?;
         changed(ctx, row.collection_id);
+        announce(ctx, &row)?;
     }
     Ok(())
 }
@@ -113,6 +114,17 @@ pub(in crate::state) fn remove(txn: &mut Txn<'_>, row: &store::Segment) -> io::R
     SEGMENT_FILES.delete(txn, &row.id);
     SEGMENTS.delete(txn, &row.id);
     Ok(())
+}
+
+/// Writes the event of a segment that has reached its state.
+pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -> io::Result<()> {
+    let (action, detail) = match row.state() {
+        SegmentState::Growing => ("created", String::new()),
+        SegmentState::Dropped if row.compacted => ("compacted", journal::ids("into", &row.compacted_to)),
+        SegmentState::Dropped => ("dropped", String::new()),
+        _ => ("flushed", format!("{} rows", row.rows)),
+    };
+    journal::event(journal::SEGMENT, action, row.id).of(row.collection_id).detail(detail).write(ctx)
 }
 
 /// Emits one event per collection, however many of its segments a command changes.

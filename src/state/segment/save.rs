@@ -90,6 +90,7 @@ impl SaveSegment {
 
     fn save(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::Segment, of_deletes: bool) -> Result<(), Refusal> {
         let files = self.files.applied(rows::files(ctx.txn, row.id)?)?;
+        let state = row.state;
         row.storage_version = self.storage_version;
         if let Some(saved) = &self.saved {
             row.dml_position = Some(saved.on(&row.vchannel));
@@ -105,6 +106,9 @@ impl SaveSegment {
             row.invisible = self.unsorted && !of_deletes;
         }
         let row = rows::save_files(ctx, row, &files)?;
+        if row.state != state || (of_deletes && self.files.base == 0) {
+            rows::announce(ctx, &row)?;
+        }
         build::follow(ctx, &row)
     }
 

@@ -14,13 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, Outcome, Refusal};
 use super::event::Event;
-use super::load;
+use super::journal;
+use super::load::{self, LoadSettings};
 use super::reply::Reply;
-use super::tables::{LOADS, SERVINGS};
+use super::tables::{BALANCE, LOADS, SERVINGS};
 use crate::pb::store;
 
 pub use group::{ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as groups, is_unplaced, replicas_of};
-pub use place::{group_label, place};
+pub use place::{Groups, group_label, place};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,16 @@ pub enum ServingCommand {
     /// Proposed by the leader when nodes have joined or left: records the group of each node.
     PlaceNodes,
     ChangeReplicas(ChangeReplicas),
+    /// Changes the replicas of those collections that are loaded. Without settings each follows its properties.
+    ConfigureLoads {
+        collections: Vec<i64>,
+        settings: Option<LoadSettings>,
+    },
+    /// Fields that are `None` stay as they are.
+    SetBalance {
+        policy: Option<String>,
+        suspended: Option<bool>,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -108,6 +119,8 @@ impl ServingCommand {
             ServingCommand::TransferNodes { .. } => "transfer_nodes",
             ServingCommand::PlaceNodes => "place_nodes",
             ServingCommand::ChangeReplicas(_) => "change_replicas",
+            ServingCommand::ConfigureLoads { .. } => "configure_loads",
+            ServingCommand::SetBalance { .. } => "set_balance",
         }
     }
 
@@ -120,9 +133,26 @@ impl ServingCommand {
             ServingCommand::TransferNodes { source, target, count } => group::transfer(ctx, source, target, *count),
             ServingCommand::PlaceNodes => group::save(ctx, None),
             ServingCommand::ChangeReplicas(command) => command.apply(ctx),
+            ServingCommand::ConfigureLoads { collections, settings } => {
+                load::configure(ctx, collections, settings.as_ref()).map(|changed| ServingReply::Recorded { changed })
+            }
+            ServingCommand::SetBalance { policy, suspended } => set_balance(ctx, policy.as_ref(), *suspended),
         }
         .map(Reply::Serving)
     }
+}
+
+fn set_balance(
+    ctx: &mut CommandContext<'_, '_>,
+    policy: Option<&String>,
+    suspended: Option<bool>,
+) -> Result<ServingReply, Refusal> {
+    let old = BALANCE.get_or_default(ctx.txn, &())?;
+    let new =
+        store::Balance { policy: policy.unwrap_or(&old.policy).clone(), suspended: suspended.unwrap_or(old.suspended) };
+    BALANCE.put(ctx.txn, &(), &new);
+    ctx.events.push(Event::ServingChanged { collection_id: 0 });
+    Ok(ServingReply::Recorded { changed: new != old })
 }
 
 impl RecordServing {
@@ -148,6 +178,10 @@ impl RecordServing {
         let changed = row != old;
         if changed {
             SERVINGS.put(ctx.txn, &collection_id, &row);
+        }
+        if row.partitions != old.partitions {
+            let detail = format!("{} partitions", row.partitions.len());
+            journal::event(journal::LOAD, "completed", collection_id).of(collection_id).detail(detail).write(ctx)?;
         }
         // Progress is read on request, so it needs no event.
         if (&row.channels, &row.partitions, &row.replicas) != (&old.channels, &old.partitions, &old.replicas) {
@@ -204,6 +238,10 @@ impl fmt::Display for ServingCommand {
                 write!(f, "transfer {count} nodes from resource group {source} to {target}")
             }
             ServingCommand::PlaceNodes => write!(f, "place query nodes in resource groups"),
+            ServingCommand::ConfigureLoads { collections, .. } => write!(f, "configure {} loads", collections.len()),
+            ServingCommand::SetBalance { policy, suspended } => {
+                write!(f, "balance policy={policy:?} suspended={suspended:?}")
+            }
             ServingCommand::ChangeReplicas(ChangeReplicas { collection_id, groups, .. }) => {
                 write!(f, "change replicas collection={collection_id} replicas={}", groups.len())
             }

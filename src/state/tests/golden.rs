@@ -236,6 +236,7 @@ fn rows() {
     let properties = vec![store::Property { key: "k".into(), value: "v".into() }];
     let database = store::Database { id: 1, name: "a".into(), properties: properties.clone(), created_ts: TS };
     let collection = store::Collection {
+        created_by: String::new(),
         id: 100,
         database_id: 1,
         name: "c".into(),
@@ -279,7 +280,13 @@ fn rows() {
     };
     let key_row = store::KeyRow { create_revision: 2, mod_revision: 4, version: 3, value: vec![1, 2], lease: 7 };
     let lease = store::Lease { generation: 5, granted_ttl_s: 10, remaining_ttl_s: 4, ending: true };
-    let user = store::User { password_hash: "h".into(), description: "d".into(), generation: 7, created_ms: TS_MS };
+    let user = store::User {
+        password_hash: "h".into(),
+        description: "d".into(),
+        generation: 7,
+        created_ms: TS_MS,
+        max_collections: None,
+    };
     let grant = store::Grant { grantor: "root".into(), of_group: true, condition: "true".into(), written: 0 };
     let later = store::Grant { written: 300, ..grant.clone() };
     let totals = store::AccessTotals { users: 1, roles: 2, grants: 3, generation: 7, shifts: 0, sweeps: 0 };

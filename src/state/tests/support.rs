@@ -99,10 +99,10 @@ impl World {
         rows
     }
 
-    /// Returns all rows except those of the clock and the sessions.
+    /// Returns all rows except those of the clock, the events and the sessions.
     pub fn facts(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut rows = self.rows();
-        rows.retain(|key, _| !matches!(key[0], 0x01 | 0x10..=0x13));
+        rows.retain(|key, _| !matches!(key[0], 0x01 | 0x05 | 0x06 | 0x10..=0x13));
         rows
     }
 

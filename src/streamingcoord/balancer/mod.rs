@@ -10,6 +10,7 @@
 
 mod channel_collections;
 mod control_loop;
+mod exits;
 mod failures;
 mod health;
 mod interceptor;

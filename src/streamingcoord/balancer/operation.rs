@@ -120,12 +120,12 @@ impl Operation {
         }
     }
 
-    /// Whether the node is registered. If the tables cannot be read it counts as alive, and the timeout decides.
+    /// Whether the node is registered and has not exited. If the tables cannot be read, the timeout decides.
     fn lives(&self, node: i64) -> bool {
         let found = self.replica.view().and_then(|view| {
             worker::find(view.as_ref(), node, store::WorkerRole::StreamingNode).map(|worker| worker.is_some())
         });
-        found.unwrap_or(true)
+        found.unwrap_or(true) && !self.nodes.exited().contains(&node)
     }
 }
 

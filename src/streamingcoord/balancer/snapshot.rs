@@ -17,6 +17,8 @@ use crate::streamingcoord::policy::{ChannelView, ClusterView, NodeView, Settings
 pub struct Known<'a> {
     pub collections: &'a ChannelCollections,
     pub failures: &'a Failures,
+    /// Nodes whose process has ended before their session.
+    pub exited: &'a BTreeSet<i64>,
     /// The previous owners of each channel.
     pub former: &'a PreviousOwners,
     /// Whether the channel with this name is being assigned under this term right now.
@@ -48,15 +50,15 @@ pub struct ClusterSnapshot {
 }
 
 /// Returns the live streaming nodes by id.
-pub fn streaming_nodes(view: &View<'_>) -> io::Result<BTreeMap<i64, store::Worker>> {
+pub fn streaming_nodes(view: &View<'_>, exited: &BTreeSet<i64>) -> io::Result<BTreeMap<i64, store::Worker>> {
     let workers = view.workers()?.into_iter().filter(|worker| worker.role() == WorkerRole::StreamingNode);
-    Ok(workers.map(|worker| (worker.id, worker)).collect())
+    Ok(workers.filter(|worker| !exited.contains(&worker.id)).map(|worker| (worker.id, worker)).collect())
 }
 
 impl ClusterSnapshot {
     /// `rows` contains all channels, sorted by name.
     pub fn take(view: &View<'_>, rows: Vec<store::PChannel>, known: &Known<'_>) -> io::Result<Self> {
-        let workers = streaming_nodes(view)?;
+        let workers = streaming_nodes(view, known.exited)?;
         let common = view.streaming()?;
         let suspicions = suspicions(&workers, known);
         let no_rebalance = no_rebalance(&rows, &common);

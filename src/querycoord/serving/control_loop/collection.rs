@@ -1,103 +1,79 @@
-//! Handles one collection: reads its target, makes a plan, records the progress, and sends the orders.
+//! Checks one collection: updates its target, makes a plan, records the progress, and gives the orders.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use super::super::order::{Matter, Order};
-use super::super::plan::{Plan, Scene, plan};
-use super::super::request::{self, Frame, Stamp};
+use super::super::layout::Share;
+use super::super::plan::{Pins, Plan, Scene, plan};
 use super::super::target::{Change, Target};
 use super::super::team::{Team, teams};
-use super::super::{node, sources};
-use super::{Ended, Known, LeaderState};
-use crate::cluster::call_error::CallError;
+use super::facts::Facts;
+use super::{CollectionHealth, Ended, LeaderState};
+use crate::config::SegmentPolicy;
 use crate::limits;
-use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::{
     Command, LoadCommand, RecordServing, ReleaseCollection, ServedReplica, ServedTarget, ServingCommand, View, Waiting,
 };
 
-use std::time::Duration;
-
-/// Segments and channels of a released collection that are released at the same time.
-const RELEASES_AT_ONCE: usize = 256;
 /// How long a first load may make no progress before it is abandoned (Milvus: queryCoord.loadTimeoutSeconds).
 const SERVING_STALLED_WAIT: Duration = Duration::from_secs(600);
+/// A collection's target is read again only after this many times the duration of the last read, or after the maximum.
+const READ_REST: u32 = 20;
+const READ_REST_MAX: Duration = Duration::from_millis(500);
 
-/// The committed state of a loaded collection.
-struct Facts {
-    load: store::Load,
-    row: store::Collection,
-    recorded: store::Serving,
-    /// The streaming node that writes each vchannel's log.
-    owners: BTreeMap<String, i64>,
-    /// Whether the cluster has or had streaming nodes.
-    has_nodes: bool,
+/// What the leader remembers of a loaded collection.
+pub(super) struct Known {
+    /// `None` after a change.
+    pub facts: Option<Arc<Facts>>,
+    pub target: Option<Arc<Target>>,
+    stale: bool,
+    /// When the target was read, and how long the next read must wait.
+    pub read_at: Instant,
+    rest: Duration,
+    /// The progress of the first load, and the time of the last progress.
+    done: usize,
+    moved_at: Instant,
+    /// The data that the last plan puts on each worker.
+    shares: Vec<(i64, Share)>,
+    /// An operator's transfers, and when they expire.
+    pub pins: Option<(Pins, Instant)>,
+    pub health: CollectionHealth,
 }
 
-impl Facts {
-    fn read(view: &View<'_>, id: i64) -> io::Result<Option<Self>> {
-        let (Some(load), Some(row)) = (view.load(id)?, view.collection_by_id(id)?) else { return Ok(None) };
-        let mut owners = BTreeMap::new();
-        for (vchannel, pchannel) in row.vchannels.iter().zip(&row.pchannels) {
-            if let Some(node) = view.pchannel(pchannel)?.and_then(|row| row.node) {
-                owners.insert(vchannel.clone(), node.server_id);
-            }
-        }
-        let has_nodes = view.streaming()?.ever_enabled;
-        Ok(Some(Facts { load, row, recorded: view.serving(id)?, owners, has_nodes }))
+impl Known {
+    fn new() -> Self {
+        let (now, (facts, target, rest, shares, pins, health)) = (Instant::now(), Default::default());
+        Known { facts, target, stale: true, read_at: now, rest, done: 0, moved_at: now, shares, pins, health }
+    }
+
+    pub fn outdate(&mut self) {
+        (self.facts, self.stale) = (None, true);
     }
 }
 
 impl LeaderState<'_> {
-    pub(super) fn check_collection(&mut self, id: i64) -> Result<(), CallError> {
-        self.again.remove(&id);
-        let task = self.task;
-        let view = task.replica.view()?;
-        let view = View::new(view.as_ref());
-        let Some(facts) = Facts::read(&view, id)? else {
-            self.release(id);
+    pub(super) fn check_collection(&mut self, id: i64) -> io::Result<()> {
+        let (task, began) = (self.task, Instant::now());
+        let Some((facts, target)) = self.inputs(id)? else {
+            self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
             return Ok(());
         };
-        if !facts.has_nodes {
-            task.board.set_settled(id, true);
-            return Ok(());
-        }
-        self.renew_target(&view, id, &facts)?;
-        let Some(target) = self.known.get_mut(&id).and_then(|known| known.target.take()) else {
-            // Its CreateCollection message is not in the logs yet.
-            task.board.set_settled(id, false);
-            // Without nodes that message cannot be written either.
-            if !self.nodes.is_empty() {
-                self.check_later(id);
-            }
-            return Ok(());
-        };
-        let (places, held) = (self.places(), task.board.of(id));
-        let teams = teams(&facts.load, &facts.recorded, &places, &self.homes);
-        let runs = &self.runs;
-        let made = plan(&Scene {
-            target: &target,
-            teams: &teams,
-            nodes: &places,
-            held: &held,
-            owners: &facts.owners,
-            recorded: &facts.recorded,
-            busy: &|matter| runs.is_busy(id, matter),
-            balances: task.board.is_balancing(),
-        });
+        let (teams, made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
         let recorded = self.record(&facts, &target, &teams, &made);
-        let ordered = self.order(&view, &facts, &target, &made.orders);
-        let mut is_newest = false;
-        if let Some(known) = self.known.get_mut(&id) {
-            (known.target, is_newest) = (Some(target), !known.stale);
-        }
-        ordered?;
-        let settled = made.settled && is_newest && !recorded && !self.runs.concerns(id);
+        self.count(id, made.shares());
+        self.give(id, target.version, &made.orders);
+        let failure = made.stuck.clone().or_else(|| self.runs.failure(id));
+        let time_ms = task.clock.wall_ms();
+        self.recoveries.observe(id, |node| made.does_without(node), failure.as_ref(), time_ms);
+        let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
+        let (is_loaded, replicas, answering) = (facts.recorded.target_version != 0, teams.len(), made.answering);
+        known.health = CollectionHealth { is_loaded, replicas, answering, failure, time_ms, took: began.elapsed() };
+        known.pins.take_if(|(_, until)| *until < began);
+        let settled = made.settled && !known.stale && !recorded && !self.runs.concerns(id);
         task.board.set_settled(id, settled);
-        if !settled {
+        if !settled || made.deferred || self.runs.has_failed(id) {
             self.check_later(id);
             let able = teams.iter().any(|team| !team.workers.is_empty() && !team.streamers.is_empty());
             self.give_up_stalled(id, &facts, &made, able);
@@ -105,164 +81,135 @@ impl LeaderState<'_> {
         Ok(())
     }
 
+    /// Returns what a plan needs, and reads what has changed. Returns `None` if there is nothing to plan.
+    fn inputs(&mut self, id: i64) -> io::Result<Option<(Arc<Facts>, Arc<Target>)>> {
+        if let Some(Known { facts: Some(facts), target: Some(target), stale: false, .. }) = self.known.get(&id) {
+            return Ok(Some((facts.clone(), target.clone())));
+        }
+        let task = self.task;
+        let view = task.replica.view()?;
+        let view = View::new(view.as_ref());
+        let (Some(load), Some(row)) = (view.load(id)?, view.collection_by_id(id)?) else {
+            self.count(id, Vec::new());
+            self.known.remove(&id);
+            self.release(id);
+            return Ok(None);
+        };
+        if !view.streaming()?.ever_enabled {
+            task.board.set_settled(id, true);
+            return Ok(None);
+        }
+        let facts = Arc::new(Facts::read(&view, &row, load)?);
+        let target = self.renew_target(&view, id, &facts)?;
+        if target.is_none() {
+            task.board.set_settled(id, false);
+            // Without nodes the collection's creation cannot be written to the logs.
+            if !self.nodes.is_empty() {
+                self.check_later(id);
+            }
+        }
+        Ok(target.map(|target| (facts, target)))
+    }
+
+    /// Reads the target again if it may have changed. Delegators get a new version only if the change affects searches.
+    fn renew_target(&mut self, view: &View<'_>, id: i64, facts: &Arc<Facts>) -> io::Result<Option<Arc<Target>>> {
+        let (began, version) = (Instant::now(), self.next_version());
+        let known = self.known.entry(id).or_insert_with(Known::new);
+        known.facts = Some(facts.clone());
+        let old = known.target.clone();
+        if old.is_some() && (!known.stale || known.read_at + known.rest > began) {
+            if known.stale {
+                self.agenda.schedule(id, known.read_at + known.rest);
+            }
+            return Ok(old);
+        }
+        let Some(mut new) = facts.target(view, old.as_deref(), &self.task.board.of(id))? else { return Ok(old) };
+        let kept = old.filter(|old| match old.change_to(&new) {
+            Change::Nothing => true,
+            Change::Positions => old.made.elapsed() < limits::SERVING_POSITIONS_INTERVAL,
+            Change::Segments => false,
+        });
+        (new.version, new.made) = kept.map_or((version, new.made), |old| (old.version, old.made));
+        (known.target, known.stale) = (Some(Arc::new(new)), false);
+        (known.read_at, known.rest) = (Instant::now(), (began.elapsed() * READ_REST).min(READ_REST_MAX));
+        self.task.board.set_target(id, known.target.clone());
+        Ok(known.target.clone())
+    }
+
+    /// Returns the nodes of each replica, and a plan. Changes nothing.
+    pub(super) fn plan(
+        &self,
+        facts: &Facts,
+        target: &Target,
+        policy: SegmentPolicy,
+        balances: bool,
+    ) -> (Vec<Team>, Plan) {
+        let id = facts.load.collection_id;
+        let known = self.known.get(&id);
+        let pins = known.and_then(|known| known.pins.as_ref()).map(|(pins, _)| pins);
+        let teams = teams(&facts.load, &facts.recorded, &self.views, &self.homes);
+        let made = plan(&Scene {
+            target,
+            teams: &teams,
+            nodes: &self.views,
+            held: &self.task.board.of(id),
+            totals: &self.totals,
+            counted: known.map_or(&[], |known| &known.shares),
+            owners: &facts.owners,
+            recorded: &facts.recorded,
+            busy: &self.runs.busy(id),
+            pins: pins.unwrap_or(&Pins::default()),
+            policy,
+            balances: balances && pins.is_none(),
+        });
+        (teams, made)
+    }
+
+    /// Replaces the collection's part of the workers' totals.
+    fn count(&mut self, id: i64, shares: Vec<(i64, Share)>) {
+        let Some(known) = self.known.get_mut(&id).filter(|known| known.shares != shares) else { return };
+        for (list, sign) in [(&known.shares, -1), (&shares, 1)] {
+            list.iter().for_each(|(node, share)| self.totals.entry(*node).or_default().add(*share, sign));
+        }
+        known.shares = shares;
+    }
+
     /// Releases a collection whose first load makes no progress for a long time. Waiting callers get the reason.
     fn give_up_stalled(&mut self, id: i64, facts: &Facts, made: &Plan, able: bool) {
         let Some(known) = self.known.get_mut(&id) else { return };
-        let percent = made.percent;
-        // Without nodes there can be no progress. Nodes may join later, for example if the load is older than the first
-        // node.
-        if !able || facts.recorded.target_version != 0 || made.done != known.done {
+        // Nodes may join later, or be busy with other collections.
+        let waits = !able || made.deferred || (self.runs.is_waiting(id) && self.task.board.trouble(id).is_none());
+        if waits || facts.recorded.target_version != 0 || made.done != known.done {
             (known.done, known.moved_at) = (made.done, Instant::now());
         }
-        if known.moved_at.elapsed() < SERVING_STALLED_WAIT || self.runs.is_busy(id, &Matter::Facts) {
+        if known.moved_at.elapsed() < SERVING_STALLED_WAIT {
             return;
         }
-        tracing::warn!(collection = id, percent, "could not load a collection; releasing it");
+        tracing::warn!(collection = id, percent = made.percent, "could not load a collection; releasing it");
         let why = self.task.board.trouble(id).unwrap_or_else(|| "no query node could load it".to_owned());
         self.task.board.set_trouble(id, Some(why));
         let release = LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id });
         self.propose(id, Command::Load(release));
     }
 
-    /// Proposes a command under the leader's term. No other command for the collection is proposed until it ends.
+    /// Proposes a command under the leader's term, unless the collection has one in flight.
     pub(super) fn propose(&mut self, collection: i64, command: Command) {
+        if !self.proposing.insert(collection) {
+            return;
+        }
         let (proposer, term) = (self.task.proposer.clone(), self.leading.term);
-        let task = self.calls.spawn(async move {
-            let outcome = proposer.propose_internal(term, command).await.map(drop);
-            Ended::Recorded { collection, outcome }
+        self.calls.spawn(async move {
+            if let Err(error) = proposer.propose_internal(term, command).await {
+                tracing::debug!(collection, %error, "could not record the serving state; retrying");
+                tokio::time::sleep(super::SERVING_AGAIN).await;
+            }
+            Ended::Proposed { collection }
         });
-        self.runs.begin((collection, Matter::Facts), task, BTreeSet::new(), None);
-    }
-
-    /// Reads the target again if it may have changed. Delegators get a new version only if the change affects searches.
-    fn renew_target(&mut self, view: &View<'_>, id: i64, facts: &Facts) -> Result<(), CallError> {
-        let known = self.known.entry(id).or_insert_with(Known::new);
-        let began = Instant::now();
-        if known.target.is_some() {
-            if !known.stale {
-                return Ok(());
-            }
-            if known.readable_at() > began {
-                self.again.insert(id, known.readable_at());
-                return Ok(());
-            }
-        }
-        let partitions = view.partitions_of(&facts.row)?.into_iter().map(|partition| partition.id);
-        let partitions = partitions.filter(|partition| facts.load.holds(*partition)).collect();
-        let Some(mut new) = Target::of(sources::recovery(view, id)?, partitions, 0) else { return Ok(()) };
-        let indexes: BTreeSet<i64> = view.indexes(id)?.into_iter().map(|index| index.id).collect();
-        new.add_indexes(|segment| sources::with_files(view, &indexes, segment))?;
-        self.mark_dropped(view, id, &mut new)?;
-        let known = self.known.entry(id).or_insert_with(Known::new);
-        let old = known.target.take();
-        let kept = old.as_ref().filter(|old| match old.change_to(&new) {
-            Change::Nothing => true,
-            Change::Positions => old.made.elapsed() < limits::SERVING_POSITIONS_INTERVAL,
-            Change::Segments => false,
-        });
-        match kept {
-            Some(old) => (new.version, new.made) = (old.version, old.made),
-            None => new.version = self.next_version(),
-        }
-        let segments = new.channels.values().flat_map(|channel| channel.sealed.keys()).copied().collect();
-        self.task.board.set_wanted(id, Some(segments));
-        if let Some(known) = self.known.get_mut(&id) {
-            (known.target, known.stale) = (Some(new), false);
-            (known.read_at, known.took) = (Instant::now(), began.elapsed());
-        }
-        Ok(())
-    }
-
-    /// Marks growing segments as flushed if they were dropped so long ago that DataCoord no longer lists them.
-    /// Delegators may still search them, but their rows are in other segments.
-    fn mark_dropped(&self, view: &View<'_>, id: i64, new: &mut Target) -> io::Result<()> {
-        for held in self.task.board.of(id).values() {
-            for (name, shard) in &held.shards {
-                let Some(channel) = new.channels.get_mut(&**name) else { continue };
-                for segment in &shard.growing {
-                    let is_dropped = |row: store::Segment| row.state() == SegmentState::Dropped;
-                    if !channel.over.contains(segment) && view.segments().get(*segment)?.is_some_and(is_dropped) {
-                        channel.info.dropped_segment_ids.push(*segment);
-                        channel.over.insert(*segment);
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes all nodes release their data of a collection that is no longer loaded.
-    fn release(&mut self, id: i64) {
-        self.known.remove(&id);
-        self.task.board.set_wanted(id, None);
-        let mut orders = Vec::new();
-        for (node, held) in self.task.board.of(id) {
-            let shards = held.shards.keys().map(|name| Order::Unwatch { channel: name.to_string(), node });
-            orders.extend(shards);
-            let sealed = held.sealed.iter().map(|(segment, sealed)| Order::Release {
-                segment: *segment,
-                channel: sealed.channel.to_string(),
-                holder: node,
-                delegator: None,
-            });
-            orders.extend(sealed);
-        }
-        let has_something = !orders.is_empty() || self.runs.concerns(id);
-        let orders: Vec<Order> = orders.into_iter().filter(|order| !self.runs.is_busy(id, &order.matter())).collect();
-        for order in orders.into_iter().take(RELEASES_AT_ONCE) {
-            let stamp = self.stamp();
-            if let Some(call) = request::release(id, &order, |_| None, stamp) {
-                self.call(id, order, call);
-            }
-        }
-        self.task.board.set_settled(id, !has_something);
-        if has_something {
-            self.check_later(id);
-        }
-    }
-
-    fn order(&mut self, view: &View<'_>, facts: &Facts, target: &Target, orders: &[Order]) -> Result<(), CallError> {
-        if orders.is_empty() {
-            return Ok(());
-        }
-        let id = facts.row.id;
-        let frame = Frame::read(view, &facts.row, &facts.load, target, orders, &self.task.files)?;
-        for order in orders {
-            // These orders may not change the nodes' reports, for example while a worker is missing.
-            let is_repeatable = matches!(order, Order::Sync { .. } | Order::Index { .. });
-            if is_repeatable && self.runs.is_repeated((id, order.matter()), target.version) {
-                continue;
-            }
-            let stamp = self.stamp();
-            match frame.call(view, order, stamp)? {
-                Some(call) => self.call(id, order.clone(), call),
-                // The subject of the order was deleted between two reads of the tables.
-                None => self.renew(id),
-            }
-        }
-        Ok(())
-    }
-
-    fn stamp(&mut self) -> Stamp {
-        self.tasks += 1;
-        Stamp { version: self.next_version(), task: self.tasks }
-    }
-
-    fn call(&mut self, collection: i64, order: Order, call: request::Call) {
-        let Some(client) = self.nodes.get(&order.callee()).and_then(|node| node.client.clone()) else { return };
-        let (matter, loads_on) = (order.matter(), order.loads().and_then(|_| order.worker()));
-        let nodes = order.worker().into_iter().chain([order.callee()]).collect::<BTreeSet<i64>>();
-        tracing::debug!(collection, ?order, "sending an order to a query node");
-        let task = self.calls.spawn(async move {
-            let outcome = node::carry_out(client, call).await;
-            Ended::Ordered { collection, order, outcome }
-        });
-        self.runs.begin((collection, matter), task, nodes, loads_on);
     }
 
     /// Commits the data that proxies and the next leader need. Returns whether anything has changed.
     fn record(&mut self, facts: &Facts, target: &Target, teams: &[Team], made: &Plan) -> bool {
-        let (id, recorded) = (facts.row.id, &facts.recorded);
+        let (id, recorded) = (facts.load.collection_id, &facts.recorded);
         let names: Vec<String> = target.channels.keys().cloned().collect();
         let is_new = (&names, &target.partitions) != (&recorded.channels, &recorded.partitions);
         let reached = made.ready && is_new;
@@ -280,7 +227,7 @@ impl LeaderState<'_> {
         if !(reached || replicas || progress) {
             return false;
         }
-        if self.runs.is_busy(id, &Matter::Facts) {
+        if self.proposing.contains(&id) {
             return true;
         }
         let command = RecordServing {

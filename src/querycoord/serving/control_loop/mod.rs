@@ -1,92 +1,100 @@
 //! The main loop while this node leads. It requests reports from query nodes, checks changed collections, and sends
 //! orders.
+//!
+//! - `agenda`: what to check next; `collection`: one check; `facts`: its input from the tables; `orders`: its output;
+//! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers.
 
+mod agenda;
 mod collection;
+mod facts;
 mod nodes;
+mod operator;
+mod orders;
 
 pub use nodes::live;
+pub use operator::{CollectionHealth, Transfer};
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_raft::apply::AppliedEvents;
-use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 
+use super::layout::Share;
 use super::node::{Node, Trouble};
-use super::order::{Matter, Order};
+use super::order::Order;
+use super::plan::NodeView;
+use super::recovery::{Recoveries, State};
+use super::report::Report;
 use super::runs::Runs;
-use super::target::Target;
 use super::{ServingStatus, ServingTask};
-use crate::cluster::call_error::CallError;
 use crate::cluster::leader::LeaderTerm;
+use crate::config::SegmentPolicy;
 use crate::limits;
-use crate::pb::query::GetDataDistributionResponse;
 use crate::state::{Event, View};
+use agenda::Agenda;
+use collection::Known;
 
 /// How long a new leader waits for the first report of every query node before it decides anything.
 const HELD_FIRST_WAIT: Duration = Duration::from_secs(6);
 /// Pause before a collection that is not fully served is checked again without an event.
 const SERVING_AGAIN: Duration = Duration::from_secs(1);
-/// With many collections the pause grows by this much for each.
-const SERVING_AGAIN_EACH: Duration = Duration::from_millis(1);
-/// A collection's target may be read again only after this many times the duration of the last read.
-const SERVING_READ_REST: u32 = 20;
-/// Maximum number of collections that are checked in one turn.
-const SERVING_BATCH: usize = 64;
+/// Periodic work is spread further when there are more collections than this.
+const COLLECTIONS_FEW: usize = 1000;
+/// The loop lets other tasks of its thread run after this time.
+const TURN: Duration = Duration::from_millis(1);
+/// Maximum number of calls that wait for the loop.
+const QUESTIONS_MAX: usize = 64;
+
+/// A call's access to the loop's state.
+pub type Question = Box<dyn FnOnce(&mut LeaderState<'_>) + Send>;
 
 /// The state of one leader term. Dropping it aborts its calls, but nodes continue to execute their orders.
-struct LeaderState<'t> {
+pub struct LeaderState<'t> {
     task: &'t ServingTask,
     leading: LeaderTerm,
     nodes: BTreeMap<i64, Node>,
+    /// The same for the planner, as of this turn.
+    views: BTreeMap<i64, NodeView>,
     /// The resource group of each node.
     homes: BTreeMap<i64, String>,
+    /// The data of each worker, according to the last plans of all collections.
+    totals: BTreeMap<i64, Share>,
     sessions_changed: bool,
+    policy: SegmentPolicy,
+    is_suspended: bool,
+    /// Why nothing moves for balance.
+    balance_waits: Option<&'static str>,
     /// Loaded collections.
     known: BTreeMap<i64, Known>,
-    /// Collections to check.
-    dirty: BTreeSet<i64>,
-    /// When to check a collection again without an event.
-    again: BTreeMap<i64, Instant>,
+    agenda: Agenda,
     round_at: Instant,
+    /// When the running round began, and whether one has ended.
+    round_began: Option<Instant>,
+    pub has_seen_all: bool,
     runs: Runs,
+    /// Collections with a command in flight. 0 stands for the resource groups.
+    proposing: BTreeSet<i64>,
+    recoveries: Recoveries,
     calls: JoinSet<Ended>,
+    /// Large reports are decoded one at a time, so that they cannot occupy all cores.
+    decoding: Arc<Semaphore>,
     /// The greatest version that was sent to or reported by any node.
     version: i64,
     tasks: i64,
     began: Instant,
 }
 
-/// The target of a collection, as it was last read from the tables.
-struct Known {
-    target: Option<Target>,
-    stale: bool,
-    /// When the target was read, and how long that took.
-    read_at: Instant,
-    took: Duration,
-    /// The progress of the first load, and the time of the last progress.
-    done: usize,
-    moved_at: Instant,
-}
-
-impl Known {
-    fn new() -> Self {
-        let (read_at, took) = (Instant::now(), Duration::ZERO);
-        Known { target: None, stale: true, read_at, took, done: 0, moved_at: read_at }
-    }
-
-    /// Returns when the target may be read again, so that frequent changes do not cause too many large reads.
-    fn readable_at(&self) -> Instant {
-        self.read_at + self.took * SERVING_READ_REST
-    }
-}
-
 /// The result of a finished call.
 enum Ended {
-    Report { node: i64, at: Instant, since: i64, answer: Result<GetDataDistributionResponse, Trouble> },
+    Report { node: i64, asked: Instant, answer: Result<Option<Report>, Trouble> },
+    Exited { node: i64 },
+    Searches { node: i64, open: Option<usize> },
     Ordered { collection: i64, order: Order, outcome: Result<(), Trouble> },
-    Recorded { collection: i64, outcome: Result<(), CallError> },
+    Proposed { collection: i64 },
 }
 
 /// Clears the shared state when the leader's term ends, however it ends.
@@ -101,20 +109,26 @@ impl Drop for Closing<'_> {
 pub(super) async fn run(task: &ServingTask, leading: LeaderTerm) {
     let _closing = Closing(&task.board);
     let mut events = task.replica.events();
+    let (asking, mut questions) = mpsc::channel(QUESTIONS_MAX);
+    *task.questions.lock() = Some(asking);
     task.proposer.clock_settled(leading.term).await;
     // Changes that another leader acknowledged must be applied here before nodes release anything.
     while task.replica.read_barrier(Instant::now() + limits::QUERY_NODE_CALL_WAIT).await.is_err() {
         tokio::time::sleep(limits::SERVING_RETRY_MIN).await;
     }
     let mut state = LeaderState::new(task, leading);
+    let mut question: Option<Question> = None;
     loop {
-        let due = match state.turn() {
-            Ok(due) => due,
-            Err(error) => {
-                tracing::error!(%error, "could not read the targets of query nodes");
-                Instant::now() + limits::SERVING_RETRY_MAX
-            }
-        };
+        let mut due = state.turn().unwrap_or_else(|error| {
+            tracing::error!(%error, "could not read the targets of query nodes");
+            Instant::now() + limits::SERVING_RETRY_MAX
+        });
+        // After a turn, so that the answer includes the changes before the question.
+        if let Some(question) = question.take() {
+            question(&mut state);
+            due = Instant::now();
+        }
+        tokio::task::yield_now().await;
         tokio::select! {
             batch = events.recv() => match batch {
                 Ok(batch) => state.handle_events(&batch),
@@ -122,8 +136,16 @@ pub(super) async fn run(task: &ServingTask, leading: LeaderTerm) {
                 Err(RecvError::Closed) => return std::future::pending().await,
             },
             Some(ended) = state.calls.join_next() => state.end(ended),
-            asked = task.board.asked() => asked.into_iter().for_each(|id| state.renew(id)),
-            () = tokio::time::sleep_until(due.into()) => {}
+            Some(asked) = questions.recv() => question = Some(asked),
+            // A timer would round up to the next millisecond.
+            () = async { if due > Instant::now() { tokio::time::sleep_until(due.into()).await } } => {}
+        }
+        for _ in 0..events.len() {
+            match events.try_recv() {
+                Ok(batch) => state.handle_events(&batch),
+                Err(TryRecvError::Lagged(_)) => state.check_everything(),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
         }
         while let Some(ended) = state.calls.try_join_next() {
             state.end(ended);
@@ -138,77 +160,101 @@ impl<'t> LeaderState<'t> {
             task,
             leading,
             nodes: BTreeMap::new(),
+            views: BTreeMap::new(),
             homes: BTreeMap::new(),
+            totals: BTreeMap::new(),
             sessions_changed: true,
+            policy: task.configured,
+            is_suspended: false,
+            balance_waits: None,
             known: BTreeMap::new(),
-            dirty: BTreeSet::new(),
-            again: BTreeMap::new(),
+            agenda: Agenda::default(),
             round_at: now,
+            round_began: None,
+            has_seen_all: false,
             runs: Runs::default(),
+            proposing: BTreeSet::new(),
+            recoveries: Recoveries::default(),
             calls: JoinSet::new(),
+            decoding: Arc::new(Semaphore::new(1)),
             version: 0,
             tasks: 0,
             began: now,
         }
     }
 
-    /// Executes everything that is due. Returns when the next action is due.
+    /// Executes some of the work that is due. Returns when more is due.
     fn turn(&mut self) -> std::io::Result<Instant> {
         if self.sessions_changed {
             self.find_nodes()?;
         }
-        let mut due = self.ask_nodes();
+        let (due, now) = (self.ask_nodes(), Instant::now());
+        self.view_nodes();
+        self.review_balance();
         if !self.has_reports() {
-            return Ok(due.min(Instant::now() + limits::HELD_INTERVAL_AWAITED));
+            return Ok(due.min(now + limits::HELD_INTERVAL_AWAITED));
         }
-        let now = Instant::now();
-        if self.round_at <= now {
-            self.round_at = now + limits::SERVING_ROUND;
-            self.runs.sweep();
-            self.every_collection()?;
+        if self.round_at <= now && self.round_began.is_none() {
+            (self.round_at, self.round_began) = (now + limits::SERVING_ROUND, Some(now));
+            self.begin_round()?;
         }
-        self.dirty.extend(self.again.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id));
-        self.again.retain(|_, at| *at > now);
-        for _ in 0..SERVING_BATCH {
-            let Some(id) = self.dirty.pop_first() else { break };
+        while let Some(id) = self.agenda.take(now) {
             if let Err(error) = self.check_collection(id) {
                 tracing::warn!(collection = id, %error, "could not serve a collection; retrying");
                 self.check_later(id);
             }
+            if now.elapsed() > TURN {
+                break;
+            }
         }
-        if !self.dirty.is_empty() {
-            return Ok(now);
+        if let Some(began) = self.round_began.take_if(|_| self.agenda.round.is_empty()) {
+            self.task.metrics.round_seconds.set(began.elapsed().as_secs_f64());
+            self.task.metrics.rounds.inc();
+            self.has_seen_all = true;
         }
-        due = self.again.values().copied().fold(due.min(self.round_at), Instant::min);
-        Ok(due)
+        self.review_balance();
+        let has_more = self.send_waiting(now + TURN);
+        self.task.metrics.orders.set(i64::try_from(self.runs.all().len()).unwrap_or(i64::MAX));
+        Ok(if has_more { now } else { self.agenda.next_at(now).unwrap_or(due).min(due).min(self.round_at) })
+    }
+
+    /// Decides whether data may move for balance, and begins a round when it may again.
+    fn review_balance(&mut self) {
+        let is_recovering = self.recoveries.any(State::Planning) || self.recoveries.any(State::Executing);
+        let reasons = [
+            (self.is_suspended, "an operator has suspended it"),
+            (!self.has_seen_all, "the new leader has not checked all collections yet"),
+            (is_recovering, "a query node is being replaced"),
+        ];
+        let waits = reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason));
+        if std::mem::replace(&mut self.balance_waits, waits).is_some() && waits.is_none() && !self.nodes.is_empty() {
+            self.round_at = Instant::now();
+        }
     }
 
     /// Whether every node has sent its first report or has timed out. A leader with incomplete reports would load data
     /// twice.
     fn has_reports(&self) -> bool {
-        let complete = self.nodes.values().all(|node| node.has_reported || node.is_gone() || node.client.is_none());
-        complete || self.began.elapsed() > HELD_FIRST_WAIT
+        let is_known = |node: &Node| node.has_reported || node.is_gone() || node.is_silent || node.channel.is_none();
+        let is_decoding = self.decoding.available_permits() == 0;
+        self.has_seen_all
+            || self.nodes.values().all(is_known)
+            || (self.began.elapsed() > HELD_FIRST_WAIT && !is_decoding)
     }
 
-    /// Marks all loaded collections, and those that still have data on any node, to be checked.
-    fn every_collection(&mut self) -> std::io::Result<()> {
-        let view = self.task.replica.view()?;
-        let view = View::new(view.as_ref());
-        let mut after = None;
-        loop {
-            let page = view.loads(after, limits::LIST_PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.collection_id);
-            self.dirty.extend(page.iter().map(|load| load.collection_id));
-        }
-        self.dirty.extend(self.task.board.collections());
-        self.dirty.extend(self.known.keys());
+    /// Schedules all loaded collections, and those that still have data on any node.
+    fn begin_round(&mut self) -> std::io::Result<()> {
+        self.runs.sweep();
+        self.totals.retain(|_, share| share.segments != 0);
+        let loads = View::new(self.task.replica.view()?.as_ref()).loads(None, usize::MAX)?;
+        let loaded = loads.iter().map(|load| load.collection_id);
+        self.agenda.round = loaded.chain(self.task.board.collections()).chain(self.known.keys().copied()).collect();
         Ok(())
     }
 
     fn check_everything(&mut self) {
         self.sessions_changed = true;
-        self.known.values_mut().for_each(|known| known.stale = true);
+        self.known.values_mut().for_each(Known::outdate);
         self.round_at = Instant::now();
     }
 
@@ -219,10 +265,15 @@ impl<'t> LeaderState<'t> {
         }
         for event in &batch.events {
             match event {
-                Event::WorkerChanged { .. } => self.sessions_changed = true,
-                Event::LoadChanged { collection_id }
-                | Event::LoadEnded { collection_id }
-                | Event::IndexDropped { collection_id, .. }
+                Event::WorkerChanged { .. } | Event::ServingChanged { collection_id: 0 } => {
+                    self.sessions_changed = true
+                }
+                Event::LoadChanged { collection_id } | Event::LoadEnded { collection_id } => {
+                    // They may be for replicas that no longer exist.
+                    self.runs.cancel_waiting(*collection_id);
+                    self.renew(*collection_id);
+                }
+                Event::IndexDropped { collection_id, .. }
                 | Event::PartitionCreated { collection_id, .. }
                 | Event::PartitionDropped { collection_id, .. }
                 | Event::CollectionDropped { collection_id, .. } => self.renew(*collection_id),
@@ -234,62 +285,61 @@ impl<'t> LeaderState<'t> {
                 }
                 // Only delegators that start later need the new positions.
                 Event::CheckpointsChanged { collection_id } => {
-                    let is_old = |known: &Known| known.read_at.elapsed() > limits::SERVING_POSITIONS_INTERVAL;
-                    if self.known.get(collection_id).is_some_and(is_old) {
+                    let interval = self.spread(limits::SERVING_POSITIONS_INTERVAL);
+                    if self.known.get(collection_id).is_some_and(|known| known.read_at.elapsed() > interval) {
                         self.renew(*collection_id);
                     }
                 }
                 // Delegators should run where their logs are written, but moving them is not urgent.
                 Event::AssignmentsChanged { .. } => {
+                    self.known.values_mut().for_each(|known| known.facts = None);
                     self.round_at = self.round_at.min(Instant::now() + limits::SERVING_RETRY_MIN);
                 }
-                Event::ServingChanged { collection_id: 0 } => self.sessions_changed = true,
-                Event::ServingChanged { collection_id } => {
-                    self.dirty.insert(*collection_id);
-                    self.task.board.notify();
-                }
+                Event::ServingChanged { collection_id } => self.reread(*collection_id),
                 _ => {}
             }
         }
     }
 
     /// Marks the collection's target as outdated.
-    fn renew(&mut self, collection: i64) {
-        if let Some(known) = self.known.get_mut(&collection) {
-            known.stale = true;
-        }
+    pub fn renew(&mut self, collection: i64) {
+        self.known.get_mut(&collection).into_iter().for_each(Known::outdate);
         // Callers that wait for a change must not see the state from before it.
         self.task.board.set_settled(collection, false);
-        self.dirty.insert(collection);
+        self.agenda.changed.insert(collection);
+    }
+
+    /// Marks the collection's serving state as changed.
+    fn reread(&mut self, collection: i64) {
+        self.known.get_mut(&collection).into_iter().for_each(|known| known.facts = None);
+        self.agenda.changed.insert(collection);
+        self.task.board.notify();
     }
 
     fn end(&mut self, ended: Result<Ended, JoinError>) {
         // Aborted calls have already been removed.
         let Ok(ended) = ended else { return };
         match ended {
-            Ended::Report { node, at, since, answer } => self.handle_report(node, at, since, answer),
+            Ended::Report { node, asked, answer } => self.handle_report(node, asked, answer),
+            Ended::Exited { node } => self.nodes.get_mut(&node).into_iter().for_each(Node::doubt),
+            Ended::Searches { node, open } => self.nodes.get_mut(&node).into_iter().for_each(|one| one.searches = open),
             Ended::Ordered { collection, order, outcome } => self.ordered(collection, &order, outcome),
-            Ended::Recorded { collection, outcome } => {
-                let key = (collection, Matter::Facts);
-                match outcome {
-                    Ok(()) => self.runs.done(&key),
-                    Err(error) => {
-                        tracing::debug!(collection, %error, "could not record the serving state; retrying");
-                        self.runs.failed(key);
-                    }
-                }
-                self.dirty.insert(collection);
+            Ended::Proposed { collection } => {
+                self.proposing.remove(&collection);
+                self.reread(collection);
             }
         }
     }
 
-    /// Schedules another check of a collection. The pause grows with the number of collections.
+    /// Lengthens an interval with the number of collections.
+    fn spread(&self, interval: Duration) -> Duration {
+        interval.mul_f64(self.known.len().max(COLLECTIONS_FEW) as f64 / COLLECTIONS_FEW as f64)
+    }
+
+    /// Schedules another check of a collection. The pause varies, so that many checks do not come at once.
     fn check_later(&mut self, collection: i64) {
-        let count = u32::try_from(self.known.len()).unwrap_or(u32::MAX);
-        let pause = SERVING_AGAIN.max(SERVING_AGAIN_EACH.saturating_mul(count));
-        let at = Instant::now() + pause.min(limits::SERVING_ROUND);
-        let due = self.again.entry(collection).or_insert(at);
-        *due = at.min(*due);
+        let pause = self.spread(SERVING_AGAIN).mul_f64(rand::random_range(0.5..1.0));
+        self.agenda.schedule(collection, Instant::now() + pause);
     }
 
     /// Returns a version that is greater than those of all nodes, because nodes ignore older versions.

@@ -1,27 +1,29 @@
 //! Tracks the query nodes and their data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use super::super::held;
-use super::super::node::{Node, Trouble, ask, is_streamer};
-use super::super::order::{Matter, Order};
+use super::super::held::Held;
+use super::super::node::{HELD_WAIT, Node, Trouble, ask, is_streamer, open_searches};
+use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
+use super::super::recovery::State;
+use super::super::report::Report;
 use super::{Ended, LeaderState};
-use crate::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
+use crate::config::SegmentPolicy;
 use crate::limits;
-use crate::pb::query::GetDataDistributionResponse;
+use crate::nodes::exit::exited;
 use crate::pb::store::{Worker, WorkerRole};
 use crate::state::{Command, ServingCommand, View, group_label};
-use std::time::Duration;
 
 /// How often a node must send a complete report even if it reports no change: some changes do not count for it.
 const HELD_WHOLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest pause between two requests to a node with large reports.
-const HELD_INTERVAL_LARGE: Duration = Duration::from_secs(2);
-/// How long a query node without free memory or disk gets no new data (Milvus: resourceExhaustionPenaltyDuration).
-const SERVING_AVOIDED: Duration = Duration::from_secs(30);
+/// The longest pause between two requests to a node.
+const HELD_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// The pause after a missed report grows by this much with each.
+const MISSED_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the live query nodes. A restarted process has the same address, while the session of its predecessor may
 /// still exist. Of two sessions with one address, the older one belongs to a dead process.
@@ -53,7 +55,15 @@ impl LeaderState<'_> {
                 let nodes = live(view.workers()?);
                 let embedded = nodes.values().filter(|worker| worker.is_embedded());
                 homes.extend(embedded.filter_map(|worker| Some((worker.id, group_label(worker)?.to_owned()))));
-                self.place_nodes(view.has_unplaced_nodes()?);
+                // The group of each new node is committed, so that the node stays in it.
+                if view.has_unplaced_nodes()? {
+                    self.propose(0, Command::Serving(ServingCommand::PlaceNodes));
+                }
+                let (policy, is_suspended) = task.balance(&view)?;
+                if policy != self.policy {
+                    self.round_at = Instant::now();
+                }
+                (self.policy, self.is_suspended) = (policy, is_suspended);
                 nodes
             }
         };
@@ -65,13 +75,17 @@ impl LeaderState<'_> {
         let gone: Vec<i64> = self.nodes.iter().filter(|(id, node)| !stays(id, node)).map(|(id, _)| *id).collect();
         for id in gone {
             tracing::info!(node = id, "query node left");
+            self.replace_node(id, "its session ended");
             self.nodes.remove(&id);
-            self.replace_node(id);
         }
         for (id, worker) in registered {
             match self.nodes.get_mut(&id) {
                 Some(node) if node.worker == worker => continue,
-                Some(node) => node.worker = worker,
+                Some(node) => match (std::mem::replace(&mut node.worker, worker).draining, node.worker.draining) {
+                    (false, true) => self.evacuate(id, "it is draining"),
+                    (true, false) if node.missed == 0 => self.keep_node(id),
+                    _ => {}
+                },
                 None => {
                     tracing::info!(
                         node = id,
@@ -88,165 +102,153 @@ impl LeaderState<'_> {
         Ok(())
     }
 
-    /// Replaces a dead node: other nodes take over its data.
-    fn replace_node(&mut self, id: i64) {
-        self.runs.remove_node(id);
-        // The replacement starts at the newest checkpoints.
-        for collection in self.task.board.update_node(id, BTreeMap::new()) {
-            self.renew(collection);
+    /// Makes other nodes take over the data of a node.
+    fn evacuate(&mut self, id: i64, cause: &str) {
+        let Some(last) = self.nodes.get(&id).map(|node| node.last.clone()) else { return };
+        self.recoveries.confirm(id, cause, &last, self.task.clock.wall_ms());
+        for collection in last.collections.keys() {
+            match last.channels {
+                0 => _ = self.agenda.changed.insert(*collection),
+                // The next delegator starts at the newest checkpoints.
+                _ => self.renew(*collection),
+            }
         }
         self.round_at = Instant::now();
     }
 
-    /// Commits the resource group of each new node, so that the node stays in it.
-    fn place_nodes(&mut self, is_due: bool) {
-        if !is_due || self.runs.is_busy(0, &Matter::Facts) {
-            return;
-        }
-        self.propose(0, Command::Serving(ServingCommand::PlaceNodes));
+    /// Ends the replacement of a node that works again. Data that has moved meanwhile stays where it is.
+    fn keep_node(&mut self, id: i64) {
+        self.recoveries.acquit(id, self.task.clock.wall_ms());
+        let replaces = |order: &Order| matches!(order, Order::Load { purpose: Purpose::Missing | Purpose::Drain, .. });
+        self.agenda.changed.extend(self.runs.cancel_where(|order, sent| !sent && replaces(order)));
+        self.round_at = Instant::now();
+    }
+
+    /// Replaces a dead node, and forgets its data.
+    fn replace_node(&mut self, id: i64, cause: &str) {
+        self.agenda.changed.extend(self.runs.remove_node(id));
+        self.evacuate(id, cause);
+        let last = self.nodes.get_mut(&id).map(|node| std::mem::take(&mut node.last)).unwrap_or_default();
+        last.collections.keys().for_each(|collection| self.task.board.update(*collection, id, Held::default()));
+        self.task.board.notify();
     }
 
     /// Requests reports from the nodes that are due. Returns when the next request is due.
     pub(super) fn ask_nodes(&mut self) -> Instant {
-        let now = Instant::now();
+        let (now, whole_interval) = (Instant::now(), self.spread(HELD_WHOLE_INTERVAL));
+        // The first loads of a recovery change the reports of all nodes. Reading those would delay the other plans.
+        let delay = if self.recoveries.any(State::Planning) { limits::HELD_INTERVAL * 2 } else { Duration::ZERO };
         let mut next = now + limits::SERVING_ROUND;
-        for (id, node) in &mut self.nodes {
-            let Some(client) = node.client.clone().filter(|_| !node.asking) else { continue };
-            if node.due > now {
-                next = next.min(node.due);
+        for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.asked.is_none()) {
+            let is_trusted = node.exit.is_some() && node.missed == 0;
+            if node.due > now || (is_trusted && node.due + delay > now) {
+                next = next.min(node.due.max(now + super::TURN));
                 continue;
             }
-            let whole = node.whole || node.awaited || node.whole_at <= now;
-            let (node_id, since) = (*id, if whole { 0 } else { node.changed });
-            if whole {
-                node.whole_at = now + HELD_WHOLE_INTERVAL;
+            let Some(channel) = node.channel.clone() else { continue };
+            if self.policy == SegmentPolicy::LeastConnections && node.searches_at <= now {
+                node.searches_at = now + HELD_INTERVAL_MAX;
+                let asking = open_searches(channel.clone());
+                self.calls.spawn(async move { Ended::Searches { node: id, open: asking.await } });
             }
-            (node.asking, node.whole) = (true, false);
-            self.calls.spawn(async move {
-                let answer = ask(client, node_id, since).await;
-                Ended::Report { node: node_id, at: now, since, answer }
-            });
+            // Changes of a delegator's readiness do not count as changes, so only complete reports contain them.
+            let is_whole = node.last.has_unready || node.whole_at <= now || node.missed > 0;
+            if is_whole {
+                node.whole_at = now + whole_interval.mul_f64(rand::random_range(0.5..1.0));
+            }
+            node.asked = Some(now);
+            let since = if is_whole { 0 } else { node.last.changed };
+            let asking = ask(channel, id, since, node.last.clone(), self.decoding.clone());
+            self.calls.spawn(async move { Ended::Report { node: id, asked: now, answer: asking.await } });
         }
         next
     }
 
-    pub(super) fn handle_report(
-        &mut self,
-        id: i64,
-        asked: Instant,
-        since: i64,
-        answer: Result<GetDataDistributionResponse, Trouble>,
-    ) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        node.asking = false;
-        let now = Instant::now();
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => {
-                // The node may only be busy. It then counts as dead when its session ends, not before.
-                node.missed = node.missed.saturating_add(1);
-                if node.missed == 1 {
-                    tracing::warn!(node = id, %error, "query node did not report its data");
-                }
-                node.due = now + (limits::HELD_INTERVAL_AWAITED * node.missed).min(limits::HELD_INTERVAL * 4);
-                let was_gone = node.is_gone();
-                node.absent = if matches!(error, Trouble::Gone(_)) { node.absent.saturating_add(1) } else { 0 };
-                if node.is_gone() && !was_gone {
-                    // If the node returns after all, it must send a complete report.
-                    node.changed = 0;
-                    tracing::info!(node = id, "query node is not running; replacing it");
-                    self.replace_node(id);
-                }
-                return;
-            }
+    pub(super) fn handle_report(&mut self, id: i64, asked: Instant, answer: Result<Option<Report>, Trouble>) {
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.asked == Some(asked)) else { return };
+        node.asked = None;
+        let (now, report) = match answer {
+            Ok(report) => (Instant::now(), report),
+            Err(error) => return self.handle_silence(id, &error),
         };
+        let was_replaced = node.is_gone() || node.is_silent;
+        if was_replaced || !node.has_reported {
+            self.round_at = now;
+        }
+        (node.has_reported, node.is_silent, node.missed, node.absent, node.answered_at) = (true, false, 0, 0, now);
+        if node.exit.is_none() {
+            let address = node.worker.address.clone();
+            node.exit = Some(self.calls.spawn(async move {
+                exited(&address).await;
+                Ended::Exited { node: id }
+            }));
+        }
+        if let Some(Report { summary, changes }) = report {
+            self.version = self.version.max(summary.version);
+            node.last = Arc::new(summary);
+            for (collection, held) in changes {
+                self.task.board.update(collection, id, held);
+                self.agenda.changed.insert(collection);
+            }
+            self.task.board.notify();
+        }
+        self.agenda.changed.extend(self.runs.confirm(id, asked));
+        // A node with much data takes long to report it, and must not do that all the time.
+        let rest = |times: u32| ((now - asked) * times).min(HELD_INTERVAL_MAX);
+        let interval = if node.last.has_unready { limits::HELD_INTERVAL_AWAITED } else { limits::HELD_INTERVAL };
+        node.rested_at = now + rest(1);
+        node.due = if self.runs.awaits(id) { node.rested_at } else { now + interval.max(rest(10)) };
+        match (node.worker.draining, was_replaced) {
+            (false, true) => self.keep_node(id),
+            _ => self.recoveries.clear_suspicion(id),
+        }
+    }
+
+    /// Handles a missed report. Only the end of its session or of its process makes a node count as dead.
+    fn handle_silence(&mut self, id: i64, error: &Trouble) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        node.missed = node.missed.saturating_add(1);
+        node.due = Instant::now()
+            + MISSED_PAUSE.saturating_mul(node.missed.saturating_mul(node.missed)).min(HELD_INTERVAL_MAX);
+        if node.missed == 1 {
+            tracing::warn!(node = id, %error, "query node did not report its data");
+            self.recoveries.suspect(id, error.to_string(), self.task.clock.wall_ms());
+        }
         if node.is_gone() {
-            self.round_at = now;
+            return;
         }
-        let first = !node.has_reported;
-        (node.has_reported, node.missed, node.absent) = (true, 0, 0);
-        let is_short = since != 0
-            && answer.last_modify_ts == since
-            && (answer.segments.is_empty() && answer.channels.is_empty() && answer.leader_views.is_empty());
-        if !is_short {
-            node.changed = answer.last_modify_ts;
-            let (held, greatest) = held::read(answer);
-            self.version = self.version.max(greatest);
-            let shards = || held.values().flat_map(|held| held.shards.values());
-            // Changes of a delegator's readiness do not count as changes, so only complete reports contain them.
-            node.awaited = shards().any(|shard| !shard.serviceable || shard.catching_up);
-            node.has = held.values().map(|held| held.sealed.len() + held.shards.len()).sum();
-            self.dirty.extend(self.task.board.update_node(id, held));
-        }
-        if first {
-            self.round_at = now;
-        }
-        self.dirty.extend(self.runs.confirm(id, asked));
-        if let Some(node) = self.nodes.get_mut(&id) {
-            let soon = node.awaited || self.runs.awaits(id);
-            if !node.whole {
-                let interval = if soon { limits::HELD_INTERVAL_AWAITED } else { limits::HELD_INTERVAL };
-                // A node with much data takes long to report it.
-                node.due = now + interval.max((asked.elapsed() * 10).min(HELD_INTERVAL_LARGE));
-            }
+        node.absent = if matches!(error, Trouble::Gone(_)) { node.absent + 1 } else { 0 };
+        if node.is_gone() {
+            tracing::info!(node = id, "query node is not running; replacing it");
+            self.replace_node(id, "its process has ended");
+        } else if !node.is_silent && node.answered_at.elapsed() >= HELD_WAIT {
+            tracing::warn!(node = id, "query node does not answer; serving its data elsewhere");
+            node.is_silent = true;
+            self.agenda.changed.extend(self.runs.remove_node(id));
+            self.evacuate(id, "it does not answer");
         }
     }
 
-    /// Handles the result of an order.
-    pub(super) fn ordered(&mut self, collection: i64, order: &Order, outcome: Result<(), Trouble>) {
-        let key = (collection, order.matter());
-        match outcome {
-            Ok(()) => {
-                tracing::debug!(collection, ?order, "done");
-                self.runs.done(&key);
-                let nodes: BTreeSet<i64> = order.worker().into_iter().chain([order.callee()]).collect();
-                nodes.iter().filter_map(|id| self.nodes.get_mut(id).map(Node::hurry)).for_each(drop);
-                self.task.board.set_trouble(collection, None);
-            }
-            Err(error) => {
-                tracing::warn!(collection, ?order, %error, "query node failed an order");
-                self.runs.failed(key);
-                // The node may have died, so its next request is sent at once.
-                if !matches!(error, Trouble::Refused { .. })
-                    && let Some(node) = self.nodes.get_mut(&order.callee())
-                {
-                    node.hurry();
-                }
-                if let Trouble::Refused { code, .. } = error {
-                    if OUT_OF_RESOURCES.contains(&code)
-                        && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
-                    {
-                        node.avoided_until = Some(Instant::now() + SERVING_AVOIDED);
-                    }
-                    // The segment's files are deleted, or the node may already have a newer schema.
-                    if code == SEGMENT_NOT_FOUND || code == INTERNAL {
-                        self.renew(collection);
-                    }
-                }
-                self.task.board.set_trouble(collection, Some(error.to_string()));
-                self.again.insert(collection, Instant::now() + limits::SERVING_RETRY_MIN);
-            }
-        }
-        self.dirty.insert(collection);
-    }
-
-    /// Returns the nodes in the form that the planner needs.
-    pub(super) fn places(&self) -> BTreeMap<i64, NodeView> {
+    /// Updates the nodes as the planner sees them.
+    pub(super) fn view_nodes(&mut self) {
         let now = Instant::now();
-        let place = |(id, node): (&i64, &Node)| {
-            let place = NodeView {
+        let view = |(id, node): (&i64, &Node)| {
+            let view = NodeView {
                 is_worker: !node.worker.is_embedded(),
                 is_streamer: is_streamer(&node.worker),
-                leaving: node.worker.draining,
+                leaving: node.worker.draining || node.is_silent,
+                silent: node.is_silent,
                 avoided: node.worker.frozen
                     || !node.has_reported
                     || node.avoided_until.is_some_and(|until| until > now),
+                unknown: !node.has_reported,
                 loading: self.runs.loading(*id),
-                has: node.has,
-                awaited: self.runs.awaits(*id),
+                channels: node.last.channels,
+                searches: node.searches,
+                memory_mb: node.last.memory_mb,
             };
-            (*id, place)
+            (*id, view)
         };
-        self.nodes.iter().filter(|(_, node)| !node.is_gone()).map(place).collect()
+        self.views = self.nodes.iter().filter(|(_, node)| !node.is_gone()).map(view).collect();
     }
 }

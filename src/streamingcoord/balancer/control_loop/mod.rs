@@ -18,6 +18,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::Instrument;
 
 use super::channel_collections::ChannelCollections;
+use super::exits::Exits;
 use super::failures::Failures;
 use super::health::Health;
 use super::metrics::Cause;
@@ -58,6 +59,7 @@ pub(super) struct LeaderState<'b> {
     failures: Failures,
     former: PreviousOwners,
     health: Health,
+    exits: Exits,
     operations: JoinSet<Ended>,
     /// Requests for the load of nodes.
     measurements: JoinSet<()>,
@@ -102,6 +104,7 @@ impl<'b> LeaderState<'b> {
             failures: Failures::default(),
             former: PreviousOwners::default(),
             health: Health::default(),
+            exits: Exits::default(),
             operations: JoinSet::new(),
             measurements: JoinSet::new(),
             running: BTreeMap::new(),
@@ -136,6 +139,7 @@ impl<'b> LeaderState<'b> {
                 Some(ended) = self.operations.join_next(), if !self.operations.is_empty() => self.ended(ended),
                 Some(ask) = asks.recv() => self.answer(ask).await?,
                 answer = self.health.answer() => self.examine(answer).await?,
+                () = self.exits.changed() => { self.due.insert(Cause::Nodes); }
                 () = self.balancer.triggered.notified() => { self.due.insert(Cause::Operator); }
                 () = due(retry_at), if retry_at.is_some() => {
                     self.retry_at = None;
@@ -214,7 +218,7 @@ impl<'b> LeaderState<'b> {
             let view = View::new(view.as_ref());
             let there = view.streaming()?.pchannels;
             let wanted = u32::from(self.balancer.config.pchannels);
-            let any_node = there > 0 || !streaming_nodes(&view)?.is_empty();
+            let any_node = there > 0 || !streaming_nodes(&view, &self.balancer.nodes.exited())?.is_empty();
             (if any_node { there..wanted } else { 0..0 }, any_node, view.channel_names()?)
         };
         let names: Vec<String> = missing.filter_map(|number| Some(known.of(u16::try_from(number).ok()?))).collect();
@@ -237,6 +241,7 @@ impl<'b> LeaderState<'b> {
         let known = Known {
             collections: &self.collections,
             failures: &self.failures,
+            exited: &self.balancer.nodes.exited(),
             former: &self.former,
             running: &running,
             lagging: self.health.lagging(),
@@ -254,7 +259,10 @@ impl<'b> LeaderState<'b> {
         let (rows, workers) = {
             let view = self.balancer.replica.view()?;
             let view = View::new(view.as_ref());
-            (view.pchannels_assigning()?, streaming_nodes(&view)?)
+            if self.balancer.config.fail_over_on_exit {
+                self.exits.watch(&self.balancer.nodes, view.workers()?);
+            }
+            (view.pchannels_assigning()?, streaming_nodes(&view, &self.balancer.nodes.exited())?)
         };
         let lives = |row: &store::PChannel| row.node.as_ref().is_some_and(|node| workers.contains_key(&node.server_id));
         let wanted: BTreeMap<&str, i64> =

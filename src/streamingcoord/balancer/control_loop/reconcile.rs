@@ -22,7 +22,7 @@ impl LeaderState<'_> {
     pub(super) fn ask_health(&mut self) -> io::Result<()> {
         let view = self.balancer.replica.view()?;
         let view = View::new(view.as_ref());
-        let workers = streaming_nodes(&view)?;
+        let workers = streaming_nodes(&view, &self.balancer.nodes.exited())?;
         self.health.ask(&self.balancer.nodes, &workers, &view.pchannels()?);
         // Milvus' own streaming nodes do not report their load. Each is also a query node at another address, which
         // reports it.

@@ -62,6 +62,7 @@ impl Cluster {
     fn picture(&self) -> ClusterSnapshot {
         let running = |name: &str, term: i64| self.running.contains(&(name.to_owned(), term));
         let known = Known {
+            exited: &std::collections::BTreeSet::new(),
             collections: &ChannelCollections::default(),
             failures: &self.failures,
             former: &PreviousOwners::default(),

@@ -1,0 +1,76 @@
+//! `roostctl event list`: committed changes, one per line.
+
+use std::time::{Duration, Instant};
+
+use clap::{Subcommand, value_parser};
+
+use super::Context;
+use super::data::time;
+use super::exit::{Failure, one_line};
+use super::output::{Report, note};
+use roost::pb::monitor::monitor_client::MonitorClient;
+use roost::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
+use roost::state::journal::KINDS;
+
+const JSON: &str = "\
+JSON: one object a line: {\"id\", \"time_ms\", \"kind\", \"action\", \"subject\", \"collection_id\", \"detail\",
+  \"source\", \"user\"}. Missed events are reported on stderr.";
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Show events, oldest first
+    #[command(after_help = JSON)]
+    List {
+        /// Only events of these kinds
+        #[arg(long, value_delimiter = ',', value_parser = KINDS)]
+        kind: Vec<String>,
+        /// Number of the newest events to show
+        #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20, conflicts_with = "after")]
+        #[arg(value_parser = value_parser!(u32).range(1..=1000))]
+        last: u32,
+        /// Show every event after this one
+        #[arg(long, value_name = "ID")]
+        after: Option<u64>,
+        /// Continue with new events, on another node if this one fails
+        #[arg(short, long)]
+        follow: bool,
+    },
+}
+
+pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+    let Command::List { kind: kinds, last, after, follow } = command;
+    let mut request = ReadEventsRequest { after, kinds, limit: if after.is_some() { 0 } else { last }, wait: false };
+    let mut found = read(context, &request).await?;
+    loop {
+        if found.missed > 0 {
+            note(&format!("roostctl: missed {} events, which are no longer stored", found.missed));
+        }
+        found.events.iter().try_for_each(|event| context.output.print_line(event))?;
+        if !found.more && !follow {
+            return Ok(());
+        }
+        (request.after, request.limit, request.wait) = (Some(found.revision), 0, follow);
+        let began = Instant::now();
+        found = loop {
+            match read(context, &request).await {
+                Err(_) if began.elapsed() < context.dialer.timeout * 2 => tokio::time::sleep(RETRY_PAUSE).await,
+                outcome => break outcome?,
+            }
+        };
+    }
+}
+
+async fn read(context: &Context, request: &ReadEventsRequest) -> Result<ReadEventsResponse, Failure> {
+    let session = context.dialer.with_leader().await?;
+    session.of(request.clone(), |channel, it| async move { MonitorClient::new(channel).read_events(it).await }).await
+}
+
+impl Report for Event {
+    fn table(&self) -> String {
+        let Event { id, time_ms, kind, action, subject, detail, source, user, .. } = self;
+        let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+        let by = if user.is_empty() { source.clone() } else { format!("{user} at {source}") };
+        format!("{id:>8} {} {}", time(*time_ms), one_line(&format!("{kind} {subject} {action}{detail} (by {by})")))
+    }
+}

@@ -1,0 +1,176 @@
+//! `roostctl group list|create|alter|transfer|drop`.
+
+use std::collections::BTreeMap;
+
+use clap::Subcommand;
+use serde::Serialize;
+
+use super::confirm::confirm;
+use super::exit::{Failure, one_line};
+use super::output::{Done, Report, table};
+use super::query::{DONE_JSON, coordinator, listed};
+use super::replica::TransferArgs;
+use super::{Context, property};
+use roost::pb::common::KeyValuePair;
+use roost::pb::milvus::{
+    CreateResourceGroupRequest, DropResourceGroupRequest, ListResourceGroupsRequest, TransferNodeRequest,
+};
+use roost::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
+use roost::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
+use roost::state::name::resource_group_name;
+
+const LIST_JSON: &str = "\
+JSON: {\"groups\": [{\"name\", \"requests\", \"limits\", \"nodes\", \"replicas\", \"transfer_from\", \"transfer_to\",
+  \"labels\": {name: value}}]}";
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the resource groups with their query nodes
+    #[command(after_help = LIST_JSON)]
+    List,
+    /// Create a resource group
+    #[command(after_help = DONE_JSON)]
+    Create(GroupArgs),
+    /// Change the given settings of a resource group; an option without values empties its list
+    #[command(after_help = DONE_JSON)]
+    Alter(GroupArgs),
+    /// Move query nodes to another group
+    #[command(after_help = DONE_JSON)]
+    Transfer(TransferArgs),
+    /// Drop a group that has no replicas and a limit of 0
+    #[command(after_help = DONE_JSON)]
+    Drop { name: String },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct GroupArgs {
+    name: String,
+    /// The group takes nodes from others until it has this many
+    #[arg(long, value_name = "NODES")]
+    requests: Option<i32>,
+    /// It gives away nodes above this number; default of a new group: its requests
+    #[arg(long, value_name = "NODES")]
+    limits: Option<i32>,
+    /// The groups from which it prefers to take
+    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',')]
+    transfer_from: Option<Vec<String>>,
+    /// The groups to which it prefers to give
+    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',')]
+    transfer_to: Option<Vec<String>>,
+    /// It accepts only nodes with these labels
+    #[arg(long, value_name = "KEY=VALUE", num_args = 0.., value_parser = property::parse)]
+    label: Option<Vec<KeyValuePair>>,
+}
+
+impl GroupArgs {
+    /// Returns the name, and the old configuration with these changes.
+    fn over(self, old: ResourceGroupConfig) -> (String, ResourceGroupConfig) {
+        let nodes = |node_num| ResourceGroupLimit { node_num };
+        let groups = |names: Vec<String>| {
+            names.into_iter().map(|resource_group| ResourceGroupTransfer { resource_group }).collect()
+        };
+        let requests = self.requests.map(nodes).or(old.requests).or(Some(nodes(0)));
+        let config = ResourceGroupConfig {
+            requests,
+            limits: self.limits.map(nodes).or(old.limits).or(requests),
+            transfer_from: self.transfer_from.map_or(old.transfer_from, groups),
+            transfer_to: self.transfer_to.map_or(old.transfer_to, groups),
+            node_filter: self.label.map(|node_labels| ResourceGroupNodeFilter { node_labels }).or(old.node_filter),
+        };
+        (self.name, config)
+    }
+}
+
+pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+    let (name, done) = match command {
+        Command::List => return list(context).await,
+        Command::Create(args) => {
+            let (name, config) = args.over(ResourceGroupConfig::default());
+            resource_group_name(&name).map_err(|why| Failure::Usage(why.reason()))?;
+            let request = CreateResourceGroupRequest { base: None, resource_group: name.clone(), config: Some(config) };
+            coordinator(context, request, async |api, it| api.create_resource_group(it).await).await?;
+            (name, "created")
+        }
+        Command::Alter(args) => {
+            let old = describe(context, args.name.clone()).await?.config.unwrap_or_default();
+            let (name, config) = args.over(old);
+            let request = UpdateResourceGroupsRequest { base: None, resource_groups: [(name.clone(), config)].into() };
+            coordinator(context, request, async |api, it| api.update_resource_groups(it).await).await?;
+            (name, "altered")
+        }
+        Command::Transfer(TransferArgs { from: source_resource_group, to, count: num_node }) => {
+            let request =
+                TransferNodeRequest { base: None, source_resource_group, target_resource_group: to.clone(), num_node };
+            coordinator(context, request, async |api, it| api.transfer_node(it).await).await?;
+            (to, "enlarged")
+        }
+        Command::Drop { name } => {
+            confirm(context.yes, &format!("Drop resource group {name}?"))?;
+            let request = DropResourceGroupRequest { base: None, resource_group: name.clone() };
+            coordinator(context, request, async |api, it| api.drop_resource_group(it).await).await?;
+            (name, "dropped")
+        }
+    };
+    context.output.print(&Done { kind: "group", name: &name, done })
+}
+
+async fn describe(context: &Context, resource_group: String) -> Result<ResourceGroupInfo, Failure> {
+    let request = DescribeResourceGroupRequest { base: None, resource_group };
+    let found = coordinator(context, request, async |api, it| api.describe_resource_group(it).await).await?;
+    Ok(found.resource_group.unwrap_or_default())
+}
+
+async fn list(context: &Context) -> Result<(), Failure> {
+    let (request, mut groups) = (ListResourceGroupsRequest::default(), Vec::new());
+    for name in coordinator(context, request, async |api, it| api.list_resource_groups(it).await).await?.resource_groups
+    {
+        groups.push(Group::from(describe(context, name).await?));
+    }
+    context.output.print(&Groups { groups })
+}
+
+#[derive(Debug, Serialize)]
+struct Groups {
+    groups: Vec<Group>,
+}
+
+#[derive(Debug, Serialize)]
+struct Group {
+    name: String,
+    requests: i32,
+    limits: i32,
+    nodes: Vec<i64>,
+    replicas: i32,
+    transfer_from: Vec<String>,
+    transfer_to: Vec<String>,
+    labels: BTreeMap<String, String>,
+}
+
+impl From<ResourceGroupInfo> for Group {
+    fn from(info: ResourceGroupInfo) -> Self {
+        let config = info.config.unwrap_or_default();
+        let names = |all: Vec<ResourceGroupTransfer>| all.into_iter().map(|one| one.resource_group).collect();
+        Group {
+            name: info.name,
+            requests: config.requests.unwrap_or_default().node_num,
+            limits: config.limits.unwrap_or_default().node_num,
+            nodes: info.nodes.iter().map(|node| node.node_id).collect(),
+            replicas: info.num_loaded_replica.values().sum(),
+            transfer_from: names(config.transfer_from),
+            transfer_to: names(config.transfer_to),
+            labels: property::map(config.node_filter.unwrap_or_default().node_labels),
+        }
+    }
+}
+
+impl Report for Groups {
+    fn table(&self) -> String {
+        let row = |one: &Group| {
+            let numbers = [one.requests, one.limits, one.replicas].map(|number| number.to_string());
+            let lists =
+                [listed(&one.nodes), listed(&one.transfer_from), listed(&one.transfer_to), property::line(&one.labels)];
+            [one_line(&one.name)].into_iter().chain(numbers).chain(lists).collect()
+        };
+        table(&["NAME", "REQUESTS", "LIMITS", "REPLICAS", "NODES", "FROM", "TO", "LABELS"], self.groups.iter().map(row))
+    }
+}

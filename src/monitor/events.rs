@@ -1,0 +1,113 @@
+//! Returns events to subscribers. Each subscriber asks for the events after its own revision, so a node keeps nothing
+//! for it, and a slow one delays no other.
+
+use std::time::{Duration, Instant};
+
+use roost_raft::kv::Read;
+
+use super::Monitor;
+use crate::cluster::call_error::CallError;
+use crate::error::Rejection;
+use crate::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
+use crate::rpc::handler::CallContext;
+use crate::state::journal::{self, KINDS};
+
+/// Maximum number of events in one answer.
+const PAGE: usize = 1000;
+/// How long a call waits for an event. A stopping node waits for its calls, so this is short.
+const WAIT: Duration = Duration::from_secs(1);
+/// Changes within this time share one look at the journal.
+const GATHER: Duration = Duration::from_millis(20);
+
+impl Monitor {
+    pub(super) async fn events(&self, asked: &CallContext<ReadEventsRequest>) -> Result<ReadEventsResponse, CallError> {
+        let mut request = asked.message.clone();
+        request.kinds.sort_unstable();
+        request.kinds.dedup();
+        if request.kinds.iter().any(|kind| !KINDS.contains(&kind.as_str())) {
+            return Err(Rejection::invalid(format!("the kinds of events are {}", KINDS.join(", "))).into());
+        }
+        let crowded = |_| Rejection::RateLimited { detail: "too many calls wait for events on this node".into() };
+        let _place = request.wait.then(|| self.waiting.try_acquire()).transpose().map_err(crowded)?;
+        let until = Instant::now() + WAIT.min(asked.call.deadline.saturating_duration_since(Instant::now()) / 2);
+        self.metastore.barrier(&asked.call).await?;
+        loop {
+            let mut changes = self.replica.events();
+            let (replica, wanted) = (self.replica.clone(), request.clone());
+            let reading = tokio::task::spawn_blocking(move || read(replica.view()?.as_ref(), &wanted));
+            let found = reading.await.map_err(|error| Rejection::Internal { detail: error.to_string() })??;
+            let is_news = !found.events.is_empty() || found.missed > 0 || found.more;
+            if is_news || !request.wait || Instant::now() >= until {
+                return Ok(found);
+            }
+            request.after = Some(found.revision);
+            // After the timeout there is one last look.
+            let _ = tokio::time::timeout_at(until.into(), changes.recv()).await;
+            tokio::time::sleep(GATHER).await;
+        }
+    }
+}
+
+fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResponse, CallError> {
+    let head = journal::head(tables)?;
+    let limit = if request.limit == 0 { PAGE } else { PAGE.min(request.limit as usize) };
+    let is_wanted = |event: &Event| request.kinds.is_empty() || request.kinds.contains(&event.kind);
+    let Some(after) = request.after else {
+        let (mut events, mut end) = (Vec::new(), head.last);
+        while end > head.deleted && events.len() < limit {
+            let start = end.saturating_sub(PAGE as u64).max(head.deleted);
+            events.extend(journal::page(tables, start, (end - start) as usize)?.into_iter().rev().filter(is_wanted));
+            end = start;
+        }
+        let events = events.into_iter().take(limit).rev().collect();
+        return Ok(ReadEventsResponse { events, revision: head.last, missed: 0, more: false });
+    };
+    if after > head.last {
+        return Err(Rejection::invalid(format!("revision {after} is after the last event, {}", head.last)).into());
+    }
+    let (mut events, mut revision) = (Vec::new(), after.max(head.deleted));
+    for event in journal::page(tables, revision, PAGE)? {
+        if events.len() == limit {
+            break;
+        }
+        revision = event.id;
+        events.extend(Some(event).filter(is_wanted));
+    }
+    Ok(ReadEventsResponse { events, revision, missed: head.deleted.saturating_sub(after), more: revision < head.last })
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_raft::kv::Txn;
+
+    use super::*;
+    use crate::state::Command;
+    use crate::state::tests::support::{World, create_collection, create_partition};
+
+    fn asked(world: &World, after: Option<u64>, kinds: &[&str], limit: u32) -> (Vec<u64>, u64, u64, bool) {
+        let kinds = kinds.iter().map(ToString::to_string).collect();
+        let found = read(&world.tables, &ReadEventsRequest { after, kinds, limit, wait: false }).unwrap();
+        (found.events.iter().map(|event| event.id).collect(), found.revision, found.missed, found.more)
+    }
+
+    #[test]
+    fn subscribers_choose_kinds_resume_and_learn_what_they_missed() {
+        let mut world = World::default();
+        for name in ["a", "b", "c"] {
+            world.run(Command::CreateCollection(create_collection("", name)));
+            world.run(create_partition(name, "p"));
+        }
+        assert_eq!(asked(&world, Some(0), &["partition"], 2), (vec![2, 4], 4, 0, true));
+        assert_eq!(asked(&world, Some(4), &["collection"], 2), (vec![5], 6, 0, false));
+        assert_eq!(asked(&world, None, &["collection"], 2), (vec![3, 5], 6, 0, false));
+        assert_eq!(asked(&world, Some(6), &[], 0), (vec![], 6, 0, false));
+        assert!(read(&world.tables, &ReadEventsRequest { after: Some(u64::MAX), ..Default::default() }).is_err());
+
+        let mut restore = Txn::new(&world.tables);
+        journal::skip_ids(&mut restore, 100).unwrap();
+        let rows = restore.into_rows();
+        world.tables.commit(rows);
+        world.run(create_partition("a", "q"));
+        assert_eq!(asked(&world, Some(6), &[], 0), (vec![107], 107, 100, false));
+    }
+}

@@ -1,0 +1,67 @@
+//! Notices at once when a process ends on a machine that keeps running.
+//!
+//! The kernel closes the connections of such a process, and then refuses new ones. Both signs are required. A firewall
+//! can refuse connections to a live process, but does not close an idle one. A process that hangs, or whose machine is
+//! lost, shows neither sign.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use tokio::io::{copy, sink};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+/// The idle connection is replaced after this time, long before a server or a firewall would close it.
+const HELD: Duration = Duration::from_secs(2);
+/// Time for the kernel to close the listener too.
+const CLOSING: Duration = Duration::from_millis(50);
+
+/// Returns when the process that listens at `address` has ended or closed its listener.
+pub async fn exited(address: &str) {
+    let mut was_closed = false;
+    loop {
+        was_closed = match timeout(HELD, TcpStream::connect(address)).await {
+            Ok(Ok(mut idle)) => timeout(HELD, copy(&mut idle, &mut sink())).await.is_ok(),
+            Ok(Err(error)) if was_closed && error.kind() == ErrorKind::ConnectionRefused => return,
+            _ => {
+                sleep(HELD).await;
+                false
+            }
+        };
+        if was_closed {
+            sleep(CLOSING).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn watched() -> (TcpListener, tokio::task::JoinHandle<()>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        (listener, tokio::spawn(async move { exited(&address).await }))
+    }
+
+    #[tokio::test]
+    async fn a_closed_connection_is_an_exit_only_with_a_refusal() {
+        let (listener, watching) = watched().await;
+        drop(listener.accept().await.unwrap());
+        let again = listener.accept().await.unwrap();
+        assert!(!watching.is_finished());
+        drop((listener, again));
+        timeout(Duration::from_secs(30), watching).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_refusal_alone_is_no_exit() {
+        let (listener, watching) = watched().await;
+        let _open = listener.accept().await.unwrap();
+        drop(listener);
+        tokio::time::pause();
+        assert!(timeout(HELD * 10, watching).await.is_err());
+    }
+}

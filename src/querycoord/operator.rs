@@ -1,0 +1,85 @@
+//! The operators' API for loaded collections (`proto/roost/serving.proto`), for `roostctl`.
+
+use tonic::{Request, Response, Status};
+
+use super::{QueryCoord, collection_percent};
+use crate::cluster::call_error::{CallError, grpc};
+use crate::config::SegmentPolicy;
+use crate::error::Rejection;
+use crate::pb::serving::serving_server::Serving;
+use crate::pb::serving::*;
+use crate::rpc::handler::CallContext;
+use crate::state::{ServingCommand, View};
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Returns `None` for an empty name.
+fn policy(name: &str) -> Result<Option<SegmentPolicy>, Rejection> {
+    (!name.is_empty()).then(|| name.parse::<SegmentPolicy>().map_err(Rejection::invalid)).transpose()
+}
+
+impl QueryCoord {
+    /// Returns all loads. Must run on the leader.
+    pub async fn loads<T>(&self, asked: &CallContext<T>) -> Result<Vec<Load>, CallError> {
+        let board = self.serving.board.clone();
+        let read = move |view: &View<'_>| {
+            let mut loads = Vec::new();
+            for load in view.loads(None, usize::MAX)? {
+                let Some(row) = view.collection_by_id(load.collection_id)? else { continue };
+                loads.push(Load {
+                    collection_id: row.id,
+                    database: view.database_by_id(row.database_id)?.unwrap_or_default().name,
+                    collection: row.name,
+                    percent: collection_percent(view, row.id)?.unwrap_or(0),
+                    groups: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
+                    error: board.trouble(row.id).unwrap_or_default(),
+                });
+            }
+            Ok(loads)
+        };
+        self.metastore.list(&asked.call, read).await
+    }
+
+    /// Must run on the leader.
+    pub async fn recoveries(&self) -> Result<Vec<Recovery>, CallError> {
+        self.serving.ask(|state| state.recoveries()).await
+    }
+
+    async fn plan(&self, asked: &CallContext<PlanLoadRequest>) -> Result<PlanLoadResponse, CallError> {
+        let policy = policy(&asked.message.policy)?;
+        let row = self.collection(asked, &asked.message.db_name, &asked.message.collection).await?;
+        self.serving.ask(move |state| state.explain(&row, policy)).await?
+    }
+
+    /// Changes the given settings of the balance, and returns all of them.
+    pub(super) async fn balance(&self, asked: &CallContext<SetBalanceRequest>) -> Result<Balance, CallError> {
+        let SetBalanceRequest { policy: name, suspended } = &asked.message;
+        let chosen = name.as_deref().map(policy).transpose()?;
+        let policy = chosen.map(|chosen| chosen.map_or("", SegmentPolicy::name).to_owned());
+        if policy.is_some() || suspended.is_some() {
+            self.serving_command(asked, ServingCommand::SetBalance { policy, suspended: *suspended }).await?;
+        }
+        let view = self.metastore.view(&asked.call).await?;
+        let (policy, suspended) = self.serving.balance(&View::new(view.as_ref()))?;
+        Ok(Balance { policy: policy.name().to_owned(), suspended })
+    }
+}
+
+#[tonic::async_trait]
+impl Serving for QueryCoord {
+    async fn list_loads(&self, request: Request<ListLoadsRequest>) -> Answer<ListLoadsResponse> {
+        grpc(self.loads(&CallContext::of(request)?).await.map(|loads| ListLoadsResponse { loads }))
+    }
+
+    async fn plan_load(&self, request: Request<PlanLoadRequest>) -> Answer<PlanLoadResponse> {
+        grpc(self.plan(&CallContext::of(request)?).await)
+    }
+
+    async fn set_balance(&self, request: Request<SetBalanceRequest>) -> Answer<Balance> {
+        grpc(self.balance(&CallContext::of(request)?).await)
+    }
+
+    async fn list_recoveries(&self, _: Request<ListRecoveriesRequest>) -> Answer<ListRecoveriesResponse> {
+        grpc(self.recoveries().await.map(|recoveries| ListRecoveriesResponse { recoveries }))
+    }
+}

@@ -1,0 +1,133 @@
+//! Answers the operators' questions from the loop's state, and accepts their transfers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::super::explain::explain;
+use super::super::order::Order;
+use super::super::plan::NodeView;
+use super::super::team::{Team, teams};
+use super::LeaderState;
+use super::facts::Facts;
+use crate::cluster::call_error::CallError;
+use crate::config::SegmentPolicy;
+use crate::error::Rejection;
+use crate::pb::serving::{PlanLoadResponse, Recovery};
+use crate::pb::store::{self, LoadType};
+use crate::state::{LoadSettings, View};
+
+/// How long a transfer stays in force. The collection is not balanced meanwhile, because that would undo it.
+const PINNED: Duration = Duration::from_secs(600);
+
+/// The result of a collection's last check.
+#[derive(Clone, Debug, Default)]
+pub struct CollectionHealth {
+    /// Whether the first load is complete.
+    pub is_loaded: bool,
+    pub replicas: usize,
+    /// The least number of replicas that answer searches of a vchannel.
+    pub answering: usize,
+    pub failure: Option<String>,
+    pub time_ms: u64,
+    pub took: Duration,
+}
+
+/// An operator's request to move data of one collection off a node.
+#[derive(Clone, Debug, Default)]
+pub struct Transfer {
+    pub collection: i64,
+    pub source: i64,
+    /// Empty means all other nodes of the replica.
+    pub targets: Vec<i64>,
+    pub segments: Vec<i64>,
+    pub channels: Vec<String>,
+}
+
+impl LeaderState<'_> {
+    pub fn recoveries(&self) -> Vec<Recovery> {
+        self.recoveries.list()
+    }
+
+    /// Returns the first orders that are not complete, with their collections, and whether they were sent.
+    pub fn orders(&self, most: usize) -> Vec<(i64, Order, bool)> {
+        self.runs.all().take(most).map(|(id, order, sent)| (id, order.clone(), sent)).collect()
+    }
+
+    /// Returns the health of the loaded collections, and whether all of them were checked yet.
+    pub fn health(&self) -> (BTreeMap<i64, CollectionHealth>, bool) {
+        (self.known.iter().map(|(id, known)| (*id, known.health.clone())).collect(), self.has_seen_all)
+    }
+
+    /// Plans a collection without giving any order. One that is not loaded is planned with its own settings.
+    pub fn explain(
+        &self,
+        row: &store::Collection,
+        policy: Option<SegmentPolicy>,
+    ) -> Result<PlanLoadResponse, CallError> {
+        let view = self.task.replica.view()?;
+        let view = View::new(view.as_ref());
+        let (load, policy) = (view.load(row.id)?, policy.unwrap_or(self.policy));
+        let loaded = load.is_some();
+        let facts = Facts::read(&view, row, load.map_or_else(|| usual_load(&view, row), Ok)?)?;
+        let target = match self.task.board.target(row.id) {
+            Some(target) => Some(target),
+            None => facts.target(&view, None, &self.task.board.of(row.id))?.map(Arc::new),
+        };
+        let detail = format!("no streaming node has received collection {} yet", row.name);
+        let target = target.ok_or(Rejection::NotSupported { detail })?;
+        let (teams, made) = self.plan(&facts, &target, policy, true);
+        let is_pinned = self.known.get(&row.id).is_some_and(|known| known.pins.is_some());
+        let is_busy = loaded && (!made.settled || self.runs.concerns(row.id));
+        let waits = [
+            self.balance_waits,
+            is_pinned.then_some("an operator has moved data of this collection in the last 10 minutes"),
+            is_busy.then_some("data of this collection is missing or being moved"),
+            made.deferred.then_some("nodes have too many loads"),
+        ];
+        let notes = waits.into_iter().flatten().map(|why| format!("balance waits: {why}")).chain(made.stuck.clone());
+        let (policy, notes) = (policy.name().to_owned(), notes.collect());
+        Ok(PlanLoadResponse { policy, loaded, notes, ..explain(&target, &teams, &facts.owners, &made) })
+    }
+
+    /// Begins all of these transfers or none.
+    pub fn transfer(&mut self, transfers: Vec<Transfer>) -> Result<(), CallError> {
+        let checked: Vec<_> = transfers.iter().map(|one| self.destinations(one)).collect::<Result<_, _>>()?;
+        for (Transfer { collection, segments, channels, .. }, (replica, nodes)) in transfers.into_iter().zip(checked) {
+            let Some(known) = self.known.get_mut(&collection) else { continue };
+            let mut pins = known.pins.take().map(|(pins, _)| pins).unwrap_or_default();
+            pins.segments.extend(segments.into_iter().map(|segment| ((replica, segment), nodes.clone())));
+            pins.channels.extend(channels.into_iter().map(|channel| ((replica, channel), nodes.clone())));
+            known.pins = Some((pins, Instant::now() + PINNED));
+            self.renew(collection);
+        }
+        Ok(())
+    }
+
+    /// Returns the replica of a transfer's source, and the nodes that may take its data.
+    fn destinations(&self, transfer: &Transfer) -> Result<(i64, Arc<[i64]>), CallError> {
+        let Transfer { collection, source, targets, channels, .. } = transfer;
+        let view = self.task.replica.view()?;
+        let view = View::new(view.as_ref());
+        let load = view.load(*collection)?.filter(|_| self.known.contains_key(collection));
+        let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
+        let members = |team: Team| (team.replica, if channels.is_empty() { team.workers } else { team.streamers });
+        let mut all = teams(&load, &view.serving(*collection)?, &self.views, &self.homes).into_iter().map(members);
+        let (replica, mut nodes) = all.find(|(_, nodes)| nodes.contains(source)).unwrap_or_default();
+        let is_meant = |node: &i64| node != source && (targets.is_empty() || targets.contains(node));
+        nodes.retain(|node| is_meant(node) && self.views.get(node).is_some_and(NodeView::is_open));
+        if nodes.is_empty() {
+            let detail =
+                format!("no destination in the replica of node {source} takes data of collection {collection}");
+            return Err(Rejection::invalid(detail).into());
+        }
+        Ok((replica, nodes.into()))
+    }
+}
+
+/// Returns the load that a request without parameters would create. Its replicas are numbered from 1.
+fn usual_load(view: &View<'_>, row: &store::Collection) -> Result<store::Load, CallError> {
+    let groups = LoadSettings::of(row, &view.database_by_id(row.database_id)?.unwrap_or_default()).resolve(&[])?;
+    let replicas = (1..).zip(groups).map(|(id, resource_group)| store::Replica { id, resource_group }).collect();
+    Ok(store::Load { collection_id: row.id, r#type: LoadType::Collection.into(), replicas, ..Default::default() })
+}

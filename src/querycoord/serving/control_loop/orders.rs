@@ -1,0 +1,162 @@
+//! Sends orders to query nodes, and handles their results.
+
+use std::time::{Duration, Instant};
+
+use super::super::node::{self, Node, Trouble};
+use super::super::order::Order;
+use super::super::request::{self, Call, Frame, Stamp};
+use super::super::target::Target;
+use super::{Ended, LeaderState};
+use crate::cluster::call_error::CallError;
+use crate::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
+use crate::limits;
+use crate::state::View;
+
+/// Segments and channels of a released collection that are released at the same time.
+const RELEASES_AT_ONCE: usize = 256;
+/// How long a query node without free memory or disk gets no new data (Milvus: resourceExhaustionPenaltyDuration).
+const SERVING_AVOIDED: Duration = Duration::from_secs(30);
+
+impl LeaderState<'_> {
+    /// Queues the loads of a plan, and sends its other orders.
+    pub(super) fn give(&mut self, id: i64, version: i64, orders: &[Order]) {
+        let mut direct = Vec::new();
+        for order in orders {
+            // These orders may not change the nodes' reports, for example while a worker is missing.
+            let is_repeatable = matches!(order, Order::Sync { .. } | Order::Index { .. });
+            if is_repeatable && self.runs.is_repeated((id, order.matter()), version) {
+                continue;
+            }
+            if self.runs.add(id, order) {
+                direct.push(order.clone());
+            } else if let Some(view) = order.queue().and_then(|(node, _)| self.views.get_mut(&node)) {
+                view.loading += 1;
+            }
+        }
+        if !direct.is_empty() {
+            self.send(id, direct);
+        }
+    }
+
+    /// Sends waiting loads to nodes that have room: one, and more until this time. Returns whether more may be ready.
+    pub(super) fn send_waiting(&mut self, until: Instant) -> bool {
+        while let Some((id, order)) = self.runs.take() {
+            self.send(id, vec![order]);
+            if Instant::now() > until {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn send(&mut self, id: i64, orders: Vec<Order>) {
+        let calls = self.requests(id, &orders).unwrap_or_else(|error| {
+            tracing::warn!(collection = id, %error, "could not build the orders for query nodes");
+            Vec::new()
+        });
+        let mut calls = calls.into_iter();
+        orders.into_iter().for_each(|order| self.call(id, order, calls.next().flatten()));
+    }
+
+    /// Builds the call of each order. An order has none if it became obsolete after it was planned.
+    fn requests(&mut self, id: i64, orders: &[Order]) -> Result<Vec<Option<Call>>, CallError> {
+        let task = self.task;
+        let view = task.replica.view()?;
+        let view = View::new(view.as_ref());
+        let (Some(target), Some(row), Some(load)) = (task.board.target(id), view.collection_by_id(id)?, view.load(id)?)
+        else {
+            return Ok(Vec::new());
+        };
+        let frame = Frame::read(&view, &row, &load, &target, orders, &task.files)?;
+        let call = |order| match self.is_current(id, &target, order) {
+            true => frame.call(&view, order, self.stamp()),
+            false => Ok(None),
+        };
+        orders.iter().map(call).collect()
+    }
+
+    /// Whether an order that may have waited in a queue still makes sense.
+    fn is_current(&self, id: i64, target: &Target, order: &Order) -> bool {
+        let is_open = |node: &i64| self.views.get(node).is_some_and(|view| view.is_open());
+        match order {
+            Order::Watch { node, .. } => is_open(node),
+            Order::Load { worker, .. } if !is_open(worker) => false,
+            Order::Load { segment, channel, delegator, .. }
+            | Order::Route { segment, channel, delegator, .. }
+            | Order::Index { segment, channel, delegator, .. } => {
+                target.has(*segment) && self.task.board.of(id).delegators_of(channel).any(|one| one.node == *delegator)
+            }
+            _ => true,
+        }
+    }
+
+    /// Makes all nodes release their data of a collection that is no longer loaded.
+    pub(super) fn release(&mut self, id: i64) {
+        self.task.board.set_target(id, None);
+        self.runs.cancel_waiting(id);
+        let (held, busy) = (self.task.board.of(id), self.runs.busy(id));
+        let channels =
+            held.delegators.iter().map(|one| Order::Unwatch { channel: one.channel.to_string(), node: one.node });
+        let segments = held.copies.iter().map(|copy| Order::Release {
+            segment: copy.segment,
+            channel: copy.channel.to_string(),
+            holder: copy.node,
+            delegator: None,
+        });
+        let answers = |order: &Order| self.views.get(&order.callee()).is_some_and(|view| !view.silent);
+        let orders = channels.chain(segments).filter(|order| answers(order) && !busy.contains_key(&order.matter()));
+        for order in orders.take(RELEASES_AT_ONCE).collect::<Vec<_>>() {
+            let call = request::release(id, &order, |_| None, self.stamp());
+            self.runs.add(id, &order);
+            self.call(id, order, call);
+        }
+        let is_over = held.is_empty() && !self.runs.concerns(id);
+        self.task.board.set_settled(id, is_over);
+        if !is_over {
+            self.check_later(id);
+        }
+    }
+
+    fn stamp(&mut self) -> Stamp {
+        self.tasks += 1;
+        Stamp { version: self.next_version(), task: self.tasks }
+    }
+
+    fn call(&mut self, collection: i64, order: Order, call: Option<Call>) {
+        let key = (collection, order.matter());
+        let (Some(call), Some(channel)) = (call, self.nodes.get(&order.callee()).and_then(|node| node.channel.clone()))
+        else {
+            self.runs.cancel(&key);
+            return self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
+        };
+        tracing::debug!(collection, %order, "sending an order to a query node");
+        let task = self.calls.spawn(async move {
+            let outcome = node::carry_out(channel, call).await;
+            Ended::Ordered { collection, order, outcome }
+        });
+        self.runs.sent(&key, task);
+    }
+
+    /// Handles the result of an order.
+    pub(super) fn ordered(&mut self, collection: i64, order: &Order, outcome: Result<(), Trouble>) {
+        let said = outcome.clone().map_err(|error| error.to_string());
+        self.task.board.set_trouble(collection, said.clone().err());
+        self.runs.ended(collection, order, said);
+        // A report confirms the change, or shows that a node has died.
+        order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(Node::hurry));
+        let Err(error) = outcome else { return };
+        tracing::warn!(collection, %order, %error, "query node failed an order");
+        if let Trouble::Refused { code, .. } = error {
+            if OUT_OF_RESOURCES.contains(&code)
+                && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
+            {
+                node.avoided_until = Some(Instant::now() + SERVING_AVOIDED);
+            }
+            // The segment's files are deleted, or the node may already have a newer schema.
+            if code == SEGMENT_NOT_FOUND || code == INTERNAL {
+                self.renew(collection);
+            }
+        }
+        self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
+    }
+}

@@ -1,0 +1,45 @@
+//! Query nodes read `mmap` and `warmup` only from fields and indexes. Those without a value of their own inherit one
+//! from their struct field or their collection.
+
+use crate::pb::common::KeyValuePair;
+use crate::pb::query::FieldIndexInfo;
+use crate::pb::schema::{CollectionSchema, FieldSchema};
+use crate::querycoord::fields::is_vector;
+use crate::schema::is_users_own;
+
+const MMAP: &str = "mmap.enabled";
+const WARMUP: &str = "warmup";
+
+/// Copies the setting `name` to `params` as `key`, unless they have that key.
+fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], name: &str) {
+    if params.iter().all(|param| param.key != key) {
+        let found = from.iter().find(|setting| setting.key == name);
+        params.extend(found.map(|setting| KeyValuePair { key: key.to_owned(), value: setting.value.clone() }));
+    }
+}
+
+pub fn to_fields(schema: &mut CollectionSchema) {
+    let CollectionSchema { fields, struct_array_fields, properties, .. } = schema;
+    let from_collection = |field: &mut FieldSchema| {
+        let warmup = if is_vector(field) { "warmup.vectorField" } else { "warmup.scalarField" };
+        inherit(&mut field.type_params, WARMUP, properties, warmup);
+        if is_users_own(field) {
+            inherit(&mut field.type_params, MMAP, properties, MMAP);
+        }
+    };
+    fields.iter_mut().for_each(from_collection);
+    for parent in struct_array_fields {
+        inherit(&mut parent.type_params, MMAP, properties, MMAP);
+        for member in &mut parent.fields {
+            [MMAP, WARMUP].into_iter().for_each(|key| inherit(&mut member.type_params, key, &parent.type_params, key));
+            from_collection(member);
+        }
+    }
+}
+
+pub fn to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
+    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    let of_vectors = schema.fields.iter().chain(members).any(|one| one.field_id == index.field_id && is_vector(one));
+    let warmup = if of_vectors { "warmup.vectorIndex" } else { "warmup.scalarIndex" };
+    inherit(&mut index.index_params, WARMUP, &schema.properties, warmup);
+}

@@ -1,0 +1,115 @@
+//! Gives each vchannel of a replica a delegator, and switches delegators to the target.
+
+use std::cmp::Reverse;
+
+use super::super::held::Delegator;
+use super::super::layout::Layout;
+use super::super::order::{Matter, Order};
+use super::super::target::Channel;
+use super::super::team::Team;
+use super::{Lane, Planner, Reader};
+
+/// No delegator moves for balance to a node that starts this many already.
+const STARTS_MAX: usize = 8;
+
+impl<'s> Planner<'s> {
+    /// Plans all vchannels of one replica, and adds their segments to the layout.
+    pub(super) fn channels(&mut self, team: &'s Team, layout: &mut Layout) -> Vec<Lane<'s>> {
+        let (scene, mut lanes, mut published) = (self.scene, Vec::new(), Vec::new());
+        for (at, (name, channel)) in scene.target.channels.iter().enumerate() {
+            let mut all: Vec<_> =
+                scene.held.delegators_of(name).filter(|one| team.streamers.contains(&one.node)).collect();
+            // Serviceable delegators come first, then the newest ones.
+            all.sort_by_key(|one| {
+                Reverse((one.shard.serviceable, self.stays(team, name, one.node), one.shard.version))
+            });
+            let lane = Lane { team, at, name, loader: all.iter().copied().find(|one| !self.node(one.node).silent) };
+            if !all.iter().any(|one| self.stays(team, name, one.node)) {
+                self.watch(lane);
+            }
+            (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(!all.is_empty()));
+            let is_complete = self.survey(lane, channel, layout);
+            self.switch(lane, channel, &all, is_complete);
+            published.extend(all.first().map(|one| (name.clone(), one.node, one.shard.serviceable)));
+            lanes.push(lane);
+        }
+        self.plan.delegators.push(published);
+        lanes
+    }
+
+    /// Whether a node may remain the delegator of a vchannel.
+    pub(super) fn stays(&self, team: &Team, name: &str, node: i64) -> bool {
+        let mut pins = self.scene.pins.channels.iter();
+        let pin = pins.find(|((replica, channel), _)| *replica == team.replica && channel == name);
+        !self.node(node).leaving && self.permits(pin.map(|(_, nodes)| nodes), &team.streamers, node)
+    }
+
+    /// Whether a delegator searches the target.
+    pub(super) fn reads(&self, delegator: &Delegator) -> bool {
+        delegator.shard.serviceable && delegator.shard.target == self.scene.target.version
+    }
+
+    /// Sends the target to each delegator that has all routes. `is_complete` says that of the loader.
+    fn switch(&mut self, lane: Lane<'s>, channel: &Channel, all: &[&'s Delegator], is_complete: bool) {
+        let (Some(loader), replica, mut reading) = (lane.loader, lane.team.replica, Vec::new()) else { return };
+        for delegator in all {
+            let Delegator { node, shard, .. } = delegator;
+            if self.node(*node).silent {
+                continue;
+            }
+            let is_complete =
+                if *node == loader.node { is_complete } else { self.copy_routes(lane, channel, delegator) };
+            if self.reads(delegator) {
+                reading.push(*delegator);
+                for segment in shard.growing.intersection(&channel.over) {
+                    self.order(Order::ReleaseGrowing {
+                        segment: *segment,
+                        channel: lane.name.into(),
+                        delegator: *node,
+                    });
+                }
+            } else if is_complete && !shard.catching_up {
+                self.order(Order::Sync { channel: lane.name.into(), node: *node, replica });
+            }
+        }
+        if let Some(leader) = reading.first() {
+            let answering = all.iter().filter(|one| !self.node(one.node).silent).count();
+            self.readers.insert((replica, lane.name), Reader { leader, alone: reading.len() == answering });
+        }
+    }
+
+    /// Starts a delegator, preferably where the vchannel's log is written.
+    fn watch(&mut self, Lane { team, name, .. }: Lane<'_>) {
+        if team.streamers.iter().any(|node| self.scene.busy.contains_key(&Matter::Shard(name.to_owned(), *node))) {
+            return;
+        }
+        let cost = |node: &i64| {
+            let is_here = |order: &&Order| matches!(order, Order::Watch { node: one, .. } if one == node);
+            let (view, planned) = (self.node(*node), self.plan.orders.iter().filter(is_here).count());
+            (Some(node) != self.scene.owners.get(name), view.channels + view.loading + planned)
+        };
+        let is_open = |node: &i64| self.node(*node).is_open() && self.stays(team, name, *node);
+        match team.streamers.iter().copied().filter(is_open).min_by_key(cost) {
+            Some(node) => self.order(Order::Watch { channel: name.to_owned(), node, replica: team.replica }),
+            None => self.plan.stuck = Some(format!("replica {} has no streaming node for {name}", team.replica)),
+        }
+    }
+
+    /// Moves delegators to the nodes that write their logs. Returns whether any moves.
+    pub(super) fn follow_logs(&mut self, lanes: &[Lane<'_>]) -> bool {
+        let before = self.plan.orders.len();
+        for Lane { team, name, .. } in lanes {
+            let Some(&node) = self.scene.owners.get(*name).filter(|node| team.streamers.contains(node)) else {
+                continue;
+            };
+            if !self.node(node).is_open() || self.scene.held.delegators_of(name).any(|one| one.node == node) {
+                continue;
+            }
+            match self.node(node).loading < STARTS_MAX {
+                true => self.order(Order::Watch { channel: (*name).to_owned(), node, replica: team.replica }),
+                false => self.plan.deferred = true,
+            }
+        }
+        self.plan.orders.len() > before
+    }
+}

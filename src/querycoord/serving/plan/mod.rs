@@ -1,0 +1,211 @@
+//! Plans the next orders that bring query nodes to a collection's target, as a pure function of their data.
+//!
+//! A delegator first watches its vchannel, then segments are loaded through it. It gets the target only when it has a
+//! route to each segment. With an earlier target its searches would silently miss segments (as in Milvus). Data outside
+//! the target is released last, when no delegator uses it.
+//!
+//! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed.
+
+mod channels;
+mod release;
+mod segments;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::held::{Delegator, Distribution};
+use super::layout::{Layout, Share};
+use super::order::{Matter, Order};
+use super::target::Target;
+use super::team::Team;
+use crate::config::SegmentPolicy;
+use crate::pb::store;
+
+/// A live query node as the planner sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeView {
+    /// Whether the node holds sealed segments.
+    pub is_worker: bool,
+    /// Whether the node runs in a streaming node and may be a delegator.
+    pub is_streamer: bool,
+    /// Whether other nodes take over its data.
+    pub leaving: bool,
+    /// Whether the node does not answer. It gets no orders, not even to release data.
+    pub silent: bool,
+    /// Whether the node keeps its data but gets no more.
+    pub avoided: bool,
+    /// Whether its first report is missing, so that it may have any segment.
+    pub unknown: bool,
+    /// The number of its running and waiting loads.
+    pub loading: usize,
+    /// The number of vchannels of which it is a delegator.
+    pub channels: usize,
+    /// The number of its open searches, if it reports them.
+    pub searches: Option<usize>,
+    /// 0 if unknown.
+    pub memory_mb: u32,
+}
+
+impl NodeView {
+    /// Whether the node may get new data.
+    pub fn is_open(&self) -> bool {
+        !self.leaving && !self.avoided
+    }
+}
+
+/// The nodes to which an operator has sent segments and vchannels, by replica.
+#[derive(Clone, Debug, Default)]
+pub struct Pins {
+    pub segments: BTreeMap<(i64, i64), Arc<[i64]>>,
+    pub channels: BTreeMap<(i64, String), Arc<[i64]>>,
+}
+
+/// The input of the planner.
+pub struct Scene<'s> {
+    pub target: &'s Target,
+    pub teams: &'s [Team],
+    pub nodes: &'s BTreeMap<i64, NodeView>,
+    pub held: &'s Distribution,
+    /// The data of all collections on each worker, and the part of it that the last plan of this one has counted.
+    pub totals: &'s BTreeMap<i64, Share>,
+    pub counted: &'s [(i64, Share)],
+    /// The streaming node that writes each vchannel's log.
+    pub owners: &'s BTreeMap<String, i64>,
+    /// The committed serving state, which proxies receive.
+    pub recorded: &'s store::Serving,
+    /// The subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
+    pub busy: &'s BTreeMap<Matter, Option<i64>>,
+    pub pins: &'s Pins,
+    pub policy: SegmentPolicy,
+    /// Whether completely served data may be moved for balance.
+    pub balances: bool,
+}
+
+/// The next orders, and the progress.
+#[derive(Debug, Default)]
+pub struct Plan {
+    pub orders: Vec<Order>,
+    /// Whether every vchannel is searched according to the target.
+    pub ready: bool,
+    /// Whether every replica has the complete target and no other data, before any move for balance.
+    pub settled: bool,
+    /// Whether an order was left out because its node has too many.
+    pub deferred: bool,
+    /// The least number of replicas that answer searches of a vchannel.
+    pub answering: usize,
+    /// What cannot be done for lack of nodes.
+    pub stuck: Option<String>,
+    /// For each team the delegator of each vchannel, and whether it is serviceable.
+    pub delegators: Vec<Vec<(String, i64, bool)>>,
+    /// For each team the worker of each segment.
+    pub layouts: Vec<Layout>,
+    /// The progress of partitions that were not searchable before, in percent and in finished steps.
+    pub percent: u32,
+    pub done: usize,
+}
+
+impl Plan {
+    /// Returns the planned data of each worker, sorted by id.
+    pub fn shares(&self) -> Vec<(i64, Share)> {
+        let workers = self.layouts.iter().flat_map(|layout| &layout.workers);
+        let mut shares: Vec<_> = workers.filter(|one| one.own.segments > 0).map(|one| (one.id, one.own)).collect();
+        shares.sort_unstable_by_key(|(id, _)| *id);
+        shares
+    }
+
+    /// Whether every replica answers searches without this node.
+    pub fn does_without(&self, node: i64) -> bool {
+        self.answering == self.layouts.len()
+            && self.delegators.iter().flatten().all(|(_, delegator, _)| *delegator != node)
+            && self.layouts.iter().flat_map(|layout| &layout.placements).all(|one| one.route != Some(node))
+    }
+}
+
+/// The delegator that searches the target in one replica.
+struct Reader<'s> {
+    leader: &'s Delegator,
+    /// Whether all delegators of this vchannel in the replica search the target.
+    alone: bool,
+}
+
+/// One vchannel of one replica.
+#[derive(Clone, Copy)]
+struct Lane<'s> {
+    team: &'s Team,
+    /// The position in the target.
+    at: usize,
+    name: &'s str,
+    /// The delegator through which segments are loaded.
+    loader: Option<&'s Delegator>,
+}
+
+struct Planner<'s> {
+    scene: &'s Scene<'s>,
+    plan: Plan,
+    /// By replica and vchannel.
+    readers: BTreeMap<(i64, &'s str), Reader<'s>>,
+    /// By position: the copies of target segments that a delegator uses or is about to use.
+    used: Vec<bool>,
+    /// By position: the number of replicas that answer for each vchannel.
+    answering: Vec<usize>,
+    /// The required steps for data that was not searchable before.
+    wanted: usize,
+}
+
+pub fn plan(scene: &Scene<'_>) -> Plan {
+    let (used, answering) = (vec![false; scene.held.copies.len()], vec![0; scene.target.channels.len()]);
+    let mut planner = Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0 };
+    let mut replicas = Vec::with_capacity(scene.teams.len());
+    for team in scene.teams {
+        let mut layout = planner.layout(team);
+        let lanes = planner.channels(team, &mut layout);
+        planner.place(&lanes, &mut layout);
+        replicas.push((lanes, layout));
+    }
+    planner.release_unused();
+    planner.judge();
+    for (lanes, mut layout) in replicas {
+        if scene.balances && planner.plan.settled && scene.busy.is_empty() && !planner.follow_logs(&lanes) {
+            planner.balance(&lanes, &mut layout);
+        }
+        planner.plan.layouts.push(layout);
+    }
+    planner.plan
+}
+
+impl Planner<'_> {
+    fn order(&mut self, order: Order) {
+        if !self.scene.busy.contains_key(&order.matter()) && !order.nodes().any(|node| self.node(node).silent) {
+            self.plan.orders.push(order);
+        }
+    }
+
+    fn node(&self, id: i64) -> NodeView {
+        self.scene.nodes.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Whether an operator's choice allows the node. The choice is void while none of its nodes takes data.
+    fn permits(&self, pin: Option<&Arc<[i64]>>, members: &[i64], node: i64) -> bool {
+        let takes = |id: &i64| members.contains(id) && self.node(*id).is_open();
+        pin.is_none_or(|chosen| chosen.contains(&node) || !chosen.iter().any(takes))
+    }
+
+    /// Computes the progress.
+    fn judge(&mut self) {
+        let Scene { teams, target, recorded, .. } = self.scene;
+        let able = teams.iter().filter(|team| !team.streamers.is_empty()).count();
+        let read = |name: &String| {
+            teams.iter().filter(|team| self.readers.contains_key(&(team.replica, name.as_str()))).count()
+        };
+        let fewest = target.channels.keys().map(read).min().unwrap_or(0);
+        // A first load, also of new partitions, needs every replica: proxies use any. Later, one replica is enough.
+        let grows = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
+        let enough = if recorded.target_version == 0 || grows { able.max(1) } else { 1 };
+        let plan = &mut self.plan;
+        plan.ready = fewest >= enough;
+        plan.answering = self.answering.iter().copied().min().unwrap_or(0);
+        let is_quiet = plan.orders.is_empty() && !plan.deferred && self.readers.values().all(|reader| reader.alone);
+        plan.settled = fewest.min(plan.answering) == teams.len() && is_quiet;
+        plan.percent = u32::try_from(plan.done.saturating_mul(100) / self.wanted.max(1)).unwrap_or(99).min(99);
+    }
+}

@@ -1,0 +1,168 @@
+//! Gives each segment of a replica a worker, and each delegator a route to it.
+
+use super::super::held::Delegator;
+use super::super::layout::{Layout, Placement, Reason, Worker};
+use super::super::order::{Matter, Order, Purpose};
+use super::super::target::{Channel, Sealed};
+use super::super::team::Team;
+use super::{Lane, Planner};
+
+/// Maximum number of segments of one replica that move at once (Milvus: collectionBalanceSegmentBatchSize).
+const MOVES_MAX: usize = 5;
+
+impl Planner<'_> {
+    /// Returns the workers of a replica, still without its segments.
+    pub(super) fn layout(&self, team: &Team) -> Layout {
+        let scene = self.scene;
+        let worker = |id: &i64| {
+            let mut others = scene.totals.get(id).copied().unwrap_or_default();
+            if let Ok(at) = scene.counted.binary_search_by_key(id, |(node, _)| *node) {
+                others.add(scene.counted[at].1, -1);
+            }
+            Worker { id: *id, view: self.node(*id), others, ..Worker::default() }
+        };
+        let mut layout =
+            Layout::new(scene.policy, scene.target.channels.len(), team.workers.iter().map(worker).collect());
+        layout.placements.reserve(scene.target.channels.values().map(|channel| channel.sealed.len()).sum());
+        layout
+    }
+
+    /// Adds the segments of a vchannel to the layout. Returns whether the loader has a route to each.
+    pub(super) fn survey(&mut self, lane: Lane<'_>, channel: &Channel, layout: &mut Layout) -> bool {
+        let scene = self.scene;
+        let is_serviceable = lane.loader.is_some_and(|loader| loader.shard.serviceable);
+        let (mut is_complete, mut answers) = (true, is_serviceable);
+        for (&segment, sealed) in &channel.sealed {
+            let listed = lane.loader.and_then(|loader| loader.shard.routes.get(&segment).copied());
+            let copy = listed.and_then(|node| self.use_copy(segment, node));
+            let route = listed.filter(|node| copy.is_some() || self.node(*node).unknown);
+            let pending = lane.loader.and_then(|loader| *scene.busy.get(&Matter::Segment(segment, loader.node))?);
+            let present = route.and_then(|node| layout.position(node));
+            let staying = present.filter(|at| self.keeps(lane, segment, &layout.workers[*at]));
+            // The delegator may report a new route before the worker reports its copy.
+            let is_lost = |node| if route.is_some() { self.node(node).silent } else { pending != listed };
+            let is_broken = staying.is_none() && listed.is_some_and(is_lost);
+            (is_complete, answers) = (is_complete && route.is_some(), answers && !is_broken);
+            let is_first = scene.recorded.partitions.binary_search(&sealed.partition).is_err();
+            if is_first {
+                (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(route.is_some()));
+            }
+            let (worker, reason) = if let Some(node) = pending {
+                (layout.position(node), Reason::Loading)
+            } else if staying.is_some() {
+                copy.into_iter().for_each(|copy| self.complete_indexes(lane, sealed, copy));
+                (staying, Reason::Loaded)
+            } else if let Some(holder) = self.reuse(lane, segment, layout, route.is_none() || is_broken) {
+                (Some(holder), Reason::Loaded)
+            } else if is_first {
+                (None, Reason::Needed(Purpose::First))
+            } else if is_broken || (route.is_none() && !is_serviceable) {
+                (None, Reason::Needed(Purpose::Missing))
+            } else {
+                (None, Reason::Needed(if route.is_some() { Purpose::Drain } else { Purpose::Fresh }))
+            };
+            layout.push(Placement { segment, channel: lane.at, rows: sealed.rows, route, worker, reason });
+        }
+        self.answering[lane.at] += usize::from(answers);
+        is_complete
+    }
+
+    /// Keeps a copy from being released. Returns its position, if it exists.
+    fn use_copy(&mut self, segment: i64, node: i64) -> Option<usize> {
+        self.scene.held.find(segment, node).inspect(|at| self.used[*at] = true)
+    }
+
+    fn allows(&self, lane: Lane<'_>, segment: i64, node: i64) -> bool {
+        self.permits(self.scene.pins.segments.get(&(lane.team.replica, segment)), &lane.team.workers, node)
+    }
+
+    /// Whether a segment may stay on a worker.
+    fn keeps(&self, lane: Lane<'_>, segment: i64, worker: &Worker) -> bool {
+        !worker.view.leaving && self.allows(lane, segment, worker.id)
+    }
+
+    /// Loads the indexes that were built after the worker loaded the segment.
+    fn complete_indexes(&mut self, lane: Lane<'_>, sealed: &Sealed, copy: usize) {
+        let (copy, replica) = (&self.scene.held.copies[copy], lane.team.replica);
+        if let Some(loader) = lane.loader.filter(|_| sealed.builds.iter().any(|build| !copy.builds.contains(build))) {
+            let (segment, worker, delegator) = (copy.segment, copy.node, loader.node);
+            self.order(Order::Index { segment, channel: lane.name.into(), worker, delegator, replica });
+        }
+    }
+
+    /// Routes to a copy that a worker already has, and returns that worker. In a hurry, even a leaving one will do.
+    fn reuse(&mut self, lane: Lane<'_>, segment: i64, layout: &Layout, hurry: bool) -> Option<usize> {
+        let holders = self.scene.held.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
+        let keeps = |at: &usize| self.keeps(lane, segment, &layout.workers[*at]);
+        let holder = holders.filter(|at| keeps(at) || (hurry && !layout.workers[*at].view.silent)).max_by_key(keeps)?;
+        if let Some(loader) = lane.loader {
+            self.route(lane, segment, layout.workers[holder].id, loader.node);
+        }
+        Some(holder)
+    }
+
+    fn route(&mut self, lane: Lane<'_>, segment: i64, worker: i64, delegator: i64) {
+        if self.use_copy(segment, worker).is_some() {
+            let (channel, replica) = (lane.name.into(), lane.team.replica);
+            self.order(Order::Route { segment, channel, worker, delegator, replica });
+        }
+    }
+
+    /// Gives a further delegator the routes of the loader. Returns whether it has a route to each segment.
+    pub(super) fn copy_routes(&mut self, lane: Lane<'_>, channel: &Channel, delegator: &Delegator) -> bool {
+        let mut is_complete = true;
+        for segment in channel.sealed.keys() {
+            let own = delegator.shard.routes.get(segment);
+            is_complete &= own.is_some_and(|node| self.use_copy(*segment, *node).is_some());
+            let wanted = lane.loader.and_then(|loader| loader.shard.routes.get(segment));
+            if let Some(worker) = wanted.filter(|_| wanted != own) {
+                self.route(lane, *segment, *worker, delegator.node);
+            }
+        }
+        is_complete
+    }
+
+    /// Chooses workers for the segments that need one. The largest come first, so that small ones even out the rest.
+    pub(super) fn place(&mut self, lanes: &[Lane<'_>], layout: &mut Layout) {
+        layout.divide();
+        let needs = |(at, placement): (usize, &Placement)| match placement.reason {
+            Reason::Needed(purpose) => Some((std::cmp::Reverse(placement.rows), at, purpose)),
+            _ => None,
+        };
+        let mut open: Vec<_> = layout.placements.iter().enumerate().filter_map(needs).collect();
+        open.sort_unstable();
+        for (_, at, purpose) in open {
+            let Placement { segment, channel, reason, .. } = layout.placements[at];
+            let lane = lanes[channel];
+            let Some(worker) = layout.best(channel, |node| self.allows(lane, segment, node)) else {
+                let replica = lane.team.replica;
+                self.plan.stuck = Some(format!("replica {replica} has no query node for segment {segment}"));
+                return;
+            };
+            self.load(lane, segment, &layout.workers[worker], purpose);
+            layout.assign(at, worker, reason);
+        }
+    }
+
+    /// Orders a load, unless too many wait for the worker already. Returns whether it was ordered.
+    fn load(&mut self, lane: Lane<'_>, segment: i64, worker: &Worker, purpose: Purpose) -> bool {
+        let has_room = worker.view.loading + worker.planned < purpose.backlog_max();
+        self.plan.deferred |= !has_room;
+        let Some(loader) = lane.loader.filter(|_| has_room) else { return false };
+        let (channel, replica) = (lane.name.into(), lane.team.replica);
+        self.order(Order::Load { segment, channel, worker: worker.id, delegator: loader.node, replica, purpose });
+        true
+    }
+
+    /// Moves the segments whose moves are worth most.
+    pub(super) fn balance(&mut self, lanes: &[Lane<'_>], layout: &mut Layout) {
+        for _ in 0..MOVES_MAX {
+            let Some((at, worker, reason)) = layout.best_move() else { return };
+            let Placement { segment, channel, .. } = layout.placements[at];
+            if !self.load(lanes[channel], segment, &layout.workers[worker], Purpose::Balance) {
+                return;
+            }
+            layout.assign(at, worker, reason);
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The latest events for operators and their programs. An event is written with its change, so all nodes have the same
+//! events under the same ids, also after a restart.
+
+use std::fmt::Display;
+use std::io;
+
+use roost_raft::kv::{Read, Txn};
+
+use super::context::CommandContext;
+use super::event::Event;
+use super::tables::{JOURNAL, JOURNAL_HEAD};
+use super::worker;
+use crate::pb::{monitor, store};
+
+/// The first apply version that writes events.
+const SINCE: u32 = 9;
+/// The number of events that are stored.
+pub const KEPT: u64 = 65_536;
+
+pub const DATABASE: &str = "database";
+pub const COLLECTION: &str = "collection";
+pub const PARTITION: &str = "partition";
+pub const INDEX: &str = "index";
+pub const SEGMENT: &str = "segment";
+pub const COMPACTION: &str = "compaction";
+pub const CHANNEL: &str = "channel";
+pub const NODE: &str = "node";
+pub const LOAD: &str = "load";
+pub const LEADER: &str = "leader";
+pub const KINDS: [&str; 10] =
+    [DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER];
+
+/// An event that is not written yet.
+#[must_use]
+pub(super) struct Draft(monitor::Event);
+
+pub(super) fn event(kind: &str, action: &str, subject: impl Display) -> Draft {
+    let (kind, action, subject) = (kind.to_owned(), action.to_owned(), subject.to_string());
+    Draft(monitor::Event { kind, action, subject, ..Default::default() })
+}
+
+impl Draft {
+    pub fn of(self, collection_id: i64) -> Self {
+        Draft(monitor::Event { collection_id, ..self.0 })
+    }
+
+    pub fn detail(self, detail: String) -> Self {
+        Draft(monitor::Event { detail, ..self.0 })
+    }
+
+    /// Appends the event, and deletes the oldest one if there are too many.
+    pub fn write(self, ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
+        if ctx.apply_version < SINCE {
+            return Ok(());
+        }
+        let mut head = head(ctx.txn)?;
+        head.last += 1;
+        let (source, user) = (ctx.source.to_owned(), ctx.principal.to_owned());
+        JOURNAL.put(
+            ctx.txn,
+            &head.last,
+            &monitor::Event { id: head.last, time_ms: ctx.now_ms, source, user, ..self.0 },
+        );
+        if head.last - head.deleted > KEPT {
+            head.deleted += 1;
+            JOURNAL.delete(ctx.txn, &head.deleted);
+        }
+        JOURNAL_HEAD.put(ctx.txn, &(), &head);
+        Ok(())
+    }
+}
+
+/// Returns a detail with the first few of these ids, or nothing if there are none.
+pub(super) fn ids(label: &str, ids: &[i64]) -> String {
+    const SHOWN: usize = 8;
+    let shown: Vec<String> = ids.iter().take(SHOWN).map(i64::to_string).collect();
+    match ids.len() {
+        0 => String::new(),
+        1..=SHOWN => format!("{label} {}", shown.join(" ")),
+        count => format!("{label} {} and {} more", shown.join(" "), count - SHOWN),
+    }
+}
+
+/// Returns the range of stored events.
+pub fn head(read: &dyn Read) -> io::Result<store::JournalHead> {
+    JOURNAL_HEAD.get_or_default(read, &())
+}
+
+/// Returns up to `limit` events after this id.
+pub fn page(read: &dyn Read, after: u64, limit: usize) -> io::Result<Vec<monitor::Event>> {
+    Ok(JOURNAL.page(read, &(), Some(&after), limit)?.into_iter().map(|(_, event)| event).collect())
+}
+
+/// Writes the events that follow from a command's changes, which start at index `before`. Commands about segments and
+/// channels write theirs directly, because their changes do not name them.
+pub(super) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) -> io::Result<()> {
+    for at in before..ctx.events.len() {
+        let draft = match &ctx.events[at] {
+            Event::WorkerChanged { id } => Some(of_node(ctx, *id)?),
+            change => of_catalogue(change),
+        };
+        draft.map_or(Ok(()), |draft| draft.write(ctx))?;
+    }
+    Ok(())
+}
+
+fn of_catalogue(change: &Event) -> Option<Draft> {
+    Some(match change {
+        Event::DatabaseCreated { name, .. } => event(DATABASE, "created", name),
+        Event::DatabaseAltered { name, .. } => event(DATABASE, "altered", name),
+        Event::DatabaseDropped { name, .. } => event(DATABASE, "dropped", name),
+        Event::CollectionCreated { collection_id: id, name, .. } => event(COLLECTION, "created", name).of(*id),
+        Event::CollectionAltered { collection_id: id, name, .. } => event(COLLECTION, "altered", name).of(*id),
+        Event::CollectionTruncated { collection_id: id, name, .. } => event(COLLECTION, "truncated", name).of(*id),
+        Event::CollectionDropped { collection_id: id, name, .. } => event(COLLECTION, "dropped", name).of(*id),
+        Event::CollectionRenamed { collection_id: id, name, old_name, .. } => {
+            event(COLLECTION, "renamed", name).of(*id).detail(format!("from {old_name}"))
+        }
+        Event::PartitionCreated { collection_id: id, name, .. } => event(PARTITION, "created", name).of(*id),
+        Event::PartitionDropped { collection_id: id, name, .. } => event(PARTITION, "dropped", name).of(*id),
+        Event::IndexCreated { collection_id: id, index_id } => event(INDEX, "created", index_id).of(*id),
+        Event::IndexAltered { collection_id: id, index_id } => event(INDEX, "altered", index_id).of(*id),
+        Event::IndexDropped { collection_id: id, index_id } => event(INDEX, "dropped", index_id).of(*id),
+        Event::LoadChanged { collection_id: id } => event(LOAD, "requested", id).of(*id),
+        Event::LoadEnded { collection_id: id } => event(LOAD, "released", id).of(*id),
+        _ => return None,
+    })
+}
+
+fn of_node(ctx: &CommandContext<'_, '_>, id: i64) -> io::Result<Draft> {
+    let roles = worker::of_server(ctx.txn, id)?;
+    let Some(node) = roles.iter().max_by_key(|role| role.revision) else { return Ok(event(NODE, "left", id)) };
+    let action = match node {
+        node if node.draining => "draining",
+        node if node.frozen => "frozen",
+        node if node.registered_ms == ctx.now_ms => "joined",
+        _ => "changed",
+    };
+    Ok(event(NODE, action, id).detail(format!("{} at {}", worker::role_name(node.role()), node.address)))
+}
+
+/// Writes an event if the term is new.
+pub(super) fn led(ctx: &mut CommandContext<'_, '_>, leader: u64, term: u64) -> io::Result<()> {
+    let head = head(ctx.txn)?;
+    if ctx.apply_version < SINCE || head.term == term {
+        return Ok(());
+    }
+    JOURNAL_HEAD.put(ctx.txn, &(), &store::JournalHead { term, ..head });
+    event(LEADER, "elected", leader).detail(format!("term {term}")).write(ctx)
+}
+
+/// For a new cluster from a backup: skips ids, so that subscribers of the old cluster learn that they missed events.
+pub fn skip_ids(txn: &mut Txn<'_>, margin: u64) -> io::Result<()> {
+    let Some(head) = JOURNAL_HEAD.get(txn, &())? else { return Ok(()) };
+    JOURNAL.clear(txn)?;
+    let last = head.last.saturating_add(margin);
+    JOURNAL_HEAD.put(txn, &(), &store::JournalHead { deleted: last, last, term: 0 });
+    Ok(())
+}
