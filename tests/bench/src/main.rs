@@ -12,11 +12,13 @@ mod connect;
 mod full_log;
 mod lab;
 mod load;
+mod metrics;
 mod milvus;
 mod offline;
 mod ports;
 mod process;
 mod report;
+mod stand_in;
 mod workload;
 
 /// Shared with the integration tests, which use more of it and panic where this program does not get.

@@ -13,6 +13,7 @@ mod growth;
 mod idle;
 mod machine;
 mod puts;
+mod query_coord;
 mod reads;
 mod restart;
 mod root_coord;
@@ -68,10 +69,12 @@ pub enum Workload {
     DataPlane,
     /// A million segments: restart, memory, saves, the recovery view, planning rounds. Roost only.
     DataCoord,
+    /// A million loaded segments: shard leaders, rounds, a flush, a dead query node. Roost only.
+    QueryCoord,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 18] = [
+    pub const ALL: [Workload; 19] = [
         Workload::Machine,
         Workload::Writes,
         Workload::FullLog,
@@ -90,6 +93,7 @@ impl Workload {
         Workload::Streaming,
         Workload::DataPlane,
         Workload::DataCoord,
+        Workload::QueryCoord,
     ];
 
     /// Returns whether the duration does not decrease with the size.
@@ -138,7 +142,8 @@ impl Workload {
             Workload::DataPlane if side == Side::Roost => data_plane::run(lab).await,
             Workload::DataPlane => Ok(Vec::new()),
             Workload::DataCoord if side == Side::Roost => data_coord::run(lab).await,
-            Workload::DataCoord => Ok(Vec::new()),
+            Workload::QueryCoord if side == Side::Roost => query_coord::run(lab).await,
+            Workload::DataCoord | Workload::QueryCoord => Ok(Vec::new()),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! DataCoord with a million segments in 10,000 collections, or a tenth of both. Calls go to the leader, as those of
 //! Milvus' nodes do. There are no data nodes, so flushed segments wait for their sort. Roost only.
 
-mod fixture;
+pub mod fixture;
 mod rounds;
-mod writer;
+pub mod writer;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use writer::{Segments, Writer};
 
 /// Segments of the first collection, and of each other one.
 const OF_LARGEST: usize = 10_000;
-const OF_EACH: usize = 100;
+pub const OF_EACH: usize = 100;
 const COLLECTIONS_FULL: usize = 10_000;
 const COLLECTIONS_QUICK: usize = 1000;
 /// Collections of the small cluster, with which the large one is compared.
@@ -31,7 +31,7 @@ const CONNECTIONS: usize = 4;
 const VIEWS: usize = 50;
 const FLUSHES: usize = 500;
 
-const fn metric(workload: &'static str, clients: u64, unit: &'static str, most: f64) -> Metric {
+pub const fn metric(workload: &'static str, clients: u64, unit: &'static str, most: f64) -> Metric {
     Metric { workload, clients, unit, goal: Goal::OursAtMost(most) }
 }
 
@@ -50,8 +50,12 @@ struct Filled {
     segments: Arc<Segments>,
 }
 
+pub fn collections(lab: &Lab) -> usize {
+    if lab.size == Size::Quick { COLLECTIONS_QUICK } else { COLLECTIONS_FULL }
+}
+
 pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
-    let mut sizes = vec![OF_EACH; if lab.size == Size::Quick { COLLECTIONS_QUICK } else { COLLECTIONS_FULL }];
+    let mut sizes = vec![OF_EACH; collections(lab)];
     sizes[0] = OF_LARGEST;
     let mut large = Filled::start(lab, &sizes).await?;
     let mut samples = vec![large.views().await?];
@@ -70,10 +74,12 @@ impl Filled {
     /// Returns when the leader has read all segments.
     async fn start(lab: &Lab, sizes: &[usize]) -> Result<Self> {
         let count: usize = sizes.iter().sum();
-        let (cluster, homes) = fixture::start(lab, rounds::SETTINGS, sizes).await?;
+        let (state, homes) = fixture::prepare(sizes, fixture::SAVES)?;
+        let cluster = fixture::start(lab, rounds::SETTINGS, state).await?;
         let started = Instant::now();
         rounds::cover(&cluster.http()[cluster.leader().await?], count).await?;
         eprintln!("    the leader has read {count} segments after {:.0?}", started.elapsed());
+        fixture::rest(&cluster).await?;
         Ok(Filled { cluster, segments: Arc::new(Segments { homes, next: count.into() }) })
     }
 

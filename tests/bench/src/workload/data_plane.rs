@@ -1,28 +1,21 @@
 //! Calls about rows through a node of Roost, compared with the same calls directly to the proxy. The proxy is
 //! simulated: it reads each request completely and answers at once. Roost only.
 
-use std::convert::Infallible;
-use std::task::{Context as Polling, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures::future::BoxFuture;
-use http_body_util::BodyExt;
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
 use roost::pb::milvus::{InsertRequest, SearchRequest};
-use tokio::net::TcpListener;
-use tokio_stream::wrappers::TcpListenerStream;
+use tokio::runtime::Handle;
 use tonic::Status;
-use tonic::body::Body;
-use tonic::codegen::{Service, http};
-use tonic::server::NamedService;
-use tonic::transport::{Channel, Server};
+use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, Side};
 use crate::connect::connect;
 use crate::lab::{Lab, Size};
 use crate::load::{self, Amount, Client, Outcome};
 use crate::report::{Goal, Metric, Sample};
+use crate::stand_in;
 
 /// A vector of 768 dimensions.
 const SEARCH_BYTES: usize = 3 << 10;
@@ -33,8 +26,6 @@ const ROUNDS_FULL: usize = 9;
 const ROUNDS_QUICK: usize = 5;
 const ROUND: Duration = Duration::from_secs(1);
 const READY_IN: Duration = Duration::from_secs(30);
-/// An empty message, which is a successful status.
-const ANSWER: &[u8] = &[0; 5];
 
 const SEARCH: Metric = Metric {
     workload: "search through Roost: added to the proxy's own time, median",
@@ -48,37 +39,6 @@ const INSERT: Metric = Metric {
     unit: "",
     goal: Goal::OursAtLeast(0.8),
 };
-
-#[derive(Clone)]
-struct StandIn;
-
-impl NamedService for StandIn {
-    const NAME: &'static str = "milvus.proto.milvus.MilvusService";
-}
-
-impl Service<http::Request<Body>> for StandIn {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Polling<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        Box::pin(async move {
-            // Like a real proxy that decodes the request, read it into one buffer.
-            let read = request.into_body().collect().await.map(|body| body.to_bytes());
-            let mut answer = match read {
-                Ok(_) => http::Response::new(Body::new(http_body_util::Full::from(ANSWER))),
-                Err(status) => status.into_http(),
-            };
-            answer.headers_mut().insert("content-type", http::HeaderValue::from_static("application/grpc"));
-            answer.headers_mut().entry("grpc-status").or_insert(http::HeaderValue::from_static("0"));
-            Ok(answer)
-        })
-    }
-}
 
 struct Searching(MilvusServiceClient<Channel>, SearchRequest);
 
@@ -97,9 +57,8 @@ impl Client for Inserting {
 }
 
 pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let proxy = listener.local_addr()?.to_string();
-    tokio::spawn(Server::builder().add_service(StandIn).serve_with_incoming(TcpListenerStream::new(listener)));
+    // An empty message is a successful status.
+    let proxy = stand_in::serve(&Handle::current(), |_, _| Ok(Vec::new()))?;
     let settings = format!("milvus: {{ proxy_addresses: [\"{proxy}\"] }}\n");
     let cluster = Cluster::start_with(lab, Side::Roost, &settings).await?;
     let node = cluster.endpoints()[0].clone();

@@ -1,6 +1,7 @@
-//! A cluster with many sorted and indexed segments, prepared as a backup. Each segment has the files of a full one.
+//! A cluster with many sorted and indexed segments, prepared as a backup.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use roost::pb::common::{IndexState, SegmentLevel, SegmentState};
@@ -35,7 +36,9 @@ pub struct Home {
     pub collection_id: i64,
     pub partition_id: i64,
     pub vchannels: Vec<String>,
-    index_id: i64,
+    pub index_id: i64,
+    /// The prepared segments, on the vchannels in turn.
+    pub segments: Vec<i64>,
 }
 
 /// Returns the id of the segment with this number.
@@ -43,11 +46,10 @@ pub fn segment_id(number: usize) -> i64 {
     FIRST_ID + number as i64 * IDS_OF_A_SEGMENT
 }
 
-/// Starts a cluster whose collections have these numbers of segments.
-pub async fn start(lab: &Lab, settings: &str, sizes: &[usize]) -> Result<(Cluster, Vec<Home>)> {
-    let backup = tempfile::NamedTempFile::new_in(&lab.data)?;
+/// Returns a state whose collections have these numbers of segments, each with the files of so many saves.
+pub fn prepare(sizes: &[usize], saves: i64) -> Result<(State, Vec<Home>)> {
     let mut state = State::new(Roost::APPLY_VERSION);
-    let homes = create(&mut state, sizes.len())?;
+    let mut homes = create(&mut state, sizes.len())?;
     // Collections grow at the same time, so the ids of each are spread over the whole range.
     let places =
         sizes.iter().enumerate().flat_map(|(home, &size)| (0..size).map(move |own| ((own << 32) / size, home, own)));
@@ -55,10 +57,29 @@ pub async fn start(lab: &Lab, settings: &str, sizes: &[usize]) -> Result<(Cluste
     places.sort_unstable();
     for (number, (_, home, own)) in places.into_iter().enumerate() {
         let (row, index) = finished(&homes[home], segment_id(number), own);
-        state.write(|txn| segment::insert(txn, &row, &files(row.id, SAVES), &[index]))?;
+        state.write(|txn| segment::insert(txn, &row, &files(row.id, saves), &[index]))?;
+        homes[home].segments.push(row.id);
     }
+    Ok((state, homes))
+}
+
+pub async fn start(lab: &Lab, settings: &str, state: State) -> Result<Cluster> {
+    let backup = tempfile::NamedTempFile::new_in(&lab.data)?;
     state.save(backup.path())?;
-    Ok((Cluster::restored(lab, settings, backup.path()).await?, homes))
+    Cluster::restored(lab, settings, backup.path()).await
+}
+
+/// Waits until the servers use less than half a core, because RocksDB merges the restored rows for a while.
+pub async fn rest(cluster: &Cluster) -> Result<()> {
+    const LOOK: Duration = Duration::from_secs(2);
+    for _ in 0..300 {
+        let before = cluster.cpu()?;
+        tokio::time::sleep(LOOK).await;
+        if cluster.cpu()? - before < LOOK / 2 {
+            return Ok(());
+        }
+    }
+    bail!("the servers do not come to rest")
 }
 
 /// Creates collections with an index each, and assigns their channels.
@@ -72,7 +93,7 @@ fn create(state: &mut State, count: usize) -> Result<Vec<Home>> {
         let row = state.view().collection_by_id(collection_id)?.context("no collection")?;
         let partition_id = state.view().partitions(collection_id)?.first().context("no partition")?.id;
         pchannels.extend(row.pchannels);
-        homes.push(Home { collection_id, partition_id, vchannels: row.vchannels, index_id });
+        homes.push(Home { collection_id, partition_id, vchannels: row.vchannels, index_id, segments: Vec::new() });
     }
     state.apply(Command::PChannel(PChannelCommand::Add { names: pchannels.iter().cloned().collect() }))?;
     state.write(|txn| {

@@ -3,18 +3,17 @@
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use anyhow::{Result, ensure};
 
 use super::writer::Writer;
 use crate::load::{Client, Outcome};
+use crate::metrics;
 
 /// Rounds as often as possible.
 pub const SETTINGS: &str = "compaction: { interval_ms: 1000 }\n";
 const ASK_EVERY: Duration = Duration::from_millis(700);
 /// Time for a new leader to read all segments.
-const READ_IN: Duration = Duration::from_secs(300);
+const READ_IN: Duration = Duration::from_secs(900);
 
 pub struct Measured {
     pub rounds: Outcome,
@@ -26,7 +25,7 @@ pub struct Measured {
 pub async fn cover(http: &str, segments: usize) -> Result<()> {
     let deadline = Instant::now() + READ_IN;
     loop {
-        let covered = gauge(&metrics(http).await?, "segments")?;
+        let covered = gauge(&metrics::read(http).await?, "segments")?;
         if covered >= segments as f64 {
             return Ok(());
         }
@@ -66,7 +65,7 @@ async fn next_rounds(http: &str, count: usize) -> Result<Vec<Range<SystemTime>>>
     let (mut rounds, mut last) = (Vec::new(), SystemTime::now());
     while rounds.len() < count {
         tokio::time::sleep(ASK_EVERY).await;
-        let metrics = metrics(http).await?;
+        let metrics = metrics::read(http).await?;
         let end = UNIX_EPOCH + Duration::from_secs_f64(gauge(&metrics, "end_timestamp_seconds")?);
         if end > last {
             rounds.push(end - Duration::from_secs_f64(gauge(&metrics, "seconds")?)..end);
@@ -76,16 +75,6 @@ async fn next_rounds(http: &str, count: usize) -> Result<Vec<Range<SystemTime>>>
     Ok(rounds)
 }
 
-async fn metrics(http: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(http).await?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await?;
-    Ok(text)
-}
-
-fn gauge(metrics: &str, name: &str) -> Result<f64> {
-    let name = format!("roost_compaction_round_{name} ");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
-    Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
+fn gauge(text: &str, name: &str) -> Result<f64> {
+    metrics::value(text, &format!("roost_compaction_round_{name}"))
 }

@@ -1,0 +1,61 @@
+//! A gRPC server in place of one of Milvus' processes. A function answers its unary calls, as bytes.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+
+use anyhow::Result;
+use futures::future::BoxFuture;
+use http_body_util::{BodyExt, Full};
+use tokio::runtime::Handle;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+
+/// The flag for compression and the length before each message.
+const PREFIX: usize = 5;
+
+/// Serves on this runtime, and returns the address. `answer` receives the method's name and the request.
+pub fn serve<F>(runtime: &Handle, answer: F) -> Result<String>
+where
+    F: Fn(&str, &[u8]) -> Result<Vec<u8>, Status> + Clone + Send + Sync + 'static,
+{
+    let _inside = runtime.enter();
+    let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
+    let address = incoming.local_addr()?.to_string();
+    runtime.spawn(Server::builder().serve_with_incoming(StandIn(answer), incoming));
+    Ok(address)
+}
+
+#[derive(Clone)]
+struct StandIn<F>(F);
+
+impl<F> Service<http::Request<Body>> for StandIn<F>
+where
+    F: Fn(&str, &[u8]) -> Result<Vec<u8>, Status> + Clone + Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let (answer, (head, body)) = (self.0.clone(), request.into_parts());
+        Box::pin(async move {
+            // Like a real process that decodes the request, read it into one buffer.
+            let read = body.collect().await.map(|body| body.to_bytes());
+            let method = head.uri.path().rsplit('/').next().unwrap_or_default();
+            Ok(match read.and_then(|bytes| answer(method, bytes.get(PREFIX..).unwrap_or_default())) {
+                Ok(message) => {
+                    let framed = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
+                    Status::ok("").into_http::<()>().map(|()| Body::new(Full::from(framed)))
+                }
+                Err(status) => status.into_http(),
+            })
+        })
+    }
+}

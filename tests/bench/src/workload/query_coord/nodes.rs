@@ -1,0 +1,181 @@
+//! Simulated nodes without rows or files, which execute each order at once. They keep their reports encoded, because
+//! they share the cores with the servers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use prost::encoding::message;
+use prost::{DecodeError, Message};
+use roost::pb::common::{self, KeyValuePair};
+use roost::pb::data::{
+    CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionStateResponse, CompactionTaskState,
+    CompactionType, QuerySlotResponse,
+};
+use roost::pb::index::{CreateTaskRequest, JobState, QueryTaskRequest, QueryTaskResponse};
+use roost::pb::query::*;
+
+/// The fields of `GetDataDistributionResponse` with segments, channels and views.
+const SEGMENTS: u32 = 3;
+const CHANNELS: u32 = 4;
+const VIEWS: u32 = 5;
+/// Sorted segments are so small that they need no index.
+const SORTED_ROWS: i64 = 500;
+
+/// All nodes. Clones share them.
+#[derive(Clone, Default)]
+pub struct Nodes(Arc<Mutex<World>>);
+
+#[derive(Default)]
+pub struct World {
+    nodes: BTreeMap<i64, Node>,
+    /// The results of sorts, by task.
+    sorted: BTreeMap<String, Vec<u8>>,
+    /// When a delegator last received a target with a further segment.
+    pub grew_at: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Node {
+    changed: i64,
+    segments: BTreeMap<i64, Vec<u8>>,
+    shards: BTreeMap<String, Shard>,
+}
+
+#[derive(Default)]
+struct Shard {
+    view: LeaderView,
+    searched: Option<usize>,
+    encoded: Option<Vec<u8>>,
+}
+
+impl Nodes {
+    pub fn lock(&self) -> MutexGuard<'_, World> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns an index as real nodes report it.
+pub fn index(index_id: i64, build_id: i64) -> FieldIndexInfo {
+    let params = [("index_type", "HNSW"), ("metric_type", "L2"), ("load_priority", "HIGH")];
+    FieldIndexInfo {
+        index_id,
+        build_id,
+        index_params: params.map(|(key, value)| KeyValuePair { key: key.into(), value: value.into() }).into(),
+        index_file_paths: vec![format!("files/index_files/{build_id}/1/{index_id}/{build_id}/HNSW")],
+        ..Default::default()
+    }
+}
+
+impl World {
+    fn change(&mut self, node: i64) -> &mut Node {
+        let node = self.nodes.entry(node).or_default();
+        node.changed += 1;
+        node
+    }
+
+    fn shard(&mut self, node: i64, collection: i64, channel: &str) -> &mut Shard {
+        let shard = self.change(node).shards.entry(channel.to_owned()).or_default();
+        (shard.view.collection, shard.view.channel, shard.encoded) = (collection, channel.to_owned(), None);
+        shard.view.status = Some(LeaderViewStatus { serviceable: true, ..Default::default() });
+        shard
+    }
+
+    /// Puts a segment on a worker, and gives its delegator the route.
+    pub fn load(&mut self, delegator: i64, worker: i64, info: SegmentLoadInfo) {
+        let SegmentLoadInfo { segment_id: id, collection_id: collection, insert_channel: channel, index_infos, .. } =
+            info;
+        self.shard(delegator, collection, &channel)
+            .view
+            .segment_dist
+            .insert(id, SegmentDist { node_id: worker, version: id });
+        let index_info = index_infos.into_iter().map(|index| (index.index_id, index)).collect();
+        let segment = SegmentVersionInfo { id, collection, channel, version: id, index_info, ..Default::default() };
+        let mut encoded = Vec::with_capacity(message::encoded_len(SEGMENTS, &segment));
+        message::encode(SEGMENTS, &segment, &mut encoded);
+        self.change(worker).segments.insert(id, encoded);
+    }
+
+    /// Returns the answer of a node to a call. Calls that the workload does not need get an empty success.
+    pub fn answer(&mut self, node: i64, method: &str, request: &[u8]) -> Result<Vec<u8>, DecodeError> {
+        match method {
+            "GetDataDistribution" => {
+                return Ok(self.report(node, GetDataDistributionRequest::decode(request)?.last_update_ts));
+            }
+            "LoadSegments" => {
+                let LoadSegmentsRequest { dst_node_id, infos, .. } = Message::decode(request)?;
+                infos.into_iter().for_each(|info| self.load(node, dst_node_id, info));
+            }
+            "ReleaseSegments" => {
+                let ReleaseSegmentsRequest { node_id, segment_i_ds, .. } = Message::decode(request)?;
+                segment_i_ds.iter().for_each(|id| _ = self.change(node_id).segments.remove(id));
+            }
+            "SyncDistribution" => self.sync(node, Message::decode(request)?),
+            "QuerySlot" => {
+                let status = Some(common::Status::default());
+                return Ok(QuerySlotResponse { status, available_slots: 1000 }.encode_to_vec());
+            }
+            "CreateTask" => self.sort(&CompactionPlan::decode(CreateTaskRequest::decode(request)?.payload.as_slice())?),
+            "QueryTask" => {
+                let done =
+                    QueryTaskRequest::decode(request)?.properties.get("task_id").and_then(|id| self.sorted.get(id));
+                let state = if done.is_some() { JobState::Finished } else { JobState::InProgress };
+                let properties = [("task_state".to_owned(), state.as_str_name().to_owned())].into();
+                let (status, payload) = (Some(common::Status::default()), done.cloned().unwrap_or_default());
+                return Ok(QueryTaskResponse { status, payload, properties }.encode_to_vec());
+            }
+            _ => {}
+        }
+        Ok(Vec::new())
+    }
+
+    fn report(&mut self, id: i64, since: i64) -> Vec<u8> {
+        let Node { changed, segments, shards } = self.nodes.entry(id).or_default();
+        let head =
+            GetDataDistributionResponse { node_id: id, last_modify_ts: *changed, ..Default::default() }.encode_to_vec();
+        if since == *changed {
+            return head;
+        }
+        let views = shards.values_mut().map(|Shard { view, encoded, .. }| {
+            &*encoded.get_or_insert_with(|| {
+                let mut bytes = Vec::new();
+                let watched =
+                    ChannelVersionInfo { channel: view.channel.clone(), collection: view.collection, version: 1 };
+                message::encode(CHANNELS, &watched, &mut bytes);
+                message::encode(VIEWS, view, &mut bytes);
+                bytes
+            })
+        });
+        [&head].into_iter().chain(segments.values()).chain(views).map(Vec::as_slice).collect::<Vec<_>>().concat()
+    }
+
+    fn sync(&mut self, node: i64, request: SyncDistributionRequest) {
+        for action in request.actions {
+            let shard = self.shard(node, request.collection_id, &request.channel);
+            if action.r#type() == SyncType::Set {
+                shard.view.segment_dist.insert(action.segment_id, SegmentDist { node_id: action.node_id, version: 1 });
+                continue;
+            }
+            shard.view.target_version = action.target_version;
+            let count = action.sealed_in_target.iter().filter(|id| shard.view.segment_dist.contains_key(id)).count();
+            if shard.searched.replace(count).is_some_and(|before| before < count) {
+                self.grew_at = Some(Instant::now());
+            }
+        }
+    }
+
+    /// Finishes a sort. Other compactions never end.
+    fn sort(&mut self, plan: &CompactionPlan) {
+        if plan.r#type() != CompactionType::SortCompaction {
+            return;
+        }
+        let segment_id = plan.pre_allocated_segment_i_ds.unwrap_or_default().begin;
+        let mut insert_logs = super::fixture::files(segment_id, 1).binlogs;
+        insert_logs.iter_mut().flat_map(|group| &mut group.binlogs).for_each(|log| log.entries_num = SORTED_ROWS);
+        let segments =
+            vec![CompactionSegment { segment_id, num_of_rows: SORTED_ROWS, insert_logs, ..Default::default() }];
+        let state = CompactionTaskState::Completed.into();
+        let results = vec![CompactionPlanResult { plan_id: plan.plan_id, state, segments, ..Default::default() }];
+        self.sorted.insert(plan.plan_id.to_string(), CompactionStateResponse { status: None, results }.encode_to_vec());
+    }
+}
