@@ -2,7 +2,7 @@
 //! owners release the channel, then the new owner takes it.
 //!
 //! The operation waits for a previous owner while that node lives and answers, but not beyond its timeout. After that,
-//! the log's fence protects the channel: it rejects appends under older terms once the new owner has opened the log.
+//! only the log can stop that node: Woodpecker rejects its appends, but Kafka and Pulsar do not.
 //! Taking a channel means opening its log, which may last many minutes. The balancer aborts the operation if the node
 //! dies.
 
@@ -91,7 +91,7 @@ impl Operation {
                 tracing::warn!(
                     node = node.server_id,
                     term = past.term,
-                    "previous owner kept the channel; it is fenced"
+                    "previous owner kept the channel; going on without it"
                 );
                 return;
             }

@@ -1,6 +1,6 @@
 //! The latest assignments of channels to nodes, as this node publishes them to clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -183,7 +183,15 @@ fn picture(view: &View<'_>) -> io::Result<FullStreamingNodeAssignmentWithVersion
         let node = StreamingNodeInfo { server_id: worker.id, address: worker.address };
         assignments.insert(worker.id, StreamingNodeAssignment { node: Some(node), channels: Vec::new() });
     }
-    for row in view.pchannels()?.into_iter().filter(|row| row.state() == PChannelState::Assigned) {
+    let rows = view.pchannels()?;
+    // A client that calls a killed node waits for a connection until the node disappears from this list.
+    let owners: BTreeSet<i64> = rows.iter().filter_map(|row| Some(row.node.as_ref()?.server_id)).collect();
+    for former in rows.iter().flat_map(|row| &row.histories).filter_map(|term| term.node.as_ref()) {
+        if !owners.contains(&former.server_id) {
+            assignments.remove(&former.server_id);
+        }
+    }
+    for row in rows.into_iter().filter(|row| row.state() == PChannelState::Assigned) {
         let store::PChannel { name, term, access_mode, node, .. } = row;
         let owner = node.and_then(|node| assignments.get_mut(&node.server_id));
         if let Some(owner) = owner {
