@@ -19,6 +19,7 @@ use crate::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use crate::rpc::handler::CallContext;
 use crate::state::View;
 use crate::state::broadcast::{ResourceKey, Submit, message};
+use crate::state::segment::collection_of;
 
 /// Milvus' common.clusterID.
 const CLUSTER_ID: &str = "0";
@@ -111,7 +112,9 @@ impl DataCoord {
                     let detail = format!("FlushAllTs not found for pchannel {pchannel}");
                     return Err(Rejection::invalid(detail).into());
                 };
-                if position.timestamp < wanted {
+                // Nodes no longer save the vchannels of a collection that is being dropped.
+                let id = collection_of(&vchannel).unwrap_or_default();
+                if position.timestamp < wanted && view.collection_by_id(id)?.is_some() {
                     return Ok(false);
                 }
             }
