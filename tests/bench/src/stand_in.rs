@@ -52,7 +52,10 @@ where
             Ok(match read.and_then(|bytes| answer(method, bytes.get(PREFIX..).unwrap_or_default())) {
                 Ok(message) => {
                     let framed = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
-                    Status::ok("").into_http::<()>().map(|()| Body::new(Full::from(framed)))
+                    let mut response = Status::ok("").into_http::<()>();
+                    let status = response.headers_mut().remove(Status::GRPC_STATUS);
+                    let trailers = status.map(|code| Ok([(Status::GRPC_STATUS, code)].into_iter().collect()));
+                    response.map(|()| Body::new(Full::from(framed).with_trailers(std::future::ready(trailers))))
                 }
                 Err(status) => status.into_http(),
             })

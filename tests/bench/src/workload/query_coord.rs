@@ -33,11 +33,10 @@ use nodes::Nodes;
 /// The workers have the server ids from 1. The streaming nodes follow, and then one data node.
 const WORKERS: i64 = 50;
 const STREAMERS: i64 = 10;
-const CLIENTS: usize = 4;
+const CLIENTS: [u64; 2] = [1, 4];
 const REPEATS: usize = 9;
 const PATIENCE: Duration = Duration::from_secs(600);
 
-const LEADERS: Metric = metric("GetShardLeaders, p99", CLIENTS as u64, "ms", 2.0);
 const ROUND: Metric = metric("round over all loaded collections, median", 0, "ms", 300.0);
 const FLUSHED: Metric = metric("segment flushed, until it is sorted, loaded and searched, slowest", 1, "s", 1.0);
 const REPLANNED: Metric = metric("query node killed, until all its segments are planned anew", 0, "s", 1.0);
@@ -69,15 +68,20 @@ pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
     fixture::rest(&cluster).await?;
 
     let segments = Arc::new(Segments { homes, next: count.into() });
-    let proxies = (0..CLIENTS).map(|_| Proxy(QueryCoordClient::new(channel.clone()), segments.clone())).collect();
-    let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
-    let asked = load::run(proxies, amount, || cluster.cpu()).await?;
-    let leaders = Sample::new(LEADERS, asked.latency_ms(0.99)).with_note(&format!("{:.0}/s", asked.per_second()));
+    let mut samples = Vec::new();
+    for clients in CLIENTS {
+        let proxies = (0..clients).map(|_| Proxy(QueryCoordClient::new(channel.clone()), segments.clone())).collect();
+        let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
+        let asked = load::run(proxies, amount, || cluster.cpu()).await?;
+        let sample = Sample::new(metric("GetShardLeaders, p99", clients, "ms", 2.0), asked.latency_ms(0.99));
+        samples.push(sample.with_note(&format!("{:.0}/s", asked.per_second())));
+    }
     let round = rounds(&http, ServingClient::new(channel.clone())).await?;
     let flushed = flushes(&nodes, Writer::new(channel.clone(), segments)).await?;
     let replanned = kill(victim, ServingClient::new(channel)).await?;
     let note = format!("{count} segments; the leader used {} MiB", cluster.server(leader).peak_bytes()? >> 20);
-    Ok(vec![leaders, round.with_note(&note), flushed, replanned])
+    samples.extend([round.with_note(&note), flushed, replanned]);
+    Ok(samples)
 }
 
 /// Starts the nodes, and writes their sessions.
