@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 pub type Builds = SmallVec<[i64; 2]>;
 
 /// The data on one node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     /// Sealed segments by id.
     pub sealed: BTreeMap<i64, Sealed>,
@@ -17,7 +17,7 @@ pub struct Held {
     pub shards: BTreeMap<Arc<str>, Shard>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
     pub channel: Arc<str>,
     /// The indexes that were loaded with the segment.
@@ -25,7 +25,7 @@ pub struct Sealed {
 }
 
 /// A vchannel as its delegator reports it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shard {
     /// Increases with each watch order: of two delegators the newer one leads.
     pub version: i64,

@@ -43,3 +43,26 @@ pub fn to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
     let warmup = if of_vectors { "warmup.vectorIndex" } else { "warmup.scalarIndex" };
     inherit(&mut index.index_params, WARMUP, &schema.properties, warmup);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::tests::support::schema;
+
+    #[test]
+    fn a_value_of_the_collection_counts_only_where_none_is_set() {
+        let pair = |key: &str, value: &str| KeyValuePair { key: key.into(), value: value.into() };
+        let mut schema = schema("c");
+        schema.properties =
+            ["scalarField", "vectorField", "vectorIndex"].map(|of| pair(&format!("warmup.{of}"), of)).into();
+        schema.fields[0].type_params = vec![pair(WARMUP, "own")];
+        to_fields(&mut schema);
+        assert_eq!(schema.fields[0].type_params, [pair(WARMUP, "own")]);
+        assert_eq!(schema.fields[1].type_params.last(), Some(&pair(WARMUP, "vectorField")));
+        for (field_id, params) in [(100, vec![]), (101, vec![pair(WARMUP, "vectorIndex")])] {
+            let mut index = FieldIndexInfo { field_id, ..FieldIndexInfo::default() };
+            to_index(&schema, &mut index);
+            assert_eq!(index.index_params, params);
+        }
+    }
+}

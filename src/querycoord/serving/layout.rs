@@ -86,6 +86,8 @@ pub struct Layout {
     memory_mb: u32,
     /// Sorted by id.
     pub workers: Vec<Worker>,
+    /// Their ids, which are quicker to search.
+    ids: Vec<i64>,
     pub placements: Vec<Placement>,
 }
 
@@ -93,11 +95,12 @@ impl Layout {
     pub fn new(policy: SegmentPolicy, channels: usize, workers: Vec<Worker>) -> Self {
         let sizes = || workers.iter().map(|worker| worker.view.memory_mb);
         let memory_mb = if sizes().any(|size| size == 0) { 0 } else { sizes().max().unwrap_or(0) };
-        Layout { policy, channels, memory_mb, workers, placements: Vec::new() }
+        let ids = workers.iter().map(|worker| worker.id).collect();
+        Layout { policy, channels, memory_mb, workers, ids, placements: Vec::new() }
     }
 
     pub fn position(&self, node: i64) -> Option<usize> {
-        self.workers.binary_search_by_key(&node, |worker| worker.id).ok()
+        self.ids.binary_search(&node).ok()
     }
 
     pub fn push(&mut self, placement: Placement) {

@@ -25,6 +25,7 @@ mod recovery;
 mod report;
 mod request;
 mod runs;
+mod seek;
 pub mod sources;
 mod target;
 mod team;

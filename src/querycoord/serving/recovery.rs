@@ -117,6 +117,10 @@ impl Recoveries {
         }
     }
 
+    pub fn replaces(&self, node: i64) -> bool {
+        self.open.get(&node).is_some_and(|task| task.is_confirmed)
+    }
+
     pub fn any(&self, state: State) -> bool {
         self.open.values().any(|task| task.state() == state)
     }

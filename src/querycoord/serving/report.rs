@@ -1,8 +1,9 @@
 //! Reads a node's answer to GetDataDistribution, and finds the collections that have changed. A node always reports all
 //! of its data, so only the needed fields are decoded.
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::num::Wrapping;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -10,11 +11,12 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
-use super::held::{Builds, Held, Sealed, Shard};
+use super::held::{Held, Sealed, Shard};
 use super::node::{Trouble, checked};
+use super::seek::seeker;
 use crate::pb::common;
 use crate::pb::data::SegmentLevel;
-use crate::pb::query::{ChannelVersionInfo, GetDataDistributionRequest, LeaderView};
+use crate::pb::query::{ChannelVersionInfo, GetDataDistributionRequest, LeaderViewStatus, SegmentDist};
 
 /// What the leader remembers of a node's last complete report.
 #[derive(Debug, Default)]
@@ -35,7 +37,7 @@ pub struct Summary {
 pub struct Report {
     pub summary: Summary,
     /// The data of the collections that differ from the previous report.
-    pub changes: Vec<(i64, Held)>,
+    pub changes: BTreeMap<i64, Held>,
 }
 
 /// The needed fields of `GetDataDistributionResponse`.
@@ -48,7 +50,7 @@ struct Answer {
     #[prost(message, repeated, tag = "4")]
     channels: Vec<ChannelVersionInfo>,
     #[prost(message, repeated, tag = "5")]
-    views: Vec<LeaderView>,
+    views: Vec<View>,
     #[prost(int64, tag = "6")]
     changed: i64,
     #[prost(double, tag = "7")]
@@ -73,58 +75,107 @@ struct Segment {
 }
 
 /// An entry of the map `index_info`.
-#[derive(Message)]
+#[derive(Hash, Message)]
 struct IndexEntry {
     #[prost(message, required, tag = "2")]
     value: Index,
 }
 
-#[derive(Message)]
+#[derive(Hash, Message)]
 struct Index {
     #[prost(int64, tag = "5")]
     build: i64,
 }
 
+/// Those of `LeaderView`, with lists in place of its maps.
+#[derive(Message)]
+struct View {
+    #[prost(int64, tag = "1")]
+    collection: i64,
+    #[prost(string, tag = "2")]
+    channel: String,
+    #[prost(message, repeated, tag = "3")]
+    routes: Vec<Route>,
+    #[prost(message, repeated, tag = "5")]
+    growing: Vec<Growing>,
+    #[prost(int64, tag = "6")]
+    target: i64,
+    #[prost(message, required, tag = "9")]
+    status: LeaderViewStatus,
+}
+
+#[derive(Hash, Message)]
+struct Route {
+    #[prost(int64, tag = "1")]
+    segment: i64,
+    #[prost(message, required, tag = "2")]
+    place: SegmentDist,
+}
+
+#[derive(Hash, Message)]
+struct Growing {
+    #[prost(int64, tag = "1")]
+    segment: i64,
+}
+
 /// Returns `None` for the short answer that means that nothing has changed after `since`.
 pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Report>, Trouble> {
     let answer = Answer::decode(bytes).map_err(|error| Trouble::Unreachable(error.to_string()))?;
-    let Answer { status, segments, channels, views, changed, memory_mb } = answer;
+    let Answer { status, mut segments, channels, views, changed, memory_mb } = answer;
     checked(status.unwrap_or_default())?;
     if since != 0 && changed == since && segments.is_empty() && channels.is_empty() && views.is_empty() {
         return Ok(None);
     }
     let mut summary = Summary { changed, channels: views.len(), memory_mb: memory_mb as u32, ..Summary::default() };
-    let mut all = BTreeMap::<i64, Held>::new();
     // Level 0 segments contain deletes and belong to their channel.
-    for segment in segments.into_iter().filter(|segment| segment.level != i32::from(SegmentLevel::L0)) {
-        (summary.version, summary.segments) = (summary.version.max(segment.version), summary.segments + 1);
-        let mut builds: Builds = segment.indexes.iter().map(|entry| entry.value.build).collect();
-        builds.sort_unstable();
-        let sealed = Sealed { channel: segment.channel.into(), builds };
-        all.entry(segment.collection).or_default().sealed.insert(segment.id, sealed);
-    }
+    segments.retain(|segment| segment.level != i32::from(SegmentLevel::L0));
     let versions: BTreeMap<String, i64> = channels.into_iter().map(|one| (one.channel, one.version)).collect();
-    for LeaderView { collection, channel, segment_dist, growing_segments, target_version, status, .. } in views {
-        let (status, version) = (status.unwrap_or_default(), versions.get(&channel).copied().unwrap_or_default());
-        let used = segment_dist.values().map(|place| place.version).chain([version, target_version]);
-        summary.version = used.fold(summary.version, i64::max);
-        summary.has_unready |= !status.serviceable || status.catching_up_streaming_data;
-        let shard = Shard {
-            version,
-            target: target_version,
-            serviceable: status.serviceable,
-            catching_up: status.catching_up_streaming_data,
-            routes: segment_dist.into_iter().map(|(id, place)| (id, place.node_id)).collect(),
-            growing: growing_segments.into_keys().collect(),
-        };
-        all.entry(collection).or_default().shards.insert(channel.into(), shard);
+    let version_of = |view: &View| versions.get(&view.channel).copied().unwrap_or_default();
+    let mut hashes = HashMap::<i64, Wrapping<u64>>::with_capacity(previous.collections.len());
+    for segment in &segments {
+        (summary.version, summary.segments) = (summary.version.max(segment.version), summary.segments + 1);
+        *hashes.entry(segment.collection).or_default() += hash((segment.id, hash_all(&segment.indexes)));
     }
-    let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    summary.collections = all.iter().map(|(id, held)| (*id, hasher.hash_one(held))).collect();
-    let released = previous.collections.keys().filter(|id| !summary.collections.contains_key(id));
-    let different = all.into_iter().filter(|(id, _)| previous.collections.get(id) != summary.collections.get(id));
-    let changes = different.chain(released.map(|id| (*id, Held::default()))).collect();
+    for view in &views {
+        let used = view.routes.iter().map(|route| route.place.version).chain([version_of(view), view.target]);
+        summary.version = used.fold(summary.version, i64::max);
+        summary.has_unready |= !view.status.serviceable || view.status.catching_up_streaming_data;
+        let lists = (hash_all(&view.routes), hash_all(&view.growing));
+        *hashes.entry(view.collection).or_default() +=
+            hash((&view.channel, version_of(view), view.target, view.status, lists));
+    }
+    summary.collections = hashes.into_iter().map(|(id, hash)| (id, hash.0)).collect();
+    let (mut before, mut now) = (seeker(&previous.collections), seeker(&summary.collections));
+    let different = summary.collections.iter().filter(move |(id, hash)| before(id) != Some(*hash));
+    let released = previous.collections.iter().filter(move |(id, _)| now(id).is_none());
+    let mut changes: BTreeMap<i64, Held> = different.chain(released).map(|(id, _)| (*id, Held::default())).collect();
+    for Segment { id, collection, channel, indexes, .. } in segments {
+        let Some(held) = changes.get_mut(&collection) else { continue };
+        let builds = indexes.iter().map(|entry| entry.value.build).collect();
+        held.sealed.insert(id, Sealed { channel: channel.into(), builds });
+    }
+    for view in views {
+        let Some(held) = changes.get_mut(&view.collection) else { continue };
+        let shard = Shard {
+            version: version_of(&view),
+            target: view.target,
+            serviceable: view.status.serviceable,
+            catching_up: view.status.catching_up_streaming_data,
+            routes: view.routes.iter().map(|route| (route.segment, route.place.node_id)).collect(),
+            growing: view.growing.iter().map(|entry| entry.segment).collect(),
+        };
+        held.shards.insert(view.channel.into(), shard);
+    }
     Ok(Some(Report { summary, changes }))
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+/// Ignores the order, which differs in each report of a node.
+fn hash_all(values: &[impl Hash]) -> u64 {
+    values.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
 /// Sends the request, and returns the bytes of the answer.
@@ -153,5 +204,42 @@ impl Decoder for Undecoded {
 
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(source.copy_to_bytes(source.remaining())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::query::{FieldIndexInfo, GetDataDistributionResponse, LeaderView, SegmentVersionInfo};
+
+    #[test]
+    fn only_changed_collections_are_returned() {
+        let index_info = BTreeMap::from([(1, FieldIndexInfo { build_id: 40, ..Default::default() })]);
+        let segment = |(id, collection)| SegmentVersionInfo {
+            id,
+            collection,
+            index_info: index_info.clone(),
+            ..Default::default()
+        };
+        let view = LeaderView {
+            collection: 7,
+            channel: "v".into(),
+            segment_dist: [(1, SegmentDist { node_id: 2, version: 90 })].into(),
+            growing_segments: [(5, Default::default())].into(),
+            target_version: 30,
+            status: Some(LeaderViewStatus { serviceable: true, ..Default::default() }),
+            ..Default::default()
+        };
+        let segments = [(1, 7), (2, 7), (3, 8)].map(segment).into();
+        let mut answer = GetDataDistributionResponse { segments, leader_views: vec![view], ..Default::default() };
+        let Report { summary, changes } = read(&answer.encode_to_vec(), 0, &Summary::default()).unwrap().unwrap();
+        let shard =
+            Shard { target: 30, serviceable: true, routes: [(1, 2)].into(), growing: [5].into(), ..Shard::default() };
+        assert_eq!((&changes[&7].shards["v"], changes[&8].sealed[&3].builds[0], summary.version), (&shard, 40, 90));
+        answer.segments.pop();
+        answer.segments.reverse();
+        assert_eq!(read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes, [(8, Held::default())].into());
+        answer.leader_views[0].status = None;
+        assert_eq!(read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes.len(), 2);
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::plan::NodeView;
+use super::seek::seeker;
 use crate::pb::store;
 use crate::state::ServedReplica;
 
@@ -30,16 +31,16 @@ pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes
     let group = |at: usize| load.replicas.get(at).map(|replica| replica.resource_group.as_str());
     // A leaving node is in no group, and serves until it is gone.
     let leaves = |id: i64| nodes.get(&id).is_some_and(|place| place.leaving);
-    let holds = |id: i64, at: usize| match homes.get(&id) {
-        Some(home) => group(at) == Some(home),
-        None => leaves(id),
-    };
+    let fits =
+        |id: i64, home: Option<&String>, at: usize| home.map_or_else(|| leaves(id), |home| group(at) == Some(home));
+    let holds = |id: i64, at: usize| fits(id, homes.get(&id), at);
     // Streaming nodes need no group. A node with a group serves others only if these have no other node.
     let own = |id: i64, at: usize| homes.get(&id).is_none_or(|home| group(at) == Some(home));
     let alone: Vec<bool> = (0..load.replicas.len()).map(|at| !streamers.iter().any(|id| own(*id, at))).collect();
     let answers = |id: i64, at: usize| own(id, at) || alone.get(at) == Some(&true);
     if let [replica] = load.replicas.as_slice() {
-        let workers = workers.into_iter().filter(|id| holds(*id, 0)).collect();
+        let mut home = seeker(homes.iter().map(|(id, home)| (*id, home)));
+        let workers = workers.into_iter().filter(|id| fits(*id, home(*id), 0)).collect();
         let streamers = streamers.into_iter().filter(|id| answers(*id, 0)).collect();
         return vec![Team { replica: replica.id, workers, streamers, shares: false }];
     }

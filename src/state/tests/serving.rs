@@ -225,6 +225,7 @@ fn commands_keep_their_bytes() {
         node_labels: vec![("k".into(), "v".into())],
         ..config(1, 2)
     };
+    let settings = Some(LoadSettings { replicas: 2, groups: vec!["g".into()] });
     let commands = [
         ("record serving", ServingCommand::Record(record)),
         ("create group", create("g", full)),
@@ -233,6 +234,8 @@ fn commands_keep_their_bytes() {
         ("transfer nodes", transfer("a", "b", 1)),
         ("place nodes", ServingCommand::PlaceNodes),
         ("change replicas", ServingCommand::ChangeReplicas(replicas)),
+        ("configure loads", ServingCommand::ConfigureLoads { collections: vec![300], settings }),
+        ("set balance", ServingCommand::SetBalance { policy: Some("p".into()), suspended: Some(true) }),
     ];
     let entries: Vec<_> = commands
         .into_iter()
@@ -256,4 +259,6 @@ const GOLDEN: &[(&str, &str)] = &[
     ("transfer nodes", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016040161016202"),
     ("place nodes", "01fd9883df51930100000004726f6f740f3132372e302e302e313a34303030301605"),
     ("change replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a34303030301606fb580201016701"),
+    ("configure loads", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160701fb58020104010167"),
+    ("set balance", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016080101700101"),
 ];

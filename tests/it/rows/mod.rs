@@ -1,18 +1,21 @@
 //! Rows on simulated Milvus nodes, through the whole life of a collection: inserted, flushed, sorted, indexed, loaded
 //! and searched. Whatever node dies meanwhile, an answered search returns each row once and no deleted row.
 //!
-//! - `life`: the cluster with its collection; `leader`: calls that outlast elections;
+//! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
 mod files;
 mod leader;
 mod life;
 mod model;
+mod operator;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use roost::config::SegmentPolicy;
 use roost::pb::milvus::TruncateCollectionRequest;
 use roost::pb::sim::{Power, WriteRequest};
 
@@ -83,7 +86,7 @@ async fn a_search_returns_every_row_once_through_a_collections_life() {
 }
 
 /// For `ROOST_ROWS_SECONDS` (20), nodes of every kind and the leader crash, pause, stop and return while rows are
-/// inserted and deleted. `ROOST_ROWS_SEED` repeats the order of events.
+/// inserted and deleted, and replicas and policies change. `ROOST_ROWS_SEED` repeats the order of events.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_outlive_random_failures() {
     let (seconds, seed) = (setting("ROOST_ROWS_SECONDS").unwrap_or(20), setting("ROOST_ROWS_SEED").unwrap_or(7));
@@ -92,7 +95,7 @@ async fn rows_outlive_random_failures() {
     life.index().await;
     life.load().await;
     let (began, mut next, mut events, mut slowest) = (Instant::now(), 0, 0, Duration::ZERO);
-    let mut away: Option<u32> = None;
+    let mut away = BTreeMap::new();
     while began.elapsed() < Duration::from_secs(seconds) {
         let what = match random.random_range(0..10) {
             0 => {
@@ -100,23 +103,28 @@ async fn rows_outlive_random_failures() {
                 life.cluster.restart(leader);
                 format!("node {leader} of Roost was killed")
             }
-            // One node is down at a time, and the other node of its kind must take over.
-            1..=4 if away.is_none() => {
-                let role = ["querynode", "streamingnode", "datanode"][random.random_range(0..3)];
-                let power = [Power::Crashed, Power::Stopped, Power::Paused][random.random_range(0..3)];
-                let number = life.one(role).await;
-                life.sim.power(number, power).await.unwrap();
-                away = Some(number);
-                format!("{role} {number} is {power:?}")
-            }
+            // One node of each kind may be down at the same time, and the other one must take over.
             1..=4 => {
-                let number = away.take().unwrap();
-                life.sim.power(number, Power::Running).await.unwrap();
-                format!("{number} is running again")
+                let role = ["querynode", "streamingnode", "datanode"][random.random_range(0..3)];
+                let fault = [Power::Crashed, Power::Stopped, Power::Paused][random.random_range(0..3)];
+                let (number, power) = match away.remove(role) {
+                    Some(number) => (number, Power::Running),
+                    None => (*away.entry(role).or_insert(life.one(role).await), fault),
+                };
+                life.sim.power(number, power).await.unwrap();
+                format!("{role} {number} is {power:?}")
             }
             5 => {
                 let flushed = life.sim.flush(life.collection_id).await;
                 format!("flushed: {}", flushed.is_ok())
+            }
+            6 => {
+                let replicas = random.random_range(1..=2).to_string();
+                let policy = SegmentPolicy::ALL[random.random_range(0..SegmentPolicy::ALL.len())].name();
+                // Either may be refused, for lack of nodes or of a leader.
+                let set = life.cluster.ctl(&["replica", "set", NAME, "--replicas", &replicas]).await.code;
+                let chosen = life.cluster.ctl(&["load", "balance", "--policy", policy]).await.code;
+                format!("{replicas} replicas: exit {set}, {policy}: exit {chosen}")
             }
             _ => "rows".to_owned(),
         };

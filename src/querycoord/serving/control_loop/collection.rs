@@ -29,6 +29,8 @@ pub(super) struct Known {
     pub facts: Option<Arc<Facts>>,
     pub target: Option<Arc<Target>>,
     stale: bool,
+    /// The load for which the target was read.
+    load: store::Load,
     /// When the target was read, and how long the next read must wait.
     pub read_at: Instant,
     rest: Duration,
@@ -44,8 +46,8 @@ pub(super) struct Known {
 
 impl Known {
     fn new() -> Self {
-        let (now, (facts, target, rest, shares, pins, health)) = (Instant::now(), Default::default());
-        Known { facts, target, stale: true, read_at: now, rest, done: 0, moved_at: now, shares, pins, health }
+        let (now, (facts, target, load, rest, shares, pins, health)) = (Instant::now(), Default::default());
+        Known { facts, target, stale: true, load, read_at: now, rest, done: 0, moved_at: now, shares, pins, health }
     }
 
     pub fn outdate(&mut self) {
@@ -117,7 +119,11 @@ impl LeaderState<'_> {
         let known = self.known.entry(id).or_insert_with(Known::new);
         known.facts = Some(facts.clone());
         let old = known.target.clone();
-        if old.is_some() && (!known.stale || known.read_at + known.rest > began) {
+        // A target that lacks a requested partition would report it as loaded.
+        let fits = |old: &Arc<Target>| {
+            known.load == facts.load && waiting(old, &facts.recorded.partitions) >= facts.recorded.waiting
+        };
+        if old.as_ref().is_some_and(fits) && (!known.stale || known.read_at + known.rest > began) {
             if known.stale {
                 self.agenda.schedule(id, known.read_at + known.rest);
             }
@@ -130,7 +136,7 @@ impl LeaderState<'_> {
             Change::Segments => false,
         });
         (new.version, new.made) = kept.map_or((version, new.made), |old| (old.version, old.made));
-        (known.target, known.stale) = (Some(Arc::new(new)), false);
+        (known.target, known.stale, known.load) = (Some(Arc::new(new)), false, facts.load.clone());
         (known.read_at, known.rest) = (Instant::now(), (began.elapsed() * READ_REST).min(READ_REST_MAX));
         self.task.board.set_target(id, known.target.clone());
         Ok(known.target.clone())
@@ -221,8 +227,8 @@ impl LeaderState<'_> {
             .collect();
         let replicas = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
         let read = if reached { &target.partitions } else { &recorded.partitions };
-        let waits = target.partitions.iter().filter(|partition| read.binary_search(partition).is_err()).count();
-        let waiting = Waiting { partitions: u32::try_from(waits).unwrap_or(u32::MAX), percent: made.percent };
+        let waits = waiting(target, read);
+        let waiting = Waiting { partitions: waits, percent: made.percent };
         let progress = waiting.partitions != recorded.waiting || (waits > 0 && waiting.percent > recorded.percent);
         if !(reached || replicas || progress) {
             return false;
@@ -247,4 +253,10 @@ impl LeaderState<'_> {
         self.propose(id, Command::Serving(ServingCommand::Record(command)));
         true
     }
+}
+
+/// Returns the number of the target's partitions that are not among the searched ones.
+fn waiting(target: &Target, searched: &[i64]) -> u32 {
+    let missing = target.partitions.iter().filter(|partition| searched.binary_search(partition).is_err());
+    u32::try_from(missing.count()).unwrap_or(u32::MAX)
 }

@@ -79,6 +79,8 @@ pub struct LeaderState<'t> {
     /// Collections with a command in flight. 0 stands for the resource groups.
     proposing: BTreeSet<i64>,
     recoveries: Recoveries,
+    /// Until then, loads wait for the remaining plans of a recovery.
+    plans_until: Instant,
     calls: JoinSet<Ended>,
     /// Large reports are decoded one at a time, so that they cannot occupy all cores.
     decoding: Arc<Semaphore>,
@@ -175,6 +177,7 @@ impl<'t> LeaderState<'t> {
             runs: Runs::default(),
             proposing: BTreeSet::new(),
             recoveries: Recoveries::default(),
+            plans_until: now,
             calls: JoinSet::new(),
             decoding: Arc::new(Semaphore::new(1)),
             version: 0,
@@ -213,7 +216,10 @@ impl<'t> LeaderState<'t> {
             self.has_seen_all = true;
         }
         self.review_balance();
-        let has_more = self.send_waiting(now + TURN);
+        // Loads change the reports of all nodes, and reading those would delay the other plans.
+        let is_planning =
+            now < self.plans_until && !self.agenda.changed.is_empty() && self.recoveries.any(State::Planning);
+        let has_more = is_planning || self.send_waiting(now + TURN);
         self.task.metrics.orders.set(i64::try_from(self.runs.all().len()).unwrap_or(i64::MAX));
         Ok(if has_more { now } else { self.agenda.next_at(now).unwrap_or(due).min(due).min(self.round_at) })
     }
@@ -326,6 +332,7 @@ impl<'t> LeaderState<'t> {
             Ended::Ordered { collection, order, outcome } => self.ordered(collection, &order, outcome),
             Ended::Proposed { collection } => {
                 self.proposing.remove(&collection);
+                self.sessions_changed |= collection == 0;
                 self.reread(collection);
             }
         }

@@ -9,7 +9,6 @@ use super::super::held::Held;
 use super::super::node::{HELD_WAIT, Node, Trouble, ask, is_streamer, open_searches};
 use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
-use super::super::recovery::State;
 use super::super::report::Report;
 use super::{Ended, LeaderState};
 use crate::config::SegmentPolicy;
@@ -22,6 +21,11 @@ use crate::state::{Command, ServingCommand, View, group_label};
 const HELD_WHOLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between two requests to a node.
 const HELD_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// So many reports are awaited at once, because many large ones would all time out. Each counts only for a while.
+const HELD_AT_ONCE: usize = 8;
+const HELD_COUNTED: Duration = Duration::from_secs(1);
+/// The longest time for which loads wait for the plans of a recovery.
+const PLANS_WAIT: Duration = Duration::from_secs(1);
 /// The pause after a missed report grows by this much with each.
 const MISSED_PAUSE: Duration = Duration::from_millis(10);
 
@@ -106,7 +110,10 @@ impl LeaderState<'_> {
     fn evacuate(&mut self, id: i64, cause: &str) {
         let Some(last) = self.nodes.get(&id).map(|node| node.last.clone()) else { return };
         self.recoveries.confirm(id, cause, &last, self.task.clock.wall_ms());
+        self.plans_until = Instant::now() + PLANS_WAIT;
         for collection in last.collections.keys() {
+            // Waiting moves away from the node may have become urgent.
+            self.runs.cancel_waiting(*collection);
             match last.channels {
                 0 => _ = self.agenda.changed.insert(*collection),
                 // The next delegator starts at the newest checkpoints.
@@ -136,13 +143,15 @@ impl LeaderState<'_> {
     /// Requests reports from the nodes that are due. Returns when the next request is due.
     pub(super) fn ask_nodes(&mut self) -> Instant {
         let (now, whole_interval) = (Instant::now(), self.spread(HELD_WHOLE_INTERVAL));
-        // The first loads of a recovery change the reports of all nodes. Reading those would delay the other plans.
-        let delay = if self.recoveries.any(State::Planning) { limits::HELD_INTERVAL * 2 } else { Duration::ZERO };
         let mut next = now + limits::SERVING_ROUND;
+        let is_open = |node: &&Node| node.asked.is_some_and(|asked| now < asked + HELD_COUNTED);
+        let mut open = self.nodes.values().filter(is_open).count();
         for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.asked.is_none()) {
-            let is_trusted = node.exit.is_some() && node.missed == 0;
-            if node.due > now || (is_trusted && node.due + delay > now) {
-                next = next.min(node.due.max(now + super::TURN));
+            // A node that may have died never waits for the reports of others.
+            let is_doubted = node.missed > 0 || (node.has_reported && node.exit.is_none());
+            let is_overdue = node.has_reported && node.due + HELD_INTERVAL_MAX < now;
+            if node.due > now || (open >= HELD_AT_ONCE && !is_doubted && !is_overdue) {
+                next = next.min(if node.due > now { node.due } else { now + limits::HELD_INTERVAL_AWAITED });
                 continue;
             }
             let Some(channel) = node.channel.clone() else { continue };
@@ -156,7 +165,7 @@ impl LeaderState<'_> {
             if is_whole {
                 node.whole_at = now + whole_interval.mul_f64(rand::random_range(0.5..1.0));
             }
-            node.asked = Some(now);
+            (node.asked, open) = (Some(now), open + 1);
             let since = if is_whole { 0 } else { node.last.changed };
             let asking = ask(channel, id, since, node.last.clone(), self.decoding.clone());
             self.calls.spawn(async move { Ended::Report { node: id, asked: now, answer: asking.await } });
@@ -198,7 +207,7 @@ impl LeaderState<'_> {
         let interval = if node.last.has_unready { limits::HELD_INTERVAL_AWAITED } else { limits::HELD_INTERVAL };
         node.rested_at = now + rest(1);
         node.due = if self.runs.awaits(id) { node.rested_at } else { now + interval.max(rest(10)) };
-        match (node.worker.draining, was_replaced) {
+        match (node.worker.draining, was_replaced || self.recoveries.replaces(id)) {
             (false, true) => self.keep_node(id),
             _ => self.recoveries.clear_suspicion(id),
         }

@@ -30,11 +30,23 @@ impl<'s> Planner<'s> {
             (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(!all.is_empty()));
             let is_complete = self.survey(lane, channel, layout);
             self.switch(lane, channel, &all, is_complete);
-            published.extend(all.first().map(|one| (name.clone(), one.node, one.shard.serviceable)));
+            let best = all.first().copied();
+            let shown = best.filter(|one| one.shard.serviceable).or_else(|| self.predecessor(lane)).or(best);
+            published.extend(shown.map(|one| (name.clone(), one.node, one.shard.serviceable)));
             lanes.push(lane);
         }
         self.plan.delegators.push(published);
         lanes
+    }
+
+    /// Returns the published delegator if it still answers. Its node may have left the replica.
+    fn predecessor(&self, Lane { team, name, .. }: Lane<'s>) -> Option<&'s Delegator> {
+        let replica = self.scene.recorded.replicas.iter().find(|replica| replica.id == team.replica)?;
+        let node = replica.delegators.iter().find(|one| one.channel == name)?.node;
+        self.scene
+            .held
+            .delegators_of(name)
+            .find(|one| one.node == node && one.shard.serviceable && !self.node(node).silent)
     }
 
     /// Whether a node may remain the delegator of a vchannel.

@@ -108,7 +108,9 @@ impl Plan {
     /// Returns the planned data of each worker, sorted by id.
     pub fn shares(&self) -> Vec<(i64, Share)> {
         let workers = self.layouts.iter().flat_map(|layout| &layout.workers);
-        let mut shares: Vec<_> = workers.filter(|one| one.own.segments > 0).map(|one| (one.id, one.own)).collect();
+        let holders = workers.filter(|one| one.own.segments > 0);
+        let mut shares = Vec::with_capacity(holders.clone().count());
+        shares.extend(holders.map(|one| (one.id, one.own)));
         shares.sort_unstable_by_key(|(id, _)| *id);
         shares
     }

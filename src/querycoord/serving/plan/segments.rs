@@ -3,6 +3,7 @@
 use super::super::held::Delegator;
 use super::super::layout::{Layout, Placement, Reason, Worker};
 use super::super::order::{Matter, Order, Purpose};
+use super::super::seek::seeker;
 use super::super::target::{Channel, Sealed};
 use super::super::team::Team;
 use super::{Lane, Planner};
@@ -14,12 +15,12 @@ impl Planner<'_> {
     /// Returns the workers of a replica, still without its segments.
     pub(super) fn layout(&self, team: &Team) -> Layout {
         let scene = self.scene;
-        let worker = |id: &i64| {
-            let mut others = scene.totals.get(id).copied().unwrap_or_default();
-            if let Ok(at) = scene.counted.binary_search_by_key(id, |(node, _)| *node) {
-                others.add(scene.counted[at].1, -1);
-            }
-            Worker { id: *id, view: self.node(*id), others, ..Worker::default() }
+        let (mut total, mut view) = (seeker(scene.totals), seeker(scene.nodes));
+        let mut counted = seeker(scene.counted.iter().copied());
+        let worker = |id| {
+            let mut others = total(id).copied().unwrap_or_default();
+            others.add(counted(*id).unwrap_or_default(), -1);
+            Worker { id: *id, view: view(id).copied().unwrap_or_default(), others, ..Worker::default() }
         };
         let mut layout =
             Layout::new(scene.policy, scene.target.channels.len(), team.workers.iter().map(worker).collect());
@@ -32,9 +33,11 @@ impl Planner<'_> {
         let scene = self.scene;
         let is_serviceable = lane.loader.is_some_and(|loader| loader.shard.serviceable);
         let (mut is_complete, mut answers) = (true, is_serviceable);
-        for (&segment, sealed) in &channel.sealed {
-            let listed = lane.loader.and_then(|loader| loader.shard.routes.get(&segment).copied());
-            let copy = listed.and_then(|node| self.use_copy(segment, node));
+        let mut route_of = lane.loader.map(|loader| seeker(&loader.shard.routes));
+        let mut copy_of = seeker(scene.held.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
+        for (id @ &segment, sealed) in &channel.sealed {
+            let listed = route_of.as_mut().and_then(|find| find(id)).copied();
+            let copy = listed.and_then(|node| copy_of((segment, node))).inspect(|at| self.used[*at] = true);
             let route = listed.filter(|node| copy.is_some() || self.node(*node).unknown);
             let pending = lane.loader.and_then(|loader| *scene.busy.get(&Matter::Segment(segment, loader.node))?);
             let present = route.and_then(|node| layout.position(node));
@@ -45,6 +48,7 @@ impl Planner<'_> {
             (is_complete, answers) = (is_complete && route.is_some(), answers && !is_broken);
             let is_first = scene.recorded.partitions.binary_search(&sealed.partition).is_err();
             if is_first {
+                is_complete &= lane.loader.is_some_and(|loader| !self.may_lose(segment, sealed, loader));
                 (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(route.is_some()));
             }
             let (worker, reason) = if let Some(node) = pending {
@@ -65,6 +69,12 @@ impl Planner<'_> {
         }
         self.answering[lane.at] += usize::from(answers);
         is_complete
+    }
+
+    /// Whether a reported route may be gone, because its partition was released just before it was loaded again.
+    fn may_lose(&self, segment: i64, sealed: &Sealed, delegator: &Delegator) -> bool {
+        self.scene.busy.get(&Matter::Segment(segment, delegator.node)) == Some(&None)
+            && self.scene.recorded.partitions.binary_search(&sealed.partition).is_err()
     }
 
     /// Keeps a copy from being released. Returns its position, if it exists.
@@ -111,7 +121,8 @@ impl Planner<'_> {
     /// Gives a further delegator the routes of the loader. Returns whether it has a route to each segment.
     pub(super) fn copy_routes(&mut self, lane: Lane<'_>, channel: &Channel, delegator: &Delegator) -> bool {
         let mut is_complete = true;
-        for segment in channel.sealed.keys() {
+        for (segment, sealed) in &channel.sealed {
+            is_complete &= !self.may_lose(*segment, sealed, delegator);
             let own = delegator.shard.routes.get(segment);
             is_complete &= own.is_some_and(|node| self.use_copy(*segment, *node).is_some());
             let wanted = lane.loader.and_then(|loader| loader.shard.routes.get(segment));

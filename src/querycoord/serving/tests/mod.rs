@@ -3,6 +3,8 @@
 mod model;
 mod node;
 mod over_sockets;
+mod policies;
+mod progress;
 
 use std::collections::BTreeMap;
 
@@ -11,6 +13,7 @@ use proptest::prelude::*;
 use super::order::Order;
 use super::plan::NodeView;
 use super::team::teams;
+use crate::config::SegmentPolicy;
 use crate::pb::store;
 use model::{Deed, World};
 
@@ -97,6 +100,47 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
 }
 
 #[test]
+fn a_silent_worker_is_replaced_but_keeps_its_data_until_it_answers() {
+    let mut world = World::new(1, 1, 2);
+    world.happen(Deed::Insert);
+    world.happen(Deed::Flush);
+    world.settle();
+    world.happen(Deed::Hang(1));
+    assert_eq!(world.step(|_| true), ["load 101 on 3 by 1"]);
+    assert_eq!(world.step(|_| true), [""; 0]);
+    world.happen(Deed::Hang(1));
+    assert_eq!(world.step(|_| true), ["release 101 on 2"]);
+}
+
+#[test]
+fn a_segment_goes_where_an_operator_sends_it_while_that_node_lives() {
+    let mut world = World::new(1, 1, 3);
+    world.happen(Deed::Insert);
+    world.happen(Deed::Flush);
+    world.settle();
+    world.pins.segments.insert((0, 101), [4].into());
+    assert_eq!(world.step(|_| true), ["load 101 on 4 by 1"]);
+    assert_eq!(world.step(|_| true), ["release 101 on 2"]);
+    world.happen(Deed::Kill(3));
+    assert_eq!(world.step(|_| true), ["load 101 on 2 by 1"]);
+}
+
+#[test]
+fn a_delegator_outside_its_replica_answers_until_the_next_one_does() {
+    let mut world = World::new(1, 1, 1);
+    world.happen(Deed::Insert);
+    world.happen(Deed::Flush);
+    world.settle();
+    world.happen(Deed::AddStreamer);
+    world.nodes.get_mut(&1).unwrap().place.is_streamer = false;
+    for _ in 0..10 {
+        world.step(|_| true);
+        assert_eq!(world.count(0), Some(world.rows));
+    }
+    assert!(world.nodes[&1].held.shards.is_empty());
+}
+
+#[test]
 fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     let place = NodeView { is_worker: true, ..NodeView::default() };
     let mut nodes: BTreeMap<i64, NodeView> = (1..=5).map(|id| (id, place)).collect();
@@ -128,6 +172,8 @@ fn deeds() -> impl Strategy<Value = Vec<(Deed, u64)>> {
         2 => Just(Deed::Compact),
         1 => (0..4_usize).prop_map(Deed::Kill),
         1 => (0..4_usize).prop_map(Deed::Drain),
+        1 => (0..6_usize).prop_map(Deed::Hang),
+        1 => (1..4_i64).prop_map(Deed::Replicas),
         2 => Just(Deed::AddWorker),
         2 => Just(Deed::AddStreamer),
         1 => Just(Deed::NewLeader),
@@ -141,13 +187,14 @@ proptest! {
 
     /// Each order may take any time, and nodes join, leave and die in between.
     #[test]
-    fn a_search_finds_every_row_once_or_fails(replicas in 1..3_usize, deeds in deeds()) {
+    fn a_search_finds_every_row_once_or_fails(replicas in 1..3_usize, policy in 0..7_usize, deeds in deeds()) {
         let mut world = World::new(replicas, 2, 2);
+        world.policy = SegmentPolicy::ALL[policy];
         for (deed, luck) in deeds {
             world.happen(deed);
             let mut at = 0;
             world.step(|_| { at += 1; luck >> (at % 64) & 1 == 0 });
-            for replica in 0..replicas {
+            for replica in 0..world.load.replicas.len() {
                 if let Some(found) = world.count(replica) {
                     prop_assert_eq!(found, world.rows, "{:?}", deed);
                 }
@@ -155,7 +202,7 @@ proptest! {
         }
         world.heal();
         world.settle();
-        for replica in 0..replicas {
+        for replica in 0..world.load.replicas.len() {
             prop_assert_eq!(world.count(replica), Some(world.rows));
         }
         world.check_nothing_is_left();

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::super::held::{Held, Sealed, Shard};
+use super::super::held::{Builds, Distribution, Held, Sealed, Shard};
 use super::super::order::Order;
-use super::super::plan::{NodeView, Plan, Scene, plan};
+use super::super::plan::{NodeView, Pins, Plan, Scene, plan};
 use super::super::target::{Channel, Sealed as Wanted, Target};
 use super::super::team::{Team, teams};
+use crate::config::SegmentPolicy;
 use crate::pb::data::VchannelInfo;
 use crate::pb::store;
 
@@ -23,6 +24,10 @@ pub enum Deed {
     Compact,
     Kill(usize),
     Drain(usize),
+    /// The node stops answering, or answers again.
+    Hang(usize),
+    /// Changes the number of replicas.
+    Replicas(i64),
     AddWorker,
     AddStreamer,
     /// The new leader has only the committed state and the nodes' reports.
@@ -31,7 +36,7 @@ pub enum Deed {
 
 #[derive(Default)]
 pub struct Node {
-    place: NodeView,
+    pub place: NodeView,
     pub held: Held,
     /// The data that searches use, by vchannel.
     reads: BTreeMap<Arc<str>, Reads>,
@@ -60,7 +65,9 @@ pub struct World {
     pub nodes: BTreeMap<i64, Node>,
     logs: BTreeMap<String, Log>,
     pub rows: i64,
-    load: store::Load,
+    pub policy: SegmentPolicy,
+    pub pins: Pins,
+    pub load: store::Load,
     recorded: store::Serving,
     version: i64,
     next_node: i64,
@@ -71,14 +78,14 @@ pub struct World {
 
 impl World {
     pub fn new(replicas: usize, streamers: usize, workers: usize) -> Self {
-        let replica = |id| store::Replica { id, resource_group: "g".into() };
-        let load = store::Load { replicas: (0..replicas as i64).map(replica).collect(), ..Default::default() };
         let logs = (0..streamers).map(|at| (at.to_string(), Log::default())).collect();
         let mut world = World {
             nodes: BTreeMap::new(),
             logs,
             rows: 0,
-            load,
+            policy: SegmentPolicy::default(),
+            pins: Pins::default(),
+            load: store::Load::default(),
             recorded: store::Serving::default(),
             version: 1,
             next_node: 1,
@@ -86,6 +93,7 @@ impl World {
             turn: 0,
             last: Plan::default(),
         };
+        world.happen(Deed::Replicas(replicas as i64));
         (0..streamers).for_each(|_| world.happen(Deed::AddStreamer));
         (0..workers).for_each(|_| world.happen(Deed::AddWorker));
         world
@@ -151,14 +159,23 @@ impl World {
                     node.place.leaving = true;
                 }
             }
+            Deed::Hang(at) => {
+                if let Some(Node { place, .. }) = self.nodes.values_mut().nth(at) {
+                    (place.silent, place.leaving) = (!place.silent, !place.silent);
+                }
+            }
+            Deed::Replicas(count) => {
+                self.load.replicas = (0..count).map(|id| store::Replica { id, resource_group: "g".into() }).collect();
+            }
             Deed::AddWorker => self.add(NodeView { is_worker: true, ..NodeView::default() }),
             Deed::AddStreamer => self.add(NodeView { is_streamer: true, ..NodeView::default() }),
             Deed::NewLeader => self.version += 1,
         }
     }
 
-    /// Adds the nodes that each replica needs.
+    /// Adds the nodes that each replica needs, and ends the sessions of silent ones.
     pub fn heal(&mut self) {
+        self.nodes.retain(|_, node| !node.place.silent);
         for _ in 0..self.load.replicas.len() {
             self.happen(Deed::AddWorker);
             self.happen(Deed::AddStreamer);
@@ -167,12 +184,16 @@ impl World {
 
     fn target(&self) -> Target {
         let channel = |(name, log): (&String, &Log)| {
-            let sealed = log.sealed.iter().map(|(id, rows)| (*id, Wanted { partition: 1, rows: *rows })).collect();
+            let sealed = log
+                .sealed
+                .iter()
+                .map(|(id, rows)| (*id, Wanted { partition: 1, rows: *rows, ..Wanted::default() }))
+                .collect();
             let info = VchannelInfo { channel_name: name.clone(), ..Default::default() };
-            (name.clone(), Channel { info, sealed, over: log.over.clone(), ..Channel::default() })
+            (name.clone(), Channel { info, sealed, over: log.over.clone() })
         };
         let channels = self.logs.iter().map(channel).collect();
-        Target { version: self.version, channels, partitions: vec![1], made: Instant::now() }
+        Target { version: self.version, channels, partitions: vec![1], indexes: Vec::new(), made: Instant::now() }
     }
 
     /// Makes a plan, and executes the orders that `is_done` selects. Returns these orders as text.
@@ -180,9 +201,8 @@ impl World {
         let target = self.target();
         self.look();
         let nodes: BTreeMap<i64, NodeView> = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect();
-        let held: BTreeMap<i64, Arc<Held>> =
-            self.nodes.iter().map(|(id, node)| (*id, Arc::new(node.held.clone()))).collect();
-        let held = held.into_iter().filter(|(_, held)| **held != Held::default()).collect();
+        let mut held = Distribution::default();
+        self.nodes.iter().for_each(|(id, node)| held.replace(*id, node.held.clone()));
         let homes = nodes.iter().filter(|(_, place)| place.is_worker && !place.leaving);
         let homes = homes.map(|(id, _)| (*id, "g".to_owned())).collect();
         let teams = teams(&self.load, &self.recorded, &nodes, &homes);
@@ -194,7 +214,11 @@ impl World {
             held: &held,
             owners: &owners,
             recorded: &self.recorded,
-            busy: &|_| false,
+            totals: &BTreeMap::new(),
+            counted: &[],
+            busy: &BTreeMap::new(),
+            pins: &self.pins,
+            policy: self.policy,
             balances: true,
         };
         let made = plan(&scene);
@@ -203,7 +227,7 @@ impl World {
             done.push(self.carry_out(order, &target));
         }
         let recorded = self.record(&target, &teams, &made);
-        self.last = Plan { settled: made.settled && !recorded, ..made };
+        self.last = Plan { settled: made.settled && made.orders.is_empty() && !recorded, ..made };
         done
     }
 
@@ -252,6 +276,7 @@ impl World {
     }
 
     fn carry_out(&mut self, order: &Order, target: &Target) -> String {
+        assert!(order.nodes().all(|node| !self.nodes[&node].place.silent), "{order}");
         match order {
             Order::Watch { channel, node, .. } => {
                 let (log, wanted) = (&self.logs[channel], &target.channels[channel]);
@@ -287,7 +312,7 @@ impl World {
             Order::Load { segment, channel, worker, delegator, .. }
             | Order::Route { segment, channel, worker, delegator, .. } => {
                 let loads = matches!(order, Order::Load { .. });
-                let sealed = Sealed { channel: channel.as_str().into(), indexes: BTreeMap::new() };
+                let sealed = Sealed { channel: channel.as_str().into(), builds: Builds::new() };
                 let held = &mut self.nodes.get_mut(worker).unwrap().held.sealed;
                 assert!(loads || held.contains_key(segment), "a route to a worker that has nothing");
                 held.insert(*segment, sealed);

@@ -61,7 +61,7 @@ impl Bench {
         let proposer = Proposer::new(replica.clone(), clock.clone());
         clock.settled_for(1);
         replica.lead(1);
-        let task = ServingTask::new(replica.clone(), proposer.clone(), ROOT, ROOT, "files");
+        let task = ServingTask::new(replica.clone(), proposer.clone(), ROOT, ROOT, "files", Default::default());
         let leading = tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![task as Arc<dyn LeaderTask>]));
         let (nodes, running, collection) = (Arc::default(), BTreeMap::new(), store::Collection::default());
         let mut bench = Bench { replica, clock, term: 1, proposer, nodes, running, collection, leading };
