@@ -59,12 +59,10 @@ impl SaveCheckpoints {
         let collection_id = collection_of(vchannel).unwrap_or_default();
         let moves = match &old {
             Some(old) if is_dropped(old) => false,
+            Some(old) if position.timestamp > old.timestamp => true,
             // The creation of a collection may be in the log twice, and the later message may have been recorded first.
             Some(old) if is_beginning(ctx.txn, collection_id, old)? => position.message_id != old.msg_id,
-            Some(old) => {
-                position.timestamp > old.timestamp
-                    || (position.timestamp == old.timestamp && position.message_id != old.msg_id)
-            }
+            Some(old) => position.timestamp == old.timestamp && position.message_id != old.msg_id,
             None => is_there(ctx.txn, collection_id, vchannel)?,
         };
         if !moves {

@@ -8,7 +8,8 @@ use crate::pb::common::MessageId;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
-use crate::state::tables::CHECKPOINTS;
+use crate::state::segment::{Position, SaveCheckpoints, SegmentCommand};
+use crate::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
 
 /// Returns the checkpoint with which a node answers an append to RocksMQ.
 fn checkpoint(id: &str, time_tick: u64) -> Vec<u8> {
@@ -59,6 +60,18 @@ fn a_collection_begins_at_its_creation_in_the_logs() {
     assert_eq!(starts, [(first.clone(), place(15), 5, 1), (second, place(36), 6, 1)]);
     let saved = CHECKPOINTS.get(&world.tables, &first).unwrap().unwrap().position.unwrap();
     assert_eq!((saved.msg_id, saved.timestamp), (place(15), 5));
+
+    // An idle log advances only in time, and a flush waits for that.
+    let name = row.pchannels[0].clone();
+    let owned = store::PChannel { node: Some(store::StreamingNode::default()), ..store::PChannel::default() };
+    let mut txn = roost_raft::kv::Txn::new(&world.tables);
+    PCHANNEL_ROWS.put(&mut txn, &name, &owned);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+    let later = Position { message_id: place(15), group: String::new(), timestamp: 8, wal: 1 };
+    let save = SaveCheckpoints { node: 0, positions: vec![(first.clone(), later)] };
+    world.run(Command::Segment(SegmentCommand::Checkpoints(save)));
+    assert_eq!(CHECKPOINTS.get(&world.tables, &first).unwrap().unwrap().position.unwrap().timestamp, 8);
 }
 
 #[test]
