@@ -16,11 +16,13 @@ use crate::rpc::handler::CallContext;
 use crate::state::View;
 
 impl QueryCoord {
-    /// Answers GetMetrics. Must run on the leader.
+    /// Answers GetMetrics. All but `system_info` needs the leader, which is the node that proxies call.
     pub async fn metrics(&self, asked: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
         let (request, board) = (PageRequest::parse(&asked.message.request)?, self.serving.board.clone());
         // Other nodes would answer that nothing is loaded.
-        self.serving.ask(|_| ()).await?;
+        if request.metric != SYSTEM_INFO {
+            self.serving.ask(|_| ()).await?;
+        }
         let page = match (request.metric.as_str(), request.place.as_str()) {
             (SYSTEM_INFO, _) => self.operations.query_topology().await?,
             ("tasks_all", _) => self.serving.ask(|state| state.orders(ROWS_MAX)).await?.iter().map(task).collect(),

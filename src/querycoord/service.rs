@@ -60,7 +60,8 @@ impl query::query_coord_server::QueryCoord for QueryCoord {
             |this, asked| this.list_nodes(asked);
         get_query_node_distribution(query::GetQueryNodeDistributionRequest) -> query::GetQueryNodeDistributionResponse =
             |this, asked| this.node_distribution(asked);
-        suspend_balance(query::SuspendBalanceRequest) -> common::Status = |this, asked| this.set_balancing(asked, false);
+        suspend_balance(query::SuspendBalanceRequest) -> common::Status =
+            |this, asked| this.set_balancing(asked, false);
         resume_balance(query::ResumeBalanceRequest) -> common::Status = |this, asked| this.set_balancing(asked, true);
         check_balance_status(query::CheckBalanceStatusRequest) -> query::CheckBalanceStatusResponse =
             |this, asked| this.is_balancing(asked);

@@ -54,14 +54,14 @@ impl Draft {
             return Ok(());
         }
         let mut head = head(ctx.txn)?;
-        head.last += 1;
+        head.last = head.last.saturating_add(1);
         let (source, user) = (ctx.source.to_owned(), ctx.principal.to_owned());
         JOURNAL.put(
             ctx.txn,
             &head.last,
             &monitor::Event { id: head.last, time_ms: ctx.now_ms, source, user, ..self.0 },
         );
-        if head.last - head.deleted > KEPT {
+        if head.last.saturating_sub(head.deleted) > KEPT {
             head.deleted += 1;
             JOURNAL.delete(ctx.txn, &head.deleted);
         }

@@ -59,7 +59,6 @@ pub(super) const ROUTES: &[(&str, Route, &[&str])] = &[
     (MILVUS, Route::Leader, &["Flush", "FlushAll"]),
     // The leader knows what query nodes hold.
     (MILVUS, Route::Leader, &["GetLoadingProgress", "GetQuerySegmentInfo", "LoadBalance"]),
-    (ROOT_COORD, Route::Leader, &["GetMetrics"]),
     (MILVUS, Route::Log, &["CreateIndex", "AlterIndex", "DropIndex", "ManualCompaction"]),
     (MILVUS, Route::Log, &["LoadCollection", "LoadPartitions", "ReleaseCollection", "ReleasePartitions"]),
     (MILVUS, Route::Log, &["CreateResourceGroup", "DropResourceGroup", "UpdateResourceGroups"]),

@@ -341,7 +341,9 @@ async fn arbitrary_requests_are_answered_or_refused() {
         assert!(!node.serving.is_finished());
         kv(node).await.put(api::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
     }
-    assert_eq!(*panics.lock(), Vec::<String>::new());
+    // The hook needs the lock if this fails.
+    let panics = panics.lock().clone();
+    assert_eq!(panics, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -362,5 +364,7 @@ async fn one_frame_of_the_relay_may_hold_anything() {
         }
     }
     kv(&nodes[2]).await.put(api::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
-    assert_eq!(*panics.lock(), Vec::<String>::new());
+    // The hook needs the lock if this fails.
+    let panics = panics.lock().clone();
+    assert_eq!(panics, Vec::<String>::new());
 }

@@ -23,7 +23,7 @@ pub(super) fn add(ctx: &mut CommandContext<'_, '_>, database: &str) -> Result<St
         let reached = Rejection::CollectionLimit { database: database.to_owned(), limit };
         return Err(reached.within(format!("user {user} has {} collections", used.collections)).into());
     }
-    used.collections += 1;
+    used.collections = used.collections.saturating_add(1);
     USER_USE.put(ctx.txn, &user, &used);
     Ok(user)
 }

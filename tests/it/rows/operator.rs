@@ -73,7 +73,8 @@ async fn segments_and_replicas_move_as_an_operator_says() {
     life.ctl(&format!("replica set {NAME} --group fast,{DEFAULT_GROUP}")).await;
     life.until(&plan, |plan| holders(plan).len() == 2 && items(&plan["channels"]).len() == 4).await;
     life.until(&format!("replica list {NAME}"), |list| items(&list["replicas"]).len() == 2).await;
-    life.until("health", |health| health["state"] == "Healthy").await;
+    let is_served = |check: &Value| check["state"] == "Healthy" && check["message"] == "2 of 2 replicas answer";
+    life.until("health --all", |health| items(&health["checks"]).iter().any(is_served)).await;
 
     let revision = life.ctl("event list -n 1").await["id"].clone();
     life.ctl(&format!("load release {NAME}")).await;

@@ -215,7 +215,8 @@ async fn a_search_finds_everything_again_soon_after_a_node_died() {
     bench.load().await;
     until("loaded", || bench.is_loaded()).await;
     assert_eq!(bench.search(), Some(30));
-    assert_eq!((bench.nodes.has(2), bench.nodes.has(3)), (1, 1), "each worker has a part");
+    // A worker whose first report came after the load gets its part by a move.
+    until("each worker has a part", || (bench.nodes.has(2), bench.nodes.has(3)) == (1, 1)).await;
 
     // The cluster does not wait for the end of the node's session.
     bench.kill(3);
