@@ -49,7 +49,8 @@ pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes
         load.replicas.iter().map(|replica| known(replica.id).map(list).cloned().unwrap_or_default()).collect()
     };
     let workers = shared(&workers, before(|replica| &replica.nodes), &holds, nodes);
-    let streamers = shared(&streamers, before(|replica| &replica.streaming_nodes), &answers, nodes);
+    let mut streamers = shared(&streamers, before(|replica| &replica.streaming_nodes), &answers, nodes);
+    pair_up(&workers, &mut streamers, &answers, nodes);
     let lists = workers.into_iter().zip(streamers);
     let team = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| Team {
         replica: replica.id,
@@ -58,6 +59,22 @@ pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes
         shares: true,
     };
     load.replicas.iter().zip(lists).map(team).collect()
+}
+
+/// Moves streaming nodes from replicas without workers to those that have only workers. Neither could answer otherwise.
+fn pair_up(workers: &[Vec<i64>], streamers: &mut [Vec<i64>], fits: &dyn Fn(i64, usize) -> bool, nodes: &Nodes) {
+    let stays = |id: &i64| nodes.get(id).is_some_and(|place| !place.leaving);
+    let (able, idle): (Vec<usize>, Vec<usize>) = (0..workers.len()).partition(|at| workers[*at].iter().any(stays));
+    for to in able {
+        if streamers[to].iter().any(stays) {
+            continue;
+        }
+        let spare = |from: &usize| Some((*from, streamers[*from].iter().position(|id| stays(id) && fits(*id, to))?));
+        let Some((from, at)) = idle.iter().find_map(spare) else { continue };
+        let moved = streamers[from].remove(at);
+        streamers[to].push(moved);
+        streamers[to].sort_unstable();
+    }
 }
 
 /// Returns one list of suitable nodes for each list in `before`.

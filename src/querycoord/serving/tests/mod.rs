@@ -141,6 +141,20 @@ fn a_delegator_outside_its_replica_answers_until_the_next_one_does() {
 }
 
 #[test]
+fn two_replicas_that_each_lose_another_kind_of_node_join_what_is_left() {
+    let mut world = World::new(2, 2, 2);
+    world.happen(Deed::Insert);
+    world.happen(Deed::Flush);
+    world.settle();
+    world.happen(Deed::Kill(3));
+    world.happen(Deed::Kill(0));
+    for _ in 0..5 {
+        world.step(|_| true);
+    }
+    assert_eq!(world.count(0), Some(world.rows));
+}
+
+#[test]
 fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     let place = NodeView { is_worker: true, ..NodeView::default() };
     let mut nodes: BTreeMap<i64, NodeView> = (1..=5).map(|id| (id, place)).collect();
