@@ -171,11 +171,14 @@ impl Cluster {
         .await
     }
 
-    /// Waits until every running member's disk is on record.
+    /// Waits until every running member has the disks of all members on record.
     pub async fn announced(&self) {
         eventually("all disks are on record", async || {
             let status = self.leader().await.status().unwrap();
-            status.members.iter().all(|member| member.incarnation.is_some()).then_some(())
+            let knows = |status: &HostStatus| status.members.iter().all(|member| member.incarnation.is_some());
+            let mut running = status.members.iter().filter_map(|member| self.hosts.get(&member.id));
+            let follows = |host: &TestHost| host.status().unwrap().applied_index >= status.applied_index;
+            (knows(&status) && running.all(follows)).then_some(())
         })
         .await;
     }

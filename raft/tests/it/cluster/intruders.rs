@@ -30,8 +30,8 @@ async fn connect(cluster: &Cluster, id: u64) -> PeerClient<Channel> {
 
 /// Returns a call with the metadata that a member `from` of this cluster would send to `to`.
 fn signed<T>(cluster: &Cluster, secret: &str, from: u64, to: u64, message: T) -> Request<T> {
-    let host = cluster.hosts.values().next().unwrap();
-    let status = host.status().unwrap();
+    // A restarted node may not have applied the record of the disks again.
+    let status = cluster.host(from).status().unwrap();
     let disk = status.members.iter().find(|member| member.id == from).and_then(|member| member.incarnation);
     let mut request = Request::new(message);
     let mut set = |key: &'static str, value: String| {
