@@ -12,9 +12,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use rocksdb::{
-    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, MultiThreaded, Options, ReadOptions,
-    SnapshotWithThreadMode, WriteBatch, WriteBufferManager, WriteOptions,
+    BlockBasedOptions, BlockBasedTablePinningTier, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, LruCacheOptions, MultiThreaded, Options,
+    ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use super::engine::Engine;
@@ -30,6 +30,8 @@ const WAITING_TABLES_STOP: i32 = 256;
 const WRITE_BUFFERS: usize = 16;
 /// A quarter of these jobs flush, the others merge.
 const BACKGROUND_JOBS_MIN: usize = 4;
+/// The index or filter of one table can take megabytes, which would fill one of RocksDB's usual 64 shards.
+const CACHE_SHARD_BITS: i32 = 3;
 
 /// Memory that the whole process gives to RocksDB, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +92,10 @@ impl RocksEngine {
     /// Opens or creates the database in `dir`. Fails if RocksDB detects corruption.
     pub fn open(dir: &Path, budget: RocksBudget) -> io::Result<Self> {
         check_processor()?;
-        let cache = Cache::new_lru_cache(budget.block_cache_bytes);
+        let mut caching = LruCacheOptions::default();
+        caching.set_capacity(budget.block_cache_bytes);
+        caching.set_num_shard_bits(CACHE_SHARD_BITS);
+        let cache = Cache::new_lru_cache_opts(&caching);
         let buffers = WriteBufferManager::new_write_buffer_manager(budget.write_buffer_bytes, false);
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -113,6 +118,8 @@ impl RocksEngine {
             table.set_block_cache(&cache);
             table.set_bloom_filter(10.0, false);
             table.set_cache_index_and_filter_blocks(true);
+            // Every read needs them. Once evicted, a whole index would be decompressed to find one row.
+            table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
             let mut family = Options::default();
             family.set_block_based_table_factory(&table);
             family.set_compression_type(DBCompressionType::Lz4);
@@ -262,6 +269,8 @@ struct PinnedView {
     // Dropped manually, before `db`.
     snapshot: ManuallyDrop<SnapshotWithThreadMode<'static, Db>>,
     db: Arc<Db>,
+    /// Refers to the snapshot.
+    reading: ReadOptions,
     damage: Damage,
 }
 
@@ -274,7 +283,9 @@ impl PinnedView {
         let snapshot = unsafe {
             std::mem::transmute::<SnapshotWithThreadMode<'_, Db>, SnapshotWithThreadMode<'static, Db>>(snapshot)
         };
-        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, damage }
+        let mut reading = ReadOptions::default();
+        reading.set_snapshot(&snapshot);
+        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, reading, damage }
     }
 }
 
@@ -288,7 +299,7 @@ impl Drop for PinnedView {
 
 impl Read for PinnedView {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.snapshot.get_cf(&family(&self.db, space)?, key).map_err(|error| self.damage.record(error))
+        self.db.get_cf_opt(&family(&self.db, space)?, key, &self.reading).map_err(|error| self.damage.record(error))
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
