@@ -2,9 +2,10 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -18,7 +19,6 @@ use super::proxies::{Answers, Busy, Proxies};
 use crate::error::Rejection;
 use crate::limits;
 use crate::rpc::body::held;
-use std::time::Duration;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
 const PROXY_CONNECT_WAIT: Duration = Duration::from_secs(2);
@@ -32,6 +32,9 @@ const ROWS_REST_CALLS_MAX: usize = 512;
 /// How many bytes a proxy may send before the client has read them: for one answer, and for all together.
 const ROWS_WINDOW_BYTES: u32 = 256 << 10;
 const ROWS_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// Connections to each proxy for large requests. On one connection they would share a window, and delay searches.
+const BULK_CONNECTIONS: usize = 4;
+const BULK_BYTES_MIN: usize = 1 << 20;
 
 /// Header of every request that a Roost node passes on. A request that arrives with it went in a circle.
 pub const RELAYED: HeaderName = HeaderName::from_static("relayed-by-roost");
@@ -77,6 +80,8 @@ pub struct Passing<'p> {
 pub struct DataPlane {
     proxies: Arc<Proxies>,
     calls: Client,
+    /// A large request holds a reference to its client while it is sent.
+    bulk: [Arc<Client>; BULK_CONNECTIONS],
     rest: Client,
     /// Each call holds a permit until its answer is complete.
     calls_places: Arc<Semaphore>,
@@ -92,6 +97,7 @@ impl DataPlane {
         Arc::new(DataPlane {
             proxies,
             calls: client(true),
+            bulk: std::array::from_fn(|_| Arc::new(client(true))),
             rest: client(false),
             calls_places: places(ROWS_CALLS_MAX),
             rest_places: places(ROWS_REST_CALLS_MAX),
@@ -112,16 +118,18 @@ impl DataPlane {
     /// Passes a request on to a proxy.
     pub async fn pass(&self, mut passing: Passing<'_>) -> Result<Response<Body>, Rejection> {
         let Passing { protocol, parts, repeatable, for_users, .. } = passing;
+        // A body that is passed on while it arrives cannot be sent twice.
+        let whole = passing.rest.is_none();
+        let is_bulk = protocol == Protocol::Grpc && (!whole || passing.begun.len() >= BULK_BYTES_MIN);
+        let bulk = self.bulk.iter().filter(|_| is_bulk).min_by_key(|client| Arc::strong_count(client)).cloned();
         let (client, places) = match protocol {
-            Protocol::Grpc => (&self.calls, &self.calls_places),
+            Protocol::Grpc => (bulk.as_deref().unwrap_or(&self.calls), &self.calls_places),
             Protocol::Rest => (&self.rest, &self.rest_places),
         };
         let crowded = |_| Rejection::RateLimited { detail: "too many calls about rows are in progress".into() };
         let place = places.clone().try_acquire_owned().map_err(crowded)?;
         let headers = passed_on(protocol, &parts.headers);
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-        // A body that is passed on while it arrives cannot be sent twice.
-        let whole = passing.rest.is_none();
         let (mut tried, mut failed) = (Vec::new(), None);
         while let Some(busy) = self.proxies.choose(for_users, &tried) {
             let address = &busy.0.address;
@@ -210,8 +218,9 @@ fn passed_on(protocol: Protocol, headers: &HeaderMap) -> HeaderMap {
 }
 
 fn joined(begun: Bytes, rest: Body) -> Body {
-    let first = futures::stream::iter([Ok(http_body::Frame::data(begun))]);
-    Body::new(StreamBody::new(first.chain(rest.into_data_stream().map(|data| data.map(http_body::Frame::data)))))
+    // Clients may end with an empty frame. Here it would not be the last one, and servers count those as a flood.
+    let rest = rest.into_data_stream().try_filter(|data| std::future::ready(!data.is_empty()));
+    Body::new(StreamBody::new(futures::stream::iter([Ok(begun)]).chain(rest).map_ok(http_body::Frame::data)))
 }
 
 /// Keeps the proxy counted as busy until the last byte was sent.

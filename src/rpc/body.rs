@@ -37,7 +37,7 @@ pub(crate) async fn keep(body: Body, budget: &Semaphore) -> Result<BufferedBody<
 
 /// Reads a complete request whose message has at most `most` bytes.
 pub(crate) async fn keep_up_to(most: usize, body: Body, budget: &Semaphore) -> Result<BufferedBody<'_>, BodyError> {
-    match begin(most + FRAME_HEADER, body, budget).await? {
+    match begin(|read| read.len() > most + FRAME_HEADER, body, budget).await? {
         (kept, None) => Ok(kept),
         (_, Some(_)) => {
             let refusal = format!("the request is larger than {most} bytes");
@@ -46,10 +46,10 @@ pub(crate) async fn keep_up_to(most: usize, body: Body, budget: &Semaphore) -> R
     }
 }
 
-/// Reads a request until more than `most` bytes have arrived, and returns the unread rest. Every piece is charged to
+/// Reads a request until the part that has arrived is enough, and returns the unread rest. Every piece is charged to
 /// `budget` before the next one is read.
 pub(crate) async fn begin(
-    most: usize,
+    is_enough: impl Fn(&[u8]) -> bool,
     mut body: Body,
     budget: &Semaphore,
 ) -> Result<(BufferedBody<'_>, Option<Body>), BodyError> {
@@ -63,7 +63,7 @@ pub(crate) async fn begin(
         room.merge(share(budget, data.len())?);
         // Copied, because a small piece may keep the whole read buffer of its connection in memory.
         bytes.extend_from_slice(&data);
-        if bytes.len() > most {
+        if is_enough(&bytes) {
             return Ok((BufferedBody { bytes: bytes.freeze(), _room: room }, Some(body)));
         }
     }

@@ -48,7 +48,7 @@ pub(super) async fn serve(
     let reading = async {
         match checks {
             Some(_) => keep_up_to(ROWS_BYTES_MAX, body, budget).await.map(|kept| (kept, None)),
-            None => begin(REPLAYED_BYTES_MAX, body, budget).await,
+            None => begin(is_large, body, budget).await,
         }
     };
     let (kept, rest) = match in_time(reading).await {
@@ -64,6 +64,12 @@ pub(super) async fn serve(
     let (begun, repeatable) = (kept.bytes.clone(), method.repeatable);
     let passing = Passing { protocol: Protocol::Grpc, parts: &parts, begun, rest, repeatable, for_users: false };
     plane.pass(passing).await.unwrap_or_else(|rejection| method.refuse(&rejection))
+}
+
+/// Whether a call that begins with these bytes is too large to be buffered. Its length follows the first byte.
+fn is_large(begun: &[u8]) -> bool {
+    let announced = begun.get(1..).and_then(<[u8]>::first_chunk).map_or(0, |length| u32::from_be_bytes(*length));
+    begun.len().max(announced as usize) > REPLAYED_BYTES_MAX
 }
 
 /// Returns whether this is a request of Milvus' REST API.
@@ -84,15 +90,16 @@ pub(super) async fn rest(plane: &DataPlane, request: Request<Body>, for_users: b
     let (parts, body) = request.into_parts();
     let verb = parts.uri.path().rsplit('/').next().unwrap_or_default();
     let repeatable = parts.method == Verb::GET || READS.contains(&verb);
-    let (kept, rest) = match in_time(begin(REPLAYED_BYTES_MAX, body, plane.budget(repeatable))).await {
-        Ok(read) => read,
-        Err(BodyError::NoRoom) => {
-            return refused(&Rejection::RateLimited { detail: "too many bytes in progress on this node".into() });
-        }
-        Err(BodyError::Refused(status)) => {
-            return refused(&Rejection::Unavailable { detail: status.message().to_owned() });
-        }
-    };
+    let (kept, rest) =
+        match in_time(begin(|read| read.len() > REPLAYED_BYTES_MAX, body, plane.budget(repeatable))).await {
+            Ok(read) => read,
+            Err(BodyError::NoRoom) => {
+                return refused(&Rejection::RateLimited { detail: "too many bytes in progress on this node".into() });
+            }
+            Err(BodyError::Refused(status)) => {
+                return refused(&Rejection::Unavailable { detail: status.message().to_owned() });
+            }
+        };
     let begun = kept.bytes.clone();
     let passing = Passing { protocol: Protocol::Rest, parts: &parts, begun, rest, repeatable, for_users };
     plane.pass(passing).await.unwrap_or_else(|rejection| refused(&rejection))

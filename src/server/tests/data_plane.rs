@@ -48,7 +48,9 @@ struct Serving(Option<Runtime>);
 
 impl Drop for Serving {
     fn drop(&mut self) {
-        self.0.take().unwrap().shutdown_background();
+        // Waits for its threads, which a task may not do itself.
+        let runtime = self.0.take();
+        std::thread::spawn(|| drop(runtime)).join().unwrap();
     }
 }
 
@@ -147,6 +149,20 @@ async fn rows_go_to_the_proxy_that_registered() {
     // Roost itself answers what the catalogue can answer.
     nodes[2].milvus().await.describe_collection(describe("rows")).await.unwrap();
     assert!(reached.lock().is_empty());
+}
+
+/// Each of them ends with an empty frame, and the proxy closes a connection after 100 that end no request.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_large_inserts_keep_their_connection() {
+    let (listener, address) = listen().await;
+    let _proxy = serve(listener);
+    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, Security::default()).await;
+    inserted(&nodes[0]).await;
+    let mut client = nodes[0].milvus().await;
+    for number in 0..120 {
+        let status = client.insert(rows(1 << 20)).await.unwrap().into_inner().status.unwrap();
+        assert_eq!(status.detail, SAID, "insert {number}: {status:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

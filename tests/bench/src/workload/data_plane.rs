@@ -5,15 +5,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost::pb::milvus::{InsertRequest, SearchRequest};
+use roost::pb::milvus::{InsertRequest, MutationResult, SearchRequest};
 use tokio::runtime::Handle;
-use tonic::Status;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
 
 use crate::cluster::{Cluster, Side};
 use crate::connect::connect;
 use crate::lab::{Lab, Size};
 use crate::load::{self, Amount, Client, Outcome};
+use crate::milvus::accepted;
 use crate::report::{Goal, Metric, Sample};
 use crate::stand_in;
 
@@ -48,11 +52,16 @@ impl Client for Searching {
     }
 }
 
-struct Inserting(MilvusServiceClient<Channel>, InsertRequest);
+/// Does without the generated client, whose further copy of each request would hide a part of Roost's cost.
+struct Inserting(Grpc<Channel>, InsertRequest);
 
 impl Client for Inserting {
     async fn call(&mut self) -> Result<(), Status> {
-        self.0.insert(self.1.clone()).await.map(drop)
+        self.0.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let path = PathAndQuery::from_static("/milvus.proto.milvus.MilvusService/Insert");
+        let answer = self.0.unary(Request::new(self.1.clone()), path, ProstCodec::<_, MutationResult>::default());
+        let status = answer.await?.into_inner().status;
+        accepted(&status.unwrap_or_default())
     }
 }
 
@@ -101,7 +110,7 @@ async fn inserts(address: &str) -> Result<Outcome> {
     let request = InsertRequest { collection_name: "x".repeat(INSERT_BYTES), ..InsertRequest::default() };
     let mut clients = Vec::new();
     for _ in 0..INSERTING {
-        clients.push(Inserting(MilvusServiceClient::new(connect(address).await?), request.clone()));
+        clients.push(Inserting(Grpc::new(connect(address).await?), request.clone()));
     }
     measured(clients).await
 }
