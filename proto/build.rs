@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .build_transport(false) // its `connect` would clash with the call Connect: use `new(channel)`
         .btree_map(".") // a message's bytes must depend on its value alone: rows and state hashes are made of them
+        .codec_path("crate::codec::SliceCodec")
         .include_file("packages.rs")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

@@ -26,7 +26,7 @@ impl QueryCoord {
         if progress.collection() < 100 && !with_unserviceable_shards {
             return Err(Rejection::CollectionNotFullyLoaded { collection }.into());
         }
-        let served = view.serving(collection)?;
+        let served = progress.reached.map_or_else(|| view.serving(collection), Ok)?;
         if served.target_version == 0 {
             return Err(Rejection::CollectionRecovering { collection }.into());
         }

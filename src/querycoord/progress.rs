@@ -22,7 +22,7 @@ const ALL: i64 = 100;
 pub struct Progress {
     load: store::Load,
     /// `None` if there are no nodes that could load anything.
-    reached: Option<store::Serving>,
+    pub(super) reached: Option<store::Serving>,
 }
 
 impl Progress {

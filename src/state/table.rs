@@ -153,6 +153,11 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         Table { tag, name, row: PhantomData }
     }
 
+    /// Returns the same table, whose rows are decoded as another message.
+    pub const fn read_as<Other>(&self) -> Table<K, Other> {
+        Table { tag: self.tag, name: self.name, row: PhantomData }
+    }
+
     /// Returns the encoded key.
     pub fn key(&self, key: &K) -> Vec<u8> {
         self.prefix(key)

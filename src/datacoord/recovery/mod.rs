@@ -37,10 +37,11 @@ pub struct Recovery {
 pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::Result<Recovery> {
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(Recovery::default()) };
     let (now_ms, covered) = (view.clock_ms()?, view.builds().covered(collection_id)?);
-    let mut found = Recovery::default();
-    for vchannel in &collection.vchannels {
-        let segments = view.segments().of_channel(vchannel)?;
-        let seek = seek_position(view, vchannel, &segments)?;
+    let all = collection.vchannels.iter().map(|vchannel| view.segments().outlines(vchannel));
+    let all = all.collect::<io::Result<Vec<_>>>()?;
+    let mut found = Recovery { channels: Vec::new(), segments: Vec::with_capacity(all.iter().map(Vec::len).sum()) };
+    for (vchannel, segments) in collection.vchannels.iter().zip(all) {
+        let seek = seek_position(view, vchannel)?;
         let lists = Lists::of(&segments, partitions, |row| covered.has(row))?;
         let begins = lists.deletes.iter().filter_map(|row| row.start_position.clone());
         let delete_checkpoint = begins.min_by_key(|position| position.timestamp).or_else(|| seek.clone());
@@ -56,8 +57,7 @@ pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::
             delete_checkpoint,
             ..data::VchannelInfo::default()
         });
-        found.segments.reserve(lists.flushed.len());
-        found.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(outline));
+        found.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(|row| outline(row, vchannel)));
     }
     Ok(found)
 }
@@ -69,8 +69,8 @@ fn channel_recovery(
     collection: &store::Collection,
     vchannel: &str,
 ) -> io::Result<Option<data::GetChannelRecoveryInfoResponse>> {
-    let segments = view.segments().of_channel(vchannel)?;
-    let Some(seek) = seek_position(view, vchannel, &segments)? else { return Ok(None) };
+    let segments = view.segments().outlines(vchannel)?;
+    let Some(seek) = seek_position(view, vchannel)? else { return Ok(None) };
     let (now_ms, seek_ts) = (view.clock_ms()?, seek.timestamp);
     let mut info = data::VchannelInfo {
         collection_id: collection.id,
@@ -132,10 +132,11 @@ pub(super) fn current(view: &View<'_>, collection_id: i64, partition: Option<i64
 }
 
 /// Returns the position from which the vchannel's log is read. Everything before it is in files.
-fn seek_position(view: &View<'_>, vchannel: &str, segments: &[store::Segment]) -> io::Result<Option<MsgPosition>> {
+fn seek_position(view: &View<'_>, vchannel: &str) -> io::Result<Option<MsgPosition>> {
     if let Some(checkpoint) = view.segments().checkpoint(vchannel)? {
         return Ok(Some(checkpoint));
     }
+    let segments = view.segments().of_channel(vchannel)?;
     let live = segments.iter().filter(|row| row.state() != SegmentState::Dropped);
     let places = live.filter_map(|row| row.dml_position.as_ref().or(row.start_position.as_ref()));
     Ok(places.min_by_key(|position| position.timestamp).cloned())
@@ -155,12 +156,12 @@ fn still_listed(dropped: &[&store::Segment], now_ms: u64, seek_ts: u64) -> Vec<i
 }
 
 /// Returns the fields of a segment that query nodes need to load it.
-fn outline(row: &store::Segment) -> data::SegmentInfo {
+fn outline(row: &store::Segment, vchannel: &str) -> data::SegmentInfo {
     data::SegmentInfo {
         id: row.id,
         collection_id: row.collection_id,
         partition_id: row.partition_id,
-        insert_channel: row.vchannel.clone(),
+        insert_channel: vchannel.to_owned(),
         num_of_rows: row.rows,
         level: row.level,
         is_sorted: row.sorted,

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use litemap::LiteMap;
+
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 
@@ -27,9 +29,8 @@ impl<'s> Lists<'s> {
         partitions: &[i64],
         is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
     ) -> io::Result<Self> {
-        let known: Rows<'s> = segments.iter().map(|row| (row.id, row)).collect();
-        let (mut lists, mut flushed) = (Lists::default(), BTreeMap::new());
-        let mut dropped = BTreeMap::new();
+        let known: Known<'s> = segments.iter().map(|row| (row.id, row)).collect();
+        let mut lists = Lists::default();
         for row in known.values().copied() {
             let is_asked = partitions.is_empty() || row.partition_id < 0 || partitions.contains(&row.partition_id);
             let has_place = row.start_position.is_some() || row.dml_position.is_some();
@@ -37,39 +38,44 @@ impl<'s> Lists<'s> {
                 continue;
             }
             match (row.state(), row.level()) {
-                (SegmentState::Dropped, _) => {
-                    dropped.insert(row.id, row);
-                }
+                (SegmentState::Dropped, _) => lists.dropped.push(row),
                 (SegmentState::Flushed | SegmentState::Flushing, _) if row.invisible => {
                     lists.growing.push(row);
                 }
                 (SegmentState::Flushed | SegmentState::Flushing, SegmentLevel::L0) => lists.deletes.push(row),
-                (SegmentState::Flushed | SegmentState::Flushing, _) => {
-                    flushed.insert(row.id, row);
-                }
+                (SegmentState::Flushed | SegmentState::Flushing, _) => lists.flushed.push(row),
                 _ => lists.growing.push(row),
             }
         }
-        restore_inputs(&known, &mut flushed, &mut dropped, is_indexed)?;
-        lists.flushed = flushed.into_values().collect();
-        lists.dropped = dropped.into_values().collect();
+        if lists.flushed.iter().any(|row| has_inputs(&known, row)) {
+            let by_id = |rows: &[&'s store::Segment]| rows.iter().map(|row| (row.id, *row)).collect();
+            let (mut flushed, mut dropped): (Rows<'s>, Rows<'s>) = (by_id(&lists.flushed), by_id(&lists.dropped));
+            restore_inputs(&known, &mut flushed, &mut dropped, is_indexed)?;
+            lists.flushed = flushed.into_values().collect();
+            lists.dropped = dropped.into_values().collect();
+        }
         Ok(lists)
     }
 }
 
 type Rows<'s> = BTreeMap<i64, &'s store::Segment>;
+type Known<'s> = LiteMap<i64, &'s store::Segment>;
+
+/// Whether any input of the segment still has its record.
+fn has_inputs(known: &Known<'_>, row: &store::Segment) -> bool {
+    row.compaction_from.iter().any(|id| known.contains_key(id))
+}
 
 /// Replaces compacted segments that are not ready by their inputs.
 fn restore_inputs<'s>(
-    known: &Rows<'s>,
+    known: &Known<'s>,
     flushed: &mut Rows<'s>,
     dropped: &mut Rows<'s>,
     is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
 ) -> io::Result<()> {
     loop {
         let mut changed = false;
-        let has_inputs = |row: &&store::Segment| row.compaction_from.iter().any(|id| known.contains_key(id));
-        let made: Vec<_> = flushed.values().copied().filter(has_inputs).collect();
+        let made: Vec<_> = flushed.values().copied().filter(|row| has_inputs(known, row)).collect();
         for row in made {
             let parents: Vec<_> = row.compaction_from.iter().map(|id| known.get(id).copied()).collect();
             // Inputs that are deleted, or that were never searched, cannot replace the segment.
@@ -92,7 +98,7 @@ fn restore_inputs<'s>(
 }
 
 /// Whether `among` contains a direct or indirect input of the segment, which holds the same rows.
-fn has_ancestor(known: &Rows<'_>, row: &store::Segment, among: &Rows<'_>) -> bool {
+fn has_ancestor(known: &Known<'_>, row: &store::Segment, among: &Rows<'_>) -> bool {
     let mut open: Vec<i64> = row.compaction_from.clone();
     let mut seen = BTreeSet::new();
     while let Some(id) = open.pop() {

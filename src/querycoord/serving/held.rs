@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use litemap::LiteMap;
 use smallvec::SmallVec;
 
 /// The build ids of a segment's indexes.
@@ -35,7 +36,7 @@ pub struct Shard {
     /// Whether the delegator still reads old messages from the log.
     pub catching_up: bool,
     /// The node of each sealed segment; -1 if no node has it any more.
-    pub routes: BTreeMap<i64, i64>,
+    pub routes: LiteMap<i64, i64>,
     pub growing: BTreeSet<i64>,
 }
 

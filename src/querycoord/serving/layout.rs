@@ -86,8 +86,8 @@ pub struct Layout {
     memory_mb: u32,
     /// Sorted by id.
     pub workers: Vec<Worker>,
-    /// Their ids, which are quicker to search.
-    ids: Vec<i64>,
+    /// The likely position of a worker, by the last byte of its id. A round looks up the worker of every segment.
+    hints: [u16; 256],
     pub placements: Vec<Placement>,
 }
 
@@ -95,12 +95,19 @@ impl Layout {
     pub fn new(policy: SegmentPolicy, channels: usize, workers: Vec<Worker>) -> Self {
         let sizes = || workers.iter().map(|worker| worker.view.memory_mb);
         let memory_mb = if sizes().any(|size| size == 0) { 0 } else { sizes().max().unwrap_or(0) };
-        let ids = workers.iter().map(|worker| worker.id).collect();
-        Layout { policy, channels, memory_mb, workers, ids, placements: Vec::new() }
+        let mut hints = [0; 256];
+        for (at, worker) in (0..=u16::MAX).zip(&workers) {
+            hints[usize::from(worker.id as u8)] = at;
+        }
+        Layout { policy, channels, memory_mb, workers, hints, placements: Vec::new() }
     }
 
     pub fn position(&self, node: i64) -> Option<usize> {
-        self.ids.binary_search(&node).ok()
+        let hint = usize::from(self.hints[usize::from(node as u8)]);
+        match self.workers.get(hint) {
+            Some(worker) if worker.id == node => Some(hint),
+            _ => self.workers.binary_search_by_key(&node, |worker| worker.id).ok(),
+        }
     }
 
     pub fn push(&mut self, placement: Placement) {
@@ -162,7 +169,8 @@ impl Layout {
                 *sum = sum.saturating_add(placement.rows);
             }
         }
-        let mut claims: Vec<usize> = (0..rows.len()).filter(|at| rows[*at] > 0).collect();
+        let mut claims: Vec<usize> = (0..rows.len()).collect();
+        claims.retain(|at| rows[*at] > 0);
         claims.sort_by_key(|at| Reverse(rows[*at]));
         let (least, mut extra, mut sizes) = (staying / channels, staying % channels, vec![0; channels]);
         for at in claims {
@@ -181,9 +189,13 @@ impl Layout {
 
     /// Returns the best worker for a segment of this vchannel, among the allowed ones that take new data.
     pub fn best(&self, channel: usize, is_allowed: impl Fn(i64) -> bool) -> Option<usize> {
+        self.lowest(channel, is_allowed, |at| self.score(&self.workers[at]))
+    }
+
+    fn lowest(&self, channel: usize, is_allowed: impl Fn(i64) -> bool, score: impl Fn(usize) -> f64) -> Option<usize> {
         let open = self.workers.iter().enumerate().filter(|(_, one)| one.view.is_open() && is_allowed(one.id));
         let rank = |(at, one): (usize, &Worker)| {
-            (one.is_foreign(channel), self.score(one), one.own.rows.saturating_add(one.others.rows), at)
+            (one.is_foreign(channel), score(at), one.own.rows.saturating_add(one.others.rows), at)
         };
         open.map(rank).reduce(|best, next| if next < best { next } else { best }).map(|(.., at)| at)
     }
@@ -191,7 +203,8 @@ impl Layout {
     /// Returns the position of the segment whose move is worth most, its new worker, and the reason.
     pub fn best_move(&self) -> Option<(usize, usize, Reason)> {
         let scores: Vec<f64> = self.workers.iter().map(|worker| self.score(worker)).collect();
-        let lowest: Vec<Option<usize>> = (0..self.channels).map(|channel| self.best(channel, |_| true)).collect();
+        let lowest: Vec<Option<usize>> =
+            (0..self.channels).map(|channel| self.lowest(channel, |_| true, |at| scores[at])).collect();
         let (mut best, mut most) = (None, 0.0);
         for (at, placement) in self.placements.iter().enumerate().filter(|(_, one)| one.reason == Reason::Loaded) {
             let (Some(from), Some(to)) = (placement.worker, lowest[placement.channel]) else { continue };

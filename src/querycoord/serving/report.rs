@@ -233,8 +233,13 @@ mod tests {
         let segments = [(1, 7), (2, 7), (3, 8)].map(segment).into();
         let mut answer = GetDataDistributionResponse { segments, leader_views: vec![view], ..Default::default() };
         let Report { summary, changes } = read(&answer.encode_to_vec(), 0, &Summary::default()).unwrap().unwrap();
-        let shard =
-            Shard { target: 30, serviceable: true, routes: [(1, 2)].into(), growing: [5].into(), ..Shard::default() };
+        let shard = Shard {
+            target: 30,
+            serviceable: true,
+            routes: [(1, 2)].into_iter().collect(),
+            growing: [5].into(),
+            ..Shard::default()
+        };
         assert_eq!((&changes[&7].shards["v"], changes[&8].sealed[&3].builds[0], summary.version), (&shard, 40, 90));
         answer.segments.pop();
         answer.segments.reverse();

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Instant;
 
+use litemap::LiteMap;
+
 use super::held::Builds;
 use crate::datacoord::recovery::Recovery;
 use crate::pb::common::IndexState;
@@ -29,7 +31,7 @@ pub struct Channel {
     /// DataCoord's description of the channel, with all partitions.
     pub info: VchannelInfo,
     /// Segments of loaded partitions, without level 0.
-    pub sealed: BTreeMap<i64, Sealed>,
+    pub sealed: LiteMap<i64, Sealed>,
     /// Segments whose rows are in `sealed` or deleted, so that they must no longer be read from the log.
     pub over: BTreeSet<i64>,
 }
@@ -63,7 +65,8 @@ impl Target {
                 return None;
             }
             let over = info.dropped_segment_ids.iter().chain(&info.flushed_segment_ids).copied().collect();
-            channels.insert(info.channel_name.clone(), Channel { info, over, ..Channel::default() });
+            let sealed = LiteMap::with_capacity(info.flushed_segment_ids.len());
+            channels.insert(info.channel_name.clone(), Channel { info, sealed, over });
         }
         for segment in recovery.segments {
             let wanted = partitions.binary_search(&segment.partition_id).is_ok();
@@ -76,10 +79,6 @@ impl Target {
                 channel.sealed.insert(segment.id, sealed);
             }
         }
-        // A map that is built at once needs half the memory.
-        channels
-            .values_mut()
-            .for_each(|channel| channel.sealed = std::mem::take(&mut channel.sealed).into_iter().collect());
         (!channels.is_empty()).then(|| Target {
             version,
             channels,

@@ -1,7 +1,7 @@
 //! Assigns query nodes to replicas. A node serves at most one replica of a collection, and holds segments only of
 //! replicas in its own resource group.
 
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 use super::plan::NodeView;
 use super::seek::seeker;
@@ -20,14 +20,17 @@ pub struct Team {
     pub shares: bool,
 }
 
-type Nodes = BTreeMap<i64, NodeView>;
+type Nodes = LiteMap<i64, NodeView>;
 
 /// Assigns the nodes to replicas. A node stays with its replica, unless another replica would have two nodes fewer.
 /// `homes` contains the resource group of each node.
-pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes: &BTreeMap<i64, String>) -> Vec<Team> {
-    let of = |kind: fn(&NodeView) -> bool| nodes.iter().filter(move |(_, place)| kind(place)).map(|(id, _)| *id);
-    let (workers, streamers): (Vec<i64>, Vec<i64>) =
-        (of(|place| place.is_worker).collect(), of(|place| place.is_streamer).collect());
+pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes: &LiteMap<i64, String>) -> Vec<Team> {
+    let of = |kind: fn(&NodeView) -> bool| {
+        let mut ids = Vec::with_capacity(nodes.len());
+        ids.extend(nodes.iter().filter(|(_, place)| kind(place)).map(|(id, _)| *id));
+        ids
+    };
+    let (workers, streamers) = (of(|place| place.is_worker), of(|place| place.is_streamer));
     let group = |at: usize| load.replicas.get(at).map(|replica| replica.resource_group.as_str());
     // A leaving node is in no group, and serves until it is gone.
     let leaves = |id: i64| nodes.get(&id).is_some_and(|place| place.leaving);

@@ -2,7 +2,7 @@
 //!
 //! - `rows`: writes a segment with its counts and indexes; `files`: changes of file lists;
 //! - `alloc`, `save`: reports of streaming nodes about segments; `channel`: their reports about vchannels;
-//! - `sweep`: segments of dropped partitions and truncated collections; `read`: queries for services.
+//! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services.
 //!
 //! Every command here may be repeated, even days later, because streaming nodes repeat their reports when they read a
 //! log again. So each command states facts and none increments a count.
@@ -10,6 +10,7 @@
 mod alloc;
 mod channel;
 mod files;
+mod outline;
 mod read;
 mod rows;
 mod save;

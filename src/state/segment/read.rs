@@ -2,8 +2,10 @@
 
 use std::io;
 
+use prost::Message;
 use roost_raft::kv::Read;
 
+use super::outline::Outline;
 use super::{rows, state_key};
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
@@ -59,13 +61,19 @@ impl<'a> SegmentView<'a> {
     /// Returns all segments of a vchannel, including dropped ones, without their files.
     pub fn of_channel(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
         let prefix = Name::from(vchannel.to_owned());
-        self.by_channel(&prefix)
+        self.by_channel::<store::Segment>(&prefix)
+    }
+
+    /// Like [`Self::of_channel`] and quicker, but without the vchannel's name. Flushed segments above level 0 have empty
+    /// positions.
+    pub fn outlines(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
+        self.by_channel::<Outline>(&Name::from(vchannel.to_owned()))
     }
 
     /// Returns the segments of a vchannel that are in one state.
     pub fn of_channel_in(&self, vchannel: &str, state: SegmentState) -> io::Result<Vec<store::Segment>> {
         let prefix = (Name::from(vchannel.to_owned()), state_key(state));
-        self.by_channel(&prefix)
+        self.by_channel::<store::Segment>(&prefix)
     }
 
     /// Returns the checkpoint of a vchannel.
@@ -129,9 +137,13 @@ impl<'a> SegmentView<'a> {
         Ok(found)
     }
 
-    fn by_channel(&self, prefix: &impl Key) -> io::Result<Vec<store::Segment>> {
+    fn by_channel<Row: Message + Default + Into<store::Segment>>(
+        &self,
+        prefix: &impl Key,
+    ) -> io::Result<Vec<store::Segment>> {
         let (mut found, mut growing) = (Vec::new(), Vec::new());
-        CHANNEL_SEGMENTS.for_each(self.read, prefix, |(_, (_, id)), copy| {
+        CHANNEL_SEGMENTS.read_as::<Row>().for_each(self.read, prefix, |(_, (_, id)), copy| {
+            let copy = copy.into();
             if copy.id != id {
                 growing.push((found.len(), id));
             }

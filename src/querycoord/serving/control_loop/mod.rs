@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use litemap::LiteMap;
 use roost_raft::apply::AppliedEvents;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Semaphore, mpsc};
@@ -34,7 +35,8 @@ use super::{ServingStatus, ServingTask};
 use crate::cluster::leader::LeaderTerm;
 use crate::config::SegmentPolicy;
 use crate::limits;
-use crate::state::{Event, View};
+use crate::state::Event;
+use crate::state::tables::LOADS;
 use agenda::Agenda;
 use collection::Known;
 
@@ -58,11 +60,11 @@ pub struct LeaderState<'t> {
     leading: LeaderTerm,
     nodes: BTreeMap<i64, Node>,
     /// The same for the planner, as of this turn.
-    views: BTreeMap<i64, NodeView>,
+    views: LiteMap<i64, NodeView>,
     /// The resource group of each node.
-    homes: BTreeMap<i64, String>,
+    homes: LiteMap<i64, String>,
     /// The data of each worker, according to the last plans of all collections.
-    totals: BTreeMap<i64, Share>,
+    totals: LiteMap<i64, Share>,
     sessions_changed: bool,
     policy: SegmentPolicy,
     is_suspended: bool,
@@ -162,9 +164,9 @@ impl<'t> LeaderState<'t> {
             task,
             leading,
             nodes: BTreeMap::new(),
-            views: BTreeMap::new(),
-            homes: BTreeMap::new(),
-            totals: BTreeMap::new(),
+            views: LiteMap::new(),
+            homes: LiteMap::new(),
+            totals: LiteMap::new(),
             sessions_changed: true,
             policy: task.configured,
             is_suspended: false,
@@ -252,8 +254,7 @@ impl<'t> LeaderState<'t> {
     fn begin_round(&mut self) -> std::io::Result<()> {
         self.runs.sweep();
         self.totals.retain(|_, share| share.segments != 0);
-        let loads = View::new(self.task.replica.view()?.as_ref()).loads(None, usize::MAX)?;
-        let loaded = loads.iter().map(|load| load.collection_id);
+        let loaded = LOADS.keys(self.task.replica.view()?.as_ref(), &0, &i64::MAX, usize::MAX)?.into_iter();
         self.agenda.round = loaded.chain(self.task.board.collections()).chain(self.known.keys().copied()).collect();
         Ok(())
     }

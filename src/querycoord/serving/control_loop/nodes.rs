@@ -5,6 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use litemap::LiteMap;
+
 use super::super::held::Held;
 use super::super::node::{HELD_WAIT, Node, Trouble, ask, is_streamer, open_searches};
 use super::super::order::{Order, Purpose};
@@ -46,7 +48,7 @@ impl LeaderState<'_> {
     /// Updates the nodes from their sessions. There are none if another coordinator uses this cluster as its etcd.
     pub(super) fn find_nodes(&mut self) -> io::Result<()> {
         let task = self.task;
-        let mut homes = BTreeMap::new();
+        let mut homes = LiteMap::new();
         let registered = {
             let view = task.replica.view()?;
             if task.place.has_another_coordinator(view.as_ref(), &task.replica.members())? {

@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use roost_raft::mutation;
+
 use super::super::held::Delegator;
 use super::super::layout::Layout;
 use super::super::order::{Matter, Order};
@@ -80,7 +82,7 @@ impl<'s> Planner<'s> {
                         delegator: *node,
                     });
                 }
-            } else if is_complete && !shard.catching_up {
+            } else if (is_complete || mutation::active("sync-before-load")) && !shard.catching_up {
                 self.order(Order::Sync { channel: lane.name.into(), node: *node, replica });
             }
         }

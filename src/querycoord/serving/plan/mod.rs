@@ -13,6 +13,8 @@ mod segments;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use litemap::LiteMap;
+
 use super::held::{Delegator, Distribution};
 use super::layout::{Layout, Share};
 use super::order::{Matter, Order};
@@ -64,10 +66,10 @@ pub struct Pins {
 pub struct Scene<'s> {
     pub target: &'s Target,
     pub teams: &'s [Team],
-    pub nodes: &'s BTreeMap<i64, NodeView>,
+    pub nodes: &'s LiteMap<i64, NodeView>,
     pub held: &'s Distribution,
     /// The data of all collections on each worker, and the part of it that the last plan of this one has counted.
-    pub totals: &'s BTreeMap<i64, Share>,
+    pub totals: &'s LiteMap<i64, Share>,
     pub counted: &'s [(i64, Share)],
     /// The streaming node that writes each vchannel's log.
     pub owners: &'s BTreeMap<String, i64>,

@@ -6,8 +6,7 @@ mod over_sockets;
 mod policies;
 mod progress;
 
-use std::collections::BTreeMap;
-
+use litemap::LiteMap;
 use proptest::prelude::*;
 
 use super::order::Order;
@@ -157,11 +156,11 @@ fn two_replicas_that_each_lose_another_kind_of_node_join_what_is_left() {
 #[test]
 fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     let place = NodeView { is_worker: true, ..NodeView::default() };
-    let mut nodes: BTreeMap<i64, NodeView> = (1..=5).map(|id| (id, place)).collect();
+    let mut nodes: LiteMap<i64, NodeView> = (1..=5).map(|id| (id, place)).collect();
     let replica = |id| store::Replica { id, resource_group: "g".into() };
     let load = store::Load { replicas: vec![replica(7), replica(8)], ..Default::default() };
     let mut told = store::Serving::default();
-    let workers = |told: &mut store::Serving, nodes: &BTreeMap<i64, NodeView>| {
+    let workers = |told: &mut store::Serving, nodes: &LiteMap<i64, NodeView>| {
         let homes = nodes.iter().filter(|(_, place)| !place.leaving).map(|(id, _)| (*id, "g".to_owned())).collect();
         let teams = teams(&load, told, nodes, &homes);
         told.replicas = teams.iter().map(|team| store::ServingReplica::from(&team.served(Vec::new()))).collect();

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use litemap::LiteMap;
+
 use super::super::held::{Builds, Distribution, Held, Sealed, Shard};
 use super::super::order::Order;
 use super::super::plan::{NodeView, Pins, Plan, Scene, plan};
@@ -200,7 +202,7 @@ impl World {
     pub fn step(&mut self, mut is_done: impl FnMut(&Order) -> bool) -> Vec<String> {
         let target = self.target();
         self.look();
-        let nodes: BTreeMap<i64, NodeView> = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect();
+        let nodes = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect::<LiteMap<_, _>>();
         let mut held = Distribution::default();
         self.nodes.iter().for_each(|(id, node)| held.replace(*id, node.held.clone()));
         let homes = nodes.iter().filter(|(_, place)| place.is_worker && !place.leaving);
@@ -214,7 +216,7 @@ impl World {
             held: &held,
             owners: &owners,
             recorded: &self.recorded,
-            totals: &BTreeMap::new(),
+            totals: &LiteMap::new(),
             counted: &[],
             busy: &BTreeMap::new(),
             pins: &self.pins,

@@ -58,7 +58,8 @@ impl Running {
     /// Stops the node as if its process were killed.
     pub fn kill(&self) {
         if let Some(runtime) = self.runtime.lock().take() {
-            runtime.shutdown_background();
+            // Waits for its threads, which a task may not do itself.
+            std::thread::spawn(|| drop(runtime)).join().unwrap();
         }
     }
 }

@@ -1,0 +1,59 @@
+//! The codec of the generated clients and servers. It lets prost work on plain slices: through tonic's buffers, each
+//! byte of a number costs a call.
+
+use std::marker::PhantomData;
+
+use prost::Message;
+use prost::bytes::{Buf, BufMut};
+use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+pub struct SliceCodec<Sent, Received>(PhantomData<(Sent, Received)>);
+
+/// The encoder and decoder of one message.
+pub struct Slices<T>(PhantomData<T>);
+
+impl<Sent, Received> Default for SliceCodec<Sent, Received> {
+    fn default() -> Self {
+        SliceCodec(PhantomData)
+    }
+}
+
+impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for SliceCodec<Sent, Received> {
+    type Encode = Sent;
+    type Decode = Received;
+    type Encoder = Slices<Sent>;
+    type Decoder = Slices<Received>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        Slices(PhantomData)
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        Slices(PhantomData)
+    }
+}
+
+impl<T: Message> Encoder for Slices<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        let bytes = message.encode_to_vec();
+        // A large message is in memory at most twice.
+        drop(message);
+        out.put_slice(&bytes);
+        Ok(())
+    }
+}
+
+impl<T: Message + Default> Decoder for Slices<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
+        // This splits the buffer and copies nothing.
+        let bytes = source.copy_to_bytes(source.remaining());
+        T::decode(&bytes[..]).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}
