@@ -10,4 +10,5 @@ pub mod linearizable;
 pub mod name;
 pub mod order;
 pub mod owner;
+pub mod rows;
 pub mod watch;

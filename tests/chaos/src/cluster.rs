@@ -48,7 +48,7 @@ const TUNING: &str = "etcd: { enabled: true, auto_compaction_revisions: 20000 }\
 /// Number of simulated streaming nodes, number of simulated nodes of all roles, and their TTL. The streaming nodes have
 /// the first numbers. Nodes with even numbers register through the etcd API.
 pub const STREAMING: u32 = 4;
-pub const WORKERS: u32 = STREAMING + 2;
+pub const WORKERS: u32 = STREAMING + 3;
 pub const SESSION: Duration = Duration::from_secs(2);
 /// These ports are free, because there are fewer places.
 const SIM_PORTS: u64 = 9;
@@ -119,7 +119,7 @@ impl Cluster {
 
     fn start_workers(&self, program: &Path, fenced: bool) -> Result<Sim> {
         let mut arguments = vec![format!("--nodes={STREAMING}"), format!("--ttl={}", SESSION.as_secs())];
-        arguments.extend(["--query-nodes=1", "--data-nodes=1", "--register=both"].map(str::to_owned));
+        arguments.extend(["--query-nodes=2", "--data-nodes=1", "--register=both"].map(str::to_owned));
         arguments.extend((0..PLACES).map(|place| format!("--endpoint={}", self.addresses(place).internal)));
         arguments.extend((0..PLACES).map(|place| format!("--etcd-endpoint={}", self.addresses(place).client)));
         arguments.extend((!fenced).then(|| "--unfenced".to_owned()));

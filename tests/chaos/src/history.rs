@@ -65,6 +65,7 @@ pub enum Checker {
     Committed,
     Broadcasts,
     Sessions,
+    Rows,
     Hash,
     Liveness,
 }
@@ -91,6 +92,7 @@ impl std::fmt::Display for Checker {
             Checker::Committed => "no node receives a term that is not committed",
             Checker::Broadcasts => "broadcasts everywhere or not acknowledged, in one order per resource",
             Checker::Sessions => "no node declared dead before its time",
+            Checker::Rows => "a loaded collection answers exactly its rows",
             Checker::Hash => "equal state hashes",
             Checker::Liveness => "available after healing",
         })

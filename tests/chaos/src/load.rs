@@ -10,6 +10,7 @@ mod leases;
 mod names;
 mod numbers;
 mod owners;
+mod rows;
 mod watchers;
 
 use std::collections::HashMap;
@@ -85,6 +86,7 @@ pub struct Through {
 /// The state that all clients share.
 pub struct Shared {
     pub clock: Clock,
+    pub searches: Mutex<rows::Searches>,
     places: Vec<Through>,
     /// The places that have a member.
     active: RwLock<Vec<usize>>,
@@ -155,6 +157,7 @@ impl Load {
         };
         let shared = Arc::new(Shared {
             clock,
+            searches: Mutex::default(),
             places: addresses.iter().enumerate().map(through).collect(),
             active: RwLock::new(active),
             epoch: RwLock::default(),
@@ -186,7 +189,7 @@ impl Load {
         Load { shared, watchers, clients }
     }
 
-    /// Starts the clients for streaming, if there are streaming nodes now.
+    /// Starts the clients for streaming and rows, if there are simulated nodes now.
     pub fn use_workers(&mut self, sim: Option<SimClient<Channel>>) {
         let Some(sim) = sim else { return };
         for number in 0..PRODUCERS {
@@ -195,6 +198,7 @@ impl Load {
         for number in 0..BROADCASTERS {
             self.clients.spawn(broadcasts::client(self.shared.clone(), number));
         }
+        self.clients.spawn(rows::client(self.shared.clone(), sim.clone()));
         self.clients.spawn(owners::client(self.shared.clone(), sim));
     }
 

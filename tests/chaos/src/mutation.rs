@@ -41,10 +41,12 @@ pub enum Mutation {
     LeaseNotExtended,
     /// Roost relies on clocks that hide pauses. Not an error of Roost: the setting `raft.trust_clock` is wrong.
     TrustClock,
+    /// Delegators get a target before they have its segments.
+    SyncBeforeLoad,
 }
 
 impl Mutation {
-    pub const ALL: [Mutation; 15] = [
+    pub const ALL: [Mutation; 16] = [
         Mutation::SkipWalSync,
         Mutation::ReadWithoutBarrier,
         Mutation::TsoWithoutLeaseCheck,
@@ -60,6 +62,7 @@ impl Mutation {
         Mutation::AcknowledgeUnreached,
         Mutation::LeaseNotExtended,
         Mutation::TrustClock,
+        Mutation::SyncBeforeLoad,
     ];
 
     /// Returns the value of ROOST_MUTATION.
@@ -80,6 +83,7 @@ impl Mutation {
             Mutation::AcknowledgeUnreached => "acknowledge-unreached",
             Mutation::LeaseNotExtended => "lease-not-extended",
             Mutation::TrustClock => "trust-clock",
+            Mutation::SyncBeforeLoad => "sync-before-load",
         }
     }
 
@@ -103,7 +107,7 @@ impl Mutation {
             Mutation::KeepBrokenLink => vec![Fault::Resets],
             Mutation::AppendWithoutFence => vec![Fault::Worker(Trouble::Pause)],
             Mutation::AssignBeforeCommit => vec![Fault::Meanwhile(Trouble::Crash, Outage::Leader)],
-            Mutation::AcknowledgeUnreached => vec![Fault::Worker(Trouble::Crash)],
+            Mutation::AcknowledgeUnreached | Mutation::SyncBeforeLoad => vec![Fault::Worker(Trouble::Crash)],
             Mutation::LeaseNotExtended => vec![Fault::Kill(Who::Leader)],
             Mutation::TrustClock => vec![Fault::Suspend { hidden: true, lasting: second * 5 / 2 }],
         }
@@ -127,6 +131,7 @@ impl Mutation {
             Mutation::AssignBeforeCommit => &[Checker::Committed, Checker::Channels],
             Mutation::AcknowledgeUnreached => &[Checker::Broadcasts],
             Mutation::LeaseNotExtended => &[Checker::Sessions, Checker::Lease],
+            Mutation::SyncBeforeLoad => &[Checker::Rows],
             Mutation::TrustClock => &[Checker::Keys, Checker::Revisions, Checker::Timestamps],
         }
     }

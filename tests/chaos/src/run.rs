@@ -66,7 +66,8 @@ impl Outcome {
         let memory = &self.memory;
         format!(
             "chaos: {} — seed {seed}, {} faults in {} s, {} operations answered, {} left open, {} watch events, \
-             {} appends, {} broadcasts, {} histories undecided, slowest recovery {:.1} s, timers up to {:.1} s late",
+             {} appends, {} broadcasts, {} searches, {} histories undecided, slowest recovery {:.1} s, \
+             timers up to {:.1} s late",
             if self.violations.is_empty() {
                 "no violation".to_owned()
             } else {
@@ -79,6 +80,7 @@ impl Outcome {
             memory.events,
             memory.appends,
             memory.broadcasts,
+            memory.searches,
             memory.undecided,
             memory.slowest.as_secs_f64(),
             self.late.as_secs_f64(),
@@ -204,6 +206,7 @@ async fn round(
     found.extend(verify::no_alarm(cluster).await);
     let epoch = Arc::new(closed(load.next_epoch()).await);
     found.extend(workers::settled(cluster, &epoch, memory).await);
+    found.extend(workers::searched(cluster, load, memory).await);
     verify::last_reads(cluster, load, &epoch).await;
     let (upto, late) = verify::watchers_arrive(cluster, load, epoch.number).await;
     found.extend(late);

@@ -49,6 +49,7 @@ pub struct Memory {
     /// Number of acknowledged broadcasts, and the id up to which all broadcasts were checked.
     pub broadcasts: u64,
     pub checked_broadcast: u64,
+    pub searches: u64,
     pub slowest: Duration,
 }
 

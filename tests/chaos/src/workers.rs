@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::check::{append, broadcast};
 use crate::cluster::Cluster;
 use crate::history::{Checker, Violation};
-use crate::load::{Epoch, lock};
+use crate::load::{Epoch, Load, lock};
 use crate::support::client::channel;
 use crate::support::sim::Sim;
 use crate::support::streaming::{Discovery, Owner};
@@ -35,6 +35,22 @@ pub async fn settled(cluster: &Cluster, epoch: &Epoch, memory: &mut Memory) -> V
         Ok(found) => found,
         Err(why) => vec![Checker::Liveness.found(format!("after {seen}: {why}"))],
     }
+}
+
+/// Waits until the loaded collection answers a further search.
+pub async fn searched(cluster: &Cluster, load: &Load, memory: &mut Memory) -> Option<Violation> {
+    cluster.workers()?;
+    let (began, searches) = (Instant::now(), || lock(&load.shared.searches));
+    memory.searches = searches().answered;
+    while searches().answered == memory.searches {
+        if began.elapsed() > ALIVE_IN {
+            let why = &searches().failure;
+            return Some(Checker::Liveness.found(format!("no search is answered {ALIVE_IN:?} after healing: {why}")));
+        }
+        sleep(ASK_EVERY).await;
+    }
+    memory.slowest = memory.slowest.max(began.elapsed());
+    None
 }
 
 /// Compares the answers to clients with the logs, and the broadcasts in the logs with one another.

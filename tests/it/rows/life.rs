@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use roost::pb::common::{IndexState, KeyValuePair, LoadState};
+use roost::pb::common::{IndexState, LoadState};
 use roost::pb::milvus::{
-    CreateIndexRequest, CreatePartitionRequest, DescribeCollectionRequest, DescribeIndexRequest, DropPartitionRequest,
-    GetLoadStateRequest, LoadCollectionRequest, ReleaseCollectionRequest, ShowPartitionsRequest,
+    CreatePartitionRequest, DescribeCollectionRequest, DescribeIndexRequest, DropPartitionRequest, GetLoadStateRequest,
+    LoadCollectionRequest, ReleaseCollectionRequest, ShowPartitionsRequest,
 };
 use roost::pb::schema::CollectionSchema;
 use roost::pb::sim::{Node, Power, WriteRequest};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::RECOVERY;
 use super::leader::{Leader, ask};
-use crate::support::client::{answered, new_collection};
+use crate::support::client::{answered, new_collection, new_index};
 use crate::support::config::Settings;
 use crate::support::etcd::enabled;
 use crate::support::sim::Sim;
@@ -47,6 +47,13 @@ impl Life {
         let store = tempfile::Builder::new().prefix("roost-store-").tempdir().unwrap();
         let root = store.path().display().to_string();
         settings.extend(enabled());
+        settings.extend([
+            // With the defaults, an overloaded machine does nothing but elect leaders.
+            ("ROOST_RAFT_HEARTBEAT_MS", "250".to_owned()),
+            ("ROOST_RAFT_ELECTION_MIN_MS", "1000".to_owned()),
+            ("ROOST_RAFT_ELECTION_MAX_MS", "1500".to_owned()),
+            ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "3000".to_owned()),
+        ]);
         settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
         settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", root.clone()));
         let mut cluster = Cluster::start_with(3, settings).await;
@@ -121,15 +128,7 @@ impl Life {
     }
 
     pub async fn index(&mut self) {
-        let params = [("index_type", "IVF_FLAT"), ("metric_type", "L2"), ("nlist", "8")];
-        let extra_params =
-            params.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect();
-        let request = CreateIndexRequest {
-            collection_name: NAME.into(),
-            field_name: "vector".into(),
-            extra_params,
-            ..CreateIndexRequest::default()
-        };
+        let request = new_index(NAME);
         ask!(self, milvus.create_index(request));
     }
 

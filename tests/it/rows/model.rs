@@ -123,11 +123,6 @@ struct Model {
 impl Model {
     async fn begin(seed: u64) -> Self {
         let settings = vec![
-            // With the defaults, an overloaded machine does nothing but elect leaders.
-            ("ROOST_RAFT_HEARTBEAT_MS", "250".to_owned()),
-            ("ROOST_RAFT_ELECTION_MIN_MS", "1000".to_owned()),
-            ("ROOST_RAFT_ELECTION_MAX_MS", "1500".to_owned()),
-            ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "3000".to_owned()),
             ("ROOST_OBJECT_STORAGE_GC_INTERVAL_MS", "1000".to_owned()),
             ("ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "0".to_owned()),
             ("ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS", "0".to_owned()),

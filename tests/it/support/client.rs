@@ -6,8 +6,8 @@ use prost::Message;
 use roost::pb::common::{self, KeyValuePair};
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
 use roost::pb::milvus::{
-    AllocTimestampRequest, CreateCollectionRequest, DescribeCollectionRequest, DescribeCollectionResponse,
-    DropCollectionRequest, ShowCollectionsRequest,
+    AllocTimestampRequest, CreateCollectionRequest, CreateIndexRequest, DescribeCollectionRequest,
+    DescribeCollectionResponse, DropCollectionRequest, ShowCollectionsRequest,
 };
 use roost::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
@@ -147,4 +147,16 @@ pub fn new_collection(name: &str) -> Request<CreateCollectionRequest> {
         shards_num: 1,
         ..CreateCollectionRequest::default()
     })
+}
+
+/// Returns a request for an index on the vector of such a collection.
+pub fn new_index(collection: &str) -> CreateIndexRequest {
+    let params = [("index_type", "IVF_FLAT"), ("metric_type", "L2"), ("nlist", "8")];
+    let extra_params = params.map(|(key, value)| KeyValuePair { key: key.into(), value: value.into() }).into();
+    CreateIndexRequest {
+        collection_name: collection.into(),
+        field_name: "vector".into(),
+        extra_params,
+        ..Default::default()
+    }
 }
