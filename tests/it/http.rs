@@ -38,6 +38,7 @@ async fn send(address: &str, request: &str) -> (u16, String) {
 async fn probes_follow_the_leader() {
     let mut cluster = Cluster::start(3).await;
     for id in cluster.ids() {
+        soon("the node is ready", async || (get(&cluster.at(id).http, "/readyz").await.0 == 200).then_some(())).await;
         for path in ["/livez", "/readyz", "/healthz"] {
             assert_eq!(get(&cluster.at(id).http, path).await, (200, "OK".to_owned()), "node {id} {path}");
         }

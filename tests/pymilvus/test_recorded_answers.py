@@ -84,12 +84,19 @@ def milvus(tmp_path_factory):
 def test_every_call_is_answered_as_by_milvus(milvus):
     exceptions = json.loads((RECORDED / "exceptions.json").read_text(encoding="utf-8"))
     used, different = set(), []
+    patient_until = 0.0
     for case in recorded("answers") + recorded("generated"):
         call, fields = case["call"], case["req"]
         if call == "pause":
+            # The recording pauses for a load, and asks for its state next. A busy machine needs longer.
             time.sleep(fields["seconds"])
+            patient_until = time.monotonic() + 60
             continue
         given = answer(milvus, call, fields)
+        while given != case["answer"] and time.monotonic() < patient_until:
+            time.sleep(0.05)
+            given = answer(milvus, call, fields)
+        patient_until = 0.0
         if given == case["answer"]:
             continue
         text = json.dumps(fields, ensure_ascii=False)

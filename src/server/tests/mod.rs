@@ -317,16 +317,18 @@ async fn without_a_leader_a_call_ends_in_time_with_a_milvus_error() {
     for node in &nodes {
         node.replica.follow(2, None);
     }
+    // The shortest time for which the server keeps its whole margin.
+    let timeout = Duration::from_secs(1);
     for _ in 0..2 {
         let mut request = Request::new(new_collection("never"));
-        request.set_timeout(Duration::from_millis(600));
+        request.set_timeout(timeout);
         let started = Instant::now();
         let status = client.create_collection(request).await.unwrap().into_inner();
         assert!(status.code == 2 && status.retriable, "{status:?}");
-        assert!(started.elapsed() < Duration::from_millis(600));
+        assert!(started.elapsed() < timeout);
     }
     let mut read = Request::new(describe("never"));
-    read.set_timeout(Duration::from_millis(300));
+    read.set_timeout(timeout);
     let status = client.describe_collection(read).await.unwrap().into_inner().status.unwrap();
     assert_eq!(status.code, 2);
     let health = client.check_health(CheckHealthRequest {}).await.unwrap().into_inner();

@@ -1,7 +1,6 @@
 //! Starts, kills and restarts hosts, and sends requests to the current leader.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
+use super::ports::Ports;
 use crate::support::{Op, TestMachine, small_budget};
 
 pub type TestHost = Arc<Host<TestMachine>>;
@@ -32,6 +32,7 @@ static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// Several hosts and their disks.
 pub struct Cluster {
     root: TempDir,
+    pub ports: Ports,
     pub hosts: BTreeMap<NodeId, TestHost>,
     pub members: BTreeMap<NodeId, Member>,
     first: BTreeMap<NodeId, Member>,
@@ -52,10 +53,6 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
     }
 }
 
-pub fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
-}
-
 pub fn member(peer: String) -> Member {
     Member { client: format!("client of {peer}"), internal: format!("internal of {peer}"), peer }
 }
@@ -66,12 +63,21 @@ impl Cluster {
         Self::start_tuned(size, |_| {}).await
     }
 
+    /// Starts three nodes that keep their leader even if a heavy load stalls them.
+    pub async fn start_steady() -> Self {
+        Self::start_tuned(3, |config| {
+            (config.election_min_ms, config.election_max_ms, config.quorum_loss_probe_ms) = (3000, 4000, 8000);
+        })
+        .await
+    }
+
     pub async fn start_tuned(size: u64, tune: fn(&mut HostConfig)) -> Self {
         let one = ONE.lock().await;
-        let first: BTreeMap<NodeId, Member> = (1..=size).map(|id| (id, member(free_address()))).collect();
+        let ports = Ports::claim();
+        let first: BTreeMap<NodeId, Member> = (1..=size).map(|id| (id, member(ports.of(id).peer))).collect();
         let root = tempfile::tempdir().unwrap();
         let members = first.clone();
-        let mut cluster = Cluster { root, hosts: BTreeMap::new(), members, first, tune, _one: one };
+        let mut cluster = Cluster { root, ports, hosts: BTreeMap::new(), members, first, tune, _one: one };
         for id in 1..=size {
             cluster.launch(id).await;
         }
@@ -84,7 +90,7 @@ impl Cluster {
 
     /// Starts a node that does not belong to a cluster yet.
     pub async fn launch_stranger(&mut self, id: NodeId) -> Member {
-        self.members.insert(id, member(free_address()));
+        self.members.insert(id, member(self.ports.of(id).peer));
         self.launch(id).await;
         self.members[&id].clone()
     }

@@ -66,7 +66,7 @@ async fn each_node_shows_everything_that_another_has_shown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_proposals_at_once_share_entries_and_each_gets_its_own_reply() {
     const MANY: usize = 500;
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady().await;
     let puts = |round: &'static str| {
         let cluster = &cluster;
         let one = move |number| async move {
@@ -101,7 +101,7 @@ async fn many_proposals_at_once_share_entries_and_each_gets_its_own_reply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_does_not_wait_for_running_executions() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady().await;
     cluster.propose(&Op::put("key", "before")).await;
     let leader = cluster.leader().await;
     let gate = GATE.lock();
@@ -126,7 +126,7 @@ async fn a_commit_does_not_wait_for_running_executions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_beyond_the_write_limit_of_an_entry_continue_in_the_next_one() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady().await;
     // Copies of 3 MiB each. One entry may write 16 MiB.
     cluster.propose(&Op::put("source", vec![b'x'; 3 << 20])).await;
     let copies = (0..20).map(|number| {

@@ -87,7 +87,7 @@ async fn a_dead_member_is_replaced_by_a_new_node_at_its_address_while_writes_go_
     let all: Vec<NodeId> = cluster.hosts.keys().copied().collect();
     cluster.agree(all).await;
     // The replaced node may return at another address, but no member accepts its calls.
-    let elsewhere = super::harness::free_address();
+    let elsewhere = cluster.ports.of(9).peer;
     cluster.members.insert(old, super::harness::member(elsewhere));
     let term = cluster.leader().await.leadership().borrow().term;
     let ghost = cluster.launch(old).await;

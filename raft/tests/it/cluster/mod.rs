@@ -5,4 +5,7 @@ pub mod harness;
 mod intruders;
 mod life;
 mod membership;
+#[allow(dead_code, reason = "shared with the tests of whole nodes, which have more listeners")]
+#[path = "../../../../tests/it/support/ports.rs"]
+mod ports;
 mod refusals;

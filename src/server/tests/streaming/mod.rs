@@ -171,12 +171,25 @@ impl Site {
 
     /// Waits until all channels are assigned to these nodes, each of which has some, and returns the channels.
     async fn settled(&self, owners: &[i64]) -> Vec<ChannelLine> {
+        self.settled_as(owners, |_| true).await
+    }
+
+    /// Waits until the balancer, which moves a few channels at a time, has nothing left to move.
+    async fn halved(&self, owners: [i64; 2]) -> Vec<ChannelLine> {
+        self.settled_as(&owners, |channels| channels.iter().filter(|one| one.server_id == owners[0]).count() == 8).await
+    }
+
+    async fn settled_as(&self, owners: &[i64], is_wanted: impl Fn(&[ChannelLine]) -> bool) -> Vec<ChannelLine> {
         let owners: BTreeSet<i64> = owners.iter().copied().collect();
         let waiting = async {
             loop {
                 let channels = self.channels().await;
                 let have: BTreeSet<i64> = channels.iter().map(|one| one.server_id).collect();
-                if channels.len() == 16 && channels.iter().all(|one| one.state == "assigned") && have == owners {
+                if channels.len() == 16
+                    && channels.iter().all(|one| one.state == "assigned")
+                    && have == owners
+                    && is_wanted(&channels)
+                {
                     return channels;
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -282,11 +295,7 @@ async fn channels_are_spread_over_nodes_and_leave_one_that_dies() {
     assert_eq!(told, told_of(&first));
     // The balancer moves three channels at a time.
     let two = site.join(902).await;
-    let spread = async || site.channels().await.iter().filter(|one| one.server_id == 902).count() == 8;
-    while !spread().await {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let second = site.settled(&[901, 902]).await;
+    let second = site.halved([901, 902]).await;
     assert!(agrees(&second, &[&one, &two]), "{second:#?}");
     let told = listener.until(|picture| *picture == told_of(&second)).await;
     assert_eq!(told.len(), 2);
@@ -308,7 +317,7 @@ async fn channels_are_spread_over_nodes_and_leave_one_that_dies() {
 async fn an_old_owner_lets_go_before_the_new_one_takes_and_an_order_lasts() {
     let site = Site::start(eager()).await;
     let (one, two) = (site.join(911).await, site.join(912).await);
-    let settled = site.settled(&[911, 912]).await;
+    let settled = site.halved([911, 912]).await;
     let channel = settled.iter().find(|channel| channel.server_id == 911).unwrap();
     let mut operator = site.operator().await;
     let order = |server_id| MoveChannelRequest { channel: channel.name.clone(), server_id };
@@ -329,7 +338,7 @@ async fn an_old_owner_lets_go_before_the_new_one_takes_and_an_order_lasts() {
     let place = |line: String| lines.iter().position(|other| *other == line).unwrap_or_else(|| panic!("{line}"));
     let removed = place(format!("remove 911 {}@{}", channel.name, channel.term));
     assert!(removed < place(format!("assign 912 {}@{}", channel.name, now.term)));
-    assert!(agrees(&site.settled(&[911, 912]).await, &[&one, &two]));
+    site.settled_as(&[911, 912], |channels| agrees(channels, &[&one, &two])).await;
     assert!(!operator.move_channel(order(912)).await.unwrap().into_inner().changed);
     assert!(operator.move_channel(order(0)).await.unwrap().into_inner().changed);
     let refused = operator.move_channel(order(999)).await.unwrap_err();

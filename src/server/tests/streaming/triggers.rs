@@ -130,7 +130,7 @@ async fn an_imbalance_below_the_threshold_is_left_alone() {
 async fn an_owner_that_does_not_let_go_is_passed_over_in_time() {
     let site = Site::start(eager()).await;
     let (one, two) = (site.join(1051).await, site.join(1052).await);
-    let settled = site.settled(&[1051, 1052]).await;
+    let settled = site.halved([1051, 1052]).await;
     let channel = settled.iter().find(|channel| channel.server_id == 1051).unwrap().clone();
     one.hangs.store(true, Ordering::Relaxed);
     let order = MoveChannelRequest { channel: channel.name.clone(), server_id: 1052 };
