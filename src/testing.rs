@@ -38,6 +38,8 @@ pub struct SoloReplica {
     pub outdated: AtomicBool,
     /// Number of proposals that were rejected for this reason.
     pub refused: AtomicU64,
+    /// While set, this node has a successor of which it does not know. Counts the checks that failed for this reason.
+    pub deposed: Mutex<Option<u64>>,
     /// Simulates a member that has raised NOSPACE.
     pub disk_full: AtomicBool,
     pub members: Mutex<Vec<Peer>>,
@@ -85,6 +87,7 @@ impl SoloReplica {
             stall: AtomicBool::new(false),
             outdated: AtomicBool::new(false),
             refused: AtomicU64::new(0),
+            deposed: Mutex::default(),
             disk_full: AtomicBool::new(false),
             members: Mutex::default(),
             cluster: Mutex::new("solo".into()),
@@ -185,6 +188,10 @@ impl Replica for SoloReplica {
 
     async fn confirm_leader(&self, term: u64) -> Result<(), Error> {
         tokio::task::yield_now().await;
+        if let Some(failed) = self.deposed.lock().as_mut() {
+            *failed += 1;
+            return Err(Error::NotLeader);
+        }
         if self.leading() == Some(term) { Ok(()) } else { Err(Error::NotLeader) }
     }
 

@@ -21,6 +21,8 @@ pub struct Held {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
     pub channel: Arc<str>,
+    /// Increases with each load order.
+    pub version: i64,
     /// The indexes that were loaded with the segment.
     pub builds: Builds,
 }
@@ -56,6 +58,7 @@ pub struct SegmentCopy {
     pub segment: i64,
     pub node: i64,
     pub channel: Arc<str>,
+    pub version: i64,
     pub builds: Builds,
 }
 
@@ -76,10 +79,10 @@ impl Distribution {
         self.delegators.retain(|delegator| delegator.node != node);
         self.delegators.extend(held.shards.into_iter().map(|(channel, shard)| Delegator { node, channel, shard }));
         self.copies.retain(|copy| copy.node != node);
-        for (segment, Sealed { channel, builds }) in held.sealed {
+        for (segment, Sealed { channel, version, builds }) in held.sealed {
             let known = self.channels.iter().find(|known| **known == channel).cloned();
             self.channels.extend(known.is_none().then(|| channel.clone()));
-            self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), builds });
+            self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), version, builds });
         }
         self.copies.sort_by_key(|copy| (copy.segment, copy.node));
     }

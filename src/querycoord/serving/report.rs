@@ -134,7 +134,8 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
     let mut hashes = HashMap::<i64, Wrapping<u64>>::with_capacity(previous.collections.len());
     for segment in &segments {
         (summary.version, summary.segments) = (summary.version.max(segment.version), summary.segments + 1);
-        *hashes.entry(segment.collection).or_default() += hash((segment.id, hash_all(&segment.indexes)));
+        *hashes.entry(segment.collection).or_default() +=
+            hash((segment.id, segment.version, hash_all(&segment.indexes)));
     }
     for view in &views {
         let used = view.routes.iter().map(|route| route.place.version).chain([version_of(view), view.target]);
@@ -149,10 +150,10 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
     let different = summary.collections.iter().filter(move |(id, hash)| before(id) != Some(*hash));
     let released = previous.collections.iter().filter(move |(id, _)| now(id).is_none());
     let mut changes: BTreeMap<i64, Held> = different.chain(released).map(|(id, _)| (*id, Held::default())).collect();
-    for Segment { id, collection, channel, indexes, .. } in segments {
+    for Segment { id, collection, channel, version, indexes, .. } in segments {
         let Some(held) = changes.get_mut(&collection) else { continue };
         let builds = indexes.iter().map(|entry| entry.value.build).collect();
-        held.sealed.insert(id, Sealed { channel: channel.into(), builds });
+        held.sealed.insert(id, Sealed { channel: channel.into(), version, builds });
     }
     for view in views {
         let Some(held) = changes.get_mut(&view.collection) else { continue };

@@ -130,8 +130,13 @@ impl LeaderState<'_> {
             return self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
         tracing::debug!(collection, %order, "sending an order to a query node");
+        let (replica, term) = (self.task.replica.clone(), self.leading.term);
         let task = self.calls.spawn(async move {
-            let outcome = node::carry_out(channel, call).await;
+            // Query nodes obey any caller. A leader that was paused would undo the work of its successor.
+            let outcome = match replica.confirm_leader(term).await {
+                Ok(()) => node::carry_out(channel, call).await,
+                Err(error) => Err(Trouble::Unreachable(error.to_string())),
+            };
             Ended::Ordered { collection, order, outcome }
         });
         self.runs.sent(&key, task);

@@ -17,9 +17,34 @@ impl Planner<'_> {
             if !self.used[at]
                 && let Some(delegator) = self.is_spare(copy)
             {
-                let (segment, channel, holder) = (copy.segment, copy.channel.to_string(), copy.node);
-                self.order(Order::Release { segment, channel, holder, delegator });
+                self.order(self.dispose(copy, delegator));
             }
+        }
+    }
+
+    /// Returns the order for a copy without a reported route. If it is newer than the routed copy, its load may have
+    /// outlived its call or its leader, and the delegator may use it by now. A release through the delegator would then
+    /// remove the route, and searches would silently miss the segment from its next load until the next target.
+    fn dispose(&self, copy: &SegmentCopy, delegator: Option<i64>) -> Order {
+        let (scene, &SegmentCopy { segment, node, .. }, channel) = (self.scene, copy, copy.channel.to_string());
+        let all = || scene.held.delegators_of(&copy.channel);
+        let route = all().find(|one| Some(one.node) == delegator).and_then(|one| one.shard.routes.get(&segment));
+        let routed = route.and_then(|worker| scene.held.find(segment, *worker)).map(|at| &scene.held.copies[at]);
+        if !scene.target.has(segment) || routed.is_some_and(|routed| routed.version >= copy.version) {
+            return Order::Release { segment, channel, holder: node, delegator };
+        }
+        let may_keep = |team: &&Team| {
+            team.workers.contains(&node)
+                && !self.node(node).leaving
+                && self.permits(scene.pins.segments.get(&(team.replica, segment)), &team.workers, node)
+                && all().filter(|one| team.streamers.contains(&one.node)).count() == 1
+        };
+        match scene.teams.iter().find(may_keep).zip(delegator) {
+            Some((team, delegator)) => {
+                Order::Route { segment, channel, worker: node, delegator, replica: team.replica }
+            }
+            // If the delegator does use the copy, its searches fail until it has another route.
+            None => Order::Release { segment, channel, holder: node, delegator: None },
         }
     }
 

@@ -98,6 +98,31 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
     assert_eq!(world.count(0), Some(world.rows));
 }
 
+/// The worker reports the copy before the delegator reports its new route.
+#[test]
+fn a_move_that_another_leader_began_is_completed() {
+    let mut world = World::new(1, 1, 2);
+    world.happen(Deed::Insert);
+    world.happen(Deed::Flush);
+    world.settle();
+    let mut copy = world.nodes[&2].held.sealed[&101].clone();
+    copy.version += 1;
+    world.nodes.get_mut(&3).unwrap().held.sealed.insert(101, copy);
+
+    world.pins.segments.insert((0, 101), [2].into());
+    let mut orders = Vec::new();
+    world.step(|order| {
+        orders.push(order.clone());
+        false
+    });
+    assert!(matches!(orders[..], [Order::Release { holder: 3, delegator: None, .. }]), "{orders:?}");
+
+    world.pins.segments.clear();
+    assert_eq!(world.step(|_| true), ["route 101 on 3 by 1"]);
+    assert_eq!(world.step(|_| true), ["release 101 on 2"]);
+    assert_eq!(world.count(0), Some(world.rows));
+}
+
 #[test]
 fn a_silent_worker_is_replaced_but_keeps_its_data_until_it_answers() {
     let mut world = World::new(1, 1, 2);

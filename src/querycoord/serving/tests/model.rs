@@ -74,6 +74,7 @@ pub struct World {
     version: i64,
     next_node: i64,
     next_segment: i64,
+    loads: i64,
     turn: usize,
     last: Plan,
 }
@@ -92,6 +93,7 @@ impl World {
             version: 1,
             next_node: 1,
             next_segment: 100,
+            loads: 0,
             turn: 0,
             last: Plan::default(),
         };
@@ -314,10 +316,11 @@ impl World {
             Order::Load { segment, channel, worker, delegator, .. }
             | Order::Route { segment, channel, worker, delegator, .. } => {
                 let loads = matches!(order, Order::Load { .. });
-                let sealed = Sealed { channel: channel.as_str().into(), builds: Builds::new() };
+                self.loads += 1;
+                let sealed = Sealed { channel: channel.as_str().into(), version: self.loads, builds: Builds::new() };
                 let held = &mut self.nodes.get_mut(worker).unwrap().held.sealed;
                 assert!(loads || held.contains_key(segment), "a route to a worker that has nothing");
-                held.insert(*segment, sealed);
+                held.extend(loads.then_some((*segment, sealed)));
                 let at = self.nodes.get_mut(delegator).unwrap();
                 at.held.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
                 format!("{} {segment} on {worker} by {delegator}", if loads { "load" } else { "route" })

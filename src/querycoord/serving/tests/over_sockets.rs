@@ -233,3 +233,14 @@ async fn a_search_finds_everything_again_soon_after_a_node_died() {
     until("new rows", || bench.search() == Some(35)).await;
     assert!(bench.asked().iter().all(|call| call == "4 load on 2" || call == "4 sync"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deposed_leader_gives_no_orders() {
+    let bench = Bench::new().await;
+    *bench.replica.deposed.lock() = Some(0);
+    bench.load().await;
+    until("an order is tried again", || *bench.replica.deposed.lock() >= Some(2)).await;
+    assert_eq!(bench.asked(), [""; 0]);
+    *bench.replica.deposed.lock() = None;
+    until("loaded", || bench.is_loaded()).await;
+}
