@@ -29,6 +29,8 @@ const ROWS_BYTES_IN_FLIGHT_MAX: usize = 512 << 20;
 const ROWS_CALLS_MAX: usize = 4096;
 /// The same limit for the REST API, where each call needs a connection, and thus a file descriptor, of its own.
 const ROWS_REST_CALLS_MAX: usize = 512;
+/// The same limit for large requests, whose senders may be slow. They must not use up the places of searches.
+const ROWS_BULK_CALLS_MAX: usize = 512;
 /// How many bytes a proxy may send before the client has read them: for one answer, and for all together.
 const ROWS_WINDOW_BYTES: u32 = 256 << 10;
 const ROWS_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
@@ -85,6 +87,7 @@ pub struct DataPlane {
     rest: Client,
     /// Each call holds a permit until its answer is complete.
     calls_places: Arc<Semaphore>,
+    bulk_places: Arc<Semaphore>,
     rest_places: Arc<Semaphore>,
     /// Budgets for the buffered bytes of read requests and of all others. Large inserts must not block searches.
     reads: Semaphore,
@@ -100,6 +103,7 @@ impl DataPlane {
             bulk: std::array::from_fn(|_| Arc::new(client(true))),
             rest: client(false),
             calls_places: places(ROWS_CALLS_MAX),
+            bulk_places: places(ROWS_BULK_CALLS_MAX),
             rest_places: places(ROWS_REST_CALLS_MAX),
             reads: Semaphore::new(ROWS_BYTES_IN_FLIGHT_MAX),
             writes: Semaphore::new(ROWS_BYTES_IN_FLIGHT_MAX),
@@ -122,9 +126,10 @@ impl DataPlane {
         let whole = passing.rest.is_none();
         let is_bulk = protocol == Protocol::Grpc && (!whole || passing.begun.len() >= BULK_BYTES_MIN);
         let bulk = self.bulk.iter().filter(|_| is_bulk).min_by_key(|client| Arc::strong_count(client)).cloned();
-        let (client, places) = match protocol {
-            Protocol::Grpc => (bulk.as_deref().unwrap_or(&self.calls), &self.calls_places),
-            Protocol::Rest => (&self.rest, &self.rest_places),
+        let (client, places) = match (bulk.as_deref(), protocol) {
+            (Some(bulk), _) => (bulk, &self.bulk_places),
+            (None, Protocol::Grpc) => (&self.calls, &self.calls_places),
+            (None, Protocol::Rest) => (&self.rest, &self.rest_places),
         };
         let crowded = |_| Rejection::RateLimited { detail: "too many calls about rows are in progress".into() };
         let place = places.clone().try_acquire_owned().map_err(crowded)?;
