@@ -65,8 +65,7 @@ impl Target {
                 return None;
             }
             let over = info.dropped_segment_ids.iter().chain(&info.flushed_segment_ids).copied().collect();
-            let sealed = LiteMap::with_capacity(info.flushed_segment_ids.len());
-            channels.insert(info.channel_name.clone(), Channel { info, sealed, over });
+            channels.insert(info.channel_name.clone(), Channel { info, over, ..Channel::default() });
         }
         for segment in recovery.segments {
             let wanted = partitions.binary_search(&segment.partition_id).is_ok();
@@ -78,6 +77,10 @@ impl Target {
                 let sealed = Sealed { partition: segment.partition_id, rows: segment.num_of_rows, ..Sealed::default() };
                 channel.sealed.insert(segment.id, sealed);
             }
+        }
+        for Channel { sealed, .. } in channels.values_mut() {
+            // Frees the spare capacity.
+            *sealed = sealed.clone();
         }
         (!channels.is_empty()).then(|| Target {
             version,

@@ -89,7 +89,8 @@ pub struct LeaderState<'t> {
     /// The greatest version that was sent to or reported by any node.
     version: i64,
     tasks: i64,
-    began: Instant,
+    /// When a node was last asked for the first time.
+    greeted_at: Instant,
 }
 
 /// The result of a finished call.
@@ -184,7 +185,7 @@ impl<'t> LeaderState<'t> {
             decoding: Arc::new(Semaphore::new(1)),
             version: 0,
             tasks: 0,
-            began: now,
+            greeted_at: now,
         }
     }
 
@@ -247,7 +248,7 @@ impl<'t> LeaderState<'t> {
         let is_decoding = self.decoding.available_permits() == 0;
         self.has_seen_all
             || self.nodes.values().all(is_known)
-            || (self.began.elapsed() > HELD_FIRST_WAIT && !is_decoding)
+            || (self.greeted_at.elapsed() > HELD_FIRST_WAIT && !is_decoding)
     }
 
     /// Schedules all loaded collections, and those that still have data on any node.

@@ -167,6 +167,10 @@ impl LeaderState<'_> {
             if is_whole {
                 node.whole_at = now + whole_interval.mul_f64(rand::random_range(0.5..1.0));
             }
+            // The time for a first report does not include the wait for its turn.
+            if !node.has_reported && node.missed == 0 {
+                (self.greeted_at, node.answered_at) = (now, now);
+            }
             (node.asked, open) = (Some(now), open + 1);
             let since = if is_whole { 0 } else { node.last.changed };
             let asking = ask(channel, id, since, node.last.clone(), self.decoding.clone());
@@ -207,6 +211,8 @@ impl LeaderState<'_> {
         // A node with much data takes long to report it, and must not do that all the time.
         let rest = |times: u32| ((now - asked) * times).min(HELD_INTERVAL_MAX);
         let interval = if node.last.has_unready { limits::HELD_INTERVAL_AWAITED } else { limits::HELD_INTERVAL };
+        // Requests to many nodes at the same moment would delay the calls of proxies.
+        let interval = interval.mul_f64(rand::random_range(0.8..1.2));
         node.rested_at = now + rest(1);
         node.due = if self.runs.awaits(id) { node.rested_at } else { now + interval.max(rest(10)) };
         match (node.worker.draining, was_replaced || self.recoveries.replaces(id)) {
