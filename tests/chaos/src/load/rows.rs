@@ -20,8 +20,9 @@ const FLUSH_EVERY: Duration = Duration::from_secs(3);
 /// The searches so far.
 #[derive(Default)]
 pub struct Searches {
+    /// Counts only those after an acknowledged write, because any answer fits rows with an unknown outcome.
     pub answered: u64,
-    /// Why the last unanswered one failed.
+    /// The last error of a call.
     pub failure: String,
 }
 
@@ -47,12 +48,12 @@ async fn load(mut client: Client) -> Result<i64, Refusal> {
 }
 
 async fn write_and_search(shared: &Shared, mut sim: SimClient<Channel>, collection_id: i64) {
-    let mut rows = Rows::default();
+    let (mut rows, mut acknowledged) = (Rows::default(), false);
     for turn in (1..).take_while(|_| !shared.stopped()) {
         match fate(sim.rows(RowsRequest { collection_id })).await {
             Fate::Answered(found) => {
                 shared.found(rows.exact(&found.keys));
-                lock(&shared.searches).answered += 1;
+                lock(&shared.searches).answered += u64::from(acknowledged);
             }
             Fate::Unknown(status) => lock(&shared.searches).failure = status.to_string(),
             Fate::Unsent => {}
@@ -60,7 +61,11 @@ async fn write_and_search(shared: &Shared, mut sim: SimClient<Channel>, collecti
         let first = turn * INSERTED_AT_ONCE;
         let (inserts, deletes) = ((first..first + INSERTED_AT_ONCE).collect(), vec![rand::random_range(0..first)]);
         let write = WriteRequest { collection_id, inserts, deletes, ..Default::default() };
-        let acknowledged = matches!(fate(sim.write(write.clone())).await, Fate::Answered(_));
+        let outcome = fate(sim.write(write.clone())).await;
+        acknowledged = matches!(outcome, Fate::Answered(_));
+        if let Fate::Unknown(status) = outcome {
+            lock(&shared.searches).failure = format!("not written: {status}");
+        }
         rows.write(&write.inserts, &write.deletes, acknowledged);
         sleep(PAUSE).await;
     }
