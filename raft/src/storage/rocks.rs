@@ -33,7 +33,7 @@ const BACKGROUND_JOBS_MIN: usize = 4;
 /// The index or filter of one table can take megabytes, which would fill one of RocksDB's usual 64 shards.
 const CACHE_SHARD_BITS: i32 = 3;
 
-/// Memory that the whole process gives to RocksDB, in bytes.
+/// Memory that the whole process gives to RocksDB, in bytes. Indexes and filters of open tables may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct RocksBudget {
     pub block_cache_bytes: usize,
