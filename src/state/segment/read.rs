@@ -64,8 +64,8 @@ impl<'a> SegmentView<'a> {
         self.by_channel::<store::Segment>(&prefix)
     }
 
-    /// Like [`Self::of_channel`] and quicker, but without the vchannel's name. Flushed segments above level 0 have empty
-    /// positions.
+    /// Like [`Self::of_channel`] and quicker, but without the vchannel's name. Flushed segments above level 0 have
+    /// empty positions.
     pub fn outlines(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
         self.by_channel::<Outline>(&Name::from(vchannel.to_owned()))
     }
