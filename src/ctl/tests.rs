@@ -1,8 +1,5 @@
 //! Tests the command line as operators type it.
 
-#[path = "../admin/tests/memory.rs"]
-#[allow(dead_code, reason = "the tests of the API use more of it")]
-mod memory;
 #[path = "../../tests/it/manual/page.rs"]
 #[allow(dead_code, reason = "the other tests of the manual use more of it")]
 mod page;
@@ -11,6 +8,7 @@ use std::collections::BTreeMap;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
+use roost::admin::testing;
 
 use super::*;
 use page::{assert_true_to_the_program, is_placeholder, pages, words};
@@ -254,8 +252,8 @@ async fn code(endpoints: &str, line: &str) -> u8 {
 
 #[tokio::test]
 async fn verbs_reach_a_node_behind_a_dead_endpoint() {
-    let node = memory::MemoryNode::leading();
-    let endpoints = format!("127.0.0.1:1,{}", memory::serve(node.clone()).await);
+    let node = testing::MemoryNode::leading();
+    let endpoints = format!("127.0.0.1:1,{}", testing::serve(node.clone()).await);
     let address = "--peer h:41 --client h:42 --internal h:43";
     for line in [
         "cluster status",
@@ -288,8 +286,8 @@ async fn verbs_reach_a_node_behind_a_dead_endpoint() {
 
 #[tokio::test]
 async fn a_snapshot_is_saved_once() {
-    let node = memory::MemoryNode::leading();
-    let endpoint = memory::serve(node).await;
+    let node = testing::MemoryNode::leading();
+    let endpoint = testing::serve(node).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     let line = format!("snapshot save {}", file.display());

@@ -2,17 +2,17 @@
 
 use std::io;
 
-use crate::pb::common::{IndexState, KeyValuePair};
-use crate::pb::index::IndexFilePathInfo;
-use crate::pb::store;
-use crate::state::View;
+use roost_core::pb::common::{IndexState, KeyValuePair};
+use roost_core::pb::index::IndexFilePathInfo;
+use roost_core::pb::store;
+use roost_core::state::View;
 
 /// The folder of index files, below the root path of the object store.
 pub const FOLDER: &str = "index_files";
 
 /// Returns the finished indexes of each of these segments. File names are complete, below the object store's root path
-/// `root` ([`crate::config::ObjectStorage::root`]). An index without files means that the segment is searched row by
-/// row.
+/// `root` ([`roost_core::config::ObjectStorage::root`]). An index without files means that the segment is searched
+/// row by row.
 pub fn infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec<(i64, Vec<IndexFilePathInfo>)>> {
     let mut known = Known::default();
     let mut all = Vec::with_capacity(segment_ids.len());

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use crate::error::Rejection;
-use crate::pb::data::{Binlog, FieldBinlog};
+use roost_core::error::Rejection;
+use roost_core::pb::data::{Binlog, FieldBinlog};
 
 /// Maximum number of rows or bytes of one file: far more than a node can write.
 const MOST: i64 = 1 << 40;

@@ -1,23 +1,24 @@
 //! Index requests of clients, by name. They get the checks of Milvus' proxies, and then go the way of the proxies'
 //! requests.
 
-use super::index_calls::named;
-use super::{DataCoord, params, path};
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::error::Rejection;
-use crate::pb::common::{self, KeyValuePair};
-use crate::pb::index::{self, IndexInfo};
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::index::{self, IndexInfo};
+use roost_core::pb::milvus::{
     AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DescribeIndexResponse, DropIndexRequest,
     GetIndexBuildProgressRequest, GetIndexBuildProgressResponse, GetIndexStateRequest, GetIndexStateResponse,
     GetIndexStatisticsRequest, GetIndexStatisticsResponse, IndexDescription,
 };
-use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::pb::store;
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::{JSON_PATH, Properties, View};
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{JSON_PATH, Properties, View};
+
+use super::index_calls::named;
+use super::{DataCoord, params, path};
 
 impl DataCoord {
     /// Creates an index. Must run on the leader. Repeating the same request succeeds.

@@ -2,25 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use super::progress::Progress;
-use super::{DataCoord, builds, kinds, params, path, scalar};
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::common::{self, IndexState, KeyValuePair};
-use crate::pb::index::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, IndexState, KeyValuePair};
+use roost_core::pb::index::{
     AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DescribeIndexResponse, DropIndexRequest,
     GetIndexBuildProgressRequest, GetIndexBuildProgressResponse, GetIndexInfoRequest, GetIndexInfoResponse,
     GetIndexStateRequest, GetIndexStateResponse, GetIndexStatisticsRequest, GetIndexStatisticsResponse,
     GetSegmentIndexStateRequest, GetSegmentIndexStateResponse, IndexInfo, ListIndexesRequest, ListIndexesResponse,
     SegmentIndexState, SegmentInfo,
 };
-use crate::pb::schema::DataType;
-use crate::pb::store;
-use crate::rpc::handler::CallContext;
-use crate::state::{
+use roost_core::pb::schema::DataType;
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{
     AlterIndex, Command, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH, Properties, Reply, View, pairs,
 };
+
+use super::progress::Progress;
+use super::{DataCoord, builds, kinds, params, path, scalar};
 
 /// Field parameters that each index sets for itself.
 const OWN: [&str; 2] = ["mmap.enabled", "warmup"];

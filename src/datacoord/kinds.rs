@@ -1,10 +1,11 @@
 //! The vector index types: the vectors that each supports, and the ranges of its parameters. Names and ranges are those
 //! of knowhere (Milvus' index library) in its CPU build. GPU types are unknown here, as they are in that build.
 
+use roost_core::error::Rejection;
+use roost_core::pb::schema::DataType;
+
 use super::metrics;
 use super::params::Map;
-use crate::error::Rejection;
-use crate::pb::schema::DataType;
 
 /// The index type that leaves all other choices to the server.
 pub(super) const AUTO: &str = "AUTOINDEX";

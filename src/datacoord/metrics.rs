@@ -1,8 +1,9 @@
 //! Metric types, which define the distance between two vectors, and the kinds of vectors that they support.
 
+use roost_core::error::Rejection;
+use roost_core::pb::schema::{DataType, FieldSchema};
+
 use super::params::{Map, invalid_params};
-use crate::error::Rejection;
-use crate::pb::schema::{DataType, FieldSchema};
 
 pub(super) const METRIC: &str = "metric_type";
 pub(super) const BM25: &str = "BM25";

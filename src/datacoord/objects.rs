@@ -11,8 +11,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, Error, ObjectMeta, ObjectStore, RetryConfig};
-
-use crate::config::{ObjectStorage, Secret, StorageKind};
+use roost_core::config::{ObjectStorage, Secret, StorageKind};
 
 /// Requests that are repeated at once. A later run repeats the others.
 const RETRIES: usize = 2;

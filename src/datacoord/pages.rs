@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::admin::operations::SYSTEM_INFO;
+use roost_core::admin::pages::{PageRequest, ROWS_MAX, bounded, segment, texts, time};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::all_databases;
+use roost_core::pb::common::IndexState;
+use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
+use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{View, physical_ms};
 use serde_json::{Value, json};
 
 use super::DataCoord;
-use crate::admin::operations::SYSTEM_INFO;
-use crate::admin::pages::{PageRequest, ROWS_MAX, bounded, segment, texts, time};
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::all_databases;
-use crate::pb::common::IndexState;
-use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use crate::pb::store::{self, ImportStage, WorkKind, WorkerRole};
-use crate::rpc::handler::CallContext;
-use crate::state::{View, physical_ms};
 
 type Rows = Result<Vec<Value>, CallError>;
 

@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_core::error::{Rejection, inserted};
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+use roost_core::schema;
+use roost_core::state::{JSON_PATH, Properties};
+
 use super::{kinds, metrics, scalar};
-use crate::error::{Rejection, inserted};
-use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
-use crate::schema;
-use crate::state::{JSON_PATH, Properties};
 
 pub(super) type Map = BTreeMap<String, String>;
 

@@ -3,8 +3,8 @@
 //! Milvus parses a path with the grammar of its query language, and shows the errors of that parser. The common ones
 //! are the same here.
 
-use crate::error::Rejection;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::error::Rejection;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 /// The tokens with which an expression may start, in the order of Milvus' grammar.
 const STARTS: &str = "'(', '[', '{', EXISTS, TEXTMATCH, PHRASEMATCH, RANDOMSAMPLE, ISO, '+', '-', '~', NOT, \
@@ -123,8 +123,9 @@ fn quoted(text: &str, quote: char) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::schema::DataType;
+
     use super::*;
-    use crate::pb::schema::DataType;
 
     fn schema() -> CollectionSchema {
         let field = |id, name: &str, data_type: DataType| FieldSchema {

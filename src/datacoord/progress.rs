@@ -3,9 +3,9 @@
 
 use std::io;
 
-use crate::pb::common::IndexState;
-use crate::pb::store;
-use crate::state::View;
+use roost_core::pb::common::IndexState;
+use roost_core::pb::store;
+use roost_core::state::View;
 
 /// The progress of one index.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! Index types of scalar fields: the fields and parameters that each supports.
 
+use roost_core::error::Rejection;
+use roost_core::pb::schema::{DataType, FieldSchema};
+
 use super::params::Map;
-use crate::error::Rejection;
-use crate::pb::schema::{DataType, FieldSchema};
 
 pub(super) const CAST: &str = "json_cast_type";
 pub(super) const CAST_FUNCTION: &str = "json_cast_function";

@@ -1,8 +1,9 @@
 //! The DataCoord service on the internal listener, for Milvus' own processes.
 
+use roost_core::pb::{common, data, index, internal, milvus};
+use roost_core::rpc::handler::{handlers, not_served};
+
 use super::DataCoord;
-use crate::pb::{common, data, index, internal, milvus};
-use crate::rpc::handler::{handlers, not_served};
 
 #[tonic::async_trait]
 impl data::data_coord_server::DataCoord for DataCoord {

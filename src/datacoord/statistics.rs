@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-
-use super::DataCoord;
-use crate::cluster::call_error::CallError;
-use crate::pb::common::{self, KeyValuePair};
-use crate::pb::data::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::data::{
     GetCollectionStatisticsRequest, GetCollectionStatisticsResponse, GetPartitionStatisticsRequest,
     GetPartitionStatisticsResponse,
 };
-use crate::pb::milvus::{CheckHealthResponse, GetMetricsRequest, GetMetricsResponse};
-use crate::rpc::handler::CallContext;
-use crate::state::segment::is_dropped;
-use crate::state::{View, physical_ms};
+use roost_core::pb::milvus::{CheckHealthResponse, GetMetricsRequest, GetMetricsResponse};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::segment::is_dropped;
+use roost_core::state::{View, physical_ms};
+use serde_json::json;
+
+use super::DataCoord;
 
 /// A vchannel is unhealthy if its checkpoint is older than this (Milvus: dataCoord.compaction.channelMaxCPLag).
 const LAG_MS_MAX: u64 = 900_000;

@@ -1,9 +1,10 @@
 //! Requests to create an index: a table of valid ones with their meaning, and one of invalid ones with Milvus' errors.
 
+use roost_core::error::Rejection;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+
 use super::params::{Wanted, complete, named_field};
-use crate::error::Rejection;
-use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<KeyValuePair> {
     pairs.iter().map(|(key, value)| KeyValuePair { key: key.to_string(), value: value.to_string() }).collect()

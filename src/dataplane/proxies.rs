@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::nodes::proxy::SessionFolder;
+use roost_core::process::backoff::Backoff;
+use roost_core::process::shutdown::Shutdown;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 
 use super::relay::{Client, client, probe};
-use crate::cluster::replica::Replica;
-use crate::limits;
-use crate::nodes::proxy::SessionFolder;
-use crate::process::backoff::Backoff;
-use crate::process::shutdown::Shutdown;
 use std::time::Duration;
 
 /// Interval between two probes of a proxy that answers.
@@ -175,7 +175,7 @@ impl Proxies {
         }
     }
 
-    fn concerned(&self, events: &[crate::state::Event]) -> bool {
+    fn concerned(&self, events: &[roost_core::state::Event]) -> bool {
         self.place.as_ref().is_some_and(|place| events.iter().any(|event| place.changes_with(event)))
     }
 

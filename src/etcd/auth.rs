@@ -1,13 +1,13 @@
 //! The Auth service: tokens for callers that have the cluster's secret, and the only account. Accounts are not stored
 //! in the key space, so every change of them is rejected.
 
+use roost_core::pb::etcd::api::auth_server::Auth;
+use roost_core::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
 
 use super::Keyspace;
 use super::access::Guard;
 use super::error::{ROLE_NOT_FOUND, USER_NOT_FOUND};
-use crate::pb::etcd::api::auth_server::Auth;
-use crate::pb::etcd::api::*;
 
 /// The only user and the only role.
 const ROOT: &str = "root";

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use roost_core::admin::AskMember;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::replica::{Peer, Replica};
+use roost_core::limits;
+use roost_core::pb::admin;
+use roost_core::pb::etcd::api::cluster_server::Cluster;
+use roost_core::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
 
 use super::Headers;
 use super::error::{self, MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBER_NOT_LEARNER, PEER_URL_EXISTS};
 use super::operator::{Client, Operator, as_etcd, lagging};
-use crate::admin::AskMember;
-use crate::cluster::call::Call;
-use crate::cluster::replica::{Peer, Replica};
-use crate::limits;
-use crate::pb::admin;
-use crate::pb::etcd::api::cluster_server::Cluster;
-use crate::pb::etcd::api::*;
 
 type Answer<T> = Result<Response<T>, Status>;
 

@@ -2,20 +2,20 @@
 //! leader proclaims.
 
 use futures::stream::BoxStream;
+use roost_core::cluster::call::Call;
+use roost_core::pb::etcd::api::request_op::Request as Op;
+use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, ResponseHeader};
+use roost_core::pb::etcd::election::election_server::Election;
+use roost_core::pb::etcd::election::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+    ResignRequest, ResignResponse,
+};
+use roost_core::pb::etcd::kv;
+use roost_core::pb::etcd::kv::event::EventType;
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, Missed, QueuedKey, as_client, lost, step};
 use super::watch::Subscription;
-use crate::cluster::call::Call;
-use crate::pb::etcd::api::request_op::Request as Op;
-use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest, ResponseHeader};
-use crate::pb::etcd::election::election_server::Election;
-use crate::pb::etcd::election::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
-    ResignRequest, ResignResponse,
-};
-use crate::pb::etcd::kv;
-use crate::pb::etcd::kv::event::EventType;
 
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
@@ -142,7 +142,7 @@ impl Observer {
     /// Returns the current leader, or waits for the next one.
     async fn lead(&mut self) -> Result<LeaderResponse, Status> {
         // The stream has no deadline, but each read has the time of one call.
-        self.call.deadline = std::time::Instant::now() + crate::limits::CALL_TIME_DEFAULT;
+        self.call.deadline = std::time::Instant::now() + roost_core::limits::CALL_TIME_DEFAULT;
         let mut first = self.locks.first(&self.call, &self.name).await?;
         let seen = first.header.as_ref().map_or(0, |header| header.revision);
         let (revision, kv) = match first.kvs.pop() {

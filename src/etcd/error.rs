@@ -1,12 +1,11 @@
 //! etcd's errors: gRPC codes and texts, both of which etcd's clients compare. Where etcd 3.4 and 3.5 differ, 3.5
 //! counts.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica;
+use roost_core::error::Rejection;
+use roost_core::state::keyspace::{KeyspaceError, QueryError};
 use tonic::{Code, Status};
-
-use crate::cluster::call_error::CallError;
-use crate::cluster::replica;
-use crate::error::Rejection;
-use crate::state::keyspace::{KeyspaceError, QueryError};
 
 /// An error in etcd's own words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

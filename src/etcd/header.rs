@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::etcd::api;
 use tokio::sync::watch;
 
 use roost_raft::types::Leadership;
-
-use crate::cluster::replica::Replica;
-use crate::pb::etcd::api;
 
 /// Builds headers. Cheap to clone.
 #[derive(Clone)]
@@ -61,8 +60,9 @@ fn number(name: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::testing::SoloReplica;
+
     use super::*;
-    use crate::testing::SoloReplica;
 
     #[test]
     fn a_header_names_cluster_member_and_term() {

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
-use crate::state::{Command, Reply};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
+use roost_core::state::{Command, Reply};
 
 /// Interval between two checks for new compactions. No caller waits for them, because a physical compaction reclaims
 /// its rows itself.
@@ -112,12 +112,12 @@ impl HistoryTask {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::pb::etcd::api::PutRequest;
+    use roost_core::state::tables::KEY_SPACE;
+    use roost_core::testing::SoloReplica;
 
     use super::*;
-    use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-    use crate::pb::etcd::api::PutRequest;
-    use crate::state::tables::KEY_SPACE;
-    use crate::testing::SoloReplica;
 
     const SOON: Duration = Duration::from_millis(1);
 
@@ -142,7 +142,7 @@ mod tests {
             let proposer = Proposer::new(replica.clone(), clock);
             replica.lead(1);
             let task = HistoryTask::with_intervals(replica.clone(), proposer.clone(), revisions, SOON, SOON);
-            let tasks = tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![task]));
+            let tasks = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![task]));
             Bench { replica, proposer, tasks }
         }
 

@@ -4,20 +4,20 @@
 use std::sync::Arc;
 
 use prost::Message;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::relay::Relay;
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::pb::etcd::api;
+use roost_core::pb::etcd::api::request_op::Request as Op;
+use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, QueryError};
+use roost_core::state::{Command, Reply};
 use roost_raft::kv::Read;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::error::{self, REQUEST_TOO_LARGE, TIMEOUT, refused, unread};
 use super::{Headers, validate};
-use crate::cluster::call::Call;
-use crate::cluster::relay::Relay;
-use crate::cluster::replica::Replica;
-use crate::limits;
-use crate::pb::etcd::api;
-use crate::pb::etcd::api::request_op::Request as Op;
-use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, QueryError};
-use crate::state::{Command, Reply};
 
 /// Bytes that etcd counts in addition to the request, for its own log entry around it.
 const ETCD_REQUEST_ENVELOPE_BYTES: usize = 18;
@@ -231,9 +231,10 @@ mod tests {
     use std::time::Duration;
 
     use futures::future::join_all;
+    use roost_core::testing::call;
 
     use super::*;
-    use crate::testing;
+    use crate::etcd::testing;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn hashes_and_scans_do_not_delay_each_other() {
@@ -251,7 +252,7 @@ mod tests {
                         let _ = end.lock().recv();
                         Ok(())
                     };
-                    tokio::spawn(async move { keyspace.read(&testing::call(), false, slow, wait).await })
+                    tokio::spawn(async move { keyspace.read(&call(), false, slow, wait).await })
                 })
                 .collect();
             let at_once = if slow == Reach::History { ETCD_HASHES_MAX } else { ETCD_SCANS_MAX };
@@ -259,7 +260,7 @@ mod tests {
                 begun.recv().await.unwrap();
             }
             let within = Duration::from_secs(10);
-            let call = testing::call();
+            let call = call();
             let other = keyspace.read(&call, false, quick, |read| keyspace::hash(read, 0));
             tokio::time::timeout(within, other).await.expect("it does not wait for the others").unwrap();
             if slow == Reach::History {

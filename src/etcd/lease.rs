@@ -6,18 +6,18 @@ use std::time::Instant;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prometheus_client::metrics::counter::Counter;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::lessor::all_leases;
+use roost_core::cluster::relay::{Relay, Renewal};
+use roost_core::limits;
+use roost_core::pb::etcd::api::lease_server::Lease as LeaseApi;
+use roost_core::pb::etcd::api::*;
+use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, QueryError};
 use roost_raft::kv::Read;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{self, LEASE_TTL_TOO_LARGE, refused};
 use super::keyspace::{Keyspace, Reach, unexpected_reply};
-use crate::cluster::call::Call;
-use crate::cluster::lessor::all_leases;
-use crate::cluster::relay::{Relay, Renewal};
-use crate::limits;
-use crate::pb::etcd::api::lease_server::Lease as LeaseApi;
-use crate::pb::etcd::api::*;
-use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, QueryError};
 
 /// Maximum number of renewals that one keep-alive stream sends to the leader at once. Further ones wait.
 const LEASE_RENEWALS_PER_STREAM: usize = 256;
@@ -179,14 +179,15 @@ fn all_keys(read: &dyn Read, id: i64) -> Result<Vec<Vec<u8>>, QueryError> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use roost_core::pb::etcd::api::lease_client::LeaseClient;
+    use roost_core::pb::etcd::api::lease_server::LeaseServer;
     use tonic::Code;
     use tonic::service::interceptor::InterceptedService;
     use tonic::transport::{Channel, Server};
 
     use super::*;
-    use crate::pb::etcd::api::lease_client::LeaseClient;
-    use crate::pb::etcd::api::lease_server::LeaseServer;
-    use crate::testing::{self, call};
+    use crate::etcd::testing;
+    use roost_core::testing::call;
 
     /// Starts the service of a leading node behind a real socket.
     async fn served() -> (LeaseClient<Channel>, Keyspace) {

@@ -1,12 +1,12 @@
 //! The Lock service. The oldest key under a lock's name holds the lock, as long as the key's lease lives.
 
+use roost_core::cluster::call::Call;
+use roost_core::pb::etcd::api::DeleteRangeRequest;
+use roost_core::pb::etcd::lock::lock_server::Lock;
+use roost_core::pb::etcd::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, Missed, as_client, step};
-use crate::cluster::call::Call;
-use crate::pb::etcd::api::DeleteRangeRequest;
-use crate::pb::etcd::lock::lock_server::Lock;
-use crate::pb::etcd::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 /// The error for a waiter whose own key is gone, because its lease ended.
 const EXPIRED: &str = "mutex: session is expired";

@@ -5,25 +5,25 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use roost_core::cluster::call::Call;
+use roost_core::limits;
+use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_core::pb::etcd::api::range_request::{SortOrder, SortTarget};
+use roost_core::pb::etcd::api::request_op::Request as Op;
+use roost_core::pb::etcd::api::response_op::Response as Answer;
+use roost_core::pb::etcd::api::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
+    TxnResponse,
+};
+use roost_core::pb::etcd::kv;
+use roost_core::pb::etcd::kv::event::EventType;
+use roost_core::state::keyspace::KeyspaceCommand;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 
 use super::Keyspace;
 use super::error::{STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use super::watch::{Hub, Lost, Subscription};
-use crate::cluster::call::Call;
-use crate::limits;
-use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::pb::etcd::api::range_request::{SortOrder, SortTarget};
-use crate::pb::etcd::api::request_op::Request as Op;
-use crate::pb::etcd::api::response_op::Response as Answer;
-use crate::pb::etcd::api::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
-    TxnResponse,
-};
-use crate::pb::etcd::kv;
-use crate::pb::etcd::kv::event::EventType;
-use crate::state::keyspace::KeyspaceCommand;
 
 /// Maximum number of waiting Lock and Campaign calls. Half of [`limits::ETCD_CALLS_MAX`] stays free for quick calls.
 const LOCK_WAITERS_MAX: usize = limits::ETCD_CALLS_MAX / 2;

@@ -2,6 +2,14 @@
 
 use std::sync::Arc;
 
+use roost_core::admin::{self, Node};
+use roost_core::cluster::call::Call;
+use roost_core::limits;
+use roost_core::pb::admin::{AlarmDisarmRequest, LeaderTransferRequest, NodeState, NodeStatus, Role};
+use roost_core::pb::etcd::api::alarm_request::AlarmAction;
+use roost_core::pb::etcd::api::maintenance_server::Maintenance;
+use roost_core::pb::etcd::api::*;
+use roost_core::state::keyspace;
 use roost_raft::snapshot::Sealing;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -10,14 +18,6 @@ use tonic::{Request, Response, Status};
 use super::error::{BAD_TRANSFEREE, NOT_LEADER, TOO_MANY_REQUESTS};
 use super::keyspace::{Keyspace, Reach};
 use super::operator::{Client, Operator, as_etcd};
-use crate::admin::{self, Node};
-use crate::cluster::call::Call;
-use crate::limits;
-use crate::pb::admin::{AlarmDisarmRequest, LeaderTransferRequest, NodeState, NodeStatus, Role};
-use crate::pb::etcd::api::alarm_request::AlarmAction;
-use crate::pb::etcd::api::maintenance_server::Maintenance;
-use crate::pb::etcd::api::*;
-use crate::state::keyspace;
 
 /// The version of etcd whose API this is. Clients use it to decide which calls they may make.
 pub const VERSION: &str = "3.5.21";
@@ -183,7 +183,7 @@ fn alarms(status: &NodeStatus) -> impl Iterator<Item = AlarmMember> {
     alarms_of(&status.alarms)
 }
 
-fn alarms_of(raised: &[crate::pb::admin::Alarm]) -> impl Iterator<Item = AlarmMember> {
+fn alarms_of(raised: &[roost_core::pb::admin::Alarm]) -> impl Iterator<Item = AlarmMember> {
     raised.iter().filter_map(|alarm| {
         let kind = AlarmType::from_str_name(&alarm.kind)?;
         Some(AlarmMember { member_id: alarm.node_id, alarm: kind.into() })

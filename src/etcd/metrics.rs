@@ -7,10 +7,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
+use roost_core::cluster::lessor::Lessor;
+use roost_core::cluster::replica::Replica;
 
 use super::watch::Hub;
-use crate::cluster::lessor::Lessor;
-use crate::cluster::replica::Replica;
 
 /// The gauges of one node.
 pub struct EtcdGauges {

@@ -16,6 +16,8 @@ mod lock_queue;
 mod maintenance;
 mod metrics;
 mod operator;
+#[cfg(test)]
+mod testing;
 mod validate;
 pub mod watch;
 

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use roost_core::admin::REASON_KEY;
+use roost_core::cluster::peers::{Authenticate, Peers};
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::pb::admin::admin_client::AdminClient;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::error::{LEARNER_NOT_READY, MEMBER_NOT_FOUND, NO_LEADER, TIMEOUT, UNHEALTHY_CLUSTER};
-use crate::admin::REASON_KEY;
-use crate::cluster::peers::{Authenticate, Peers};
-use crate::cluster::replica::Replica;
-use crate::limits;
-use crate::pb::admin::admin_client::AdminClient;
 
 pub type Client = AdminClient<InterceptedService<Channel, Authenticate>>;
 

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use roost_core::pb::etcd::api::range_request::{SortOrder, SortTarget};
+use roost_core::pb::etcd::api::request_op::Request as Op;
+use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+
 use super::error::{
     DUPLICATE_KEY, EMPTY_KEY, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, Refusal, TOO_MANY_OPERATIONS, VALUE_PROVIDED,
 };
-use crate::pb::etcd::api::range_request::{SortOrder, SortTarget};
-use crate::pb::etcd::api::request_op::Request as Op;
-use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 /// Maximum number of compares, or of operations in one branch, of a transaction (etcd's `--max-txn-ops`). A nested
 /// transaction may use the rest.
@@ -143,8 +144,9 @@ impl Intervals {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::etcd::api::Compare;
+
     use super::*;
-    use crate::pb::etcd::api::Compare;
 
     fn op(request: Op) -> RequestOp {
         RequestOp { request: Some(request) }

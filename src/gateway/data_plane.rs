@@ -1,16 +1,17 @@
 //! Rejects calls that read or write rows, which are on Milvus' own nodes. Such calls arrive here only if this node
 //! reaches no proxy. Errors that the catalogue can detect come first: a collection is missing or not loaded.
 
-use super::Gateway;
-use crate::cluster::call_error::CallError;
-use crate::dataplane::NO_PROXY;
-use crate::error::{Rejection, ok_status};
-use crate::pb::internal::ListImportsRequestInternal;
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::{Rejection, ok_status};
+use roost_core::pb::internal::ListImportsRequestInternal;
+use roost_core::pb::milvus::{
     DeleteRequest, GetImportStateRequest, GetImportStateResponse, HybridSearchRequest, ImportRequest, ImportResponse,
     InsertRequest, ListImportTasksRequest, ListImportTasksResponse, QueryRequest, SearchRequest, UpsertRequest,
 };
-use crate::rpc::handler::CallContext;
+use roost_core::rpc::handler::CallContext;
+
+use super::Gateway;
+use crate::dataplane::NO_PROXY;
 
 /// Rejects a call that only a proxy can answer, whatever its reply type.
 pub async fn refused<T>(method: &str) -> Result<T, CallError> {

@@ -1,19 +1,20 @@
 //! The rules of Milvus' proxy for changes of the catalogue. They precede the rules of RootCoord, which the catalogue
 //! applies for clients and for proxies.
 
-use super::Gateway;
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AlterAliasRequest, AlterCollectionFieldRequest, AlterCollectionRequest,
     AlterDatabaseRequest, CreateAliasRequest, CreatePartitionRequest, DescribeAliasRequest, DescribeAliasResponse,
     DropPartitionRequest, HasPartitionRequest, ListAliasesRequest, ListAliasesResponse, RenameCollectionRequest,
     ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse, ShowType,
     TruncateCollectionRequest, TruncateCollectionResponse,
 };
-use crate::rootcoord::Which;
-use crate::rpc::handler::CallContext;
-use crate::schema;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_rootcoord::Which;
+
+use super::Gateway;
 
 impl Gateway {
     pub(super) async fn rename_collection(

@@ -2,19 +2,19 @@
 //! asked, also when they report an error.
 
 use futures::future::try_join_all;
-
-use super::Gateway;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::error::{Rejection, undescribed_collection};
-use crate::limits;
-use crate::pb::common;
-use crate::pb::milvus::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::{Rejection, undescribed_collection};
+use roost_core::limits;
+use roost_core::pb::common;
+use roost_core::pb::milvus::{
     BatchDescribeCollectionRequest, BatchDescribeCollectionResponse, DescribeCollectionRequest,
     DescribeCollectionResponse, HasCollectionRequest,
 };
-use crate::rpc::handler::CallContext;
-use crate::schema;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+
+use super::Gateway;
 
 impl Gateway {
     /// Finds the collection by name, or by id if the name is empty.

@@ -1,10 +1,11 @@
 //! Calls that Milvus itself rejects, in its own words: some are obsolete, others are not implemented yet.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::milvus::{DummyRequest, DummyResponse, RegisterLinkResponse};
+
 use super::Gateway;
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::milvus::{DummyRequest, DummyResponse, RegisterLinkResponse};
 
 /// Rejects a call that Milvus no longer serves, whatever its reply type.
 pub(super) async fn retired<T>(reason: &str) -> Result<T, CallError> {

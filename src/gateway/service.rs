@@ -2,18 +2,14 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
-
-use super::retired::{not_implemented, retired};
-use crate::access::{Accounts, PolicyCache, Visibility};
-use crate::admin::operations::Operations;
-use crate::admin::readiness::Health;
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::tso::Oracle;
-use crate::datacoord::DataCoord;
-use crate::pb::common::{self, ServerInfo};
-use crate::pb::milvus::milvus_service_server::MilvusService;
-use crate::pb::milvus::{
+use roost_core::access::{Accounts, PolicyCache, Visibility};
+use roost_core::admin::operations::Operations;
+use roost_core::admin::readiness::Health;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::tso::Oracle;
+use roost_core::pb::common::{self, ServerInfo};
+use roost_core::pb::milvus::milvus_service_server::MilvusService;
+use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AddFileResourceRequest, AllocTimestampRequest,
     AllocTimestampResponse, AlterAliasRequest, AlterCollectionFieldRequest, AlterCollectionFunctionRequest,
     AlterCollectionRequest, AlterDatabaseRequest, AlterIndexRequest, AlterRoleRequest, BackupRbacMetaRequest,
@@ -51,12 +47,16 @@ use crate::pb::milvus::{
     TransferNodeRequest, TransferReplicaRequest, TruncateCollectionRequest, TruncateCollectionResponse,
     UpdateCredentialRequest, UpdateReplicateConfigurationRequest, UpdateResourceGroupsRequest, UpsertRequest,
 };
-use crate::pb::{feder, store};
-use crate::querycoord::QueryCoord;
-use crate::rootcoord::{Catalog, Listing};
-use crate::rpc::handler::{CallContext, handlers};
-use crate::streamingcoord::broadcast::Replication;
-use crate::{MILVUS_VERSION, VERSION};
+use roost_core::pb::{feder, store};
+use roost_core::rpc::handler::{CallContext, handlers};
+use roost_core::{MILVUS_VERSION, VERSION};
+use roost_datacoord::DataCoord;
+use roost_querycoord::QueryCoord;
+use roost_rootcoord::{Catalog, Listing};
+use roost_streamingcoord::broadcast::Replication;
+use tonic::{Request, Response, Status};
+
+use super::retired::{not_implemented, retired};
 
 /// The service; cheap to clone.
 #[derive(Clone)]

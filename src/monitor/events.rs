@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::journal::{self, KINDS};
 use roost_raft::kv::Read;
 
 use super::Monitor;
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
-use crate::rpc::handler::CallContext;
-use crate::state::journal::{self, KINDS};
 
 /// Maximum number of events in one answer.
 const PAGE: usize = 1000;
@@ -78,11 +78,11 @@ fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResp
 
 #[cfg(test)]
 mod tests {
+    use roost_core::state::Command;
+    use roost_core::state::testing::{World, create_collection, create_partition};
     use roost_raft::kv::Txn;
 
     use super::*;
-    use crate::state::Command;
-    use crate::state::tests::support::{World, create_collection, create_partition};
 
     fn asked(world: &World, after: Option<u64>, kinds: &[&str], limit: u32) -> (Vec<u64>, u64, u64, bool) {
         let kinds = kinds.iter().map(ToString::to_string).collect();

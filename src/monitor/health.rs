@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::admin::admin_server::Admin;
+use roost_core::pb::admin::{HealthRequest, Verdict};
+use roost_core::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
+use roost_core::pb::store::{PChannel, PChannelState, Worker, WorkerRole};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+use roost_core::state::worker::role_name;
+use roost_querycoord::CollectionHealth;
 use tonic::Request;
 
 use super::Monitor;
-use crate::cluster::call_error::CallError;
-use crate::pb::admin::admin_server::Admin;
-use crate::pb::admin::{HealthRequest, Verdict};
-use crate::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
-use crate::pb::store::{PChannel, PChannelState, Worker, WorkerRole};
-use crate::querycoord::CollectionHealth;
-use crate::rpc::handler::CallContext;
-use crate::state::View;
-use crate::state::worker::role_name;
 
 /// Query nodes refuse loads above this use of their memory (Milvus: overloadedMemoryThresholdPercentage).
 const MEMORY_HIGH: f64 = 0.9;

@@ -7,21 +7,20 @@ mod health;
 
 use std::sync::{Arc, OnceLock};
 
+use roost_core::admin::AdminService;
+use roost_core::cluster::call_error::grpc;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
+use roost_core::pb::monitor::{CheckHealthRequest, CheckHealthResponse, ReadEventsRequest, ReadEventsResponse};
+use roost_core::rpc::component::{Component, limited};
+use roost_core::rpc::handler::CallContext;
+use roost_datacoord::DataCoord;
+use roost_querycoord::QueryCoord;
+use roost_rootcoord::RootCoordService;
 use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-
-use crate::admin::AdminService;
-use crate::cluster::call_error::grpc;
-use crate::cluster::metastore::Metastore;
-use crate::cluster::replica::Replica;
-use crate::datacoord::DataCoord;
-use crate::pb::monitor::monitor_server::{self, MonitorServer};
-use crate::pb::monitor::{CheckHealthRequest, CheckHealthResponse, ReadEventsRequest, ReadEventsResponse};
-use crate::querycoord::QueryCoord;
-use crate::rootcoord::RootCoordService;
-use crate::rpc::component::{Component, limited};
-use crate::rpc::handler::CallContext;
 
 /// Maximum number of calls that wait for events on one node.
 const WAITING_MAX: usize = 256;

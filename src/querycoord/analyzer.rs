@@ -1,19 +1,21 @@
 //! Text analyzers run in Milvus' nodes. Any query node inside a streaming node can validate and run them. The analyzer
 //! of a field runs only on the delegators of a loaded collection.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::common;
+use roost_core::pb::milvus::{self, RunAnalyzerResponse};
+use roost_core::pb::query::{
+    GetShardLeadersRequest, RunAnalyzerRequest, ValidateAnalyzerRequest, ValidateAnalyzerResponse,
+};
+use roost_core::pb::store::Worker;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
 use tonic::Request;
 
 use super::QueryCoord;
 use super::serving::{Trouble, connect, live};
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::common;
-use crate::pb::milvus::{self, RunAnalyzerResponse};
-use crate::pb::query::{GetShardLeadersRequest, RunAnalyzerRequest, ValidateAnalyzerRequest, ValidateAnalyzerResponse};
-use crate::pb::store::Worker;
-use crate::rpc::handler::CallContext;
-use crate::state::View;
 
 /// Calls one node after the other, and returns the first answer.
 macro_rules! ask_any {

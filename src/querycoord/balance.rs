@@ -1,14 +1,15 @@
 //! The operators' requests to move segments and vchannels off a query node, within their replica.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica;
+use roost_core::error::Rejection;
+use roost_core::pb::{milvus, query};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
 use super::release::until;
 use super::serving::Transfer;
 use super::{Progress, QueryCoord};
-use crate::cluster::call_error::CallError;
-use crate::cluster::replica;
-use crate::error::Rejection;
-use crate::pb::{milvus, query};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
 
 impl QueryCoord {
     /// Moves segments for a client, which identifies the collection by name.

@@ -1,9 +1,9 @@
 //! Selects the fields of a collection that are loaded: all loadable ones, or the requested ones.
 
-use crate::error::{Rejection, inserted};
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::schema;
-use crate::state::usual_fields;
+use roost_core::error::{Rejection, inserted};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::schema;
+use roost_core::state::usual_fields;
 
 /// Returns the ids of the fields to load.
 pub(super) fn to_load(schema: &CollectionSchema, named: &[String], skip_dynamic: bool) -> Result<Vec<i64>, Rejection> {

@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::QueryCoord;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::{Metastore, reply};
-use crate::error::Rejection;
-use crate::pb::common::{self, NodeInfo};
-use crate::pb::rg::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, NodeInfo};
+use roost_core::pb::rg::{
     ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer as Transfer,
 };
-use crate::pb::{milvus, query, store};
-use crate::rpc::handler::CallContext;
-use crate::state::{
+use roost_core::pb::{milvus, query, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{
     ChangeReplicas, Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, UNBOUNDED,
     View, name, pairs,
 };
+
+use super::QueryCoord;
 
 /// Maximum number of loads that one command changes.
 const LOADS_AT_ONCE: usize = 128;

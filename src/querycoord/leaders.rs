@@ -1,13 +1,14 @@
 //! The delegators of each vchannel, which proxies need for a search. All data is in the replicated state, so a new
 //! leader returns the same answers.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::query::{GetShardLeadersRequest, GetShardLeadersResponse, ShardLeadersList};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
 use super::{Progress, QueryCoord};
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::query::{GetShardLeadersRequest, GetShardLeadersResponse, ShardLeadersList};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
 
 impl QueryCoord {
     /// Returns one entry for each vchannel. All lists of an entry have the same length, because a proxy crashes

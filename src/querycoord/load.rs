@@ -1,18 +1,19 @@
 //! Load requests: the partitions and fields to load, and the resource group of each replica. A call returns when the
 //! request is committed. Callers then poll the progress.
 
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::{LoadCollectionRequest, LoadPartitionsRequest};
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::{query, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View};
+
 use super::progress::{Progress, partition_ids};
 use super::{QueryCoord, fields, room};
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::milvus::{LoadCollectionRequest, LoadPartitionsRequest};
-use crate::pb::schema::CollectionSchema;
-use crate::pb::{query, store};
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::{Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View};
 
 /// A validated load request.
 struct Wish {

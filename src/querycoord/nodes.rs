@@ -2,22 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use super::serving::live;
-use super::{Progress, QueryCoord};
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::common;
-use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse};
-use crate::pb::query::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::common;
+use roost_core::pb::milvus::{CheckHealthRequest, CheckHealthResponse};
+use roost_core::pb::query::{
     CheckBalanceStatusResponse, CheckQueryNodeDistributionRequest, GetQueryNodeDistributionRequest,
     GetQueryNodeDistributionResponse, ListCheckersResponse, ListQueryNodeRequest, ListQueryNodeResponse, NodeInfo,
 };
-use crate::pb::serving::SetBalanceRequest;
-use crate::pb::store::Worker;
-use crate::rpc::handler::CallContext;
-use crate::state::{Command, Reply, View, WorkerCommand, WorkerReply};
+use roost_core::pb::serving::SetBalanceRequest;
+use roost_core::pb::store::Worker;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{Command, Reply, View, WorkerCommand, WorkerReply};
+
+use super::serving::live;
+use super::{Progress, QueryCoord};
 
 /// Maximum number of reasons in one answer.
 const REASONS_MAX: usize = 100;

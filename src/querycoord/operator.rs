@@ -1,15 +1,15 @@
 //! The operators' API for loaded collections (`proto/roost/serving.proto`), for `roostctl`.
 
+use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::config::SegmentPolicy;
+use roost_core::error::Rejection;
+use roost_core::pb::serving::serving_server::Serving;
+use roost_core::pb::serving::*;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{ServingCommand, View};
 use tonic::{Request, Response, Status};
 
 use super::{QueryCoord, collection_percent};
-use crate::cluster::call_error::{CallError, grpc};
-use crate::config::SegmentPolicy;
-use crate::error::Rejection;
-use crate::pb::serving::serving_server::Serving;
-use crate::pb::serving::*;
-use crate::rpc::handler::CallContext;
-use crate::state::{ServingCommand, View};
 
 type Answer<T> = Result<Response<T>, Status>;
 

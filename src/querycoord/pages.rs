@@ -2,18 +2,18 @@
 
 use std::io;
 
+use roost_core::admin::operations::SYSTEM_INFO;
+use roost_core::admin::pages::{PageRequest, ROWS_MAX, bounded, segment, texts};
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
 use serde_json::{Value, json};
 
 use super::QueryCoord;
 use super::replicas::members;
 use super::serving::{Order, ServingStatus, live};
-use crate::admin::operations::SYSTEM_INFO;
-use crate::admin::pages::{PageRequest, ROWS_MAX, bounded, segment, texts};
-use crate::cluster::call_error::CallError;
-use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use crate::pb::store::{self, WorkerRole};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
 
 impl QueryCoord {
     /// Answers GetMetrics. All but `system_info` needs the leader, which is the node that proxies call.

@@ -2,14 +2,15 @@
 
 use std::time::Instant;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::query::SyncNewCreatedPartitionRequest;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
+
 use super::QueryCoord;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::query::SyncNewCreatedPartitionRequest;
-use crate::rpc::handler::CallContext;
-use crate::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
 
 impl QueryCoord {
     /// Returns when a new partition can be searched. Every proxy calls this after each CreatePartition. Returns at once

@@ -3,18 +3,19 @@
 
 use std::io;
 
-use super::QueryCoord;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::error::Rejection;
-use crate::pb::common::{self, LoadState};
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, LoadState};
+use roost_core::pb::milvus::{
     GetLoadStateRequest, GetLoadStateResponse, GetLoadingProgressRequest, GetLoadingProgressResponse,
 };
-use crate::pb::store::{self, WorkerRole};
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::{DEFAULT_PARTITION, View};
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{DEFAULT_PARTITION, View};
+
+use super::QueryCoord;
 
 const ALL: i64 = 100;
 

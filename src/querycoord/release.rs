@@ -3,17 +3,18 @@
 
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest};
+use roost_core::pb::query;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply, View};
+use roost_core::{limits, schema};
+
 use super::QueryCoord;
 use super::progress::partition_ids;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest};
-use crate::pb::query;
-use crate::rpc::handler::CallContext;
-use crate::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply, View};
-use crate::{limits, schema};
 
 /// The part of a call's time that is reserved for its answer. The release continues in the background.
 const ANSWER_TIME: Duration = Duration::from_millis(500);

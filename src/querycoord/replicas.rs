@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use super::QueryCoord;
-use super::serving::{live, sources};
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::common::{self, SegmentState};
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, SegmentState};
+use roost_core::pb::milvus::{
     GetQuerySegmentInfoRequest, GetQuerySegmentInfoResponse, GetReplicasRequest, GetReplicasResponse, QuerySegmentInfo,
     ReplicaInfo, ShardReplica,
 };
-use crate::pb::query;
-use crate::pb::store::{self, Worker};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use roost_core::pb::query;
+use roost_core::pb::store::{self, Worker};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
+use super::QueryCoord;
+use super::serving::{live, sources};
 
 impl QueryCoord {
     /// Returns the replicas for a client, which may identify the collection by name.
@@ -123,7 +124,7 @@ impl QueryCoord {
         let view = self.metastore.view(&asked.call).await?;
         let view = View::new(view.as_ref());
         let built = sources::built(&view, &ids, "")?;
-        let info = |info: crate::pb::data::SegmentInfo| {
+        let info = |info: roost_core::pb::data::SegmentInfo| {
             let indexes = built.get(&info.id).map(Vec::as_slice).unwrap_or_default();
             let index_infos: Vec<_> = indexes.iter().map(super::serving::index_info).collect();
             let last = index_infos.last();

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::store::WorkerRole;
-use crate::state::View;
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::store::WorkerRole;
+use roost_core::state::View;
 
 /// `groups` contains the resource group of each replica, which must exist. `is_new` means that the replicas do not
 /// exist yet.

@@ -1,10 +1,11 @@
 //! The QueryCoord service on the internal listener, for Milvus' own processes.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::{common, internal, milvus, query};
+use roost_core::rpc::handler::handlers;
+
 use super::QueryCoord;
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::{common, internal, milvus, query};
-use crate::rpc::handler::handlers;
 
 #[tonic::async_trait]
 impl query::query_coord_server::QueryCoord for QueryCoord {

@@ -1,17 +1,18 @@
 //! The load state of collections and partitions, for proxies and other coordinators, by id.
 
-use super::{Progress, QueryCoord};
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::common;
-use crate::pb::query::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::common;
+use roost_core::pb::query::{
     GetPartitionStatesRequest, GetPartitionStatesResponse, ListLoadedSegmentsResponse, PartitionState, PartitionStates,
     ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse,
 };
-use crate::pb::schema::LongArray;
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use roost_core::pb::schema::LongArray;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
+use super::{Progress, QueryCoord};
 
 const ALL: i64 = 100;
 

@@ -1,13 +1,14 @@
 //! Which fields are loaded, and with how many replicas.
 
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
+use roost_core::pb::store;
+use roost_core::state::View;
+
 use super::fields::to_load;
 use super::load::replicas;
 use super::progress::partition_ids;
-use crate::cluster::replica::Replica;
-use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
-use crate::pb::store;
-use crate::state::View;
 
 fn field(id: i64, name: &str, data_type: DataType) -> FieldSchema {
     FieldSchema { field_id: id, name: name.into(), data_type: data_type.into(), ..FieldSchema::default() }
@@ -35,7 +36,7 @@ fn named(names: &[&str], skip_dynamic: bool) -> Result<Vec<i64>, String> {
 
 #[test]
 fn the_number_of_partitions_in_a_request_is_limited() {
-    let replica = crate::testing::SoloReplica::new();
+    let replica = roost_core::testing::SoloReplica::new();
     let view = replica.view().unwrap();
     let names = |count| vec!["p".to_owned(); count];
     let refused = |count| partition_ids(&View::new(view.as_ref()), 1, &names(count)).unwrap_err().to_string();

@@ -1,18 +1,19 @@
 //! The calls for aliases, for clients and for proxies.
 
-use super::catalog::Catalog;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::existing;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::existing;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DescribeAliasResponse, DropAliasRequest,
     ListAliasesRequest, ListAliasesResponse,
 };
-use crate::rpc::handler::CallContext;
-use crate::state::{AliasCommand, Command, Reply, View};
-use crate::{limits, schema};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{AliasCommand, Command, Reply, View};
+use roost_core::{limits, schema};
+
+use super::catalog::Catalog;
 
 impl Catalog {
     /// Must run on the leader. Creating an alias that the collection already has is a success.

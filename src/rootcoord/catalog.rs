@@ -3,16 +3,17 @@
 
 use std::sync::Arc;
 
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::{existing, named_collection};
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::error::Rejection;
+use roost_core::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{AllocId, Command, Reply, View};
+
 use super::cache::MetadataCache;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::{existing, named_collection};
-use crate::cluster::metastore::{Metastore, reply};
-use crate::error::Rejection;
-use crate::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
-use crate::pb::{common, store};
-use crate::rpc::handler::CallContext;
-use crate::state::{AllocId, Command, Reply, View};
 
 /// Maximum number of ids in one AllocID request. Milvus' allocators request 200,000 at a time.
 const IDS_PER_REQUEST_MAX: u32 = 1 << 24;

@@ -1,15 +1,16 @@
 //! Lists the collections on a physical channel.
 
-use super::catalog::Catalog;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::all_databases;
-use crate::limits;
-use crate::pb::rootcoord::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::all_databases;
+use roost_core::limits;
+use roost_core::pb::rootcoord::{
     CollectionInfoOnPChannel, GetPChannelInfoRequest, GetPChannelInfoResponse, PartitionInfoOnPChannel,
 };
-use crate::pb::{common, store};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
+use super::catalog::Catalog;
 
 impl Catalog {
     /// Returns all collections with a virtual channel on the physical one. Dropped collections are included until all

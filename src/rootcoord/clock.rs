@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::tso::{self, Oracle};
-use crate::error::Rejection;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::tso::{self, Oracle};
+use roost_core::error::Rejection;
+
 use std::time::Duration;
 
 /// Maximum time that AllocTimestamp waits for the oracle to pass `blockTimestamp`.

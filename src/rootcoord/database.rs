@@ -1,19 +1,20 @@
 //! The calls for databases, for clients and for Milvus' processes.
 
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::{all_databases, existing};
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::internal::{BackupEzkRequest, BackupEzkResponse};
+use roost_core::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse};
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply, View};
+use roost_querycoord::configure_loads;
+
 use super::catalog::Catalog;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::{all_databases, existing};
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::common::{self, KeyValuePair};
-use crate::pb::internal::{BackupEzkRequest, BackupEzkResponse};
-use crate::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse};
-use crate::pb::store;
-use crate::querycoord::configure_loads;
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply, View};
 
 impl Catalog {
     /// Must run on the leader. The name must not exist.

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use crate::pb::common::{KeyDataPair, Status};
-use crate::pb::milvus::{DescribeCollectionResponse, ShowCollectionsResponse, ShowPartitionsResponse};
-use crate::pb::schema::CollectionSchema;
-use crate::pb::store;
-use crate::state::{View, pairs, physical_ms};
+use roost_core::pb::common::{KeyDataPair, Status};
+use roost_core::pb::milvus::{DescribeCollectionResponse, ShowCollectionsResponse, ShowPartitionsResponse};
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::store;
+use roost_core::state::{View, pairs, physical_ms};
 
 /// Describes a collection completely. Milvus' processes expect the collection's properties and its database inside the
 /// schema, so they are added to the stored one.
@@ -69,25 +69,6 @@ pub fn list_partition(list: &mut ShowPartitionsResponse, row: store::Partition) 
     list.created_timestamps.push(row.created_ts);
     list.created_utc_timestamps.push(physical_ms(row.created_ts));
 }
-
-/// Implements the conversion of a database for the message of each API.
-macro_rules! describes_databases {
-    ($($reply:ty),*) => { $(
-        impl From<store::Database> for $reply {
-            fn from(row: store::Database) -> Self {
-                Self {
-                    status: Some(Status::default()),
-                    db_name: row.name,
-                    db_id: row.id,
-                    created_timestamp: row.created_ts,
-                    properties: pairs(&row.properties),
-                }
-            }
-        }
-    )* };
-}
-
-describes_databases!(crate::pb::milvus::DescribeDatabaseResponse, crate::pb::rootcoord::DescribeDatabaseResponse);
 
 /// There are at most a few dozen shards, so the conversion cannot fail.
 fn shards(count: u32) -> i32 {

@@ -3,21 +3,22 @@
 
 use std::sync::Arc;
 
-use super::catalog::Catalog;
-use super::{Which, describe};
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::error::Rejection;
-use crate::pb::catalog::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::error::Rejection;
+use roost_core::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
     InspectCollectionResponse, catalog_server,
 };
-use crate::pb::store::CollectionState;
-use crate::pb::{common, milvus};
-use crate::querycoord::collection_percent;
-use crate::rpc::handler::{CallContext, handlers};
-use crate::schema;
-use crate::state::View;
+use roost_core::pb::store::CollectionState;
+use roost_core::pb::{common, milvus};
+use roost_core::rpc::handler::{CallContext, handlers};
+use roost_core::schema;
+use roost_core::state::View;
+use roost_querycoord::collection_percent;
+
+use super::catalog::Catalog;
+use super::{Which, describe};
 
 #[derive(Clone)]
 pub struct CatalogService {

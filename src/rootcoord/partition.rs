@@ -1,21 +1,22 @@
 //! The calls for partitions, for clients and for Milvus' processes. They accept a collection's name or an alias.
 
-use super::catalog::Catalog;
-use super::{Which, describe};
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::cluster::metastore::reply;
-use crate::datacoord::statistics::row_count;
-use crate::error::Rejection;
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::{
     CreatePartitionRequest, DropPartitionRequest, GetPartitionStatisticsRequest, GetPartitionStatisticsResponse,
     HasPartitionRequest, ShowPartitionsRequest, ShowPartitionsResponse, ShowType,
 };
-use crate::pb::{common, store};
-use crate::querycoord::Progress;
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropPartition, Reply, View};
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropPartition, Reply, View};
+use roost_datacoord::statistics::row_count;
+use roost_querycoord::Progress;
+
+use super::catalog::Catalog;
+use super::{Which, describe};
 
 impl Catalog {
     /// Must run on the leader. Creating an existing partition is a success.

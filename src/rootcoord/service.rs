@@ -3,22 +3,18 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
-
-use super::{Catalog, Listing, Which, allocate_after};
-use crate::access::{Accounts, PolicyCache, Visibility};
-use crate::admin::operations::Operations;
-use crate::admin::pages::PageRequest;
-use crate::admin::readiness::Health;
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::tso::Oracle;
-use crate::datacoord::DataCoord;
-use crate::pb::internal::{
+use roost_core::access::{Accounts, PolicyCache, Visibility};
+use roost_core::admin::operations::Operations;
+use roost_core::admin::pages::PageRequest;
+use roost_core::admin::readiness::Health;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::tso::Oracle;
+use roost_core::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,
     ListPolicyResponse, ShowConfigurationsRequest, ShowConfigurationsResponse,
 };
-use crate::pb::milvus::{
+use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterAliasRequest, AlterCollectionFieldRequest,
     AlterCollectionFunctionRequest, AlterCollectionRequest, AlterRoleRequest, BackupRbacMetaRequest,
     BackupRbacMetaResponse, BoolResponse, CheckHealthRequest, CheckHealthResponse, ComponentStates, CreateAliasRequest,
@@ -34,17 +30,21 @@ use crate::pb::milvus::{
     ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse, ShowSegmentsRequest, ShowSegmentsResponse,
     ShowType, StringResponse, TruncateCollectionRequest, TruncateCollectionResponse,
 };
-use crate::pb::proxy::InvalidateCollMetaCacheRequest;
-use crate::pb::rootcoord::root_coord_server::RootCoord;
-use crate::pb::rootcoord::{
+use roost_core::pb::proxy::InvalidateCollMetaCacheRequest;
+use roost_core::pb::rootcoord::root_coord_server::RootCoord;
+use roost_core::pb::rootcoord::{
     AllocIdRequest, AllocIdResponse, AllocTimestampRequest, AllocTimestampResponse, AlterDatabaseRequest,
     DescribeDatabaseRequest, DescribeDatabaseResponse, GetCredentialRequest, GetCredentialResponse,
     GetPChannelInfoRequest, GetPChannelInfoResponse, ShowCollectionIDsRequest, ShowCollectionIDsResponse,
 };
-use crate::pb::{common, store};
-use crate::proxies::{ProxyStatuses, QuotaReports};
-use crate::querycoord::QueryCoord;
-use crate::rpc::handler::{CallContext, handlers};
+use roost_core::pb::{common, store};
+use roost_core::proxies::{ProxyStatuses, QuotaReports};
+use roost_core::rpc::handler::{CallContext, handlers};
+use roost_datacoord::DataCoord;
+use roost_querycoord::QueryCoord;
+use tonic::{Request, Response, Status};
+
+use super::{Catalog, Listing, Which, allocate_after};
 
 #[derive(Clone)]
 pub struct RootCoordService {

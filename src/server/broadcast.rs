@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use tonic::service::Routes;
-
-use crate::cluster::leader::LeaderTask;
-use crate::cluster::metastore::Metastore;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config;
-use crate::nodes::streaming::Nodes;
-use crate::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastServiceServer;
-use crate::process::metrics::Metrics;
-use crate::rpc::component::{Component, limited};
-use crate::streamingcoord::broadcast::{
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastServiceServer;
+use roost_core::process::metrics::Metrics;
+use roost_core::rpc::component::{Component, limited};
+use roost_streamingcoord::broadcast::{
     Announcer, BroadcastMetrics, BroadcastProgress, BroadcastService, Broadcaster, LogWriter, Replication, Sweeper,
 };
+use tonic::service::Routes;
 
 /// One node's part in broadcasts.
 pub(super) struct BroadcastParts {

@@ -2,15 +2,25 @@
 
 use std::sync::Arc;
 
+use roost_core::admin::{AskMember, Node as OperatedNode};
+use roost_core::cluster::lessor::Lessor;
+use roost_core::cluster::peers::Peers;
+use roost_core::cluster::relay::Relay;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::{Config, Names};
+use roost_core::limits;
+use roost_core::nodes::Publish;
+use roost_core::pb::etcd::api::auth_server::AuthServer;
+use roost_core::pb::etcd::api::cluster_server::ClusterServer;
+use roost_core::pb::etcd::api::kv_server::KvServer;
+use roost_core::pb::etcd::api::lease_server::LeaseServer;
+use roost_core::pb::etcd::api::maintenance_server::MaintenanceServer;
+use roost_core::pb::etcd::election::election_server::ElectionServer;
+use roost_core::pb::etcd::lock::lock_server::LockServer;
+use roost_core::process::metrics::Metrics;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::admin::{AskMember, Node as OperatedNode};
-use crate::cluster::lessor::Lessor;
-use crate::cluster::peers::Peers;
-use crate::cluster::relay::Relay;
-use crate::cluster::replica::Replica;
-use crate::config::{Config, Names};
 use crate::dataplane::ProxyAddresses;
 use crate::etcd::access::Guard;
 use crate::etcd::watch::{Hub, WatchService};
@@ -18,16 +28,6 @@ use crate::etcd::{
     AuthService, ClusterService, ElectionService, EtcdGauges, Headers, Keyspace, KvService, LeaseService, LockQueue,
     LockService, MaintenanceService, Operator,
 };
-use crate::limits;
-use crate::nodes::Publish;
-use crate::pb::etcd::api::auth_server::AuthServer;
-use crate::pb::etcd::api::cluster_server::ClusterServer;
-use crate::pb::etcd::api::kv_server::KvServer;
-use crate::pb::etcd::api::lease_server::LeaseServer;
-use crate::pb::etcd::api::maintenance_server::MaintenanceServer;
-use crate::pb::etcd::election::election_server::ElectionServer;
-use crate::pb::etcd::lock::lock_server::LockServer;
-use crate::process::metrics::Metrics;
 
 /// The full names of the services on the client listener.
 pub(super) const NAMES: &[&str] = &[

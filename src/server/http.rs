@@ -8,13 +8,13 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use roost_core::admin::readiness::Health;
+use roost_core::process::metrics::Metrics;
 use serde_json::json;
 use tonic::metadata::MetadataMap;
 
-use crate::admin::readiness::Health;
 use crate::etcd::access::Guard;
 use crate::etcd::{CLUSTER_VERSION, VERSION};
-use crate::process::metrics::Metrics;
 
 /// OpenMetrics, the format that Prometheus requests.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -10,16 +10,16 @@ use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use prost::Message;
+use roost_core::limits;
+use roost_core::pb::milvus::ShowCollectionsRequest;
+use roost_core::rpc::handler::CallContext;
+use roost_rootcoord::{Listing, RootCoordService};
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tower::Service;
 
 use crate::gateway::Gateway;
-use crate::limits;
-use crate::pb::milvus::ShowCollectionsRequest;
-use crate::rootcoord::{Listing, RootCoordService};
-use crate::rpc::handler::CallContext;
 use crate::server::ingress::grpc_reply;
 
 const METHOD: &str = "ShowCollections";
@@ -91,7 +91,7 @@ where
         let lister = self.lister.clone();
         Box::pin(async move {
             let (parts, body) = request.into_parts();
-            let most = limits::MESSAGE_BYTES_MAX + crate::rpc::fields::FRAME_HEADER;
+            let most = limits::MESSAGE_BYTES_MAX + roost_core::rpc::fields::FRAME_HEADER;
             let body = match Limited::new(body, most).collect().await {
                 Ok(whole) => whole.to_bytes(),
                 Err(error) => return Ok(unread(&*error).into_http()),
@@ -116,7 +116,7 @@ fn unread(error: &(dyn std::error::Error + 'static)) -> tonic::Status {
 
 /// Decodes the call if it is one valid message. The server reports any other error.
 fn asked(parts: &http::request::Parts, body: &Bytes) -> Option<CallContext<ShowCollectionsRequest>> {
-    let message = ShowCollectionsRequest::decode(crate::rpc::fields::message(body)?).ok()?;
+    let message = ShowCollectionsRequest::decode(roost_core::rpc::fields::message(body)?).ok()?;
     let metadata = MetadataMap::from_headers(parts.headers.clone());
     CallContext::of(tonic::Request::from_parts(metadata, parts.extensions.clone(), message)).ok()
 }

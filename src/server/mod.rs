@@ -33,6 +33,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use roost_core::cluster::leader;
+use roost_core::config::Listen;
+use roost_core::limits;
+use roost_core::process::shutdown::{self, Shutdown};
+use roost_core::rpc::{ClusterSecretLayer, ForwardedCallLayer};
 use roost_raft::network::{AppendService, demux};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -40,11 +45,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::ServiceBuilder;
 
-use crate::cluster::leader;
-use crate::config::Listen;
-use crate::limits;
-use crate::process::shutdown::{self, Shutdown};
-use ingress::{ClusterSecretLayer, ForwardedCallLayer, IngressLayer, JsonGateway, JsonLayer, Side};
+use ingress::{IngressLayer, JsonGateway, JsonLayer, Side};
 
 pub use etcd::EtcdSettings;
 pub use listener::{Connection, Listener};

@@ -6,6 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use roost_core::VERSION;
+use roost_core::admin::{HostNode, moved};
+use roost_core::cluster::leader::tso::OracleGauges;
+use roost_core::cluster::replica::{HostReplica, log_when_removed};
+use roost_core::config::{Args, Config, Listen};
+use roost_core::pb::admin;
+use roost_core::process::metrics::Metrics;
+use roost_core::process::{boot_id, shutdown, telemetry};
+use roost_core::state::Roost;
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::{BatchLimits, HostConfig};
@@ -15,15 +24,6 @@ use tokio::task::JoinSet;
 use tonic::service::Routes;
 
 use super::{Access, Certificate, EtcdSettings, Listeners, Node, OracleSettings, RaftServices, TlsError};
-use crate::VERSION;
-use crate::admin::{HostNode, moved};
-use crate::cluster::leader::tso::OracleGauges;
-use crate::cluster::replica::{HostReplica, log_when_removed};
-use crate::config::{Args, Config, Listen};
-use crate::pb::admin;
-use crate::process::metrics::Metrics;
-use crate::process::{boot_id, shutdown, telemetry};
-use crate::state::Roost;
 
 /// Exit code for a configuration that cannot be used.
 const EXIT_CONFIG: u8 = 2;
@@ -137,7 +137,7 @@ async fn check_own_addresses(listen: Listen, own: admin::Address) {
     moved::check_own("peer", listen.peer, &own.peer).await;
 }
 
-fn member(configured: &crate::config::Member) -> Member {
+fn member(configured: &roost_core::config::Member) -> Member {
     Member {
         peer: configured.peer.as_str().to_owned(),
         client: configured.client.as_str().to_owned(),

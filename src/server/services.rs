@@ -1,5 +1,15 @@
 //! The services of each listener, with their message limits.
 
+use roost_core::limits;
+use roost_core::pb::FILE_DESCRIPTOR_SET;
+use roost_core::pb::access::access_server::AccessServer;
+use roost_core::pb::catalog::catalog_server::CatalogServer;
+use roost_core::pb::milvus::milvus_service_server::MilvusServiceServer;
+use roost_core::pb::relay::relay_server::RelayServer;
+use roost_core::pb::rootcoord::root_coord_server::RootCoordServer;
+use roost_core::pb::session::session_server::SessionServer;
+use roost_core::pb::tso::timestamp_server::TimestampServer;
+use roost_core::rpc::component::limited;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health as HealthApi, HealthServer};
@@ -8,16 +18,6 @@ use tonic_reflection::server::Error as ReflectionError;
 use super::etcd;
 use super::listings::WithListings;
 use super::node::Node;
-use crate::limits;
-use crate::pb::FILE_DESCRIPTOR_SET;
-use crate::pb::access::access_server::AccessServer;
-use crate::pb::catalog::catalog_server::CatalogServer;
-use crate::pb::milvus::milvus_service_server::MilvusServiceServer;
-use crate::pb::relay::relay_server::RelayServer;
-use crate::pb::rootcoord::root_coord_server::RootCoordServer;
-use crate::pb::session::session_server::SessionServer;
-use crate::pb::tso::timestamp_server::TimestampServer;
-use crate::rpc::component::limited;
 use crate::server::http;
 use std::time::Duration;
 

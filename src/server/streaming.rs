@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::leader::clock::SystemClock;
+use roost_core::cluster::loads::Loads;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::relay::Relay;
+use roost_core::cluster::replica::Replica;
+use roost_core::config;
+use roost_core::pb::roost_streaming::streaming_server::StreamingServer;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::rpc::component::{Component, limited};
+use roost_streamingcoord::balancer::{Balancer, ChannelGauges, Parts};
+use roost_streamingcoord::discovery::{Assignments, DiscoveryService, ListenerGauges, Reports};
+use roost_streamingcoord::policy::Registry as Policies;
+use roost_streamingcoord::service::{PolicyApi, StreamingService};
 use tonic::service::Routes;
 
 use super::broadcast::BroadcastParts;
-use crate::cluster::leader::LeaderTask;
-use crate::cluster::leader::clock::SystemClock;
-use crate::cluster::loads::Loads;
-use crate::cluster::metastore::Metastore;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::relay::Relay;
-use crate::cluster::replica::Replica;
-use crate::config;
-use crate::pb::roost_streaming::streaming_server::StreamingServer;
-use crate::process::shutdown::Shutdown;
-use crate::rpc::component::{Component, limited};
-use crate::streamingcoord::balancer::{Balancer, ChannelGauges, Parts};
-use crate::streamingcoord::discovery::{Assignments, DiscoveryService, ListenerGauges, Reports};
-use crate::streamingcoord::policy::Registry as Policies;
-use crate::streamingcoord::service::{PolicyApi, StreamingService};
 
 /// One node's part in streaming.
 pub(super) struct StreamingParts {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
+use roost_core::config::Tls;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -15,7 +16,6 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::wire::Wire;
-use crate::config::Tls;
 
 /// The first byte of a TLS handshake. Neither HTTP/1 nor HTTP/2 begins with it.
 const HANDSHAKE: u8 = 0x16;

@@ -2,29 +2,29 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
-
-use super::balancer::Balancer;
-use super::broadcast::{BroadcastProgress, operate};
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::{Metastore, reply};
-use crate::cluster::retry;
-use crate::error::Rejection;
-use crate::pb::roost_streaming::streaming_server::Streaming;
-use crate::pb::roost_streaming::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::cluster::retry;
+use roost_core::error::Rejection;
+use roost_core::pb::roost_streaming::streaming_server::Streaming;
+use roost_core::pb::roost_streaming::{
     AbandonBroadcastRequest, AbandonBroadcastResponse, BalanceRequest, BalanceResponse, Channel,
     DescribeBroadcastRequest, DescribeBroadcastResponse, DescribeChannelRequest, DescribeChannelResponse,
     ListBroadcastsRequest, ListBroadcastsResponse, ListChannelsRequest, ListChannelsResponse, MoveChannelRequest,
     MoveChannelResponse, PlanRequest, PlanResponse, Term,
 };
-use crate::pb::store::{self, PChannelState, WorkerRole};
-use crate::pb::streaming::{
+use roost_core::pb::store::{self, PChannelState, WorkerRole};
+use roost_core::pb::streaming::{
     PChannelAccessMode, UpdateWalBalancePolicyRequest, UpdateWalBalancePolicyResponse, WalBalancePolicyConfig,
 };
-use crate::state::limits::MAX_WORKERS;
-use crate::state::name::shown;
-use crate::state::{Command, PChannelCommand, PChannelReply, PolicyChange, Reply, View};
+use roost_core::state::limits::MAX_WORKERS;
+use roost_core::state::name::shown;
+use roost_core::state::{Command, PChannelCommand, PChannelReply, PolicyChange, Reply, View};
+use tonic::{Request, Response, Status};
+
+use super::balancer::Balancer;
+use super::broadcast::{BroadcastProgress, operate};
 
 /// The mask's path for the only field of the configuration.
 const ALLOW_REBALANCE: &str = "config.allow_rebalance";

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 const LINE_WIDTH_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 400;
+/// The library crates in `src/`, in the order of their layers.
+const CRATES: [&str; 5] = ["core", "streamingcoord", "datacoord", "querycoord", "rootcoord"];
 /// Module names that do not describe their content.
 const EMPTY_NAMES: [&str; 9] = ["common", "helper", "helpers", "manager", "manager2", "misc", "stuff", "util", "utils"];
 /// Split in two, because this file would otherwise break its own rule.
@@ -54,11 +56,15 @@ impl Source {
     }
 }
 
+fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+}
+
 /// Returns all Rust files of the repository. Generated code is in OUT_DIR and is not included.
 fn sources() -> Vec<Source> {
-    let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
+    let root = &checkout();
     let mut files = Vec::new();
-    for start in ["src", "raft", "tests", "build.rs"] {
+    for start in ["src", "raft", "tests"] {
         collect(&root.join(start), &mut files);
     }
     files.sort();
@@ -167,7 +173,8 @@ fn module_names_describe_their_content() {
         }
         for (number, line) in source.lines() {
             // A generated module keeps the package name from its .proto file.
-            if declared_module(line).is_some_and(|name| EMPTY_NAMES.contains(&name)) && source.path != "src/pb.rs" {
+            if declared_module(line).is_some_and(|name| EMPTY_NAMES.contains(&name)) && source.path != "src/core/pb.rs"
+            {
                 found.push(format!("{}:{number}: {line}", source.path));
             }
         }
@@ -240,12 +247,28 @@ fn only_one_crate_uses_openraft_and_rocksdb() {
 #[test]
 fn modules_use_only_those_above_them() {
     let sources = sources();
-    let map = sources.iter().find(|source| source.path == "src/lib.rs").unwrap();
+    let found = ["src/core/", "src/"].map(|folder| uses_of_later_modules(&sources, folder)).concat();
+    assert_none(found, "lib.rs lists the modules so that each uses only those above it");
+}
+
+#[test]
+fn crates_use_only_those_above_them() {
+    let mut found = Vec::new();
+    for (place, name) in CRATES.iter().enumerate() {
+        let manifest = fs::read_to_string(checkout().join(format!("src/{name}/Cargo.toml"))).unwrap();
+        let used = CRATES[place + 1..].iter().filter(|later| manifest.contains(&format!("roost-{later}")));
+        found.extend(used.map(|later| format!("{name} uses {later}")));
+    }
+    assert_none(found, "docs/architecture.md lists the crates so that each uses only those above it");
+}
+
+fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
+    let map = sources.iter().find(|source| source.path == format!("{folder}lib.rs")).unwrap();
     let order: Vec<&str> = map.lines().filter_map(|(_, line)| declared_module(line)).collect();
     let place = |name: &str| order.iter().position(|module| *module == name);
     let mut found = Vec::new();
     for source in sources.iter().filter(|source| source.is_product()) {
-        let Some(path) = source.path.strip_prefix("src/") else { continue };
+        let Some(path) = source.path.strip_prefix(folder) else { continue };
         let Some(own) = place(path.split(['/', '.']).next().unwrap_or_default()) else { continue };
         let text: String = source.lines_before_tests().map(|(_, line)| code(line) + "\n").collect();
         for used in modules_used(&text) {
@@ -254,7 +277,7 @@ fn modules_use_only_those_above_them() {
             }
         }
     }
-    assert_none(found, "src/lib.rs lists the modules so that each uses only those above it");
+    found
 }
 
 /// Returns the first names of all paths that begin with `crate::`.
@@ -287,9 +310,10 @@ fn modules_used(text: &str) -> Vec<&str> {
 #[test]
 fn every_file_is_compiled() {
     let sources = sources();
-    let mut reached = BTreeSet::from(["build.rs", "raft/build.rs", "tests/sim/build.rs"].map(str::to_owned));
+    let mut reached = BTreeSet::from(["src/core/build.rs", "raft/build.rs", "tests/sim/build.rs"].map(str::to_owned));
     let is_root = |path: &str| {
-        matches!(path, "src/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")
+        path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())
+            || matches!(path, "src/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")
             || path.starts_with("src/bin/") && path.matches('/').count() == 2
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
             || matches!(path, "tests/bench/src/main.rs" | "tests/chaos/src/main.rs" | "tests/chaos/src/lib.rs")

@@ -2,24 +2,25 @@
 
 use std::time::{Duration, Instant};
 
-use super::policy::by_hand::{Chosen, Wanted, chosen};
-use super::{portions, read};
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::cluster::proposer::read_reply;
-use crate::cluster::replica;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::pb::common::{self, CompactionState};
-use crate::pb::milvus::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::cluster::proposer::read_reply;
+use roost_core::cluster::replica;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, CompactionState};
+use roost_core::pb::milvus::{
     CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse, GetCompactionStateRequest,
     GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
 };
-use crate::pb::store::{self, CompactionPlanState};
-use crate::rpc::handler::CallContext;
-use crate::state::build::OrderCompaction;
-use crate::state::{BuildCommand, BuildReply, Command, Reply, View};
+use roost_core::pb::store::{self, CompactionPlanState};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::build::OrderCompaction;
+use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
+
+use super::policy::by_hand::{Chosen, Wanted, chosen};
+use super::{portions, read};
+use crate::DataCoord;
 
 /// Milvus returns this id if there is nothing to compact, and as the result of an unfinished compaction.
 const NOTHING: i64 = -1;
@@ -48,7 +49,7 @@ impl DataCoord {
     }
 
     /// Compacts a collection. There is nothing to compact if it does not exist. Must run on the leader.
-    pub(in crate::datacoord) async fn compact(
+    pub(crate) async fn compact(
         &self,
         asked: &CallContext<ManualCompactionRequest>,
     ) -> Result<ManualCompactionResponse, CallError> {

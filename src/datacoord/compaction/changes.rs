@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
+use roost_core::cluster::replica::Events;
+use roost_core::state::Event;
 use tokio::sync::broadcast::error::RecvError;
-
-use crate::cluster::replica::Events;
-use crate::state::Event;
 
 /// The changes since they were last taken.
 #[derive(Default)]

@@ -8,14 +8,14 @@ use prometheus_client::registry::Registry;
 
 /// Clones share their values.
 #[derive(Clone, Debug, Default)]
-pub(in crate::datacoord) struct RoundMetrics {
+pub(crate) struct RoundMetrics {
     seconds: Gauge<f64, AtomicU64>,
     ended: Gauge<f64, AtomicU64>,
     segments: Gauge,
 }
 
 impl RoundMetrics {
-    pub(in crate::datacoord) fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("compaction_round");
         registry.register("seconds", "Duration of the last planning round over all collections", self.seconds.clone());
         registry.register("end_timestamp_seconds", "Unix time at which that round ended", self.ended.clone());

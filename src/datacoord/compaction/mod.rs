@@ -17,10 +17,11 @@ mod tests;
 
 use std::sync::Arc;
 
+use roost_core::config::Compaction;
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
+
 use super::work::drive::Shared;
-use crate::config::Compaction;
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
 use changes::Changes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;

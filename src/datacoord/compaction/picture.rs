@@ -1,8 +1,8 @@
 //! What the policies know about a collection. A segment takes a few dozen bytes, so that the leader can remember a
 //! million of them.
 
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
 
 /// A time that never comes, and a log position after all others.
 pub(super) const NEVER: u64 = u64::MAX;

@@ -7,17 +7,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::{self, Duration};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::Compaction;
+use roost_core::state::build::OrderCompaction;
+use roost_core::state::{BuildCommand, Command, View};
 use tokio::time::Instant;
 
 use super::changes::{Changed, Changes};
 use super::picture::Collection;
 use super::{RoundMetrics, policy, portions, read};
-use crate::cluster::call_error::CallError;
-use crate::cluster::replica::Replica;
-use crate::config::Compaction;
-use crate::datacoord::work::drive::Shared;
-use crate::state::build::OrderCompaction;
-use crate::state::{BuildCommand, Command, View};
+use crate::work::drive::Shared;
 
 /// Changes within this time are handled together.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use roost_core::config::Compaction;
+use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::schema::is_vector;
+use roost_core::state::build::Covered;
+use roost_core::state::{View, physical_ms, switch};
+
 use super::picture::{Channel, ClusteringKey, Collection, Deletes, Group, NEVER, Segment};
 use super::policy::USELESS_PERCENT;
-use crate::config::Compaction;
-use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::data::{Binlog, FieldBinlog};
-use crate::pb::msg::MsgPosition;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::pb::store::{self, WorkKind};
-use crate::schema::is_vector;
-use crate::state::build::Covered;
-use crate::state::{View, physical_ms, switch};
 
 /// Properties of a collection.
 const AUTOMATIC: &str = "collection.autocompaction.enabled";

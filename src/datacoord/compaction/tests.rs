@@ -3,21 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::testing::segments::{flushed, write};
+use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_of};
+use roost_core::state::{Command, IndexCommand, LOGICAL_BITS, Reply, View};
+use roost_core::testing::SoloReplica;
+
 use super::picture::{ClusteringKey, Collection, NEVER};
 use super::*;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config::ObjectStorage;
-use crate::datacoord::work::nodes::DataNodes;
-use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::data::{Binlog, FieldBinlog};
-use crate::pb::msg::MsgPosition;
-use crate::pb::store::{self, WorkKind};
-use crate::state::build::tests::{flushed, write};
-use crate::state::tests::support::{TS, TS_MS, alter, create_collection, index_of};
-use crate::state::{Command, IndexCommand, LOGICAL_BITS, Reply, View};
-use crate::testing::SoloReplica;
+use crate::work::nodes::DataNodes;
 
 struct Solo {
     replica: Arc<SoloReplica>,
@@ -59,7 +60,7 @@ impl Solo {
         change(&mut segment, &mut files);
         self.replica.write(|txn| {
             let mut events = write(txn, &segment, &files);
-            events.push(crate::state::Event::SegmentsChanged { collection_id: segment.collection_id });
+            events.push(roost_core::state::Event::SegmentsChanged { collection_id: segment.collection_id });
             events
         });
     }

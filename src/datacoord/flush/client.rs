@@ -4,26 +4,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-
-use super::{in_base_36, is_flushed, seconds, standing};
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::datacoord::{DataCoord, recovery};
-use crate::error::Rejection;
-use crate::limits::COLLECTIONS_PER_FLUSH;
-use crate::pb::common::{self, SegmentState};
-use crate::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
-use crate::pb::milvus::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::error::Rejection;
+use roost_core::limits::COLLECTIONS_PER_FLUSH;
+use roost_core::pb::common::{self, SegmentState};
+use roost_core::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
+use roost_core::pb::milvus::{
     FlushAllRequest, FlushAllResponse, FlushRequest, FlushResponse, GetFlushAllStateRequest, GetFlushAllStateResponse,
     GetFlushStateRequest, GetFlushStateResponse, GetPersistentSegmentInfoRequest, GetPersistentSegmentInfoResponse,
     PersistentSegmentInfo,
 };
-use crate::pb::schema::LongArray;
-use crate::pb::store;
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::View;
-use crate::state::broadcast::message;
+use roost_core::pb::schema::LongArray;
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::View;
+use roost_core::state::broadcast::message;
+
+use super::{in_base_36, is_flushed, seconds, standing};
+use crate::{DataCoord, recovery};
 
 /// A message property: the message must come after this time, in base 36.
 const BARRIER_TIME_TICK: &str = "_btt";

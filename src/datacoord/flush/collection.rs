@@ -1,20 +1,18 @@
 //! Flushes that a proxy has written to the logs. The proxy then requests their state.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::data::{FlushRequest, FlushResponse, GetFlushStateRequest};
+use roost_core::pb::milvus::GetFlushStateResponse;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
 use super::{is_flushed, seconds, standing};
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::data::{FlushRequest, FlushResponse, GetFlushStateRequest};
-use crate::pb::milvus::GetFlushStateResponse;
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use crate::DataCoord;
 
 impl DataCoord {
-    pub(in crate::datacoord) async fn flush_collection(
-        &self,
-        asked: &CallContext<FlushRequest>,
-    ) -> Result<FlushResponse, CallError> {
+    pub(crate) async fn flush_collection(&self, asked: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
         let FlushRequest { db_id, collection_id, .. } = asked.message;
         let read = move |view: &View<'_>| {
             let row = view.collection_by_id(collection_id)?;
@@ -36,7 +34,7 @@ impl DataCoord {
         })
     }
 
-    pub(in crate::datacoord) async fn get_flush_state(
+    pub(crate) async fn get_flush_state(
         &self,
         asked: &CallContext<GetFlushStateRequest>,
     ) -> Result<GetFlushStateResponse, CallError> {

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::io;
 
 use prost::Message as _;
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::limits::LIST_PAGE;
+use roost_core::pb::common::{self, ImmutableMessage};
+use roost_core::pb::data::{FlushAllRequest, FlushAllResponse};
+use roost_core::pb::messages::{FlushAllMessageHeader, MessageType};
+use roost_core::pb::milvus::{ClusterInfo, GetFlushAllStateRequest, GetFlushAllStateResponse};
+use roost_core::pb::store;
+use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+use roost_core::state::broadcast::{ResourceKey, Submit, message};
+use roost_core::state::segment::collection_of;
 
 use super::in_base_36;
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::limits::LIST_PAGE;
-use crate::pb::common::{self, ImmutableMessage};
-use crate::pb::data::{FlushAllRequest, FlushAllResponse};
-use crate::pb::messages::{FlushAllMessageHeader, MessageType};
-use crate::pb::milvus::{ClusterInfo, GetFlushAllStateRequest, GetFlushAllStateResponse};
-use crate::pb::store;
-use crate::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
-use crate::state::broadcast::{ResourceKey, Submit, message};
-use crate::state::segment::collection_of;
+use crate::DataCoord;
 
 /// Milvus' common.clusterID.
 const CLUSTER_ID: &str = "0";
@@ -44,10 +44,7 @@ impl Written {
 }
 
 impl DataCoord {
-    pub(in crate::datacoord) async fn flush_logs(
-        &self,
-        asked: &CallContext<FlushAllRequest>,
-    ) -> Result<FlushAllResponse, CallError> {
+    pub(crate) async fn flush_logs(&self, asked: &CallContext<FlushAllRequest>) -> Result<FlushAllResponse, CallError> {
         let written = self.write_flush_all(asked).await?;
         Ok(FlushAllResponse {
             status: Some(common::Status::default()),
@@ -90,7 +87,7 @@ impl DataCoord {
     }
 
     /// Callers repeat this call until all vchannels are saved up to the flush of their logs.
-    pub(in crate::datacoord) async fn get_flush_all_state(
+    pub(crate) async fn get_flush_all_state(
         &self,
         asked: &CallContext<GetFlushAllStateRequest>,
     ) -> Result<GetFlushAllStateResponse, CallError> {

@@ -12,10 +12,10 @@ mod everything;
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::msg::MsgPosition;
-use crate::pb::store;
-use crate::state::{View, physical_ms};
+use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store;
+use roost_core::state::{View, physical_ms};
 
 /// Whether these segments, and everything else that was written to the collection before the timestamp, are in files.
 /// The vchannels are checked too, because some segments may not be known here yet.

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
-use crate::rpc::handler::CallContext;
-use crate::state::garbage::GarbageView;
-use crate::state::{Command, GarbageCommand, View};
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::garbage::GarbageView;
+use roost_core::state::{Command, GarbageCommand, View};
+
+use crate::DataCoord;
 
 /// Interval between checks whether the running step is over.
 const STEP_LOOK: Duration = Duration::from_millis(20);
@@ -18,7 +19,7 @@ const ANSWER_WAIT: Duration = Duration::from_millis(200);
 
 impl DataCoord {
     /// Whether no segment of a dropped collection or partition is left.
-    pub(in crate::datacoord) async fn gc_confirm(
+    pub(crate) async fn gc_confirm(
         &self,
         asked: &CallContext<GcConfirmRequest>,
     ) -> Result<GcConfirmResponse, CallError> {
@@ -31,10 +32,7 @@ impl DataCoord {
 
     /// Pauses or resumes garbage collection, which protects files while they are copied. A pause returns after the
     /// running step.
-    pub(in crate::datacoord) async fn gc_control(
-        &self,
-        asked: &CallContext<GcControlRequest>,
-    ) -> Result<(), CallError> {
+    pub(crate) async fn gc_control(&self, asked: &CallContext<GcControlRequest>) -> Result<(), CallError> {
         let GcControlRequest { command, params, .. } = &asked.message;
         let param = |key: &str| params.iter().find(|param| param.key == key).map(|param| param.value.as_str());
         let number = |key: &str, text: &str| {

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use object_store::path::Path;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::ObjectStorage;
+use roost_core::error::Rejection;
+use roost_core::pb::store;
+use roost_core::state::garbage::{Progress, Step};
+use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 use roost_raft::kv::Read;
 
 use super::loaded::Loaded;
-use crate::cluster::call_error::CallError;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config::ObjectStorage;
-use crate::datacoord::objects::Store;
-use crate::error::Rejection;
-use crate::pb::store;
-use crate::state::garbage::{Progress, Step};
-use crate::state::{Command, GarbageCommand, GarbageReply, Reply};
+use crate::objects::Store;
 
 /// Maximum number of files of one step.
 pub(super) const FILES_AT_ONCE: usize = 1000;

@@ -5,17 +5,17 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use roost_core::pb::common::{IndexState, SegmentState};
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::store;
+use roost_core::state::View;
+use roost_core::state::build::GIVEN;
+use roost_core::state::garbage::GarbageView;
+use roost_core::state::import::ImportView;
 use roost_raft::kv::Read;
 
 use super::names::{JSON, OLD_JSON, TEXTS};
-use crate::datacoord::builds::FOLDER as INDEXES;
-use crate::pb::common::{IndexState, SegmentState};
-use crate::pb::data::FieldBinlog;
-use crate::pb::store;
-use crate::state::View;
-use crate::state::build::GIVEN;
-use crate::state::garbage::GarbageView;
-use crate::state::import::ImportView;
+use crate::builds::FOLDER as INDEXES;
 
 /// The folders whose files are checked.
 pub(super) const FOLDERS: [&str; 10] = [

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use roost_core::cluster::replica::Replica;
+use roost_core::nodes::milvus_channel::dial;
+use roost_core::pb::common::MsgBase;
+use roost_core::pb::query::GetDataDistributionRequest;
+use roost_core::pb::query::query_node_client::QueryNodeClient;
+use roost_core::pb::store::{Worker, WorkerRole};
+use roost_core::state::View;
 use tonic::{Request, async_trait};
-
-use crate::cluster::replica::Replica;
-use crate::nodes::milvus_channel::dial;
-use crate::pb::common::MsgBase;
-use crate::pb::query::GetDataDistributionRequest;
-use crate::pb::query::query_node_client::QueryNodeClient;
-use crate::pb::store::{Worker, WorkerRole};
-use crate::state::View;
 
 /// How long a node may take to report its segments. Reports of large nodes take long.
 const REPORT_WAIT: Duration = Duration::from_secs(30);

@@ -20,17 +20,18 @@ mod unused;
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::config::ObjectStorage;
+use roost_core::error::Rejection;
+use roost_core::nodes::proxy::SessionFolder;
+use roost_core::state::garbage::{GarbageView, Progress, Schedule};
+use roost_core::state::worker::folder;
+use roost_core::state::{GarbageCommand, GarbageReply, View};
+
 use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use super::work::drive::Shared;
-use crate::cluster::call_error::CallError;
-use crate::config::ObjectStorage;
-use crate::datacoord::objects::Store;
-use crate::error::Rejection;
-use crate::nodes::proxy::SessionFolder;
-use crate::state::garbage::{GarbageView, Progress, Schedule};
-use crate::state::worker::folder;
-use crate::state::{GarbageCommand, GarbageReply, View};
+use crate::objects::Store;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -1,9 +1,10 @@
 //! The files of discarded records.
 
-use crate::datacoord::builds::FOLDER as INDEXES;
-use crate::datacoord::files::{Kind, Place, path};
-use crate::pb::common::IndexState;
-use crate::pb::store;
+use roost_core::pb::common::IndexState;
+use roost_core::pb::store;
+
+use crate::builds::FOLDER as INDEXES;
+use crate::files::{Kind, Place, path};
 
 /// The folders of text indexes, and of statistics of JSON fields in their current and their older format.
 pub(super) const TEXTS: &str = "text_log";
@@ -34,7 +35,8 @@ pub(super) fn of_segment(row: &store::DiscardedSegment) -> Files {
     for (kind, groups) in lists {
         for group in groups {
             let name = |log_id| path("", kind, place, group.field_id, log_id);
-            let named = |log: &crate::pb::data::Binlog| (name(log.log_id), u64::try_from(log.log_size).unwrap_or(0));
+            let named =
+                |log: &roost_core::pb::data::Binlog| (name(log.log_id), u64::try_from(log.log_size).unwrap_or(0));
             found.named.extend(group.binlogs.iter().map(named));
         }
     }

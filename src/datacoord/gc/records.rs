@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::pb::store;
+use roost_core::state::garbage::{Discard, Forget, GarbageView, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
+use roost_core::state::{GarbageCommand, View};
+
 use super::collector::{Collector, Halt, Target};
 use super::names::{self, Files};
 use super::unused::Unused;
-use crate::pb::store;
-use crate::state::garbage::{Discard, Forget, GarbageView, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
-use crate::state::{GarbageCommand, View};
 
 /// Query nodes finish orders within this time.
 const ORDERS_MS: u64 = 10 * 60 * 1000;

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
+use roost_core::cluster::call_error::CallError;
+use roost_core::state::garbage::GarbageView;
+use roost_core::state::{GarbageCommand, View};
 
 use super::collector::{Collector, FILES_AT_ONCE, Halt, Target};
 use super::judge::{FOLDERS, Judge};
-use crate::cluster::call_error::CallError;
-use crate::state::garbage::GarbageView;
-use crate::state::{GarbageCommand, View};
 
 /// How long a read may wait for a majority.
 const READ_WAIT: Duration = Duration::from_secs(10);

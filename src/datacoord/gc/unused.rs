@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use roost_core::pb::store;
+use roost_core::state::View;
+use roost_core::state::garbage::GarbageView;
 use roost_raft::kv::Read;
 
-use crate::datacoord::recovery::recovery;
-use crate::pb::store;
-use crate::state::View;
-use crate::state::garbage::GarbageView;
+use crate::recovery::recovery;
 
 /// Records that are read at once.
 const PAGE: usize = 1024;

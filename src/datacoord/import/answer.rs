@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use roost_core::pb::data::{ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse};
+use roost_core::pb::index::{JobState, QueryTaskResponse};
+use roost_core::pb::store;
+use roost_core::state::import::WrittenSegment;
 
 use super::order;
 use super::task::Subject;
-use crate::datacoord::files;
-use crate::pb::data::{ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse};
-use crate::pb::index::{JobState, QueryTaskResponse};
-use crate::pb::store;
-use crate::state::import::WrittenSegment;
+use crate::files;
 
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]
@@ -128,7 +128,7 @@ fn written(subject: &Subject, payload: &[u8]) -> Answer {
     }
 }
 
-fn segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegment, crate::error::Rejection> {
+fn segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegment, roost_core::error::Rejection> {
     let files = store::SegmentFiles {
         binlogs: files::without_paths(&info.binlogs)?,
         statslogs: files::without_paths(&info.statslogs)?,

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::ObjectStorage;
-use crate::datacoord::objects::Store;
-use crate::error::Rejection;
+use roost_core::config::ObjectStorage;
+use roost_core::error::Rejection;
+
+use crate::objects::Store;
 
 /// Returns the folder with the rows of each segment, followed by that with its deletes if it has any. Each of `files`
 /// has a prefix of the former, and may have one of the latter.
@@ -59,7 +60,7 @@ fn segment_of(folder: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::datacoord::import::tests::storage;
+    use crate::import::tests::storage;
 
     #[tokio::test]
     async fn each_segment_is_imported_with_its_own_deletes() {

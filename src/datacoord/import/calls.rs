@@ -1,33 +1,30 @@
 //! The calls about imports. They return committed facts only.
 
 use prost::Message as _;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::cluster::replica;
+use roost_core::error::Rejection;
+use roost_core::limits::LIST_PAGE;
+use roost_core::pb::common;
+use roost_core::pb::internal::{
+    GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
+    ListImportsRequestInternal, ListImportsResponse,
+};
+use roost_core::pb::store::{self, ImportStage};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::import::{ImportView, SubmitImport};
+use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply};
 use roost_raft::kv::Read;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{backup, options, progress};
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::cluster::replica;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::limits::LIST_PAGE;
-use crate::pb::common;
-use crate::pb::internal::{
-    GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
-    ListImportsRequestInternal, ListImportsResponse,
-};
-use crate::pb::store::{self, ImportStage};
-use crate::rpc::handler::CallContext;
-use crate::state::import::{ImportView, SubmitImport};
-use crate::state::{Command, Event, ImportCommand, ImportReply, Reply};
+use crate::DataCoord;
 
 impl DataCoord {
     /// Starts an import for a proxy. Returns once the logs contain the import, so that later deletes affect its rows.
-    pub(in crate::datacoord) async fn import(
-        &self,
-        asked: &CallContext<ImportRequestInternal>,
-    ) -> Result<ImportResponse, CallError> {
+    pub(crate) async fn import(&self, asked: &CallContext<ImportRequestInternal>) -> Result<ImportResponse, CallError> {
         let request = &asked.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
@@ -108,7 +105,7 @@ impl DataCoord {
     }
 
     /// Returns the progress of an import.
-    pub(in crate::datacoord) async fn import_progress(
+    pub(crate) async fn import_progress(
         &self,
         asked: &CallContext<GetImportProgressRequest>,
     ) -> Result<GetImportProgressResponse, CallError> {

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream;
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::store::{self, ImportStage};
+use roost_core::process::backoff::Backoff;
+use roost_core::quota::{DISK_QUOTA_USED, disk_left};
+use roost_core::state::import::ImportView;
+use roost_core::state::{ImportCommand, ImportReply, View, pairs};
 use tokio::sync::Notify;
 
 use super::task::{Task, propose};
 use super::{options, order};
-use crate::cluster::call_error::CallError;
-use crate::datacoord::work::drive::Shared;
-use crate::pb::store::{self, ImportStage};
-use crate::process::backoff::Backoff;
-use crate::quota::{DISK_QUOTA_USED, disk_left};
-use crate::state::import::ImportView;
-use crate::state::{ImportCommand, ImportReply, View, pairs};
+use crate::work::drive::Shared;
 
 /// Tasks of one job that wait for a node or run at the same time.
 const IMPORT_TASKS_AT_ONCE: usize = 64;

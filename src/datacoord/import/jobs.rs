@@ -6,16 +6,16 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::limits;
+use roost_core::state::import::ImportView;
+use roost_core::state::{Event, ImportCommand, View};
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
 use super::drive::{Job, drive};
-use crate::cluster::call_error::CallError;
-use crate::datacoord::work::drive::Shared;
-use crate::limits;
-use crate::state::import::ImportView;
-use crate::state::{Event, ImportCommand, View};
+use crate::work::drive::Shared;
 
 /// How long users can ask for an ended job (Milvus: dataCoord.import.taskRetention).
 const IMPORT_KEPT_MS: u64 = 10_800_000;
@@ -33,7 +33,7 @@ struct Running {
 }
 
 /// Executes imports while this node leads.
-pub(in crate::datacoord) async fn run(shared: &Arc<Shared>) {
+pub(crate) async fn run(shared: &Arc<Shared>) {
     let mut events = shared.replica.events();
     let (mut running, mut is_stale) = (Running::default(), true);
     let mut old = tokio::time::interval(OLD_IMPORTS_INTERVAL);

@@ -1,7 +1,7 @@
 //! The options of an import that the coordinator itself reads. Data nodes get all of them.
 
-use crate::error::Rejection;
-use crate::pb::common::KeyValuePair;
+use roost_core::error::Rejection;
+use roost_core::pb::common::KeyValuePair;
 
 /// Limits how long the job may take, as Go writes durations.
 const TIMEOUT: &str = "timeout";

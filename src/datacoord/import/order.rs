@@ -1,15 +1,15 @@
 //! The requests to a data node: to count the rows of files, and to write them.
 
 use prost::Message;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
+use roost_core::pb::internal::ImportFile;
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::store;
+use roost_core::state::pairs;
 
 use super::task::Subject;
-use crate::config::ObjectStorage;
-use crate::datacoord::work::node::{Order, TaskName};
-use crate::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
-use crate::pb::internal::ImportFile;
-use crate::pb::schema::CollectionSchema;
-use crate::pb::store;
-use crate::state::pairs;
+use crate::work::node::{Order, TaskName};
 
 const SCAN: &str = "PreImport";
 const WRITE: &str = "Import";

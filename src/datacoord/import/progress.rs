@@ -3,11 +3,10 @@
 use std::io;
 
 use chrono::DateTime;
-
-use crate::pb::common;
-use crate::pb::internal::{GetImportProgressResponse, ImportJobState, ImportTaskProgress};
-use crate::pb::store::{self, ImportStage};
-use crate::state::import::ImportView;
+use roost_core::pb::common;
+use roost_core::pb::internal::{GetImportProgressResponse, ImportJobState, ImportTaskProgress};
+use roost_core::pb::store::{self, ImportStage};
+use roost_core::state::import::ImportView;
 
 const WHOLE: i64 = 100;
 

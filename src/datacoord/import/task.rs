@@ -4,18 +4,19 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::process::backoff::Backoff;
+use roost_core::state::build::place_of;
+use roost_core::state::import::{GiveImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
+use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
+
 use super::answer::{Answer, answer};
 use super::order;
-use crate::cluster::call_error::CallError;
-use crate::datacoord::work::drive::Shared;
-use crate::datacoord::work::node::DataNode;
-use crate::datacoord::work::poll::{Poll, Stopped};
-use crate::error::Rejection;
-use crate::pb::store::{self, WorkKind};
-use crate::process::backoff::Backoff;
-use crate::state::build::place_of;
-use crate::state::import::{GiveImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
-use crate::state::{Command, ImportCommand, ImportReply, Reply};
+use crate::work::drive::Shared;
+use crate::work::node::DataNode;
+use crate::work::poll::{Poll, Stopped};
 
 /// How often the progress of a task is committed, for users.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

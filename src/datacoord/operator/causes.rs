@@ -2,18 +2,18 @@
 
 use std::io;
 
+use roost_core::client::data::Cause;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_core::pb::schema::DataType;
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::schema::is_vector;
+use roost_core::state::tables::PARTITIONS;
+use roost_core::state::{View, switch};
 use roost_raft::kv::Read;
 
 use super::garbage;
 use super::tasks::{self, DataNodes};
-use crate::client::data::Cause;
-use crate::config::ObjectStorage;
-use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
-use crate::pb::schema::DataType;
-use crate::pb::store::{self, WorkKind};
-use crate::schema::is_vector;
-use crate::state::tables::PARTITIONS;
-use crate::state::{View, switch};
 
 /// The missing states.
 const INDEXED: &str = "indexed";

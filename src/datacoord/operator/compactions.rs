@@ -2,20 +2,20 @@
 
 use std::io;
 
+use roost_core::client::data::{
+    Compaction, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse, RunCompactionRequest,
+};
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::ManualCompactionRequest;
+use roost_core::pb::store::{self, CompactionPlanState, WorkKind};
+use roost_core::state::View;
+use roost_core::state::name::shown;
+use roost_core::state::tables::COMPACTIONS;
 use roost_raft::kv::Read;
 
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodes};
-use crate::client::data::{
-    Compaction, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse, RunCompactionRequest,
-};
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::milvus::ManualCompactionRequest;
-use crate::pb::store::{self, CompactionPlanState, WorkKind};
-use crate::state::View;
-use crate::state::name::shown;
-use crate::state::tables::COMPACTIONS;
 
 const WAITING: &str = "waiting";
 const RUNNING: &str = "running";

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use roost_core::client::data::{GarbagePause, GarbageRun, ListGarbageRunsResponse};
+use roost_core::cluster::call_error::CallError;
+use roost_core::config::ObjectStorage;
+use roost_core::error::Rejection;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::data::{GcCommand, GcControlRequest};
+use roost_core::pb::store::{self, GarbageRunState};
+use roost_core::state::View;
+use roost_core::state::garbage::GarbageView;
 use roost_raft::kv::Read;
 
 use super::page;
-use crate::client::data::{GarbagePause, GarbageRun, ListGarbageRunsResponse};
-use crate::cluster::call_error::CallError;
-use crate::config::ObjectStorage;
-use crate::error::Rejection;
-use crate::pb::common::KeyValuePair;
-use crate::pb::data::{GcCommand, GcControlRequest};
-use crate::pb::store::{self, GarbageRunState};
-use crate::state::View;
-use crate::state::garbage::GarbageView;
 
 const MS_PER_MINUTE: u64 = 60_000;
 

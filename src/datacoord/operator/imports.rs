@@ -1,15 +1,15 @@
 //! Lists and describes bulk imports.
 
+use roost_core::client::data::{DescribeImportJobResponse, Filter, ImportFile, ImportJob, ListImportJobsResponse};
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::internal::{GetImportProgressResponse, ImportTaskProgress};
+use roost_core::pb::store::{self, ImportStage};
+use roost_core::state::View;
+use roost_core::state::import::ImportView;
 use roost_raft::kv::Read;
 
 use super::page::{self, Cursor};
-use crate::client::data::{DescribeImportJobResponse, Filter, ImportFile, ImportJob, ListImportJobsResponse};
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::pb::internal::{GetImportProgressResponse, ImportTaskProgress};
-use crate::pb::store::{self, ImportStage};
-use crate::state::View;
-use crate::state::import::ImportView;
 
 const STATES: [&str; 6] = ["announced", "scanning", "writing", "building", "completed", "failed"];
 

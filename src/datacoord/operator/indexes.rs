@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use roost_core::client::data::{
+    DescribeIndexRequest, DescribeIndexResponse, Filter, Index, IndexCause, ListIndexesResponse,
+};
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_core::pb::store;
+use roost_core::state::View;
+use roost_core::state::name::shown;
+use roost_core::state::tables::{COLLECTION_LINES, INDEXES, SEGMENTS};
 use roost_raft::kv::Read;
 
 use super::causes::Explainer;
 use super::page::{self, Cursor};
 use super::segments;
-use crate::client::data::{
-    DescribeIndexRequest, DescribeIndexResponse, Filter, Index, IndexCause, ListIndexesResponse,
-};
-use crate::cluster::call_error::CallError;
-use crate::datacoord::progress::Progress;
-use crate::error::Rejection;
-use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
-use crate::pb::store;
-use crate::state::View;
-use crate::state::name::shown;
-use crate::state::tables::{COLLECTION_LINES, INDEXES, SEGMENTS};
+use crate::progress::Progress;
 
 const STATES: [&str; 3] = ["building", "finished", "failed"];
 /// Maximum number of segments that are checked to explain one index.

@@ -14,20 +14,20 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
+use roost_core::client::data::data_server::Data;
+use roost_core::client::data::*;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::data::GcControlRequest;
+use roost_core::pb::internal::GetImportProgressRequest;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 use roost_raft::kv::Read;
 use tonic::{Request, Response, Status};
 
 use super::DataCoord;
-use crate::client::data::data_server::Data;
-use crate::client::data::*;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::{CallError, grpc};
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::data::GcControlRequest;
-use crate::pb::internal::GetImportProgressRequest;
-use crate::rpc::handler::CallContext;
-use crate::state::{Command, GarbageCommand, GarbageReply, Reply};
 
 type Answer<T> = Result<Response<T>, Status>;
 

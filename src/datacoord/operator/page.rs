@@ -3,12 +3,12 @@
 
 use std::io;
 
-use crate::client::data::Filter;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::error::Rejection;
-use crate::state::View;
-use crate::state::name::shown;
+use roost_core::client::data::Filter;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::error::Rejection;
+use roost_core::state::View;
+use roost_core::state::name::shown;
 
 /// Number of rows in a page if the caller sets no limit, and the maximum.
 const LISTED: u32 = 100;

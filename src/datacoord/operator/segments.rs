@@ -2,21 +2,21 @@
 
 use std::io;
 
+use roost_core::client::data::{Cause, DescribeSegmentResponse, Filter, ListSegmentsResponse, Segment, SegmentIndex};
+use roost_core::cluster::call_error::CallError;
+use roost_core::config::ObjectStorage;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{IndexState, SegmentState};
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::store;
+use roost_core::state::View;
+use roost_core::state::garbage::GarbageView;
+use roost_core::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS};
 use roost_raft::kv::Read;
 
 use super::causes::{DELETED, Explainer};
 use super::page::{self, Cursor};
 use super::tasks;
-use crate::client::data::{Cause, DescribeSegmentResponse, Filter, ListSegmentsResponse, Segment, SegmentIndex};
-use crate::cluster::call_error::CallError;
-use crate::config::ObjectStorage;
-use crate::error::Rejection;
-use crate::pb::common::{IndexState, SegmentState};
-use crate::pb::data::FieldBinlog;
-use crate::pb::store;
-use crate::state::View;
-use crate::state::garbage::GarbageView;
-use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS};
 
 /// The states of segments, by the names that operators use.
 const STATES: [(&str, SegmentState); 6] = [

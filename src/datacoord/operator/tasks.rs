@@ -2,12 +2,11 @@
 
 use std::io;
 
+use roost_core::client::data::Task;
+use roost_core::pb::store::{self, WorkKind, WorkerRole};
+use roost_core::state::View;
+use roost_core::state::tables::{SEGMENT_WORKS, WORKS};
 use roost_raft::kv::Read;
-
-use crate::client::data::Task;
-use crate::pb::store::{self, WorkKind, WorkerRole};
-use crate::state::View;
-use crate::state::tables::{SEGMENT_WORKS, WORKS};
 
 /// Maximum number of tasks that are shown for one segment.
 const SHOWN: usize = 1000;

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_raft::kv::Txn;
-
-use super::{compactions, garbage, indexes, page, segments};
-use crate::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequest, RunCompactionRequest};
-use crate::cluster::call_error::CallError;
-use crate::config::ObjectStorage;
-use crate::pb::common::SegmentState;
-use crate::pb::store::{self, WorkKind, WorkerRole};
-use crate::state::build::tests::{flushed, write};
-use crate::state::build::{FinishWork, GiveWork, Made, OrderCompaction, SortedSegment};
-use crate::state::tests::support::{TS, World, create_collection};
-use crate::state::worker::RegisterWorker;
-use crate::state::{
+use roost_core::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequest, RunCompactionRequest};
+use roost_core::cluster::call_error::CallError;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::common::SegmentState;
+use roost_core::pb::store::{self, WorkKind, WorkerRole};
+use roost_core::state::build::{FinishWork, GiveWork, Made, OrderCompaction, SortedSegment};
+use roost_core::state::testing::segments::{flushed, write};
+use roost_core::state::testing::{TS, World, create_collection};
+use roost_core::state::worker::RegisterWorker;
+use roost_core::state::{
     BuildCommand, BuildReply, Command, CreateIndex, GarbageCommand, GarbageReply, IndexCommand, IndexReply, Reply,
     WorkerCommand, WorkerReply,
 };
+use roost_raft::kv::Txn;
+
+use super::{compactions, garbage, indexes, page, segments};
 
 struct Site {
     world: World,

@@ -1,23 +1,24 @@
 //! The calls that return recovery information.
 
-use super::{Recovery, channel_recovery, later_deletes, recovery};
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::data::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::data::{
     GetChannelRecoveryInfoRequest, GetChannelRecoveryInfoResponse, GetRecoveryInfoRequest, GetRecoveryInfoRequestV2,
     GetRecoveryInfoResponse, GetRecoveryInfoResponseV2, SegmentBinlogs,
 };
-use crate::rpc::handler::CallContext;
-use crate::state::View;
-use crate::state::segment::{collection_of, is_dropped};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+use roost_core::state::segment::{collection_of, is_dropped};
+
+use super::{Recovery, channel_recovery, later_deletes, recovery};
+use crate::DataCoord;
 
 impl DataCoord {
     /// Returns what a streaming node needs to open a vchannel's log. A node skips a vchannel that is reported as
     /// dropped until it opens the log again. That error is therefore returned only for collections that are really
     /// dropped.
-    pub(in crate::datacoord) async fn get_channel_recovery_info(
+    pub(crate) async fn get_channel_recovery_info(
         &self,
         asked: &CallContext<GetChannelRecoveryInfoRequest>,
     ) -> Result<GetChannelRecoveryInfoResponse, CallError> {
@@ -36,7 +37,7 @@ impl DataCoord {
         self.metastore.list(&asked.call, read).await
     }
 
-    pub(in crate::datacoord) async fn get_recovery_info_v2(
+    pub(crate) async fn get_recovery_info_v2(
         &self,
         asked: &CallContext<GetRecoveryInfoRequestV2>,
     ) -> Result<GetRecoveryInfoResponseV2, CallError> {
@@ -49,7 +50,7 @@ impl DataCoord {
     }
 
     /// Serves nodes older than 2.3, which expect all files in one answer.
-    pub(in crate::datacoord) async fn get_recovery_info(
+    pub(crate) async fn get_recovery_info(
         &self,
         asked: &CallContext<GetRecoveryInfoRequest>,
     ) -> Result<GetRecoveryInfoResponse, CallError> {

@@ -13,12 +13,12 @@ mod view;
 use std::io;
 
 pub use later::later_deletes;
-use view::Lists;
+use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::{data, store};
+use roost_core::state::View;
 
-use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::msg::MsgPosition;
-use crate::pb::{data, store};
-use crate::state::View;
+use view::Lists;
 
 /// Dropped segments are listed for this long, and as long as readers of the log may still meet their rows (Milvus:
 /// dataCoord.gc.dropTolerance).
@@ -103,7 +103,7 @@ fn channel_recovery(
     }
     info.dropped_segment_ids = still_listed(&dropped, now_ms, seek_ts);
     Ok(Some(data::GetChannelRecoveryInfoResponse {
-        status: Some(crate::pb::common::Status::default()),
+        status: Some(roost_core::pb::common::Status::default()),
         info: Some(info),
         segments_not_created_by_streaming: foreign,
         ..data::GetChannelRecoveryInfoResponse::default()

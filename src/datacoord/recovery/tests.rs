@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
+use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::build::{FinishWork, GiveWork, OrderCompaction};
+use roost_core::state::testing::segments::write;
+use roost_core::state::testing::*;
+use roost_core::state::{BuildCommand, BuildReply, Command, IndexCommand, Reply};
 use roost_raft::kv::Txn;
 
 use super::{later_deletes, recovery};
-use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::data::{Binlog, FieldBinlog};
-use crate::pb::msg::MsgPosition;
-use crate::pb::store::{self, WorkKind};
-use crate::state::build::tests::write;
-use crate::state::build::{FinishWork, GiveWork, OrderCompaction};
-use crate::state::tests::support::*;
-use crate::state::{BuildCommand, BuildReply, Command, IndexCommand, Reply};
 
 /// A key, and when it was written or deleted.
 type Row = (i64, u64);

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use litemap::LiteMap;
-
-use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::store;
+use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::store;
 
 /// The segments of one vchannel, by how query nodes read them.
 #[derive(Debug, Default)]

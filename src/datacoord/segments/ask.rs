@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use super::infos;
-use crate::cluster::call_error::CallError;
-use crate::datacoord::recovery::later_deletes;
-use crate::datacoord::{DataCoord, recovery};
-use crate::error::Rejection;
-use crate::pb::common::{self, SegmentState};
-use crate::pb::data::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, SegmentState};
+use roost_core::pb::data::{
     self, GetFlushedSegmentsRequest, GetFlushedSegmentsResponse, GetSegmentInfoRequest, GetSegmentInfoResponse,
     GetSegmentStatesRequest, GetSegmentStatesResponse, GetSegmentsByStatesRequest, GetSegmentsByStatesResponse,
     SegmentStateInfo,
 };
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
+use super::infos;
+use crate::recovery::later_deletes;
+use crate::{DataCoord, recovery};
 
 fn ok() -> Option<common::Status> {
     Some(common::Status::default())
@@ -23,7 +24,7 @@ fn ok() -> Option<common::Status> {
 impl DataCoord {
     /// Returns all requested segments or an error. A streaming node that recovers must not mistake a part for all of
     /// them.
-    pub(in crate::datacoord) async fn get_segment_info(
+    pub(crate) async fn get_segment_info(
         &self,
         asked: &CallContext<GetSegmentInfoRequest>,
     ) -> Result<GetSegmentInfoResponse, CallError> {
@@ -53,7 +54,7 @@ impl DataCoord {
         self.metastore.list(&asked.call, read).await
     }
 
-    pub(in crate::datacoord) async fn get_segment_states(
+    pub(crate) async fn get_segment_states(
         &self,
         asked: &CallContext<GetSegmentStatesRequest>,
     ) -> Result<GetSegmentStatesResponse, CallError> {
@@ -76,7 +77,7 @@ impl DataCoord {
         self.metastore.list(&asked.call, read).await
     }
 
-    pub(in crate::datacoord) async fn get_flushed_segments(
+    pub(crate) async fn get_flushed_segments(
         &self,
         asked: &CallContext<GetFlushedSegmentsRequest>,
     ) -> Result<GetFlushedSegmentsResponse, CallError> {
@@ -96,7 +97,7 @@ impl DataCoord {
     }
 
     /// Returns the segments that clients see: the results of sorts and compactions, not their inputs.
-    pub(in crate::datacoord) async fn get_segments_by_states(
+    pub(crate) async fn get_segments_by_states(
         &self,
         asked: &CallContext<GetSegmentsByStatesRequest>,
     ) -> Result<GetSegmentsByStatesResponse, CallError> {

@@ -1,17 +1,18 @@
 //! Checkpoints of vchannels, and the end of dropped ones. Nodes truncate the log up to a checkpoint.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::segment::{Position, SaveCheckpoints};
+use roost_core::state::{SegmentCommand, SegmentReply};
+
 use super::done;
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
-use crate::rpc::handler::CallContext;
-use crate::state::segment::{Position, SaveCheckpoints};
-use crate::state::{SegmentCommand, SegmentReply};
+use crate::DataCoord;
 
 impl DataCoord {
-    pub(in crate::datacoord) async fn update_channel_checkpoint(
+    pub(crate) async fn update_channel_checkpoint(
         &self,
         asked: &CallContext<UpdateChannelCheckpointRequest>,
     ) -> Result<(), CallError> {
@@ -34,7 +35,7 @@ impl DataCoord {
     }
 
     /// Ends a vchannel. Repeated calls and unknown vchannels are successes.
-    pub(in crate::datacoord) async fn drop_virtual_channel(
+    pub(crate) async fn drop_virtual_channel(
         &self,
         asked: &CallContext<DropVirtualChannelRequest>,
     ) -> Result<DropVirtualChannelResponse, CallError> {

@@ -1,17 +1,18 @@
 //! Calls of tools and of nodes older than 2.6.
 
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::pb::data::{AssignSegmentIdResponse, WatchChannelsRequest, WatchChannelsResponse};
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::data::{AssignSegmentIdResponse, WatchChannelsRequest, WatchChannelsResponse};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+
+use crate::DataCoord;
 
 impl DataCoord {
     /// Accepts the vchannels of a collection. They exist from its creation on; their start positions follow from the
     /// logs.
-    pub(in crate::datacoord) async fn watch_channels(
+    pub(crate) async fn watch_channels(
         &self,
         asked: &CallContext<WatchChannelsRequest>,
     ) -> Result<WatchChannelsResponse, CallError> {
@@ -24,7 +25,7 @@ impl DataCoord {
         Ok(WatchChannelsResponse { status: Some(common::Status::default()) })
     }
 
-    pub(in crate::datacoord) async fn assign_segment_id(&self) -> Result<AssignSegmentIdResponse, CallError> {
+    pub(crate) async fn assign_segment_id(&self) -> Result<AssignSegmentIdResponse, CallError> {
         let detail = "AssignSegmentID: streaming nodes begin segments themselves, and tell by AllocSegment".to_owned();
         Err(Rejection::Unimplemented { detail }.into())
     }

@@ -1,23 +1,24 @@
 //! Lets callers set the state of segments. Nodes of 2.6 never do, but tools may.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::common::{self, SegmentState};
+use roost_core::pb::data::{MarkSegmentsDroppedRequest, SetSegmentStateRequest, SetSegmentStateResponse};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::SegmentCommand;
+use roost_core::state::segment::{SEGMENTS_MARKED_AT_ONCE, SetState};
+
 use super::done;
-use crate::cluster::call_error::CallError;
-use crate::datacoord::DataCoord;
-use crate::pb::common::{self, SegmentState};
-use crate::pb::data::{MarkSegmentsDroppedRequest, SetSegmentStateRequest, SetSegmentStateResponse};
-use crate::rpc::handler::CallContext;
-use crate::state::SegmentCommand;
-use crate::state::segment::{SEGMENTS_MARKED_AT_ONCE, SetState};
+use crate::DataCoord;
 
 impl DataCoord {
-    pub(in crate::datacoord) async fn mark_segments_dropped(
+    pub(crate) async fn mark_segments_dropped(
         &self,
         asked: &CallContext<MarkSegmentsDroppedRequest>,
     ) -> Result<(), CallError> {
         self.set_state(asked, asked.message.segment_ids.clone(), SegmentState::Dropped.into()).await
     }
 
-    pub(in crate::datacoord) async fn set_segment_state(
+    pub(crate) async fn set_segment_state(
         &self,
         asked: &CallContext<SetSegmentStateRequest>,
     ) -> Result<SetSegmentStateResponse, CallError> {

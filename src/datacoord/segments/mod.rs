@@ -18,10 +18,10 @@ use std::io;
 
 pub use sweep::Sweeper;
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::replica;
-use crate::pb::{data, store};
-use crate::state::{SegmentReply, View};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica;
+use roost_core::pb::{data, store};
+use roost_core::state::{SegmentReply, View};
 
 /// Maximum number of attempts for a command that loses against concurrent changes. Each lost attempt means that another
 /// command has succeeded.

@@ -1,21 +1,22 @@
 //! Streaming nodes create segments and save their files. A node drops the rows as soon as the call succeeds, so success
 //! is returned only for files that the log contains.
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::data::{AllocSegmentRequest, AllocSegmentResponse, FieldBinlog, SaveBinlogPathsRequest};
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::segment::{AllocSegment, FilesChange, Position, SaveSegment};
+use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply, View};
+
 use super::{ATTEMPTS, done, info, overtaken};
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::datacoord::{DataCoord, files};
-use crate::error::Rejection;
-use crate::pb::data::{AllocSegmentRequest, AllocSegmentResponse, FieldBinlog, SaveBinlogPathsRequest};
-use crate::pb::{common, store};
-use crate::rpc::handler::CallContext;
-use crate::state::segment::{AllocSegment, FilesChange, Position, SaveSegment};
-use crate::state::{Command, Reply, SegmentCommand, SegmentReply, View};
+use crate::{DataCoord, files};
 
 impl DataCoord {
     /// Creates a segment with the id that the node has chosen. The node repeats the call whenever it reads the log
     /// again.
-    pub(in crate::datacoord) async fn alloc_segment(
+    pub(crate) async fn alloc_segment(
         &self,
         asked: &CallContext<AllocSegmentRequest>,
     ) -> Result<AllocSegmentResponse, CallError> {
@@ -38,10 +39,7 @@ impl DataCoord {
     }
 
     /// Saves the files of a segment. The request lists all files; only new ones are written to the log.
-    pub(in crate::datacoord) async fn save_binlog_paths(
-        &self,
-        asked: &CallContext<SaveBinlogPathsRequest>,
-    ) -> Result<(), CallError> {
+    pub(crate) async fn save_binlog_paths(&self, asked: &CallContext<SaveBinlogPathsRequest>) -> Result<(), CallError> {
         let request = &asked.message;
         let listed = store::SegmentFiles {
             binlogs: files::without_paths(&request.field2_binlog_paths)?,
@@ -83,7 +81,7 @@ impl DataCoord {
 
 fn save(request: &SaveBinlogPathsRequest, files: FilesChange) -> SaveSegment {
     let own = request.check_points.iter().find(|point| point.segment_id == request.segment_id);
-    let begin = |start: &crate::pb::data::SegmentStartPosition| {
+    let begin = |start: &roost_core::pb::data::SegmentStartPosition| {
         start.start_position.as_ref().map(|position| (start.segment_id, Position::of(position)))
     };
     SaveSegment {

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::LeaderTerm;
-use crate::cluster::leader::cleanup::Cleanup;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::state::{Command, SegmentCommand, View};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::state::{Command, SegmentCommand, View};
 
 /// Partitions and vchannels that are read at once.
 const PAGE: usize = 64;

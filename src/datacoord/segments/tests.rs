@@ -4,31 +4,31 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tonic::Request;
-
-use crate::admin::operations::Operations;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
-use crate::cluster::metastore::Metastore;
-use crate::cluster::peers::Peers;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config::ObjectStorage;
-use crate::datacoord::{DataCoord, WorkTask};
-use crate::limits::Limits;
-use crate::nodes::streaming::Nodes;
-use crate::pb::common::{MsgBase, SegmentLevel, SegmentState, WalName};
-use crate::pb::data::data_coord_server::DataCoord as DataCoordServer;
-use crate::pb::data::{self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition};
-use crate::pb::msg::MsgPosition;
-use crate::pb::store::{self, WorkerRole};
-use crate::state::tests::support::{create_collection, drop_collection};
-use crate::state::worker::RegisterWorker;
-use crate::state::{
+use roost_core::admin::operations::Operations;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::peers::Peers;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::ObjectStorage;
+use roost_core::limits::Limits;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::common::{MsgBase, SegmentLevel, SegmentState, WalName};
+use roost_core::pb::data::data_coord_server::DataCoord as DataCoordServer;
+use roost_core::pb::data::{self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::testing::{create_collection, drop_collection};
+use roost_core::state::worker::RegisterWorker;
+use roost_core::state::{
     AssignOrder, Command, CreateCollection, PChannelCommand, Reply, View, WorkerCommand, WorkerReply, pchannel_name,
 };
-use crate::streamingcoord::broadcast::{BroadcastProgress, BroadcastService, LogWriter};
-use crate::testing::{SoloReplica, call};
+use roost_core::testing::{SoloReplica, call};
+use roost_streamingcoord::broadcast::{BroadcastProgress, BroadcastService, LogWriter};
+use tonic::Request;
+
+use crate::{DataCoord, WorkTask};
 
 const SEGMENT: i64 = 471_220_446_053_994_946;
 const DELETES: i64 = 471_220_446_053_994_974;
@@ -53,7 +53,7 @@ impl Cluster {
         replica.lead(1);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
         let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
-        tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
+        tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
         let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Limits::default());
         let (board, cluster) = (Arc::<BroadcastProgress>::default(), "by-dev".to_owned());
         let service = BroadcastService { metastore: metastore.clone(), replica: replica.clone(), board, cluster };

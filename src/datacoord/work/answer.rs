@@ -2,16 +2,16 @@
 //! answer means a retry, never success.
 
 use prost::Message;
-
-use super::sort::task_id;
-use crate::pb::common::IndexState;
-use crate::pb::data::{
+use roost_core::pb::common::IndexState;
+use roost_core::pb::data::{
     Binlog, CompactionPlanResult, CompactionSegment, CompactionStateResponse, CompactionTaskState, FieldBinlog,
 };
-use crate::pb::index::query_jobs_v2_response::Result as Jobs;
-use crate::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryTaskResponse, StatsResult};
-use crate::pb::store::{self, WorkKind};
-use crate::state::build::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
+use roost_core::pb::index::query_jobs_v2_response::Result as Jobs;
+use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryTaskResponse, StatsResult};
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::build::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
+
+use super::sort::task_id;
 
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]

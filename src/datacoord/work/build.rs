@@ -1,14 +1,15 @@
 //! The request to build an index of one segment.
 
+use roost_core::config::ObjectStorage;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::index::{CreateJobRequest, OptionalFieldInfo};
+use roost_core::pb::schema::DataType;
+use roost_core::pb::store;
+use roost_core::state::pairs;
+
 use super::subject::Subject;
-use crate::config::ObjectStorage;
-use crate::datacoord::builds::FOLDER;
-use crate::pb::common::KeyValuePair;
-use crate::pb::data::FieldBinlog;
-use crate::pb::index::{CreateJobRequest, OptionalFieldInfo};
-use crate::pb::schema::DataType;
-use crate::pb::store;
-use crate::state::pairs;
+use crate::builds::FOLDER;
 
 /// Set if every query node can read indexes without an additional encoding.
 const NON_ENCODING: &str = "index.nonEncoding";
@@ -84,7 +85,7 @@ fn ids<'l>(groups: impl Iterator<Item = &'l FieldBinlog>) -> Vec<i64> {
 fn partition_key(
     subject: &Subject,
     index: &store::Index,
-    field: &crate::pb::schema::FieldSchema,
+    field: &roost_core::pb::schema::FieldSchema,
 ) -> Vec<OptionalFieldInfo> {
     use DataType::{BFloat16Vector, BinaryVector, Float16Vector, FloatVector, Int8Vector};
     let graph = index.param("index_type").is_some_and(|index_type| index_type.starts_with("HNSW"));

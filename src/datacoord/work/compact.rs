@@ -1,10 +1,11 @@
 //! The requests to merge segments, and to write deletes into the files of other segments.
 
+use roost_core::config::ObjectStorage;
+use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange};
+use roost_core::pb::store::{self, WorkKind};
+
 use super::sort;
 use super::subject::{Content, Subject};
-use crate::config::ObjectStorage;
-use crate::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange};
-use crate::pb::store::{self, WorkKind};
 
 /// The folder that Milvus names if no task has analyzed the rows.
 const NO_ANALYSIS: &str = "analyze_stats/0/0";

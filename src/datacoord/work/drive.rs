@@ -5,21 +5,22 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::{ObjectStorage, Quota};
+use roost_core::error::Rejection;
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::process::backoff::Backoff;
+use roost_core::state::build::{FinishWork, GiveWork, place_of};
+use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
+
 use super::answer::{Answer, answer};
 use super::node::{DataNode, TaskName};
 use super::nodes::DataNodes;
 use super::poll::{Poll, Stopped};
 use super::sort::task_id;
 use super::subject::Subject;
-use crate::cluster::call_error::CallError;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config::{ObjectStorage, Quota};
-use crate::error::Rejection;
-use crate::pb::store::{self, WorkKind};
-use crate::process::backoff::Backoff;
-use crate::state::build::{FinishWork, GiveWork, place_of};
-use crate::state::{BuildCommand, BuildReply, Command, Reply, View};
 
 /// Pause before a failed task is given to a node again; doubles from the first to the second.
 const WORK_RETRY_MIN: Duration = Duration::from_millis(200);
@@ -29,15 +30,15 @@ const WORK_RETRY_MAX: Duration = Duration::from_secs(60);
 const COMPACTION_TRIES: u32 = 3;
 
 /// Resources that all tasks of one leader term share.
-pub(in crate::datacoord) struct Shared {
-    pub(in crate::datacoord) replica: Arc<dyn Replica>,
-    pub(in crate::datacoord) proposer: Arc<Proposer>,
-    pub(in crate::datacoord) nodes: Arc<DataNodes>,
+pub(crate) struct Shared {
+    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) nodes: Arc<DataNodes>,
     /// The cluster's name in Milvus.
-    pub(in crate::datacoord) cluster: String,
-    pub(in crate::datacoord) storage: Arc<ObjectStorage>,
-    pub(in crate::datacoord) quota: Arc<Quota>,
-    pub(in crate::datacoord) term: u64,
+    pub(crate) cluster: String,
+    pub(crate) storage: Arc<ObjectStorage>,
+    pub(crate) quota: Arc<Quota>,
+    pub(crate) term: u64,
 }
 
 /// Returns when the task has ended, or must wait for another one. `given` means that a previous leader has given the

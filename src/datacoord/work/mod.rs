@@ -13,10 +13,10 @@
 mod answer;
 mod build;
 mod compact;
-pub(in crate::datacoord) mod drive;
-pub(in crate::datacoord) mod node;
-pub(in crate::datacoord) mod nodes;
-pub(in crate::datacoord) mod poll;
+pub(crate) mod drive;
+pub(crate) mod node;
+pub(crate) mod nodes;
+pub(crate) mod poll;
 mod room;
 mod sort;
 mod starts;
@@ -30,17 +30,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::{Events, Replica};
+use roost_core::config::{Compaction, ObjectStorage, Quota};
+use roost_core::limits;
+use roost_core::state::build::{GIVEN, SORTS};
+use roost_core::state::{Event, View};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinError, JoinSet};
 
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{Events, Replica};
-use crate::config::{Compaction, ObjectStorage, Quota};
-use crate::datacoord::{compaction, gc, import};
-use crate::limits;
-use crate::state::build::{GIVEN, SORTS};
-use crate::state::{Event, View};
+use crate::{compaction, gc, import};
 use drive::{Shared, drive};
 use nodes::DataNodes;
 

@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use roost_core::limits;
+use roost_core::nodes::milvus_channel::Introduced;
+use roost_core::pb::common;
+use roost_core::pb::data::QuerySlotRequest;
+use roost_core::pb::data::data_node_client::DataNodeClient;
+use roost_core::pb::index::index_node_client::IndexNodeClient;
+use roost_core::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
 use tonic::{Request, Response, Status};
-
-use crate::limits;
-use crate::nodes::milvus_channel::Introduced;
-use crate::pb::common;
-use crate::pb::data::QuerySlotRequest;
-use crate::pb::data::data_node_client::DataNodeClient;
-use crate::pb::index::index_node_client::IndexNodeClient;
-use crate::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
 
 /// Error codes of a node that already has the task.
 const HAS_PLAN: i32 = 2315;
@@ -20,7 +19,7 @@ const HAS_TASK: i32 = 703;
 
 /// Why a call to a data node failed.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::datacoord) enum Error {
+pub(crate) enum Error {
     /// No answer arrived, so the node may have executed the call.
     #[error("data node {0} did not answer: {1}")]
     Unreachable(i64, String),
@@ -30,27 +29,27 @@ pub(in crate::datacoord) enum Error {
 
 /// A registered data node. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::datacoord) struct DataNode {
-    pub(in crate::datacoord) id: i64,
+pub(crate) struct DataNode {
+    pub(crate) id: i64,
     /// The key space's revision at which the node registered.
-    pub(in crate::datacoord) revision: i64,
+    pub(crate) revision: i64,
     /// The cluster's name in Milvus.
-    pub(in crate::datacoord) cluster: String,
-    pub(in crate::datacoord) channel: Introduced,
+    pub(crate) cluster: String,
+    pub(crate) channel: Introduced,
 }
 
 /// The name of a task on its node.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::datacoord) struct TaskName {
-    pub(in crate::datacoord) id: i64,
+pub(crate) struct TaskName {
+    pub(crate) id: i64,
     /// Milvus' task type: `Compaction`, `Index`, `Stats`, `PreImport` or `Import`.
-    pub(in crate::datacoord) kind: &'static str,
+    pub(crate) kind: &'static str,
 }
 
 /// A request to a node: the payload, and additional properties.
-pub(in crate::datacoord) struct Order {
-    pub(in crate::datacoord) payload: Vec<u8>,
-    pub(in crate::datacoord) properties: Vec<(&'static str, String)>,
+pub(crate) struct Order {
+    pub(crate) payload: Vec<u8>,
+    pub(crate) properties: Vec<(&'static str, String)>,
 }
 
 impl DataNode {
@@ -59,7 +58,7 @@ impl DataNode {
     }
 
     /// Returns the free slots of the node, in Milvus' unit.
-    pub(in crate::datacoord) async fn room(&self) -> Result<i64, Error> {
+    pub(crate) async fn room(&self) -> Result<i64, Error> {
         let mut client = DataNodeClient::new(self.channel.clone());
         let answer = self.answered(client.query_slot(timed(QuerySlotRequest {}))).await?;
         self.accepted(answer.status.as_ref())?;
@@ -67,7 +66,7 @@ impl DataNode {
     }
 
     /// Starts the task on the node. It is a success if the task is already running there.
-    pub(in crate::datacoord) async fn create(&self, order: &Order, task: &TaskName) -> Result<(), Error> {
+    pub(crate) async fn create(&self, order: &Order, task: &TaskName) -> Result<(), Error> {
         let mut properties = self.names(task);
         properties.extend(order.properties.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
         let request = CreateTaskRequest { payload: order.payload.clone(), properties };
@@ -83,13 +82,13 @@ impl DataNode {
         }
     }
 
-    pub(in crate::datacoord) async fn query(&self, task: &TaskName) -> Result<QueryTaskResponse, Error> {
+    pub(crate) async fn query(&self, task: &TaskName) -> Result<QueryTaskResponse, Error> {
         let request = QueryTaskRequest { properties: self.names(task) };
         self.answered(self.tasks().query_task(timed(request))).await
     }
 
     /// Deletes the task on the node. Failures are harmless.
-    pub(in crate::datacoord) async fn drop_task(&self, task: &TaskName) {
+    pub(crate) async fn drop_task(&self, task: &TaskName) {
         let request = DropTaskRequest { properties: self.names(task) };
         let dropped = self.answered(self.tasks().drop_task(timed(request))).await;
         if let Err(error) = dropped.and_then(|status| self.accepted(Some(&status))) {

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::nodes::milvus_channel::dial;
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::View;
 use tokio::sync::{Notify, oneshot};
 
 use super::node::{DataNode, Error};
-use crate::cluster::replica::Replica;
-use crate::limits;
-use crate::nodes::milvus_channel::dial;
-use crate::pb::store::{self, WorkerRole};
-use crate::state::View;
 use std::time::Duration;
 
 /// How long a node may take to report its free slots, because the other nodes wait for it.
@@ -23,7 +23,7 @@ const DATA_NODE_ROOM_WAIT: Duration = Duration::from_secs(1);
 const SLOTS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Assigns tasks to data nodes.
-pub(in crate::datacoord) struct DataNodes {
+pub(crate) struct DataNodes {
     replica: Arc<dyn Replica>,
     /// The cluster's name in Milvus.
     cluster: String,
@@ -52,13 +52,13 @@ impl Drop for Leaving<'_> {
 }
 
 impl DataNodes {
-    pub(in crate::datacoord) fn new(replica: Arc<dyn Replica>, cluster: String) -> Arc<Self> {
+    pub(crate) fn new(replica: Arc<dyn Replica>, cluster: String) -> Arc<Self> {
         let (known, waiting) = (Mutex::default(), Mutex::default());
         Arc::new(DataNodes { replica, cluster, known, waiting, asked: Notify::new() })
     }
 
     /// Waits for a node with free slots.
-    pub(in crate::datacoord) async fn take(&self, turn: Turn, room: i64) -> DataNode {
+    pub(crate) async fn take(&self, turn: Turn, room: i64) -> DataNode {
         loop {
             let (given, taken) = oneshot::channel();
             self.waiting.lock().insert(turn, Waiting { room, given });
@@ -71,13 +71,13 @@ impl DataNodes {
     }
 
     /// Returns the node with this id, if it is still the same process.
-    pub(in crate::datacoord) fn find(&self, id: i64, revision: i64) -> io::Result<Option<DataNode>> {
+    pub(crate) fn find(&self, id: i64, revision: i64) -> io::Result<Option<DataNode>> {
         let worker = View::new(self.replica.view()?.as_ref()).worker_as(id, WorkerRole::DataNode)?;
         Ok(worker.filter(|worker| worker.created_revision == revision).and_then(|worker| self.connected(&worker)))
     }
 
     /// Assigns nodes to waiting tasks while this node leads.
-    pub(in crate::datacoord) async fn hand_out(&self) {
+    pub(crate) async fn hand_out(&self) {
         loop {
             self.asked.notified().await;
             // Tasks that start to wait at the same time are assigned together.

@@ -3,10 +3,11 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::index::QueryTaskResponse;
+
 use super::node::{DataNode, Error, TaskName};
 use super::nodes::DataNodes;
-use crate::cluster::call_error::CallError;
-use crate::pb::index::QueryTaskResponse;
 
 /// Pause between two polls of a task; grows from the first to the second with the length of the task.
 const LOOK_MIN: Duration = Duration::from_millis(50);
@@ -16,7 +17,7 @@ const SILENT_MAX: Duration = Duration::from_secs(30);
 
 /// Why an attempt did not finish a task.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::datacoord) enum Stopped {
+pub(crate) enum Stopped {
     #[error(transparent)]
     Node(#[from] Error),
     /// The node still has the task.
@@ -34,7 +35,7 @@ impl From<io::Error> for Stopped {
     }
 }
 
-pub(in crate::datacoord) struct Poll<'n> {
+pub(crate) struct Poll<'n> {
     nodes: &'n DataNodes,
     node: &'n DataNode,
     name: TaskName,
@@ -44,12 +45,12 @@ pub(in crate::datacoord) struct Poll<'n> {
 }
 
 impl<'n> Poll<'n> {
-    pub(in crate::datacoord) fn new(nodes: &'n DataNodes, node: &'n DataNode, name: TaskName) -> Self {
+    pub(crate) fn new(nodes: &'n DataNodes, node: &'n DataNode, name: TaskName) -> Self {
         Poll { nodes, node, name, pause: None, last_answer: Instant::now() }
     }
 
     /// Returns the next answer of the node.
-    pub(in crate::datacoord) async fn next(&mut self) -> Result<QueryTaskResponse, Stopped> {
+    pub(crate) async fn next(&mut self) -> Result<QueryTaskResponse, Stopped> {
         loop {
             if let Some(pause) = self.pause {
                 if self.nodes.find(self.node.id, self.node.revision)?.is_none() {

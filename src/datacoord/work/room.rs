@@ -1,7 +1,7 @@
 //! The slots that a task needs on a data node. They follow Milvus' settings `dataCoord.slot.*` and the size of the
 //! input.
 
-use crate::pb::store::WorkKind;
+use roost_core::pb::store::WorkKind;
 
 const MIB: u64 = 1 << 20;
 /// Milvus' dataCoord.slot.indexTaskSlotUsage and scalarIndexTaskSlotUsage.

@@ -1,12 +1,12 @@
 //! The request to sort a segment: a compaction plan with one input.
 
+use roost_core::config::ObjectStorage;
+use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
+use roost_core::pb::index::StorageConfig;
+use roost_core::pb::store;
 use serde::Serialize;
 
 use super::subject::Subject;
-use crate::config::ObjectStorage;
-use crate::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
-use crate::pb::index::StorageConfig;
-use crate::pb::store;
 
 const TTL: &str = "collection.ttl.seconds";
 const NS_PER_S: i64 = 1_000_000_000;

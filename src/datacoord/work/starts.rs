@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::limits;
+use roost_core::state::{BuildCommand, BuildReply, View};
+
 use super::changed;
 use super::drive::Shared;
-use crate::cluster::call_error::CallError;
-use crate::limits;
-use crate::state::{BuildCommand, BuildReply, View};
 
 /// New indexes whose existing segments are processed in turn.
 const INDEX_STARTS_AT_ONCE: usize = 16;

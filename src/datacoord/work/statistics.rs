@@ -1,9 +1,10 @@
 //! The request to build a text index or JSON statistics of a segment.
 
+use roost_core::config::ObjectStorage;
+use roost_core::pb::index::{CreateStatsRequest, StatsSubJob};
+use roost_core::pb::store::{self, WorkKind};
+
 use super::subject::Subject;
-use crate::config::ObjectStorage;
-use crate::pb::index::{CreateStatsRequest, StatsSubJob};
-use crate::pb::store::{self, WorkKind};
 
 /// The format of JSON statistics that query nodes of Milvus 2.6 read.
 const JSON_FORMAT: i64 = 3;

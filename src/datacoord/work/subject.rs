@@ -4,17 +4,17 @@
 use std::io;
 
 use prost::Message;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::{View, pairs};
 use roost_raft::kv::Read;
 
 use super::node::Order;
 use super::room::{for_deletes, room};
 use super::versions::Versions;
 use super::{build, compact, sort, statistics};
-use crate::config::ObjectStorage;
-use crate::pb::data::FieldBinlog;
-use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::pb::store::{self, WorkKind};
-use crate::state::{View, pairs};
 
 /// The number of ids that Milvus reserves for each input log (dataCoord.compaction.preAllocateIDExpansionFactor).
 const IDS_PER_LOG: u64 = 10_000;
@@ -146,7 +146,7 @@ impl Subject {
             }
             WorkKind::Index | WorkKind::Unspecified => 0,
         };
-        u32::try_from(wanted).unwrap_or(u32::MAX).min(crate::state::limits::MAX_LOG_IDS)
+        u32::try_from(wanted).unwrap_or(u32::MAX).min(roost_core::state::limits::MAX_LOG_IDS)
     }
 
     /// Returns the request for a node.

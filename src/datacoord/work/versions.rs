@@ -2,11 +2,10 @@
 
 use std::io;
 
+use roost_core::pb::store::WorkerRole;
+use roost_core::state::{View, keyspace};
 use roost_raft::kv::Read;
 use serde::Deserialize;
-
-use crate::pb::store::WorkerRole;
-use crate::state::{View, keyspace};
 
 /// The versions that all query nodes support.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,9 +5,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{self, WireType};
-
-use crate::pb::etcd::kv;
-use crate::state::keyspace::KeysChanged;
+use roost_core::pb::etcd::kv;
+use roost_core::state::keyspace::KeysChanged;
 
 /// The number of the field `events` in a WatchResponse.
 const EVENTS_FIELD: u32 = 11;
@@ -100,8 +99,9 @@ pub fn encode_header(header: &impl Message, buffer: &mut BytesMut) {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::etcd::api;
+
     use super::*;
-    use crate::pb::etcd::api;
 
     #[test]
     fn encoded_events_are_what_the_message_would_be() {

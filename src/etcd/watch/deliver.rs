@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding;
+use roost_core::pb::etcd::api;
+use roost_core::pb::etcd::kv::event::EventType;
+use roost_core::rpc::encoded::Encoded;
 use roost_raft::mutation;
 
 use super::change::encode_header;
 use super::queue::{Item, Matches};
 use crate::etcd::Headers;
-use crate::pb::etcd::api;
-use crate::pb::etcd::kv::event::EventType;
-use crate::rpc::encoded::Encoded;
 
 /// Size up to which several revisions are combined in one response.
 const WATCH_RESPONSE_BYTES: usize = 256 << 10;

@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use roost_core::cluster::replica::Replica;
+use roost_core::state::keyspace::{self, KeysChanged, KeyspaceError, QueryError};
 use tokio::sync::Semaphore;
 
 use super::selector::Selector;
-use crate::cluster::replica::Replica;
-use crate::state::keyspace::{self, KeysChanged, KeyspaceError, QueryError};
 
 /// A piece of history.
 pub struct Chunk {

@@ -11,6 +11,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roost_core::cluster::replica::{AppliedEvents, Events, Replica};
+use roost_core::limits;
+use roost_core::pb::etcd::kv;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::state::Event;
+use roost_core::state::keyspace::{self, KeysChanged, Revisions};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -21,12 +27,6 @@ use super::index::{Index, Target};
 use super::queue::{Item, Matches, WatchQueue};
 use super::selector::Selector;
 use super::subscription::{Lost, Subscription};
-use crate::cluster::replica::{AppliedEvents, Events, Replica};
-use crate::limits;
-use crate::pb::etcd::kv;
-use crate::process::shutdown::Shutdown;
-use crate::state::Event;
-use crate::state::keyspace::{self, KeysChanged, Revisions};
 
 /// Maximum number of changes queued for one stream. Beyond it, or beyond the bytes below, the stream reads history
 /// instead. A client that reads a thousand changes at a time still gets them from memory.

@@ -18,9 +18,8 @@ mod subscription;
 mod tests;
 
 use futures::Stream;
+use roost_core::pb::etcd::api::WatchRequest;
 use tonic::Status;
-
-use crate::pb::etcd::api::WatchRequest;
 
 pub use hub::Hub;
 pub use service::WatchService;

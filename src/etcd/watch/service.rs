@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
+use roost_core::pb::etcd::api::WatchRequest;
+use roost_core::rpc::encoded::EncodedCodec;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 use tonic::codegen::StdError;
@@ -20,8 +22,6 @@ use super::deliver::Frame;
 use super::hub::Hub;
 use super::stream::WatchStream;
 use crate::etcd::{Headers, error};
-use crate::pb::etcd::api::WatchRequest;
-use crate::rpc::encoded::EncodedCodec;
 
 /// Maximum size of a client's message on a Watch stream: a key and a range end of etcd's largest request.
 const WATCH_REQUEST_BYTES_MAX: usize = 2 << 20;

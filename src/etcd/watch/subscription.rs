@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use roost_core::pb::etcd::kv;
+
 use super::history::HistoryError;
 use super::hub::{Hub, Registration};
 use super::queue::{Item, Matches, Taken};
 use super::selector::Selector;
-use crate::pb::etcd::kv;
 
 /// Why there will be no more changes.
 #[derive(Debug, thiserror::Error)]

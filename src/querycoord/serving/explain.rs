@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::pb::serving::{Placement, PlanLoadResponse, Score};
+
 use super::layout::{self, Reason};
 use super::order::{Order, Purpose};
 use super::plan::Plan;
 use super::target::Target;
 use super::team::Team;
-use crate::pb::serving::{Placement, PlanLoadResponse, Score};
 
 /// Returns the channels, segments and scores of a plan.
 pub fn explain(target: &Target, teams: &[Team], owners: &BTreeMap<String, i64>, plan: &Plan) -> PlanLoadResponse {

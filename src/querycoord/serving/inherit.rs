@@ -1,11 +1,12 @@
 //! Query nodes read `mmap` and `warmup` only from fields and indexes. Those without a value of their own inherit one
 //! from their struct field or their collection.
 
-use crate::pb::common::KeyValuePair;
-use crate::pb::query::FieldIndexInfo;
-use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::querycoord::fields::is_vector;
-use crate::schema::is_users_own;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::query::FieldIndexInfo;
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::schema::is_users_own;
+
+use crate::fields::is_vector;
 
 const MMAP: &str = "mmap.enabled";
 const WARMUP: &str = "warmup";
@@ -46,8 +47,9 @@ pub fn to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::state::testing::schema;
+
     use super::*;
-    use crate::state::tests::support::schema;
 
     #[test]
     fn a_value_of_the_collection_counts_only_where_none_is_set() {

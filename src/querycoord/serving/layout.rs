@@ -6,9 +6,10 @@
 
 use std::cmp::Reverse;
 
+use roost_core::config::SegmentPolicy;
+
 use super::order::Purpose;
 use super::plan::NodeView;
-use crate::config::SegmentPolicy;
 
 /// How much the rows of all collections count beside those of this one (Milvus: queryCoord.globalRowCountFactor).
 const OF_ALL: f64 = 0.1;

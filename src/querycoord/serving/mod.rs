@@ -36,17 +36,17 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::clock::{Clock, SystemClock};
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::{self, Replica};
+use roost_core::config::SegmentPolicy;
+use roost_core::nodes::proxy;
+use roost_core::state::View;
 use tokio::sync::{mpsc, oneshot};
 use tonic::async_trait;
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::clock::{Clock, SystemClock};
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{self, Replica};
-use crate::config::SegmentPolicy;
-use crate::nodes::proxy;
-use crate::state::View;
 use control_loop::{LeaderState, Question};
 
 pub use board::ServingStatus;

@@ -6,6 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
+use roost_core::error::code::INTERNAL;
+use roost_core::limits;
+use roost_core::nodes::milvus_channel::{Introduced, dial};
+use roost_core::pb::common::{self, MsgBase};
+use roost_core::pb::query::GetDataDistributionRequest;
+use roost_core::pb::query::query_node_client::QueryNodeClient;
+use roost_core::pb::store::{Worker, WorkerRole};
+use roost_core::quota::load;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tonic::client::Grpc;
@@ -13,14 +21,6 @@ use tonic::{Request, Response, Status};
 
 use super::report::{self, Report, Summary, Undecoded};
 use super::request::Call;
-use crate::error::code::INTERNAL;
-use crate::limits;
-use crate::nodes::milvus_channel::{Introduced, dial};
-use crate::pb::common::{self, MsgBase};
-use crate::pb::query::GetDataDistributionRequest;
-use crate::pb::query::query_node_client::QueryNodeClient;
-use crate::pb::store::{Worker, WorkerRole};
-use crate::quota::load;
 
 /// How long a node may take to report its data (Milvus: queryCoord.distRequestTimeout).
 pub const HELD_WAIT: Duration = Duration::from_secs(5);

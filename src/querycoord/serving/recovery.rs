@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use roost_core::pb::serving::Recovery;
+
 use super::report::Summary;
-use crate::pb::serving::Recovery;
 
 /// Maximum number of recoveries that are kept, and of failures that each shows.
 const KEPT: usize = 100;

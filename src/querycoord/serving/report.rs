@@ -7,6 +7,9 @@ use std::num::Wrapping;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
+use roost_core::pb::common;
+use roost_core::pb::data::SegmentLevel;
+use roost_core::pb::query::{ChannelVersionInfo, GetDataDistributionRequest, LeaderViewStatus, SegmentDist};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
@@ -14,9 +17,6 @@ use tonic_prost::ProstCodec;
 use super::held::{Held, Sealed, Shard};
 use super::node::{Trouble, checked};
 use super::seek::seeker;
-use crate::pb::common;
-use crate::pb::data::SegmentLevel;
-use crate::pb::query::{ChannelVersionInfo, GetDataDistributionRequest, LeaderViewStatus, SegmentDist};
 
 /// What the leader remembers of a node's last complete report.
 #[derive(Debug, Default)]
@@ -210,8 +210,9 @@ impl Decoder for Undecoded {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::query::{FieldIndexInfo, GetDataDistributionResponse, LeaderView, SegmentVersionInfo};
+
     use super::*;
-    use crate::pb::query::{FieldIndexInfo, GetDataDistributionResponse, LeaderView, SegmentVersionInfo};
 
     #[test]
     fn only_changed_collections_are_returned() {

@@ -4,19 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use super::order::{Order, Purpose};
-use super::target::{Channel, Target};
-use super::{inherit, sources};
-use crate::cluster::call_error::CallError;
-use crate::pb::common::{KeyValuePair, LoadPriority, MsgBase, MsgType};
-use crate::pb::msg::MsgPosition;
-use crate::pb::query::{
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgBase, MsgType};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::query::{
     DataScope, FieldIndexInfo, LoadMetaInfo, LoadScope, LoadSegmentsRequest, LoadType, ReleaseSegmentsRequest,
     SegmentLoadInfo, SyncAction, SyncDistributionRequest, SyncType, UnsubDmChannelRequest, WatchDmChannelsRequest,
 };
-use crate::pb::schema::CollectionSchema;
-use crate::pb::{data, index, store};
-use crate::state::{View, pairs};
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::{data, index, store};
+use roost_core::state::{View, pairs};
+
+use super::order::{Order, Purpose};
+use super::target::{Channel, Target};
+use super::{inherit, sources};
 
 /// One call to a query node.
 #[derive(Clone, Debug)]

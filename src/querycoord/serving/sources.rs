@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::datacoord::files::{Kind, Place, with_paths};
-use crate::datacoord::recovery::{Recovery, later_deletes, recovery as whole};
-use crate::datacoord::{builds, definition, segments as records};
-use crate::pb::data::SegmentInfo;
-use crate::pb::index;
-use crate::state::View;
+use roost_core::pb::data::SegmentInfo;
+use roost_core::pb::index;
+use roost_core::state::View;
+use roost_datacoord::files::{Kind, Place, with_paths};
+use roost_datacoord::recovery::{Recovery, later_deletes, recovery as whole};
+use roost_datacoord::{builds, definition, segments as records};
 
 /// Returns all segments of a collection that must be loaded, and the start positions of its logs.
 pub fn recovery(view: &View<'_>, collection_id: i64) -> io::Result<Recovery> {

@@ -6,12 +6,12 @@ use std::io;
 use std::time::Instant;
 
 use litemap::LiteMap;
+use roost_core::pb::common::IndexState;
+use roost_core::pb::data::VchannelInfo;
+use roost_core::pb::store;
+use roost_datacoord::recovery::Recovery;
 
 use super::held::Builds;
-use crate::datacoord::recovery::Recovery;
-use crate::pb::common::IndexState;
-use crate::pb::data::VchannelInfo;
-use crate::pb::store;
 
 /// The target of a collection at one moment.
 #[derive(Clone, Debug)]

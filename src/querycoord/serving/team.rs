@@ -2,11 +2,11 @@
 //! replicas in its own resource group.
 
 use litemap::LiteMap;
+use roost_core::pb::store;
+use roost_core::state::ServedReplica;
 
 use super::plan::NodeView;
 use super::seek::seeker;
-use crate::pb::store;
-use crate::state::ServedReplica;
 
 /// The nodes of a replica, including leaving ones. Each list is in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-
-use crate::error::Rejection;
-use crate::limits::REPLY_BYTES_MAX;
-use crate::pb::milvus::ShowCollectionsResponse;
-use crate::rpc::fields::FRAME_HEADER;
+use roost_core::error::Rejection;
+use roost_core::limits::REPLY_BYTES_MAX;
+use roost_core::pb::milvus::ShowCollectionsResponse;
+use roost_core::rpc::fields::FRAME_HEADER;
 
 /// The memory of an entry besides the bytes of the listing.
 const OVERHEAD_BYTES: u64 = 256;
@@ -143,7 +142,7 @@ mod tests {
         let reply = listing(&["a", "b"]).reply().unwrap();
         assert_eq!(reply.collection_names, ["a", "b"]);
         let frame = listing(&["a", "b"]).frame();
-        assert_eq!(crate::rpc::fields::message(&frame), Some(&reply.encode_to_vec()[..]));
+        assert_eq!(roost_core::rpc::fields::message(&frame), Some(&reply.encode_to_vec()[..]));
     }
 
     #[test]

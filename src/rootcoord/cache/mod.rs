@@ -13,15 +13,15 @@ use std::time::Duration;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use prost::Message;
+use roost_core::cluster::replica::{Events, Replica};
+use roost_core::pb::milvus::DescribeCollectionResponse;
+use roost_core::pb::store;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::state::{Event, View};
+use roost_core::{config, schema};
 use tokio::sync::broadcast::error::TryRecvError;
 
 use super::describe;
-use crate::cluster::replica::{Events, Replica};
-use crate::pb::milvus::DescribeCollectionResponse;
-use crate::pb::store;
-use crate::process::shutdown::Shutdown;
-use crate::state::{Event, View};
-use crate::{config, schema};
 
 mod counts;
 mod listings;

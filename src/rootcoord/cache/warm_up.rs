@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use roost_core::pb::store;
+use roost_core::state::View;
 
 use super::{Described, MetadataCache};
-use crate::pb::store;
-use crate::state::View;
 
 /// Collections that are read from one view.
 const PAGE: usize = 64;

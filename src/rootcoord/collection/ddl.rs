@@ -2,24 +2,24 @@
 //! the one that counts.
 
 use prost::Message;
-
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::named_collection;
-use crate::cluster::metastore::reply;
-use crate::error::Rejection;
-use crate::pb::milvus::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, RenameCollectionRequest,
 };
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::pb::store;
-use crate::rootcoord::catalog::Catalog;
-use crate::rpc::handler::CallContext;
-use crate::schema::{self, Alteration, Altered};
-use crate::state::{
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema::{self, Alteration, Altered};
+use roost_core::state::{
     self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, Conditional, ConditionalChange,
     CreateCollection, DropCollection, EnableDynamicField, RenameCollection, Reply, View, pairs,
 };
+
+use crate::catalog::Catalog;
 
 impl Catalog {
     /// Must run on the leader. Creating an identical collection again is a success.
@@ -28,7 +28,7 @@ impl Catalog {
     }
 
     /// Creates the collection only if it is at this revision; 0 means that it must not exist.
-    pub(in crate::rootcoord) async fn create_collection_at(
+    pub(crate) async fn create_collection_at(
         &self,
         asked: &CallContext<CreateCollectionRequest>,
         revision: Option<u64>,
@@ -82,7 +82,7 @@ impl Catalog {
     }
 
     /// Drops the collection only if it is at this revision.
-    pub(in crate::rootcoord) async fn drop_collection_at(
+    pub(crate) async fn drop_collection_at(
         &self,
         asked: &CallContext<DropCollectionRequest>,
         revision: Option<u64>,
@@ -104,7 +104,7 @@ impl Catalog {
     }
 
     /// Alters the collection only if it is at this revision.
-    pub(in crate::rootcoord) async fn alter_collection_at(
+    pub(crate) async fn alter_collection_at(
         &self,
         asked: &CallContext<AlterCollectionRequest>,
         revision: Option<u64>,

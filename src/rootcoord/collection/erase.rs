@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::LeaderTerm;
-use crate::cluster::leader::cleanup::Cleanup;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::state::{CollectionChange, Command, EraseCollection, Reply, View};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::state::{CollectionChange, Command, EraseCollection, Reply, View};
 
 /// Interval between checks for dropped collections. Callers do not depend on it, as the name is free at once.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -82,13 +82,13 @@ impl DroppedCollectionGc {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+    use roost_core::state::limits::ERASED_ROWS;
+    use roost_core::state::{CreateCollection, DropCollection, Limits};
+    use roost_core::testing::SoloReplica;
 
     use super::*;
-    use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-    use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-    use crate::state::limits::ERASED_ROWS;
-    use crate::state::{CreateCollection, DropCollection, Limits};
-    use crate::testing::SoloReplica;
 
     const SOON: Duration = Duration::from_millis(1);
 
@@ -143,7 +143,7 @@ mod tests {
         let (replica, proposer, _) = dropped().await;
         assert_eq!(left(&replica), 2);
         let task = DroppedCollectionGc::looking_every(replica.clone(), proposer, SOON);
-        let tasks = tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![task]));
+        let tasks = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![task]));
         erased(&replica).await;
         let now = std::time::Instant::now();
         let before = replica.read_barrier(now).await.unwrap();
@@ -162,7 +162,7 @@ mod tests {
         // Commands of the previous leader are rejected.
         assert!(first.clean(LeaderTerm { term: 1 }).await.is_err());
         assert_eq!(left(&replica), 2);
-        let tasks = tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![first]));
+        let tasks = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![first]));
         erased(&replica).await;
         tasks.abort();
     }

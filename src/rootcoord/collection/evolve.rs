@@ -2,19 +2,21 @@
 //! schema. It rejects a change that was validated against another collection of the same name.
 
 use prost::Message;
-
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::pb::common::KeyValuePair;
-use crate::pb::milvus::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterCollectionFieldRequest,
     AlterCollectionFunctionRequest, DropCollectionFunctionRequest,
 };
-use crate::pb::schema::FunctionSchema;
-use crate::rootcoord::catalog::Catalog;
-use crate::rpc::handler::CallContext;
-use crate::schema;
-use crate::state::{AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits};
+use roost_core::pb::schema::FunctionSchema;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{
+    AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits,
+};
+
+use crate::catalog::Catalog;
 
 impl Catalog {
     /// Must run on the leader. Adds a nullable field.
@@ -132,20 +134,20 @@ mod tests {
     use std::sync::Arc;
     use std::time::{Duration, Instant};
 
+    use roost_core::cluster::call::RequestId;
+    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
+    use roost_core::cluster::metastore::Metastore;
+    use roost_core::cluster::peers::Peers;
+    use roost_core::cluster::proposer::Proposer;
+    use roost_core::limits::Limits;
+    use roost_core::pb::milvus::CreateCollectionRequest;
+    use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
+    use roost_core::testing::SoloReplica;
     use tonic::Request;
 
     use super::*;
-    use crate::cluster::call::RequestId;
-    use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-    use crate::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
-    use crate::cluster::metastore::Metastore;
-    use crate::cluster::peers::Peers;
-    use crate::cluster::proposer::Proposer;
-    use crate::limits::Limits;
-    use crate::pb::milvus::CreateCollectionRequest;
-    use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
-    use crate::rootcoord::cache::MetadataCache;
-    use crate::testing::SoloReplica;
+    use crate::cache::MetadataCache;
 
     /// Creates the catalog of a leader. Must be called within a tokio runtime.
     fn catalog() -> Arc<Catalog> {
@@ -157,8 +159,8 @@ mod tests {
         let proposer = Proposer::new(replica.clone(), clock);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
         let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
-        tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
-        let cache = MetadataCache::new(replica.clone(), &crate::config::Cache::default());
+        tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
+        let cache = MetadataCache::new(replica.clone(), &roost_core::config::Cache::default());
         Catalog::new(Metastore::new(replica, proposer, oracle, Limits::default()), cache)
     }
 

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::access::keep_lines;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::{existing, named_collection};
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::{ShowCollectionsRequest, ShowCollectionsResponse, ShowType};
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+use roost_core::{limits, schema};
+use roost_querycoord::collection_percent;
+
 use super::read::was_there;
-use crate::access::keep_lines;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::{existing, named_collection};
-use crate::error::Rejection;
-use crate::pb::milvus::{ShowCollectionsRequest, ShowCollectionsResponse, ShowType};
-use crate::pb::{common, store};
-use crate::querycoord::collection_percent;
-use crate::rootcoord::cache::Listing;
-use crate::rootcoord::catalog::Catalog;
-use crate::rootcoord::describe;
-use crate::rpc::handler::CallContext;
-use crate::state::View;
-use crate::{limits, schema};
+use crate::cache::Listing;
+use crate::catalog::Catalog;
+use crate::describe;
 
 impl Catalog {
     /// Returns all collections of a database, or the loaded ones. If the request names collections, only those are

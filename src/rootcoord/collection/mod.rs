@@ -9,8 +9,8 @@ mod truncate;
 
 use std::io;
 
-use crate::pb::store;
-use crate::state::View;
+use roost_core::pb::store;
+use roost_core::state::View;
 
 pub use erase::DroppedCollectionGc;
 

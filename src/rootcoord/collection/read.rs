@@ -3,23 +3,24 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::{all_databases, existing, named_collection};
-use crate::datacoord::statistics::row_count;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::milvus::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::{all_databases, existing, named_collection};
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::milvus::{
     DescribeCollectionRequest, DescribeCollectionResponse, GetCollectionStatisticsRequest,
     GetCollectionStatisticsResponse, HasCollectionRequest,
 };
-use crate::pb::rootcoord::{DbCollections, ShowCollectionIDsRequest, ShowCollectionIDsResponse};
-use crate::pb::{common, store};
-use crate::rootcoord::Which;
-use crate::rootcoord::cache::Described;
-use crate::rootcoord::catalog::Catalog;
-use crate::rpc::handler::CallContext;
-use crate::state::View;
+use roost_core::pb::rootcoord::{DbCollections, ShowCollectionIDsRequest, ShowCollectionIDsResponse};
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+use roost_datacoord::statistics::row_count;
+
+use crate::Which;
+use crate::cache::Described;
+use crate::catalog::Catalog;
 
 impl Catalog {
     /// Returns false if the database does not exist, as in Milvus.

@@ -3,16 +3,17 @@
 use std::io;
 use std::time::Instant;
 
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::messages::MessageType;
-use crate::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
-use crate::pb::{common, store};
-use crate::rootcoord::catalog::Catalog;
-use crate::rpc::handler::CallContext;
-use crate::state::{CollectionChange, TruncateCollection, View};
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::messages::MessageType;
+use roost_core::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
+use roost_core::pb::{common, store};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::{CollectionChange, TruncateCollection, View};
+
+use crate::catalog::Catalog;
 
 impl Catalog {
     /// Must run on the leader. Deletes all rows that were written so far.

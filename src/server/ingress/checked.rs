@@ -6,16 +6,16 @@ use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
 use prost::Message;
+use roost_core::access::guard::{Caller, Guard};
+use roost_core::access::{Asking, Rule, audit};
+use roost_core::cluster::call::Call;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::quota::{Counted, Gate};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::methods::{Method, Route};
-use crate::access::guard::{Caller, Guard};
-use crate::access::{Asking, Rule, audit};
-use crate::cluster::call::Call;
-use crate::error::Rejection;
-use crate::pb::common;
-use crate::quota::{Counted, Gate};
 
 /// Maximum size of a reply that is read for the audit log. The reply to a write is little more than a status. A longer
 /// reply is passed on unread.
@@ -41,7 +41,7 @@ impl QuotaCheck<'_> {
     pub async fn admitted(&self, call: &Call, parts: &http::request::Parts, body: &Bytes) -> Result<(), Rejection> {
         self.gate.catch_up(call).await?;
         // A body that is not exactly one message is rejected when it is decoded.
-        let message = crate::rpc::fields::message(body).unwrap_or_default();
+        let message = roost_core::rpc::fields::message(body).unwrap_or_default();
         self.gate.admit(self.counted, message, &parts.headers)
     }
 }
@@ -77,7 +77,7 @@ impl AuthorizedCall<'_> {
             audit::denied(self.call, self.parts.uri.path(), asking, &status);
             status.into_http()
         };
-        let Some(message) = crate::rpc::fields::message(self.body) else {
+        let Some(message) = roost_core::rpc::fields::message(self.body) else {
             return Err(refused(None, Status::unimplemented("a call has one request, which is not compressed")));
         };
         let asking = match Asking::new(checks.rule, message, &self.parts.headers) {
@@ -92,7 +92,7 @@ impl AuthorizedCall<'_> {
         if self.method.route != Route::Log || !checks.rule.is_about_something() || !audit::is_on() {
             return response;
         }
-        let asking = crate::rpc::fields::message(self.body)
+        let asking = roost_core::rpc::fields::message(self.body)
             .map(|message| Asking::new(checks.rule, message, &self.parts.headers));
         match asking {
             Some(Ok(asking)) => {

@@ -9,6 +9,19 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::Limited;
 use parking_lot::RwLock;
+use roost_core::access::{Guard, Rules};
+use roost_core::admin::readiness::Health;
+use roost_core::cluster::call::{self, Call, OpenRequest, RequestId, Requests};
+use roost_core::cluster::peers::{CLUSTER, LEADER_KEY, Peers, SECRET};
+use roost_core::cluster::replica::Replica;
+use roost_core::cluster::retry;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::process::metrics::Metrics;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::quota::Gate;
+use roost_core::rpc::body;
+use roost_core::rpc::local;
 use roost_raft::types::Leadership;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -19,19 +32,7 @@ use super::checked::{self, Checks, QuotaCheck};
 use super::methods::{Method, Methods, Route};
 use super::until_shutdown::UntilShutdown;
 use super::{etcd, proxied, unary};
-use crate::access::{Guard, Rules};
-use crate::admin::readiness::Health;
-use crate::cluster::call::{self, Call, OpenRequest, RequestId, Requests};
-use crate::cluster::peers::{CLUSTER, LEADER_KEY, Peers, SECRET};
-use crate::cluster::replica::Replica;
-use crate::cluster::retry;
 use crate::dataplane::{DataPlane, RELAYED};
-use crate::error::Rejection;
-use crate::limits;
-use crate::process::metrics::Metrics;
-use crate::process::shutdown::Shutdown;
-use crate::quota::Gate;
-use crate::rpc::body;
 
 /// Maximum number of unary calls in progress on one node, including waiting ones. Further calls fail at once with code
 /// 8. Clients then wait and retry, which is better than a queue that outlives their deadlines.
@@ -350,17 +351,6 @@ impl Ingress {
 pub(super) enum Leader {
     Here,
     At(String),
-}
-
-/// Runs the call on this node.
-pub(super) async fn local<S>(inner: S, request: Request<Body>) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
-    match inner.oneshot(request).await {
-        Ok(response) => response,
-        Err(impossible) => match impossible {},
-    }
 }
 
 /// Rejects a stream. Callers reopen their streams, and pymilvus opens none.

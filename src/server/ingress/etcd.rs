@@ -6,17 +6,18 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response};
+use roost_core::cluster::call;
+use roost_core::rpc::body::{HeldRoom, held};
+use roost_core::rpc::local;
 use tonic::Code;
 use tonic::body::Body;
 use tower::Service;
 
-use super::dispatch::{Ingress, grpc_code, local};
+use super::dispatch::{Ingress, grpc_code};
 use super::metered::{Metered, Share};
 use super::methods::{EtcdCall, Method};
 use super::until_shutdown::UntilShutdown;
-use crate::cluster::call;
 use crate::etcd::error::{NO_LEADER, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
-use crate::rpc::body::{HeldRoom, held};
 
 /// Time for a call that waits for other clients and has no deadline. etcd waits forever. A year is as good, and can be
 /// added to an instant without overflow.

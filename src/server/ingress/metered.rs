@@ -8,11 +8,10 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
+use roost_core::rpc::fields::FRAME_HEADER;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
-
-use crate::rpc::fields::FRAME_HEADER;
 
 /// The part of a budget that one request holds, until its last clone is dropped.
 pub(super) struct Share {

@@ -8,14 +8,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
 use prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto};
+use roost_core::error::Rejection;
+use roost_core::pb;
+use roost_core::rpc::fields::FRAME_HEADER;
 use tonic::body::Body;
 
 use super::routes::{
     DATA_COORD, ETCD, ETCD_TRANSFERS, ETCD_WAITS, LISTINGS, MILVUS, ON_THE_LEADER, PROXIED, REPEATABLE, ROUTES,
 };
-use crate::error::Rejection;
-use crate::pb;
-use crate::rpc::fields::FRAME_HEADER;
 
 /// Which node executes a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,10 +154,10 @@ fn status_at(reply: &str, messages: &HashMap<String, &DescriptorProto>) -> Optio
 impl Method {
     /// Returns the encoded `common.Status` in the body of a reply.
     pub fn status_in<'b>(&self, body: &'b [u8]) -> Option<&'b [u8]> {
-        let reply = crate::rpc::fields::message(body)?;
+        let reply = roost_core::rpc::fields::message(body)?;
         match self.status? {
             StatusAt::Whole => Some(reply),
-            StatusAt::Field(number) => crate::rpc::fields::field(reply, number),
+            StatusAt::Field(number) => roost_core::rpc::fields::field(reply, number),
         }
     }
 
@@ -204,6 +204,14 @@ pub fn grpc_reply(frame: Bytes) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_method_that_is_counted_is_served() {
+        let methods = Methods::known().unwrap();
+        for (path, _) in roost_core::quota::counted() {
+            assert!(methods.get(&path).is_some_and(|method| method.for_clients), "{path}");
+        }
+    }
 
     #[test]
     fn every_route_names_a_method_and_every_milvus_reply_has_a_status() {
@@ -254,7 +262,7 @@ mod tests {
     /// A method that has no rule, or that streams its requests, would not be checked.
     #[test]
     fn every_method_of_milvus_clients_can_be_checked() {
-        let (methods, rules) = (Methods::known().unwrap(), crate::access::Rules::known().unwrap());
+        let (methods, rules) = (Methods::known().unwrap(), roost_core::access::Rules::known().unwrap());
         let of_clients = methods.iter().filter(|(_, method)| method.for_clients && method.etcd.is_none());
         let mut count = 0;
         for (path, method) in of_clients {

@@ -10,10 +10,8 @@
 //! ```
 
 mod checked;
-mod cluster_secret;
 mod dispatch;
 mod etcd;
-mod forwarded_call;
 mod json;
 mod layer;
 mod metered;
@@ -25,9 +23,7 @@ mod tests;
 mod unary;
 mod until_shutdown;
 
-pub use cluster_secret::ClusterSecretLayer;
 pub use dispatch::{ForClients, Ingress, Side};
-pub use forwarded_call::ForwardedCallLayer;
 pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;
 pub use methods::{EtcdCall, Method, Methods, Route, grpc_reply};

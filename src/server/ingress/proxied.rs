@@ -2,6 +2,9 @@
 //! proxy without being decoded.
 
 use http::{Method as Verb, Request, Response, StatusCode, Version, header};
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::rpc::body::{BodyError, BufferedBody, begin, keep_up_to};
 use tonic::body::Body;
 
 use super::checked::{self, AuthorizedCall, Checks};
@@ -9,9 +12,6 @@ use super::dispatch::Stamped;
 use super::methods::Method;
 use super::unary::refuse_unread;
 use crate::dataplane::{DataPlane, NO_PROXY, Passing, Protocol};
-use crate::error::Rejection;
-use crate::limits;
-use crate::rpc::body::{BodyError, BufferedBody, begin, keep_up_to};
 
 /// Maximum size of a request about rows that is read whole, because its user's privileges depend on it. This is four
 /// times the default limit of Milvus' proxies (proxy.grpc.serverMaxRecvSize).

@@ -1,8 +1,9 @@
 //! Methods that differ from the others of their service: where they run, how large their replies are, and whether
 //! proxies serve them.
 
+use roost_core::quota::COLLECTION_WRITES;
+
 use super::methods::Route;
-use crate::quota::COLLECTION_WRITES;
 
 pub(super) const MILVUS: &str = "milvus.proto.milvus.MilvusService";
 const ROOT_COORD: &str = "milvus.proto.rootcoord.RootCoord";

@@ -13,21 +13,21 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
+use roost_core::cluster::call::Requests;
+use roost_core::cluster::call_error::{CallError, answer};
+use roost_core::cluster::peers::Peers;
+use roost_core::cluster::{replica, retry};
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::common;
+use roost_core::pb::milvus::ShowCollectionsResponse;
+use roost_core::process::metrics::Metrics;
+use roost_core::rpc::body::{BodyError, counted, keep};
+use roost_core::testing::SoloReplica;
 use tonic::body::Body;
 use tower::{Layer, Service, ServiceExt};
 
 use super::*;
-use crate::cluster::call::Requests;
-use crate::cluster::call_error::{CallError, answer};
-use crate::cluster::peers::Peers;
-use crate::cluster::{replica, retry};
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::common;
-use crate::pb::milvus::ShowCollectionsResponse;
-use crate::process::metrics::Metrics;
-use crate::rpc::body::{BodyError, counted, keep};
-use crate::testing::SoloReplica;
 
 const CREATE: &str = "/milvus.proto.milvus.MilvusService/CreateCollection";
 const LIST: &str = "/milvus.proto.milvus.MilvusService/ShowCollections";
@@ -37,7 +37,7 @@ fn ingress() -> Arc<Ingress> {
     let replica = SoloReplica::new();
     replica.lead(1);
     let peers = Arc::new(Peers::new(None));
-    let (trigger, stop) = crate::process::shutdown::channel();
+    let (trigger, stop) = roost_core::process::shutdown::channel();
     // No stop is requested while the tests run.
     std::mem::forget(trigger);
     Ingress::new(replica, peers, Requests::new(1, 1), Arc::new(Metrics::new()), stop, ForClients::default()).unwrap()
@@ -110,9 +110,11 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
     assert_eq!((status.code, attempts), (disk_full, 1), "nothing came before it");
     let (status, _) = create(vec![not_done(), full()]).await;
     assert_eq!(status.code, disk_full, "nothing that came before it was done");
-    for refusal in
-        [full(), Err(CallError::from(replica::Error::Busy)), Err(crate::cluster::leader::tso::Error::Stalled.into())]
-    {
+    for refusal in [
+        full(),
+        Err(CallError::from(replica::Error::Busy)),
+        Err(roost_core::cluster::leader::tso::Error::Stalled.into()),
+    ] {
         let (status, attempts) = create(vec![lost(), refusal.clone()]).await;
         assert_eq!(status.code, unknown, "{refusal:?}");
         assert!(attempts > 2, "it is asked again");
@@ -230,7 +232,7 @@ async fn time_given(path: &str, timeout: Option<&str>) -> Duration {
     let seen = given.clone();
     let inner = tower::service_fn(move |request: Request<Body>| {
         *seen.lock() =
-            request.extensions().get::<crate::cluster::call::Call>().map(|call| call.deadline - Instant::now());
+            request.extensions().get::<roost_core::cluster::call::Call>().map(|call| call.deadline - Instant::now());
         std::future::ready(Ok(Response::new(Body::empty())))
     });
     let mut request = Request::builder().version(http::Version::HTTP_2).uri(path).body(Body::empty()).unwrap();

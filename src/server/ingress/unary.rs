@@ -8,18 +8,19 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
+use roost_core::access::guard::Caller;
+use roost_core::cluster::retry::{self, Attempt};
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::process::backoff::Backoff;
+use roost_core::rpc::body::{BodyError, counted, keep, whole};
+use roost_core::rpc::local;
 use tonic::body::Body;
 use tower::Service;
 
 use super::checked::{AuthorizedCall, Checks, QuotaCheck};
-use super::dispatch::{Ingress, Leader, Stamped, local};
+use super::dispatch::{Ingress, Leader, Stamped};
 use super::methods::{Method, Route};
-use crate::access::guard::Caller;
-use crate::cluster::retry::{self, Attempt};
-use crate::error::Rejection;
-use crate::limits;
-use crate::process::backoff::Backoff;
-use crate::rpc::body::{BodyError, counted, keep, whole};
 
 /// Checks and executes the call. Returns an error if there is no answer in time.
 pub(super) async fn serve<S>(

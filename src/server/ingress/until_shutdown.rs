@@ -9,10 +9,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame};
+use roost_core::process::shutdown::Shutdown;
 use tonic::Status;
 use tonic::body::Body;
-
-use crate::process::shutdown::Shutdown;
 
 /// A body that ends on shutdown.
 pub(super) struct UntilShutdown {
@@ -78,9 +77,9 @@ impl HttpBody for UntilShutdown {
 mod tests {
     use futures::{FutureExt, StreamExt};
     use http_body_util::{BodyExt, StreamBody};
+    use roost_core::process::shutdown;
 
     use super::*;
-    use crate::process::shutdown;
 
     fn stopped() -> Status {
         Status::unavailable("stopped")

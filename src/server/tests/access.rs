@@ -2,10 +2,10 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use roost_core::pb::access::access_client::AccessClient;
+use roost_core::pb::access::{ExplainRequest, Grant, ListGrantsRequest, SetConditionRequest};
 
 use super::*;
-use crate::pb::access::access_client::AccessClient;
-use crate::pb::access::{ExplainRequest, Grant, ListGrantsRequest, SetConditionRequest};
 
 async fn secured() -> Vec<Running> {
     let security = Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() };

@@ -1,8 +1,9 @@
 //! Changes with a condition, which operators make through any node.
 
+use roost_core::pb::catalog;
+use roost_core::pb::catalog::catalog_client::CatalogClient;
+
 use super::*;
-use crate::pb::catalog;
-use crate::pb::catalog::catalog_client::CatalogClient;
 
 fn create(name: &str, if_revision: Option<u64>) -> catalog::CreateCollectionRequest {
     let CreateCollectionRequest { collection_name, schema, .. } = new_collection(name);

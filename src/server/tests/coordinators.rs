@@ -32,7 +32,7 @@ const PLAIN: [&str; 3] =
 async fn each_call_is_served_or_refused_with_a_reason() {
     let nodes = cluster().await;
     let channel = dial(&nodes[1].internal).await;
-    let set = FileDescriptorSet::decode(crate::pb::FILE_DESCRIPTOR_SET).unwrap();
+    let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
     let known = Methods::known().unwrap();
     let (mut refused, mut plain, mut count) = (Vec::new(), BTreeSet::new(), 0);
     for (package, service) in [("milvus.proto.data", "DataCoord"), ("milvus.proto.query", "QueryCoord")] {

@@ -82,7 +82,7 @@ fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (Reached, Servi
 }
 
 async fn cluster_of(proxies: ProxyAddresses, security: Security) -> Vec<Running> {
-    let streaming = crate::config::Streaming::default();
+    let streaming = roost_core::config::Streaming::default();
     cluster_before(Some(Guard::open()), security, Quota::default(), streaming, proxies).await
 }
 

@@ -1,19 +1,19 @@
 //! Streams without an end: how they are counted, and how they end with their node.
 
 use futures::StreamExt;
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::watch_client::WatchClient;
+use roost_core::pb::etcd::api::watch_request::RequestUnion;
+use roost_core::pb::etcd::api::*;
+use roost_core::pb::etcd::election::LeaderRequest;
+use roost_core::pb::etcd::election::election_client::ElectionClient;
+use roost_core::pb::tso::timestamp_client::TimestampClient;
 use tonic::Streaming;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::etcd::kv;
 use super::*;
-use crate::pb::etcd::api::lease_client::LeaseClient;
-use crate::pb::etcd::api::watch_client::WatchClient;
-use crate::pb::etcd::api::watch_request::RequestUnion;
-use crate::pb::etcd::api::*;
-use crate::pb::etcd::election::LeaderRequest;
-use crate::pb::etcd::election::election_client::ElectionClient;
-use crate::pb::tso::timestamp_client::TimestampClient;
 
 /// Longer than anything takes here unless it hangs.
 const HANGS: Duration = Duration::from_secs(30);

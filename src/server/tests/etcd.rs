@@ -1,17 +1,17 @@
 //! The etcd v3 API of three whole servers, called as etcd's clients do.
 
+use roost_core::admin::Node as _;
+use roost_core::admin::testing::MemoryNode;
+use roost_core::pb::etcd::api::auth_client::AuthClient;
+use roost_core::pb::etcd::api::cluster_client::ClusterClient;
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_core::pb::etcd::api::watch_client::WatchClient;
+use roost_core::pb::etcd::api::*;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 
 use super::*;
-use crate::admin::Node as _;
-use crate::admin::tests::memory::MemoryNode;
-use crate::pb::etcd::api::auth_client::AuthClient;
-use crate::pb::etcd::api::cluster_client::ClusterClient;
-use crate::pb::etcd::api::kv_client::KvClient;
-use crate::pb::etcd::api::maintenance_client::MaintenanceClient;
-use crate::pb::etcd::api::watch_client::WatchClient;
-use crate::pb::etcd::api::*;
 
 pub(super) async fn kv(node: &Running) -> KvClient<Channel> {
     KvClient::new(dial(&node.client).await).max_decoding_message_size(limits::ETCD_REPLY_BYTES_MAX)
@@ -229,11 +229,11 @@ async fn members_are_listed_and_changed_by_the_leader() {
 
     let new = MemoryNode::leading();
     new.change(|status| {
-        (status.node_id, status.address) = (4, Some(crate::admin::tests::memory::address(4)));
+        (status.node_id, status.address) = (4, Some(roost_core::admin::testing::address(4)));
         status.members.clear();
         status.cluster_id.clear();
     });
-    let at = crate::admin::tests::memory::serve(new.clone()).await;
+    let at = roost_core::admin::testing::serve(new.clone()).await;
     let added = client.member_add(add(&format!("http://{at}"))).await.unwrap().into_inner();
     let member = added.member.unwrap();
     assert!(member.id == 4 && !member.is_learner && added.members.len() == 4, "{member:?}");
@@ -312,7 +312,7 @@ async fn leadership_is_moved_by_the_leader_only() {
     let unknown = client.move_leader(MoveLeaderRequest { target_id: 9 }).await;
     assert_told(unknown, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     client.move_leader(MoveLeaderRequest { target_id: 3 }).await.unwrap();
-    nodes[0].admin.change(|status| status.state = crate::pb::admin::NodeState::Follower.into());
+    nodes[0].admin.change(|status| status.state = roost_core::pb::admin::NodeState::Follower.into());
     let follower = client.move_leader(MoveLeaderRequest { target_id: 2 }).await;
     assert_told(follower, Code::FailedPrecondition, "etcdserver: not leader");
 }

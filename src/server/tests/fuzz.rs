@@ -3,6 +3,11 @@
 
 use std::collections::HashMap;
 
+use roost_core::cluster::peers::CLUSTER;
+use roost_core::pb::etcd::api;
+use roost_core::state::keyspace::KeyspaceCommand;
+use roost_core::state::{AllocId, Command, codec};
+
 use ::http::uri::PathAndQuery;
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
@@ -16,10 +21,6 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::etcd::kv;
 use super::*;
-use crate::cluster::peers::CLUSTER;
-use crate::pb::etcd::api;
-use crate::state::keyspace::KeyspaceCommand;
-use crate::state::{AllocId, Command, codec};
 
 /// Number of requests to each method. Methods that wait for something else get fewer.
 const CALLS: usize = 16;
@@ -115,7 +116,7 @@ struct Shapes {
 
 impl Shapes {
     fn known() -> Self {
-        let set = FileDescriptorSet::decode(crate::pb::FILE_DESCRIPTOR_SET).unwrap();
+        let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
         let mut shapes = Shapes { messages: HashMap::new(), targets: Vec::new() };
         for file in &set.file {
             for message in &file.message_type {

@@ -1,12 +1,13 @@
 //! Index calls as a proxy of Milvus 2.6.20 makes them, with the answers that its own coordinator gave.
 
-use super::*;
-use crate::pb::data::data_coord_client::DataCoordClient;
-use crate::pb::index::{
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::index::{
     AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DropIndexRequest, GetIndexInfoRequest,
     ListIndexesRequest,
 };
-use crate::pb::milvus::{GetCompactionStateRequest, ManualCompactionRequest};
+use roost_core::pb::milvus::{GetCompactionStateRequest, ManualCompactionRequest};
+
+use super::*;
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<KeyValuePair> {
     pairs.iter().map(|(key, value)| KeyValuePair { key: key.to_string(), value: value.to_string() }).collect()

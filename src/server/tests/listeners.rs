@@ -40,7 +40,7 @@ async fn the_client_listener_forwards_only_the_methods_that_it_serves() {
         assert_eq!(refused.code(), Code::Unimplemented);
         let mut admin = AdminClient::new(dial(&node.client).await);
         let refused =
-            admin.member_remove(crate::pb::admin::MemberRemoveRequest { id: 3, force: false }).await.unwrap_err();
+            admin.member_remove(roost_core::pb::admin::MemberRemoveRequest { id: 3, force: false }).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unimplemented);
     }
     let served = nodes[1].rootcoord().await.alloc_id(AllocIdRequest { count: 1, ..Default::default() }).await.unwrap();

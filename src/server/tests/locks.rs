@@ -1,16 +1,16 @@
 //! Lock and Election through any node of three: the order of turns, the notifications, and what remains of abandoned
 //! calls.
 
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
+use roost_core::pb::etcd::election::election_client::ElectionClient;
+use roost_core::pb::etcd::election::*;
+use roost_core::pb::etcd::lock::lock_client::LockClient;
+use roost_core::pb::etcd::lock::{LockRequest, UnlockRequest};
 use tokio::task::JoinHandle;
 
 use super::etcd::{assert_told, kv};
 use super::*;
-use crate::pb::etcd::api::lease_client::LeaseClient;
-use crate::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
-use crate::pb::etcd::election::election_client::ElectionClient;
-use crate::pb::etcd::election::*;
-use crate::pb::etcd::lock::lock_client::LockClient;
-use crate::pb::etcd::lock::{LockRequest, UnlockRequest};
 
 /// Longer than anything takes here unless it hangs.
 const HANGS: Duration = Duration::from_secs(30);

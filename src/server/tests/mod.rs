@@ -27,6 +27,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use roost_core::admin::testing::MemoryNode;
+use roost_core::cluster::peers::secret_proof;
+use roost_core::cluster::replica::Peer;
+use roost_core::config::{Quota, Security};
+use roost_core::nodes::Publish;
+use roost_core::pb::admin::admin_client::AdminClient;
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_core::pb::milvus::*;
+use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_core::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
+use roost_core::pb::schema::{self, CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::tso;
+use roost_core::process::metrics::Metrics;
+use roost_core::testing::SoloReplica;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::metadata::MetadataValue;
@@ -35,23 +50,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::*;
-use crate::admin::tests::memory::MemoryNode;
-use crate::cluster::peers::secret_proof;
-use crate::cluster::replica::Peer;
-use crate::config::{Quota, Security};
 use crate::dataplane::ProxyAddresses;
 use crate::etcd::access::Guard;
-use crate::nodes::Publish;
-use crate::pb::admin::admin_client::AdminClient;
-use crate::pb::common::{self, KeyValuePair};
-use crate::pb::milvus::milvus_service_client::MilvusServiceClient;
-use crate::pb::milvus::*;
-use crate::pb::rootcoord::root_coord_client::RootCoordClient;
-use crate::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
-use crate::pb::schema::{self, CollectionSchema, DataType, FieldSchema};
-use crate::pb::tso;
-use crate::process::metrics::Metrics;
-use crate::testing::SoloReplica;
 
 const SECRET: &str = "one for all";
 
@@ -97,7 +97,7 @@ async fn cluster_secured(guard: Option<Guard>, security: Security) -> Vec<Runnin
 
 /// Starts three nodes that limit clients to this quota.
 async fn cluster_limited(guard: Option<Guard>, security: Security, quota: Quota) -> Vec<Running> {
-    cluster_balanced(guard, security, quota, crate::config::Streaming::default()).await
+    cluster_balanced(guard, security, quota, roost_core::config::Streaming::default()).await
 }
 
 /// Starts three nodes that assign channels to streaming nodes with these settings.
@@ -105,7 +105,7 @@ async fn cluster_balanced(
     guard: Option<Guard>,
     security: Security,
     quota: Quota,
-    streaming: crate::config::Streaming,
+    streaming: roost_core::config::Streaming,
 ) -> Vec<Running> {
     // No proxy listens at this port, because the proxies of these tests serve no clients.
     cluster_before(guard, security, quota, streaming, ProxyAddresses { fixed: Vec::new(), port: 1 }).await
@@ -116,7 +116,7 @@ async fn cluster_before(
     guard: Option<Guard>,
     security: Security,
     quota: Quota,
-    streaming: crate::config::Streaming,
+    streaming: roost_core::config::Streaming,
     proxies: ProxyAddresses,
 ) -> Vec<Running> {
     let (security, quota) = (Arc::new(security), Arc::new(quota));
@@ -142,12 +142,12 @@ async fn cluster_before(
             guard: guard.clone(),
             auto_compaction_revisions: 0,
             root_path: "by-dev".into(),
-            names: crate::config::Names::default(),
+            names: roost_core::config::Names::default(),
             publish: Publish::Never,
             proxies: proxies.clone(),
         };
         let metrics = Arc::new(Metrics::new());
-        let config = crate::config::Config { streaming: streaming.clone(), ..Default::default() };
+        let config = roost_core::config::Config { streaming: streaming.clone(), ..Default::default() };
         let node = Node::new(replica.clone(), access, settings, etcd, &config, id, metrics).unwrap();
         let shown = [("raft.heartbeat_ms", "100"), ("rootCoord.maxPartitionNum", "1024")];
         let shown = shown.map(|(key, value)| (key.to_owned(), value.to_owned()));

@@ -1,8 +1,9 @@
 //! Databases, partitions and aliases, through both services of any node.
 
+use roost_core::pb::rootcoord;
+use roost_core::pb::schema::FieldSchema;
+
 use super::*;
-use crate::pb::rootcoord;
-use crate::pb::schema::FieldSchema;
 
 type Milvus = MilvusServiceClient<Channel>;
 

@@ -1,8 +1,9 @@
 //! Rates and denials as a client of three servers sees them.
 
+use roost_core::pb::internal::GetQuotaMetricsRequest;
+use roost_core::proxies::report::Report;
+
 use super::*;
-use crate::pb::internal::GetQuotaMetricsRequest;
-use crate::proxies::report::Report;
 
 async fn limited(yaml: &str) -> Vec<Running> {
     let quota = serde_yaml_ng::from_str(yaml).unwrap();

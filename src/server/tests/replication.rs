@@ -1,14 +1,15 @@
 //! A copy of another cluster, as clients of MilvusService, RootCoord and StreamingCoord see it.
 
-use super::*;
-use crate::pb::common::{
+use roost_core::pb::common::{
     ConnectionParam, CrossClusterTopology, ImmutableMessage, MilvusCluster, ReplicateConfiguration,
 };
-use crate::pb::messages::{AlterReplicateConfigMessageHeader, BroadcastHeader, MessageType};
-use crate::pb::streaming::BroadcastAckRequest;
-use crate::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
-use crate::state::broadcast::message;
-use crate::state::{PCHANNELS, pchannel_name};
+use roost_core::pb::messages::{AlterReplicateConfigMessageHeader, BroadcastHeader, MessageType};
+use roost_core::pb::streaming::BroadcastAckRequest;
+use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
+use roost_core::state::broadcast::message;
+use roost_core::state::{PCHANNELS, pchannel_name};
+
+use super::*;
 
 const NOT_PRIMARY: (i32, &str) = (65535, "cluster is not primary, cannot do any DDL/DCL");
 

@@ -1,15 +1,15 @@
 //! Worker nodes of three whole servers, through Roost's own API and through Milvus' keys.
 
 use futures::stream;
+use roost_core::client::{Coordinators, Registration, Standing, WorkerSession};
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::{LeaseGrantRequest, PutRequest};
+use roost_core::pb::session::session_client::SessionClient;
+use roost_core::pb::session::*;
 use tonic::Streaming;
 
 use super::etcd::kv;
 use super::*;
-use crate::client::{Coordinators, Registration, Standing, WorkerSession};
-use crate::pb::etcd::api::lease_client::LeaseClient;
-use crate::pb::etcd::api::{LeaseGrantRequest, PutRequest};
-use crate::pb::session::session_client::SessionClient;
-use crate::pb::session::*;
 
 async fn sessions(node: &Running) -> SessionClient<Channel> {
     SessionClient::new(dial(&node.internal).await)

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::state::{DEFAULT_DATABASE_ID, Event, View};
+use roost_core::state::{DEFAULT_DATABASE_ID, Event, View};
 
 /// Collections that are read from the tables at once when a balancer starts.
 const BALANCER_PAGE: usize = 256;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_core::nodes::exit::exited;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::store::{self, WorkerRole};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-
-use crate::nodes::exit::exited;
-use crate::nodes::streaming::Nodes;
-use crate::pb::store::{self, WorkerRole};
 
 /// Interval between checks whether a node is back under the same session.
 const BACK_INTERVAL: Duration = Duration::from_millis(500);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::limits;
+use roost_core::limits;
 
 /// A failure, and the number of consecutive ones.
 #[derive(Clone, Debug)]

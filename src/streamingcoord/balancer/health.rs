@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use roost_core::nodes::streaming::{NodeError, Nodes};
+use roost_core::pb::store::{self, PChannelState};
+use roost_core::pb::streaming::streaming_node_wal_metrics::Metrics;
+use roost_core::pb::streaming::{PChannelInfo, StreamingNodeMetrics};
+use roost_core::state::physical_ms;
 use tokio::task::JoinSet;
-
-use crate::nodes::streaming::{NodeError, Nodes};
-use crate::pb::store::{self, PChannelState};
-use crate::pb::streaming::streaming_node_wal_metrics::Metrics;
-use crate::pb::streaming::{PChannelInfo, StreamingNodeMetrics};
-use crate::state::physical_ms;
 
 /// The result of one health check.
 pub struct Answer {
@@ -128,8 +127,9 @@ fn is_removing(row: &store::PChannel, node: i64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::streaming::{StreamingNodeRwwalMetrics, StreamingNodeWalMetrics};
+
     use super::*;
-    use crate::pb::streaming::{StreamingNodeRwwalMetrics, StreamingNodeWalMetrics};
 
     fn node(id: i64) -> store::StreamingNode {
         store::StreamingNode { server_id: id, address: format!("n{id}:1") }

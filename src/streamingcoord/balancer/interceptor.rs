@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use roost_core::cluster::leader::clock::Clock;
 
 use super::operation::Outcome;
-use crate::cluster::leader::clock::Clock;
 
 /// An assignment that is about to be ordered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,8 +142,9 @@ impl Interceptor for RateLimit {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::cluster::leader::clock::fake::FakeClock;
+
     use super::*;
-    use crate::cluster::leader::clock::fake::FakeClock;
 
     struct No;
 

@@ -12,10 +12,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-
-use crate::cluster::replica::Replica;
-use crate::pb::store::PChannelState;
-use crate::state::View;
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::store::PChannelState;
+use roost_core::state::View;
 
 /// Why the balancer plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

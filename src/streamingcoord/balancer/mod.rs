@@ -35,23 +35,24 @@ pub use interceptor::{Audit, Intended, Interceptor, Interceptors, RateLimit};
 pub use metrics::{BalancerMetrics, ChannelGauges};
 pub use operation::Outcome;
 
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::clock::Clock;
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::loads::Loads;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::relay::Relay;
+use roost_core::cluster::replica::{self, Replica};
+use roost_core::error::Rejection;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::roost_streaming::PlanResponse;
+use roost_core::pb::store::PChannelState;
+use roost_core::pb::streaming::PChannelInfo;
+use roost_core::state::{Command, PChannelCommand, View};
+use roost_core::{config, limits};
+
 use super::discovery::{Assignments, Published};
 use super::policy::Registry;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::clock::Clock;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::loads::Loads;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::relay::Relay;
-use crate::cluster::replica::{self, Replica};
-use crate::error::Rejection;
-use crate::nodes::streaming::Nodes;
-use crate::pb::roost_streaming::PlanResponse;
-use crate::pb::store::PChannelState;
-use crate::pb::streaming::PChannelInfo;
-use crate::state::{Command, PChannelCommand, View};
-use crate::{config, limits};
 
 /// Maximum number of operators' requests that wait for the balancer.
 const BALANCER_QUESTIONS_MAX: usize = 64;

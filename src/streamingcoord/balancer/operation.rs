@@ -11,14 +11,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-
-use crate::cluster::replica::Replica;
-use crate::limits;
-use crate::nodes::streaming::{NodeError, Nodes};
-use crate::pb::store;
-use crate::pb::streaming::PChannelInfo;
-use crate::process::backoff::Backoff;
-use crate::state::{AssignOrder, worker};
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::nodes::streaming::{NodeError, Nodes};
+use roost_core::pb::store;
+use roost_core::pb::streaming::PChannelInfo;
+use roost_core::process::backoff::Backoff;
+use roost_core::state::{AssignOrder, worker};
 
 /// How long an unreachable previous owner may delay the assignment: as long as two sessions.
 const NODE_SILENT_MAX: Duration = Duration::from_secs(30);

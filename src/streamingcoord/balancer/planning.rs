@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use roost_core::state::AssignOrder;
+
 use super::failures::Failures;
 use super::interceptor::{Intended, Interceptors};
 use super::snapshot::ClusterSnapshot;
-use crate::state::AssignOrder;
-use crate::streamingcoord::policy::{ChannelView, Move, NodeView, Plan};
+use crate::policy::{ChannelView, Move, NodeView, Plan};
 
 /// A plan after the interceptors were called.
 pub struct Planned {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::pb::store;
-use crate::state::View;
+use roost_core::pb::store;
+use roost_core::state::View;
 
 /// Maximum number of previous owners that are kept for each channel.
 const FORMER_OWNERS_MAX: usize = 4;

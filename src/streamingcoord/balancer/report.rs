@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
+
 use super::planning::Planned;
-use crate::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
-use crate::streamingcoord::policy::ChannelView;
+use crate::policy::ChannelView;
 
 /// Counts the channels and vchannels of each node.
 fn counted<'c>(channels: impl Iterator<Item = (Option<i64>, &'c ChannelView)>) -> BTreeMap<i64, (u32, u32)> {

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Instant;
 
+use roost_core::cluster::loads::Loads;
+use roost_core::config;
+use roost_core::pb::store::{self, PChannelState, WorkerRole};
+use roost_core::state::View;
+
 use super::channel_collections::ChannelCollections;
 use super::failures::Failures;
 use super::previous_owners::PreviousOwners;
-use crate::cluster::loads::Loads;
-use crate::config;
-use crate::pb::store::{self, PChannelState, WorkerRole};
-use crate::state::View;
-use crate::streamingcoord::policy::{ChannelView, ClusterView, NodeView, Settings};
+use crate::policy::{ChannelView, ClusterView, NodeView, Settings};
 
 /// Data that is not in the replicated state.
 pub struct Known<'a> {

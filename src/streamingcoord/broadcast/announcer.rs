@@ -5,15 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::error::Rejection;
-use crate::limits;
-use crate::pb::schema::DataType;
-use crate::pb::store;
-use crate::state::{BroadcastCommand, Command, View};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::error::Rejection;
+use roost_core::limits;
+use roost_core::pb::schema::DataType;
+use roost_core::pb::store;
+use roost_core::state::{BroadcastCommand, Command, View};
 
 /// Collections that are announced in one command when the first streaming node joins.
 const COLLECTIONS_ANNOUNCED_AT_ONCE: usize = 64;
@@ -114,11 +114,11 @@ fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+    use roost_core::state::Reply;
+    use roost_core::state::testing::{World, create_collection};
 
     use super::*;
-    use crate::pb::schema::{CollectionSchema, FieldSchema};
-    use crate::state::Reply;
-    use crate::state::tests::support::{World, create_collection};
 
     #[test]
     fn collections_with_a_text_field_are_not_announced() {

@@ -8,6 +8,16 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream;
 use prost::Message as _;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::store;
+use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
+use roost_core::process::backoff::Backoff;
+use roost_core::state::broadcast::{Acked, message};
+use roost_core::state::limits::MAX_CHECKPOINT_BYTES;
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_core::{config, limits};
 use roost_raft::mutation;
 use tokio::sync::{Notify, Semaphore};
 
@@ -15,16 +25,6 @@ use super::metrics::BroadcastMetrics;
 use super::producer;
 use super::producers::Producers;
 use super::progress::BroadcastProgress;
-use crate::cluster::call_error::CallError;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::pb::store;
-use crate::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
-use crate::process::backoff::Backoff;
-use crate::state::broadcast::{Acked, message};
-use crate::state::limits::MAX_CHECKPOINT_BYTES;
-use crate::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
-use crate::{config, limits};
 
 /// Acknowledgements in one log entry: each has up to 5 KiB.
 const CHECKPOINTS_AT_ONCE: usize = 256;
@@ -228,7 +228,7 @@ impl Shared {
             other => {
                 tracing::error!(?other, "unexpected reply to a broadcast command");
                 let detail = "unexpected reply of the state machine".into();
-                Err(crate::error::Rejection::Internal { detail }.into())
+                Err(roost_core::error::Rejection::Internal { detail }.into())
             }
         }
     }

@@ -9,10 +9,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-
-use crate::cluster::replica::Replica;
-use crate::process::metrics::Metrics;
-use crate::state::View;
+use roost_core::cluster::replica::Replica;
+use roost_core::process::metrics::Metrics;
+use roost_core::state::View;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Outcome {

@@ -5,7 +5,7 @@
 //! - `sweep`: deletes old broadcasts; `announcer`: writes the creation of old collections to the logs;
 //! - `producer`: a stream of appends to one node; `producers`: the streams of all pchannels;
 //! - `writer`: how other coordinators write to the logs; `progress`: read by waiting callers; `operate`: the operators'
-//!   calls; `metrics`;
+//!   calls; `followers`: delays the answers to changes of the catalogue; `metrics`;
 //! - `replication`: the configuration of replication between clusters.
 //!
 //! The replicated state is in `state/broadcast`. A leader that dies leaves tasks that have begun and are not fully
@@ -14,6 +14,7 @@
 
 mod announcer;
 mod drive;
+mod followers;
 mod metrics;
 pub mod operate;
 mod producer;
@@ -30,6 +31,7 @@ mod tests;
 mod writer;
 
 pub use announcer::Announcer;
+pub use followers::CatalogFollowers;
 pub use metrics::BroadcastMetrics;
 pub use progress::BroadcastProgress;
 pub use replication::Replication;

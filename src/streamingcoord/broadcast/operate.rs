@@ -1,21 +1,21 @@
 //! The operators' calls about broadcasts (`proto/roost/streaming.proto`).
 
 use prost::Message as _;
-
-use super::progress::BroadcastProgress;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::{Metastore, reply};
-use crate::error::Rejection;
-use crate::pb::messages::{MessageType, ResourceDomain};
-use crate::pb::roost_streaming::{
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::error::Rejection;
+use roost_core::pb::messages::{MessageType, ResourceDomain};
+use roost_core::pb::roost_streaming::{
     AbandonBroadcastRequest, AbandonBroadcastResponse, Broadcast, BroadcastChannel, DescribeBroadcastRequest,
     DescribeBroadcastResponse, ListBroadcastsRequest, ListBroadcastsResponse,
 };
-use crate::pb::store::{self, BroadcastState};
-use crate::pb::streaming::AckedCheckpoint;
-use crate::state::broadcast::message::pchannel_of;
-use crate::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_core::pb::store::{self, BroadcastState};
+use roost_core::pb::streaming::AckedCheckpoint;
+use roost_core::state::broadcast::message::pchannel_of;
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+
+use super::progress::BroadcastProgress;
 
 /// Maximum number of broadcasts in one answer to an operator.
 const BROADCASTS_LISTED: usize = 1000;
@@ -126,5 +126,5 @@ fn key(key: &store::ResourceKey) -> String {
 }
 
 fn shown(text: &str) -> String {
-    crate::state::name::shown(text).escape_debug().to_string()
+    roost_core::state::name::shown(text).escape_debug().to_string()
 }

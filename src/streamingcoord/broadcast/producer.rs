@@ -8,25 +8,24 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use prost::Message as _;
+use roost_core::limits;
+use roost_core::nodes::milvus_channel::Introduced;
+use roost_core::nodes::streaming_error::streaming_error;
+use roost_core::pb::messages::Message;
+use roost_core::pb::store;
+use roost_core::pb::streaming::produce_message_response::Response as Outcome;
+use roost_core::pb::streaming::produce_request::Request as RequestKind;
+use roost_core::pb::streaming::produce_response::Response as Answer;
+use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
+use roost_core::pb::streaming::{
+    CloseProducerRequest, CreateProducerRequest, PChannelInfo, ProduceMessageRequest, ProduceMessageResponseResult,
+    ProduceRequest, ProduceResponse, StreamingCode, StreamingError,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status, Streaming};
-
-use crate::limits;
-use crate::nodes::milvus_channel::Introduced;
-use crate::nodes::streaming_error::streaming_error;
-use crate::pb::messages::Message;
-use crate::pb::store;
-use crate::pb::streaming::produce_message_response::Response as Outcome;
-use crate::pb::streaming::produce_request::Request as RequestKind;
-use crate::pb::streaming::produce_response::Response as Answer;
-use crate::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
-use crate::pb::streaming::{
-    CloseProducerRequest, CreateProducerRequest, PChannelInfo, ProduceMessageRequest, ProduceMessageResponseResult,
-    ProduceRequest, ProduceResponse, StreamingCode, StreamingError,
-};
 
 use std::time::Duration;
 

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::messages::Message;
+use roost_core::pb::store::PChannelState;
+use roost_core::pb::streaming::ProduceMessageResponseResult;
+use roost_core::state::broadcast::message::pchannel_of;
+use roost_core::state::{Command, PChannelCommand, View};
 
 use super::producer::{Error, Owner, Producer};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::nodes::streaming::Nodes;
-use crate::pb::messages::Message;
-use crate::pb::store::PChannelState;
-use crate::pb::streaming::ProduceMessageResponseResult;
-use crate::state::broadcast::message::pchannel_of;
-use crate::state::{Command, PChannelCommand, View};
 
 /// The stream of one pchannel. It is locked while it is opened, so that other callers wait for it.
 #[derive(Default)]

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
+use roost_core::pb::streaming::ProduceMessageResponseResult;
 use tokio::sync::watch;
-
-use crate::pb::streaming::ProduceMessageResponseResult;
 
 /// Finished broadcasts whose results are kept for callers that have not read them yet.
 const BROADCASTS_REMEMBERED: usize = 1024;

@@ -3,15 +3,15 @@
 use std::time::Instant;
 
 use prost::Message;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, ConnectionParam, ReplicateConfiguration};
+use roost_core::pb::milvus::GetReplicateConfigurationResponse;
+use roost_core::state::broadcast::UpdateReplication;
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::{Metastore, reply};
-use crate::error::Rejection;
-use crate::pb::common::{self, ConnectionParam, ReplicateConfiguration};
-use crate::pb::milvus::GetReplicateConfigurationResponse;
-use crate::state::broadcast::UpdateReplication;
-use crate::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 use std::time::Duration;
 
 /// How often a secondary cluster checks whether the expected configuration has arrived from its primary.

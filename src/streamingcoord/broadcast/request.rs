@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-
-use crate::error::Rejection;
-use crate::pb::common::{ImmutableMessage, MessageId, WalName};
-use crate::pb::messages::{
+use roost_core::error::Rejection;
+use roost_core::pb::common::{ImmutableMessage, MessageId, WalName};
+use roost_core::pb::messages::{
     AlterReplicateConfigMessageHeader, BroadcastHeader, Message, MessageType, ResourceKey as WireKey,
 };
-use crate::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
-use crate::state::broadcast::{Acked, ReplicatedUpdate, ResourceKey, Submit, message};
+use roost_core::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
+use roost_core::state::broadcast::{Acked, ReplicatedUpdate, ResourceKey, Submit, message};
 
 /// Milvus writes numbers in properties in this base.
 const BASE: u32 = 36;
@@ -125,8 +124,9 @@ fn time_tick(properties: &BTreeMap<String, String>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::common::ReplicateConfiguration;
+
     use super::*;
-    use crate::pb::common::ReplicateConfiguration;
 
     fn message(header: &BroadcastHeader) -> Message {
         let properties = [

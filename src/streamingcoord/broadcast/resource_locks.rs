@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::pb::store;
+use roost_core::pb::store;
 
 /// The domain and key of a resource.
 type Name = (u32, String);

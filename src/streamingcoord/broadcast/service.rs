@@ -5,25 +5,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::cluster::replica::{self, Replica};
+use roost_core::cluster::retry;
+use roost_core::error::Rejection;
+use roost_core::nodes::streaming_error::refusal;
+use roost_core::pb::store;
+use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
+use roost_core::pb::streaming::{
+    AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
+    ProduceMessageResponseResult, StreamingCode,
+};
+use roost_core::state::broadcast::Acked;
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 use tonic::{Request, Response, Status};
 
 use super::progress::{BroadcastProgress, Results, Visibility};
 use super::request::{self, Acknowledgement};
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::{Metastore, reply};
-use crate::cluster::replica::{self, Replica};
-use crate::cluster::retry;
-use crate::error::Rejection;
-use crate::nodes::streaming_error::refusal;
-use crate::pb::store;
-use crate::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
-use crate::pb::streaming::{
-    AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
-    ProduceMessageResponseResult, StreamingCode,
-};
-use crate::state::broadcast::Acked;
-use crate::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 
 /// How often a caller reads the replicated state, because old results are dropped from memory.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -4,15 +4,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::LeaderTerm;
-use crate::cluster::leader::cleanup::Cleanup;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config;
-use crate::pb::store::BroadcastState;
-use crate::state::limits::MAX_NAMED_BROADCASTS;
-use crate::state::{BroadcastCommand, Command, View};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config;
+use roost_core::pb::store::BroadcastState;
+use roost_core::state::limits::MAX_NAMED_BROADCASTS;
+use roost_core::state::{BroadcastCommand, Command, View};
 
 /// Periodically deletes old broadcasts while this node leads.
 pub struct Sweeper {
@@ -76,11 +76,12 @@ impl Sweeper {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::state::broadcast::{Acked, Submit};
+    use roost_core::state::{BroadcastReply, Reply};
+    use roost_core::testing::SoloReplica;
+
     use super::*;
-    use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-    use crate::state::broadcast::{Acked, Submit};
-    use crate::state::{BroadcastReply, Reply};
-    use crate::testing::SoloReplica;
 
     const VCHANNEL: &str = "by-dev-rootcoord-dml_0_7v0";
 

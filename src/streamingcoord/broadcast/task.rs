@@ -4,6 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::{AppliedEvents, Replica};
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::store::BroadcastState;
+use roost_core::state::{Event, View};
+use roost_core::{config, limits};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -13,13 +20,6 @@ use super::metrics::BroadcastMetrics;
 use super::producers::Producers;
 use super::progress::BroadcastProgress;
 use super::resource_locks::ResourceLocks;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{AppliedEvents, Replica};
-use crate::nodes::streaming::Nodes;
-use crate::pb::store::BroadcastState;
-use crate::state::{Event, View};
-use crate::{config, limits};
 
 /// Pending broadcasts that the leader holds in memory, the earliest ones: some 500 bytes each, without their messages.
 const BROADCASTS_IN_MEMORY: usize = 8192;

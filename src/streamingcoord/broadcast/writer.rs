@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica;
+use roost_core::error::Rejection;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::messages::Message;
+use roost_core::pb::streaming::ProduceMessageResponseResult;
+use roost_core::state::broadcast::Submit;
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
+
 use super::producers::Producers;
 use super::progress::Results;
 use super::service::BroadcastService;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::CallError;
-use crate::cluster::metastore::reply;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica;
-use crate::error::Rejection;
-use crate::nodes::streaming::Nodes;
-use crate::pb::messages::Message;
-use crate::pb::streaming::ProduceMessageResponseResult;
-use crate::state::broadcast::Submit;
-use crate::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 
 /// Appends messages to vchannels; cheap to clone.
 #[derive(Clone)]

@@ -11,20 +11,20 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prost::Message;
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::pb::store::{self, PChannelState, WorkerRole};
+use roost_core::pb::streaming::assignment_discover_response::Response;
+use roost_core::pb::streaming::{
+    AssignmentDiscoverResponse, CChannelAssignment, CChannelMeta, FullStreamingNodeAssignmentWithVersion, PChannelInfo,
+    StreamingNodeAssignment, StreamingNodeInfo, StreamingVersion, VersionPair,
+};
+use roost_core::process::shutdown::Shutdown;
+use roost_core::state::{Event, View};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
-use crate::cluster::replica::Replica;
-use crate::limits;
-use crate::pb::store::{self, PChannelState, WorkerRole};
-use crate::pb::streaming::assignment_discover_response::Response;
-use crate::pb::streaming::{
-    AssignmentDiscoverResponse, CChannelAssignment, CChannelMeta, FullStreamingNodeAssignmentWithVersion, PChannelInfo,
-    StreamingNodeAssignment, StreamingNodeInfo, StreamingVersion, VersionPair,
-};
-use crate::process::shutdown::Shutdown;
-use crate::state::{Event, View};
 use std::time::Duration;
 
 /// Changes within this time of each other are published together: channels that move together are taken one by one.

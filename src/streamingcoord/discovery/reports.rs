@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use roost_core::cluster::call::{Call, RequestId};
+use roost_core::limits;
+use roost_core::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
+use roost_core::process::backoff::Backoff;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
 use tokio::sync::Notify;
 
-use crate::cluster::call::{Call, RequestId};
-use crate::limits;
-use crate::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
-use crate::process::backoff::Backoff;
-use crate::process::shutdown::Shutdown;
-use crate::state::limits::MAX_PCHANNEL_ORDERS;
-use crate::streamingcoord::balancer::Balancer;
-use crate::streamingcoord::service::refused;
+use crate::balancer::Balancer;
+use crate::service::refused;
 use std::time::Duration;
 
 /// Pause before a report is resent to the leader; doubles from the first to the second.

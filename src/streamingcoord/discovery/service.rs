@@ -10,6 +10,14 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::replica::Replica;
+use roost_core::cluster::retry;
+use roost_core::limits;
+use roost_core::pb::streaming::{
+    AssignmentDiscoverRequest, UpdateReplicateConfigurationRequest, UpdateReplicateConfigurationResponse,
+};
+use roost_core::rpc::encoded::EncodedCodec;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 use tonic::codegen::StdError;
@@ -21,17 +29,9 @@ use tower::Service;
 use super::assignments::Assignments;
 use super::reports::Reports;
 use super::stream::Listener;
-use crate::cluster::call::Call;
-use crate::cluster::replica::Replica;
-use crate::cluster::retry;
-use crate::limits;
-use crate::pb::streaming::{
-    AssignmentDiscoverRequest, UpdateReplicateConfigurationRequest, UpdateReplicateConfigurationResponse,
-};
-use crate::rpc::encoded::EncodedCodec;
-use crate::streamingcoord::balancer::Balancer;
-use crate::streamingcoord::broadcast::{self, Replication};
-use crate::streamingcoord::service::{PolicyApi, refused};
+use crate::balancer::Balancer;
+use crate::broadcast::{self, Replication};
+use crate::service::{PolicyApi, refused};
 
 /// Maximum size of a listener's message: a channel's name and why it failed.
 const ASSIGNMENT_REQUEST_BYTES_MAX: usize = 64 << 10;

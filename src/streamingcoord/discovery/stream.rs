@@ -5,14 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use prost::Message;
+use roost_core::pb::streaming::assignment_discover_request::Command;
+use roost_core::pb::streaming::assignment_discover_response::Response;
+use roost_core::pb::streaming::{
+    AssignmentDiscoverRequest, AssignmentDiscoverResponse, CloseAssignmentDiscoverResponse,
+};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tonic::Status;
 
 use super::assignments::Published;
 use super::reports::Reports;
-use crate::pb::streaming::assignment_discover_request::Command;
-use crate::pb::streaming::assignment_discover_response::Response;
-use crate::pb::streaming::{AssignmentDiscoverRequest, AssignmentDiscoverResponse, CloseAssignmentDiscoverResponse};
 
 /// One client's stream of assignments.
 pub struct Listener<S> {

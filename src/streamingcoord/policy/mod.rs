@@ -13,9 +13,9 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-pub use crate::config::{Settings, Weights};
 pub use fair::{PChannelCountFair, VChannelFair};
 pub use registry::Registry;
+pub use roost_core::config::{Settings, Weights};
 
 /// The input of a policy: a consistent view of one moment.
 #[derive(Clone, Debug, Default, PartialEq)]

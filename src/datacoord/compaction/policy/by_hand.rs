@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::ManualCompactionRequest;
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
+
 use super::{cluster, deletes, is_deleting, is_merging, merge, pack};
-use crate::datacoord::compaction::picture::{Channel, ClusteringKey, Collection, Group, Segment};
-use crate::error::Rejection;
-use crate::pb::milvus::ManualCompactionRequest;
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
+use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group, Segment};
 
 const MIB: u64 = 1 << 20;
 
 /// What a request compacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::datacoord::compaction) struct Wanted {
+pub(in crate::compaction) struct Wanted {
     pub effect: Effect,
     /// 0: all partitions.
     pub partition_id: i64,
@@ -26,7 +27,7 @@ pub(in crate::datacoord::compaction) struct Wanted {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::datacoord::compaction) enum Effect {
+pub(in crate::compaction) enum Effect {
     /// Rewrites all segments, and merges small ones.
     Rewrite,
     /// Merges segments up to this size in MiB.
@@ -37,14 +38,14 @@ pub(in crate::datacoord::compaction) enum Effect {
 
 /// The compactions for a request.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::datacoord::compaction) struct Chosen {
+pub(in crate::compaction) struct Chosen {
     pub orders: Vec<OrderCompaction>,
     /// Others must wait until running compactions of the same partition have ended.
     pub waits: bool,
 }
 
 impl Wanted {
-    pub(in crate::datacoord::compaction) fn of(request: &ManualCompactionRequest) -> Self {
+    pub(in crate::compaction) fn of(request: &ManualCompactionRequest) -> Self {
         let effect = match request {
             ManualCompactionRequest { target_size, .. } if *target_size != 0 => Effect::Merge(*target_size),
             ManualCompactionRequest { l0_compaction: true, .. } => Effect::Deletes,
@@ -72,7 +73,7 @@ impl Wanted {
 }
 
 /// Returns the compactions for a request, or an error if it is invalid for this collection.
-pub(in crate::datacoord::compaction) fn chosen(collection: &Collection, wanted: &Wanted) -> Result<Chosen, Rejection> {
+pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &Wanted) -> Result<Chosen, Rejection> {
     let target = target_bytes(collection, wanted.effect)?;
     if wanted.effect == Effect::Cluster && collection.key == ClusteringKey::Vector {
         let detail = "clustering by a vector field is not served by Roost".into();

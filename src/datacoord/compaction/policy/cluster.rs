@@ -1,9 +1,10 @@
 //! Clustering: distributes the rows of a partition to new segments by a scalar key, so that searches for some of its
 //! values skip most segments.
 
-use crate::datacoord::compaction::picture::{Channel, ClusteringKey, Collection, Group};
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
+
+use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group};
 
 /// Minimum time between two clusterings (Milvus: dataCoord.compaction.clustering.minInterval).
 const PAUSE_MIN_MS: u64 = 3_600_000;

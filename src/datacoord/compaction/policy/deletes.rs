@@ -1,8 +1,9 @@
 //! Level 0 segments: their deletes are written into the files of the segments that they concern. Searches apply all of
 //! them to every segment until then, so they do not wait for long.
 
-use crate::datacoord::compaction::picture::{Channel, Collection, Deletes, Group};
-use crate::state::physical_ms;
+use roost_core::state::physical_ms;
+
+use crate::compaction::picture::{Channel, Collection, Deletes, Group};
 
 /// Deletes of a collection that got none for this time are compacted even if they are few.
 const IDLE_MS: u64 = 30_000;

@@ -1,10 +1,11 @@
 //! Merges of small segments, and rewrites of segments with many deleted or expired rows.
 
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
+
 use super::USELESS_PERCENT;
 use super::pack::{self, Pack};
-use crate::datacoord::compaction::picture::{Channel, Collection, Group, Segment};
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
+use crate::compaction::picture::{Channel, Collection, Group, Segment};
 
 /// A segment is rewritten if it has more logs with deletes (Milvus: dataCoord.compaction.single.deltalog.maxnum).
 const DELETE_LOGS_MAX: u32 = 200;

@@ -15,10 +15,11 @@ mod pack;
 #[cfg(test)]
 mod tests;
 
+use roost_core::config::Compaction;
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
+
 use super::picture::{Channel, Collection};
-use crate::config::Compaction;
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
 
 /// A segment is rewritten if at least this percentage of its rows is deleted or expired (Milvus:
 /// dataCoord.compaction.single.ratio.threshold).

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::datacoord::compaction::picture::Segment;
+use crate::compaction::picture::Segment;
 
 /// Maximum number of inputs. Data nodes sort the result of a larger merge again (Milvus:
 /// dataNode.compaction.maxSegmentMergeSort).

@@ -1,9 +1,10 @@
 //! Single rules of garbage collection.
 
+use roost_core::pb::common::IndexState;
+use roost_core::pb::store::{GarbageRunState, WorkKind};
+use roost_core::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_WORKS, WORK_QUEUE, WORKS};
+
 use super::*;
-use crate::pb::common::IndexState;
-use crate::pb::store::{GarbageRunState, WorkKind};
-use crate::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_WORKS, WORK_QUEUE, WORKS};
 
 const OLD: i64 = 1 << 52;
 const NEW: i64 = OLD + 1;
@@ -124,7 +125,7 @@ async fn files_of_unfinished_works_and_unknown_files_stay() {
         rows::Work { id: work, segment_id: OLD, first_log: work + 50, logs: 10, node: 3, ..rows::Work::default() };
     site.write(|txn| {
         WORKS.put(txn, &work, &row);
-        WORK_QUEUE.put(txn, &(crate::state::build::GIVEN, work), &rows::Present {});
+        WORK_QUEUE.put(txn, &(roost_core::state::build::GIVEN, work), &rows::Present {});
     });
     let later = site.view(|view| view.next_id().unwrap()) + 1000;
     let kept = [

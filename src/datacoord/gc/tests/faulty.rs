@@ -11,11 +11,10 @@ use object_store::{
     Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMultipartOptions,
     PutOptions, PutPayload, PutResult, Result,
 };
+use roost_core::cluster::leader::clock::GuardedClock;
+use roost_core::cluster::replica::Replica;
+use roost_core::testing::SoloReplica;
 use tonic::async_trait;
-
-use crate::cluster::leader::clock::GuardedClock;
-use crate::cluster::replica::Replica;
-use crate::testing::SoloReplica;
 
 pub struct Faulty {
     pub inner: InMemory,

@@ -13,22 +13,22 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, PutPayload};
 use parking_lot::Mutex;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::common::SegmentState;
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store::{self as rows, GarbageRun};
+use roost_core::state::tables::CHECKPOINTS;
+use roost_core::state::testing::segments::{flushed, write};
+use roost_core::state::testing::{create_collection, index_of};
+use roost_core::state::{Command, IndexCommand, Reply};
+use roost_core::testing::SoloReplica;
 use roost_raft::kv::Txn;
 use tonic::async_trait;
 
 use super::loaded::Loaded;
 use super::*;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::pb::common::SegmentState;
-use crate::pb::msg::MsgPosition;
-use crate::pb::store::{self as rows, GarbageRun};
-use crate::state::build::tests::{flushed, write};
-use crate::state::tables::CHECKPOINTS;
-use crate::state::tests::support::{create_collection, index_of};
-use crate::state::{Command, IndexCommand, Reply};
-use crate::testing::SoloReplica;
 use faulty::Faulty;
 
 /// A leader with a collection, and the store of its nodes. Nothing has to be old to be deleted.

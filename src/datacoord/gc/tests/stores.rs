@@ -3,9 +3,10 @@
 use std::fs;
 use std::time::SystemTime;
 
+use roost_core::config::{Secret, StorageKind};
+use roost_core::pb::store::GarbageRunState;
+
 use super::*;
-use crate::config::{Secret, StorageKind};
-use crate::pb::store::GarbageRunState;
 
 const SECRET: &str = "c2VjcmV0";
 

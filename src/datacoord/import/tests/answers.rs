@@ -1,13 +1,13 @@
 //! Answers of data nodes of Milvus 2.6.20.
 
 use prost::Message;
+use roost_core::pb::data::{ImportFileStats, PartitionImportStats, QueryPreImportResponse};
+use roost_core::pb::index::{JobState, QueryTaskResponse};
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store;
 
 use super::super::answer::{Answer, answer};
 use super::requests::subject;
-use crate::pb::data::{ImportFileStats, PartitionImportStats, QueryPreImportResponse};
-use crate::pb::index::{JobState, QueryTaskResponse};
-use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::pb::store;
 
 /// Returns the number of places of a file, if a node has counted `rows` in two partitions of each of two shards.
 fn places(auto_id: bool, total_rows: i64, rows: [i64; 2]) -> usize {

@@ -9,26 +9,26 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::{ObjectStorage, StorageKind};
+use roost_core::pb::common::SegmentState;
+use roost_core::pb::internal::ImportJobState;
+use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
+use roost_core::state::build::{FinishWork, GiveWork, Made, SortedSegment};
+use roost_core::state::import::{ImportView, SubmitImport};
+use roost_core::state::testing::imports::{arrivals, enable_streaming, submit};
+use roost_core::state::testing::{TS, create_collection};
+use roost_core::state::{
+    BuildCommand, Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, View, WorkerCommand,
+};
+use roost_core::testing::SoloReplica;
 use tokio::task::JoinHandle;
 
 use super::{progress, run};
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config::{ObjectStorage, StorageKind};
-use crate::datacoord::work::drive::Shared;
-use crate::datacoord::work::nodes::DataNodes;
-use crate::pb::common::SegmentState;
-use crate::pb::internal::ImportJobState;
-use crate::pb::store::{self, ImportStage, WorkKind, WorkerRole};
-use crate::state::build::{FinishWork, GiveWork, Made, SortedSegment};
-use crate::state::import::tests::{arrivals, enable_streaming, submit};
-use crate::state::import::{ImportView, SubmitImport};
-use crate::state::tests::support::{TS, create_collection};
-use crate::state::{
-    BuildCommand, Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, View, WorkerCommand,
-};
-use crate::testing::SoloReplica;
+use crate::work::drive::Shared;
+use crate::work::nodes::DataNodes;
 use node::{FakeNode, ROWS};
 
 /// The files of [`submit`].
@@ -111,7 +111,7 @@ impl Solo {
             ttl_s: 60,
         };
         match self.run(Command::Worker(WorkerCommand::Register(command))).await {
-            Reply::Worker(crate::state::WorkerReply::Registered { server_id, .. }) => (server_id, node),
+            Reply::Worker(roost_core::state::WorkerReply::Registered { server_id, .. }) => (server_id, node),
             reply => panic!("{reply:?}"),
         }
     }
@@ -272,7 +272,7 @@ async fn an_import_fails_after_its_time_limit_or_with_its_collection() {
     solo.at(late, ImportStage::Failed).await;
     assert_eq!(solo.job(late).reason, "import timeout");
     let dropped = solo.submit(0).await;
-    solo.run(crate::state::tests::support::drop_collection("", "c")).await;
+    solo.run(roost_core::state::testing::drop_collection("", "c")).await;
     solo.at(dropped, ImportStage::Failed).await;
     assert_eq!(solo.job(dropped).reason, format!("collection {} dropped", solo.collection.id));
     leading.abort();

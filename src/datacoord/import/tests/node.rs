@@ -6,20 +6,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use prost::Message;
+use roost_core::pb::common;
+use roost_core::pb::data::data_node_server::{DataNode, DataNodeServer};
+use roost_core::pb::data::{
+    Binlog, FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, PartitionImportStats, PreImportRequest,
+    QueryImportResponse, QueryPreImportResponse, QuerySlotRequest, QuerySlotResponse,
+};
+use roost_core::pb::index::index_node_server::{IndexNode, IndexNodeServer};
+use roost_core::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
+use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
-
-use crate::pb::common;
-use crate::pb::data::data_node_server::{DataNode, DataNodeServer};
-use crate::pb::data::{
-    Binlog, FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, PartitionImportStats, PreImportRequest,
-    QueryImportResponse, QueryPreImportResponse, QuerySlotRequest, QuerySlotResponse,
-};
-use crate::pb::index::index_node_server::{IndexNode, IndexNodeServer};
-use crate::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
-use crate::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 
 /// Rows of each file in each shard, too few for an index.
 pub(super) const ROWS: i64 = 100;
@@ -154,7 +153,7 @@ fn counted(request: &PreImportRequest) -> QueryPreImportResponse {
         let (partition_rows, partition_data_size) = ([(partition, ROWS)].into(), [(partition, 10 * ROWS)].into());
         (vchannel.clone(), PartitionImportStats { partition_rows, partition_data_size })
     };
-    let file = |file: &crate::pb::internal::ImportFile| ImportFileStats {
+    let file = |file: &roost_core::pb::internal::ImportFile| ImportFileStats {
         import_file: Some(file.clone()),
         file_size: 7,
         total_rows: ROWS * request.vchannels.len() as i64,
@@ -169,7 +168,7 @@ fn written(request: &ImportRequest) -> QueryImportResponse {
     let ids = request.id_range.unwrap();
     let rows = ROWS * request.files.len() as i64;
     assert!(ids.end - ids.begin > rows * request.vchannels.len() as i64);
-    let segment = |(log, segment): (i64, &crate::pb::data::ImportRequestSegment)| {
+    let segment = |(log, segment): (i64, &roost_core::pb::data::ImportRequestSegment)| {
         let binlog = Binlog {
             entries_num: rows,
             timestamp_from: request.ts,

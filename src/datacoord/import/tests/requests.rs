@@ -1,13 +1,13 @@
 //! Requests that a coordinator of Milvus 2.6.20 sent for the same files.
 
 use prost::Message;
+use roost_core::pb::internal::ImportFile;
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store;
 
 use super::super::order;
 use super::super::task::Subject;
 use super::storage;
-use crate::pb::internal::ImportFile;
-use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::pb::store;
 
 pub(super) fn subject(writes: bool) -> Subject {
     let field = |field_id| FieldSchema { field_id, ..FieldSchema::default() };

@@ -1,10 +1,10 @@
 //! What data nodes make of segments, with the rows of the model.
 
 use prost::Message;
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::build::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
 
 use super::{Cluster, ROWS, Row, is_deleted};
-use crate::pb::store::{self, WorkKind};
-use crate::state::build::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
 
 impl Cluster {
     /// Does the work as a data node.

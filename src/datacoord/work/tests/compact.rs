@@ -1,16 +1,17 @@
 //! Compactions on a data node, and the plans that a coordinator of Milvus 2.6.20 sent for the same segments.
 
+use roost_core::pb::common::SegmentLevel;
+use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store::WorkKind;
+use roost_core::state::build::OrderCompaction;
+use roost_core::state::{BuildCommand, BuildReply};
+
 use super::super::compact;
 use super::super::subject::{Content, Subject};
 use super::super::versions::Versions;
 use super::*;
-use crate::pb::common::SegmentLevel;
-use crate::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
-use crate::pb::msg::MsgPosition;
-use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::pb::store::WorkKind;
-use crate::state::build::OrderCompaction;
-use crate::state::{BuildCommand, BuildReply};
 
 const VCHANNEL: &str = "by-dev-rootcoord-dml_0_471221559477142620v0";
 

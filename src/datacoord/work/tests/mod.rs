@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use roost_core::cluster::leader;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::config::StorageKind;
+use roost_core::pb::common::{IndexState, SegmentState};
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::testing::create_collection;
+use roost_core::state::testing::segments::{flushed, write};
+use roost_core::state::{Command, CreateIndex, IndexCommand, RegisterWorker, Reply, WorkerCommand, WorkerReply};
+use roost_core::testing::SoloReplica;
+
 use super::*;
-use crate::cluster::leader;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::config::StorageKind;
-use crate::pb::common::{IndexState, SegmentState};
-use crate::pb::store::{self, WorkerRole};
-use crate::state::build::tests::{flushed, write};
-use crate::state::tests::support::create_collection;
-use crate::state::{Command, CreateIndex, IndexCommand, RegisterWorker, Reply, WorkerCommand, WorkerReply};
-use crate::testing::SoloReplica;
 use node::FakeNode;
 
 struct Solo {
@@ -163,7 +164,7 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
         assert_eq!(segment.state(), SegmentState::Flushed);
         assert_eq!(built.files.is_empty(), segment.rows == 10);
         let view = solo.replica.view().unwrap();
-        let infos = crate::datacoord::builds::infos(&View::new(view.as_ref()), "/storage", &[segment.id]).unwrap();
+        let infos = crate::builds::infos(&View::new(view.as_ref()), "/storage", &[segment.id]).unwrap();
         let info = &infos[0].1[0];
         let folder = format!("/storage/index_files/{}/1/7/{}/part_0", built.build_id, segment.id);
         assert_eq!(info.index_file_paths, if segment.rows == 10 { vec![] } else { vec![folder] });

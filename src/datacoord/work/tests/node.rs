@@ -7,23 +7,22 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prost::Message;
+use roost_core::pb::common::{self, IndexState};
+use roost_core::pb::data::data_node_server::{DataNode, DataNodeServer};
+use roost_core::pb::data::{
+    Binlog, CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionSegmentBinlogs, CompactionStateResponse,
+    CompactionTaskState, CompactionType, FieldBinlog, QuerySlotRequest, QuerySlotResponse,
+};
+use roost_core::pb::index::index_node_server::{IndexNode, IndexNodeServer};
+use roost_core::pb::index::{
+    CreateJobRequest, CreateTaskRequest, DropTaskRequest, IndexJobResults, IndexTaskInfo, QueryJobsV2Response,
+    QueryTaskRequest, QueryTaskResponse, query_jobs_v2_response,
+};
+use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
-
-use crate::pb::common::{self, IndexState};
-use crate::pb::data::data_node_server::{DataNode, DataNodeServer};
-use crate::pb::data::{
-    Binlog, CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionSegmentBinlogs, CompactionStateResponse,
-    CompactionTaskState, CompactionType, FieldBinlog, QuerySlotRequest, QuerySlotResponse,
-};
-use crate::pb::index::index_node_server::{IndexNode, IndexNodeServer};
-use crate::pb::index::{
-    CreateJobRequest, CreateTaskRequest, DropTaskRequest, IndexJobResults, IndexTaskInfo, QueryJobsV2Response,
-    QueryTaskRequest, QueryTaskResponse, query_jobs_v2_response,
-};
-use crate::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 
 pub(super) struct FakeNode {
     pub(super) address: String,

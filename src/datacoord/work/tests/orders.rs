@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
+use roost_core::pb::data::{Binlog, CompactionType, FieldBinlog};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::store::{self, WorkKind};
+
 use super::super::sort;
 use super::super::subject::Subject;
 use super::super::versions::Versions;
 use super::storage;
-use crate::datacoord::work::build;
-use crate::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
-use crate::pb::data::{Binlog, CompactionType, FieldBinlog};
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::pb::store::{self, WorkKind};
+use crate::work::build;
 
 const TIME: u64 = 471220452957618195;
 
@@ -117,9 +118,9 @@ fn the_order_of_an_index() {
 
 #[test]
 fn access_keys_are_sent_to_nodes_but_never_displayed() {
-    let storage = crate::config::ObjectStorage {
-        access_key_id: crate::config::Secret::new("AKIDEXAMPLE"),
-        secret_access_key: crate::config::Secret::new("wJalrXUtnFEMI"),
+    let storage = roost_core::config::ObjectStorage {
+        access_key_id: roost_core::config::Secret::new("AKIDEXAMPLE"),
+        secret_access_key: roost_core::config::Secret::new("wJalrXUtnFEMI"),
         ..Default::default()
     };
     let work = store::Work { id: 5, kind: WorkKind::Sort.into(), ..store::Work::default() };

@@ -12,6 +12,8 @@ mod requests;
 use std::collections::{HashMap, VecDeque};
 
 use futures::{FutureExt, StreamExt};
+use roost_core::limits;
+use roost_core::pb::etcd::api::{WatchRequest, WatchResponse};
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::Status;
@@ -24,8 +26,6 @@ use super::queue::{Gap, Item, Matches, Taken};
 use super::selector::Selector;
 use super::{Inbound, change::Change};
 use crate::etcd::{Headers, error};
-use crate::limits;
-use crate::pb::etcd::api::{WatchRequest, WatchResponse};
 
 /// The watch id in the responses for rejected watchers and progress requests.
 const NO_WATCH_ID: i64 = -1;

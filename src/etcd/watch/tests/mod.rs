@@ -10,6 +10,16 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::FutureExt;
 use prost::Message;
+use roost_core::cluster::replica::{Proposal, Replica};
+use roost_core::pb::etcd::api::request_op::Request as Op;
+use roost_core::pb::etcd::api::watch_request::RequestUnion;
+use roost_core::pb::etcd::api::*;
+use roost_core::pb::etcd::kv;
+use roost_core::process::shutdown::{self, Trigger};
+use roost_core::rpc::encoded::Encoded;
+use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
+use roost_core::state::{Command, Entry, Reply};
+use roost_core::testing::SoloReplica;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -17,17 +27,7 @@ use tonic::Status;
 
 use super::hub::{Bounds, Hub};
 use super::stream::WatchStream;
-use crate::cluster::replica::{Proposal, Replica};
 use crate::etcd::Headers;
-use crate::pb::etcd::api::request_op::Request as Op;
-use crate::pb::etcd::api::watch_request::RequestUnion;
-use crate::pb::etcd::api::*;
-use crate::pb::etcd::kv;
-use crate::process::shutdown::{self, Trigger};
-use crate::rpc::encoded::Encoded;
-use crate::state::keyspace::{KeyspaceCommand, KeyspaceReply};
-use crate::state::{Command, Entry, Reply};
-use crate::testing::SoloReplica;
 
 /// Longer than anything takes here, unless it hangs.
 const HANGS: Duration = Duration::from_secs(30);

@@ -4,18 +4,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_core::config::SegmentPolicy;
+use roost_core::limits;
+use roost_core::pb::store;
+use roost_core::state::{
+    Command, LoadCommand, RecordServing, ReleaseCollection, ServedReplica, ServedTarget, ServingCommand, View, Waiting,
+};
+
 use super::super::layout::Share;
 use super::super::plan::{Pins, Plan, Scene, plan};
 use super::super::target::{Change, Target};
 use super::super::team::{Team, teams};
 use super::facts::Facts;
 use super::{CollectionHealth, Ended, LeaderState};
-use crate::config::SegmentPolicy;
-use crate::limits;
-use crate::pb::store;
-use crate::state::{
-    Command, LoadCommand, RecordServing, ReleaseCollection, ServedReplica, ServedTarget, ServingCommand, View, Waiting,
-};
 
 /// How long a first load may make no progress before it is abandoned (Milvus: queryCoord.loadTimeoutSeconds).
 const SERVING_STALLED_WAIT: Duration = Duration::from_secs(600);

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use roost_core::pb::common::SegmentState;
+use roost_core::pb::store;
+use roost_core::state::View;
+
 use super::super::held::Distribution;
 use super::super::sources;
 use super::super::target::Target;
-use crate::pb::common::SegmentState;
-use crate::pb::store;
-use crate::state::View;
 
 pub(super) struct Facts {
     pub load: store::Load,

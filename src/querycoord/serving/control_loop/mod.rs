@@ -19,6 +19,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::config::SegmentPolicy;
+use roost_core::limits;
+use roost_core::state::Event;
+use roost_core::state::tables::LOADS;
 use roost_raft::apply::AppliedEvents;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Semaphore, mpsc};
@@ -32,11 +37,6 @@ use super::recovery::{Recoveries, State};
 use super::report::Report;
 use super::runs::Runs;
 use super::{ServingStatus, ServingTask};
-use crate::cluster::leader::LeaderTerm;
-use crate::config::SegmentPolicy;
-use crate::limits;
-use crate::state::Event;
-use crate::state::tables::LOADS;
 use agenda::Agenda;
 use collection::Known;
 

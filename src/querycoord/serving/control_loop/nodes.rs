@@ -6,6 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
+use roost_core::config::SegmentPolicy;
+use roost_core::limits;
+use roost_core::nodes::exit::exited;
+use roost_core::pb::store::{Worker, WorkerRole};
+use roost_core::state::{Command, ServingCommand, View, group_label};
 
 use super::super::held::Held;
 use super::super::node::{HELD_WAIT, Node, Trouble, ask, is_streamer, open_searches};
@@ -13,11 +18,6 @@ use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
 use super::super::report::Report;
 use super::{Ended, LeaderState};
-use crate::config::SegmentPolicy;
-use crate::limits;
-use crate::nodes::exit::exited;
-use crate::pb::store::{Worker, WorkerRole};
-use crate::state::{Command, ServingCommand, View, group_label};
 
 /// How often a node must send a complete report even if it reports no change: some changes do not count for it.
 const HELD_WHOLE_INTERVAL: Duration = Duration::from_secs(10);

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::config::SegmentPolicy;
+use roost_core::error::Rejection;
+use roost_core::pb::serving::{PlanLoadResponse, Recovery};
+use roost_core::pb::store::{self, LoadType};
+use roost_core::state::{LoadSettings, View};
+
 use super::super::explain::explain;
 use super::super::order::Order;
 use super::super::plan::NodeView;
 use super::super::team::{Team, teams};
 use super::LeaderState;
 use super::facts::Facts;
-use crate::cluster::call_error::CallError;
-use crate::config::SegmentPolicy;
-use crate::error::Rejection;
-use crate::pb::serving::{PlanLoadResponse, Recovery};
-use crate::pb::store::{self, LoadType};
-use crate::state::{LoadSettings, View};
 
 /// How long a transfer stays in force. The collection is not balanced meanwhile, because that would undo it.
 const PINNED: Duration = Duration::from_secs(600);

@@ -2,15 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
+use roost_core::limits;
+use roost_core::state::View;
+
 use super::super::node::{self, Node, Trouble};
 use super::super::order::Order;
 use super::super::request::{self, Call, Frame, Stamp};
 use super::super::target::Target;
 use super::{Ended, LeaderState};
-use crate::cluster::call_error::CallError;
-use crate::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
-use crate::limits;
-use crate::state::View;
 
 /// Segments and channels of a released collection that are released at the same time.
 const RELEASES_AT_ONCE: usize = 256;

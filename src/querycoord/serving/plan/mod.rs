@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use litemap::LiteMap;
+use roost_core::config::SegmentPolicy;
+use roost_core::pb::store;
 
 use super::held::{Delegator, Distribution};
 use super::layout::{Layout, Share};
 use super::order::{Matter, Order};
 use super::target::Target;
 use super::team::Team;
-use crate::config::SegmentPolicy;
-use crate::pb::store;
 
 /// A live query node as the planner sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

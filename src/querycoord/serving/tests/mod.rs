@@ -8,12 +8,12 @@ mod progress;
 
 use litemap::LiteMap;
 use proptest::prelude::*;
+use roost_core::config::SegmentPolicy;
+use roost_core::pb::store;
 
 use super::order::Order;
 use super::plan::NodeView;
 use super::team::teams;
-use crate::config::SegmentPolicy;
-use crate::pb::store;
 use model::{Deed, World};
 
 #[test]

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use litemap::LiteMap;
+use roost_core::config::SegmentPolicy;
+use roost_core::pb::data::VchannelInfo;
+use roost_core::pb::store;
 
 use super::super::held::{Builds, Distribution, Held, Sealed, Shard};
 use super::super::order::Order;
 use super::super::plan::{NodeView, Pins, Plan, Scene, plan};
 use super::super::target::{Channel, Sealed as Wanted, Target};
 use super::super::team::{Team, teams};
-use crate::config::SegmentPolicy;
-use crate::pb::data::VchannelInfo;
-use crate::pb::store;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Deed {

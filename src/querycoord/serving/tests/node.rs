@@ -5,19 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_core::pb::query::query_node_server::{QueryNode, QueryNodeServer};
+use roost_core::pb::query::{
+    self, ChannelVersionInfo, GetDataDistributionRequest, GetDataDistributionResponse, LeaderView, LeaderViewStatus,
+    LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentDist, SegmentVersionInfo, SyncDistributionRequest, SyncType,
+    UnsubDmChannelRequest, WatchDmChannelsRequest,
+};
+use roost_core::pb::{common, internal, milvus};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
-
-use crate::pb::query::query_node_server::{QueryNode, QueryNodeServer};
-use crate::pb::query::{
-    self, ChannelVersionInfo, GetDataDistributionRequest, GetDataDistributionResponse, LeaderView, LeaderViewStatus,
-    LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentDist, SegmentVersionInfo, SyncDistributionRequest, SyncType,
-    UnsubDmChannelRequest, WatchDmChannelsRequest,
-};
-use crate::pb::{common, internal, milvus};
 
 /// The data of all nodes.
 #[derive(Default)]

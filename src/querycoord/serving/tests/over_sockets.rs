@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::common::{SegmentLevel, SegmentState, WalName};
+use roost_core::pb::etcd::api::PutRequest;
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::keyspace::KeyspaceCommand;
+use roost_core::state::testing::{create_collection, index_of, load_of};
+use roost_core::state::worker::{SessionValue, role_name};
+use roost_core::state::*;
+use roost_core::testing::SoloReplica;
 use tokio::task::JoinHandle;
 
 use super::node::{Nodes, Running};
-use crate::cluster::leader::LeaderTask;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::pb::common::{SegmentLevel, SegmentState, WalName};
-use crate::pb::etcd::api::PutRequest;
-use crate::pb::msg::MsgPosition;
-use crate::pb::store::{self, WorkerRole};
-use crate::querycoord::ServingTask;
-use crate::state::keyspace::KeyspaceCommand;
-use crate::state::tests::support::{create_collection, index_of, load_of};
-use crate::state::worker::{SessionValue, role_name};
-use crate::state::*;
-use crate::testing::SoloReplica;
+use crate::ServingTask;
 
 const ROOT: &str = "by-dev";
 
@@ -62,7 +62,8 @@ impl Bench {
         clock.settled_for(1);
         replica.lead(1);
         let task = ServingTask::new(replica.clone(), proposer.clone(), ROOT, ROOT, "files", Default::default());
-        let leading = tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![task as Arc<dyn LeaderTask>]));
+        let leading =
+            tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![task as Arc<dyn LeaderTask>]));
         let (nodes, running, collection) = (Arc::default(), BTreeMap::new(), store::Collection::default());
         let mut bench = Bench { replica, clock, term: 1, proposer, nodes, running, collection, leading };
         bench.run(Command::Worker(WorkerCommand::Found { root: ROOT.into() })).await;
@@ -184,7 +185,7 @@ impl Bench {
 
     fn is_loaded(&self) -> bool {
         let view = self.replica.view().unwrap();
-        let progress = crate::querycoord::Progress::read(&View::new(view.as_ref()), self.collection.id).unwrap();
+        let progress = crate::Progress::read(&View::new(view.as_ref()), self.collection.id).unwrap();
         progress.is_some_and(|progress| progress.collection() == 100)
     }
 

@@ -2,10 +2,10 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use roost_core::config::SegmentPolicy::{self, *};
 
 use super::super::layout::{Layout, Placement, Reason, Share, Worker};
 use super::super::plan::NodeView;
-use crate::config::SegmentPolicy::{self, *};
 
 /// Returns workers with this memory, and segments given as worker, vchannel and rows.
 fn layout(policy: SegmentPolicy, memory_mb: &[u32], segments: &[(usize, usize, i64)]) -> Layout {

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use roost_core::cluster::replica::{Applied, Error, Events, Peer, Proposal, Replica};
+use roost_core::config;
+use roost_core::pb::milvus::*;
+use roost_core::state::{Command, Entry, View};
+use roost_core::testing::SoloReplica;
 use roost_raft::kv::Read;
 use roost_raft::types::Leadership;
 use tokio::sync::watch;
 
 use super::{Fixture, ask, desk_on, new_collection, set};
-use crate::cluster::replica::{Applied, Error, Events, Peer, Proposal, Replica};
-use crate::config;
-use crate::pb::milvus::*;
-use crate::state::{Command, Entry, View};
-use crate::testing::SoloReplica;
 
 /// A replica that never answers proposals for one collection and records all others.
 struct Holding {

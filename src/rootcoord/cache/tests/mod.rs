@@ -7,21 +7,21 @@ mod warm_up;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use roost_core::cluster::call::{Call, RequestId};
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::limits::Limits;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::*;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::rpc::handler::CallContext;
+use roost_core::testing::SoloReplica;
 use tonic::Request;
 
 use super::*;
-use crate::cluster::call::{Call, RequestId};
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
-use crate::cluster::metastore::Metastore;
-use crate::cluster::proposer::Proposer;
-use crate::limits::Limits;
-use crate::pb::common::KeyValuePair;
-use crate::pb::milvus::*;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::rootcoord::{Catalog, Which};
-use crate::rpc::handler::CallContext;
-use crate::testing::SoloReplica;
+use crate::{Catalog, Which};
 
 struct Fixture {
     tables: Arc<SoloReplica>,
@@ -41,10 +41,10 @@ async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: 
     clock.settled_for(1);
     let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
     let proposer = Proposer::new(replica.clone(), clock);
-    let peers = Arc::new(crate::cluster::peers::Peers::new(None));
+    let peers = Arc::new(roost_core::cluster::peers::Peers::new(None));
     let clocks = Arc::new(PeerClocks::new(replica.clone(), peers));
     let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
-    tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
+    tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
     let metastore = Metastore::new(replica.clone(), proposer, oracle, Limits::default());
     let cache = MetadataCache::new(replica.clone(), &settings);
     Fixture { tables, catalog: Catalog::new(metastore, cache.clone()), cache }

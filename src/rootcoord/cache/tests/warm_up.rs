@@ -9,7 +9,7 @@ async fn it_is_filled_at_the_start_within_its_bounds() {
     for name in &names {
         full.create(name).await;
     }
-    crate::rootcoord::cache::warm_up::run(&full.cache).await;
+    crate::cache::warm_up::run(&full.cache).await;
     assert_eq!((full.cache.counts.warmed.get(), full.cache.counts.sets.get()), (150, 150));
     for name in &names {
         full.check(name).await;
@@ -21,7 +21,7 @@ async fn it_is_filled_at_the_start_within_its_bounds() {
     let replica = full.tables.clone();
     let small = config::Cache { warm_up_threads: 3, capacity_bytes: bytes / 3, ..config::Cache::default() };
     let cache = MetadataCache::new(replica.clone(), &small);
-    crate::rootcoord::cache::warm_up::run(&cache).await;
+    crate::cache::warm_up::run(&cache).await;
     cache.collections.run_pending_tasks();
     assert!((20..=50).contains(&cache.counts.warmed.get()), "{}", cache.counts.warmed.get());
     assert!(cache.collections.weighted_size() <= bytes / 3);
@@ -40,8 +40,8 @@ async fn stopping_does_not_wait_for_the_cache_to_fill() {
         full.create(&format!("c{number}")).await;
     }
     let cache = MetadataCache::new(full.tables.clone(), &config::Cache::default());
-    let cursor = crate::rootcoord::cache::warm_up::Cursor::first(&cache).unwrap();
+    let cursor = crate::cache::warm_up::Cursor::first(&cache).unwrap();
     cursor.end();
-    crate::rootcoord::cache::warm_up::read(&cache, &cursor).unwrap();
+    crate::cache::warm_up::read(&cache, &cursor).unwrap();
     assert_eq!(cache.counts.warmed.get(), 0);
 }

@@ -17,6 +17,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use prost_reflect::{DescriptorError, DescriptorPool};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
+use roost_core::pb;
+use roost_core::rpc::json::JsonMethod;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service, ServiceExt};
@@ -24,8 +26,6 @@ use tower::{Layer, Service, ServiceExt};
 use super::dispatch::Ingress;
 use super::metered::Share;
 use super::routes::ETCD;
-use crate::pb;
-use crate::rpc::json::JsonMethod;
 use paths::PATHS;
 
 const PREFIX: &str = "/v3/";

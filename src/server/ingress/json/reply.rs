@@ -6,13 +6,12 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
+use roost_core::rpc::body::held;
+use roost_core::rpc::fields::FRAME_HEADER;
+use roost_core::rpc::json::JsonMethod;
 use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
-
-use crate::rpc::body::held;
-use crate::rpc::fields::FRAME_HEADER;
-use crate::rpc::json::JsonMethod;
 
 /// Longer replies take milliseconds to convert, so a blocking thread converts them.
 const LONG_REPLY_BYTES: usize = 1 << 20;

@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
+use roost_core::limits;
+use roost_core::rpc::json::{JsonMethod, JsonObjects};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::Share;
 use crate::etcd::error::{REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};
-use crate::limits;
-use crate::rpc::json::{JsonMethod, JsonObjects};
 
 /// The maximum length of a request. Base64 needs four bytes for three.
 const JSON_BYTES_MAX: usize = limits::ETCD_MESSAGE_BYTES_MAX / 3 * 4;

@@ -5,13 +5,13 @@ use std::future::Ready;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
+use roost_core::quota::load::NodeLine;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic_prost::ProstCodec;
 use tower::Service;
 
 use super::*;
-use crate::quota::load::NodeLine;
 
 /// A query node that reports what the test sets.
 #[derive(Clone)]

@@ -5,21 +5,21 @@ mod loads;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use roost_core::cluster::replica::Replica;
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use roost_core::pb::internal::{GetQuotaMetricsRequest, RateType};
+use roost_core::pb::proxy::proxy_server::{Proxy, ProxyServer};
+use roost_core::pb::proxy::*;
+use roost_core::proxies::ProxyLine;
+use roost_core::proxies::report::Report;
+use roost_core::state::access::{AccessView, ROOT};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Status};
 
 use super::etcd::kv;
 use super::*;
-use crate::cluster::replica::Replica;
-use crate::pb::etcd::api::lease_client::LeaseClient;
-use crate::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
-use crate::pb::internal::{GetQuotaMetricsRequest, RateType};
-use crate::pb::proxy::proxy_server::{Proxy, ProxyServer};
-use crate::pb::proxy::*;
-use crate::proxies::ProxyLine;
-use crate::proxies::report::Report;
-use crate::state::access::{AccessView, ROOT};
 
 #[derive(Default)]
 struct Told {

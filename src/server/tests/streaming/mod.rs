@@ -6,6 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use roost_core::nodes::streaming_error::refusal;
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_core::pb::roost_streaming::{
+    BalanceRequest, Channel as ChannelLine, DescribeChannelRequest, ListChannelsRequest, MoveChannelRequest,
+    PlanRequest,
+};
+use roost_core::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
+use roost_core::pb::streaming::streaming_node_manager_service_server::{
+    StreamingNodeManagerService, StreamingNodeManagerServiceServer,
+};
+use roost_core::pb::streaming::*;
+use roost_core::state::pchannel_name;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
@@ -14,20 +28,6 @@ use tonic::{Response, Status, Streaming};
 
 use super::etcd::kv;
 use super::*;
-use crate::nodes::streaming_error::refusal;
-use crate::pb::etcd::api::lease_client::LeaseClient;
-use crate::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
-use crate::pb::roost_streaming::streaming_client::StreamingClient;
-use crate::pb::roost_streaming::{
-    BalanceRequest, Channel as ChannelLine, DescribeChannelRequest, ListChannelsRequest, MoveChannelRequest,
-    PlanRequest,
-};
-use crate::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
-use crate::pb::streaming::streaming_node_manager_service_server::{
-    StreamingNodeManagerService, StreamingNodeManagerServiceServer,
-};
-use crate::pb::streaming::*;
-use crate::state::pchannel_name;
 
 /// The actions of all nodes in order, e.g. `assign 3 by-dev-rootcoord-dml_0@2`.
 #[derive(Default)]
@@ -111,8 +111,8 @@ impl StreamingNodeManagerService for Manager {
 }
 
 /// Returns the settings of a balancer that does not wait.
-fn eager() -> crate::config::Streaming {
-    crate::config::Streaming {
+fn eager() -> roost_core::config::Streaming {
+    roost_core::config::Streaming {
         balancer_check_interval_ms: 100,
         balancer_operation_timeout_ms: 500,
         balancer_min_interval_ms: 0,
@@ -127,7 +127,7 @@ struct Site {
 }
 
 impl Site {
-    async fn start(streaming: crate::config::Streaming) -> Self {
+    async fn start(streaming: roost_core::config::Streaming) -> Self {
         let security = Security { bcrypt_cost: 4, ..Security::default() };
         let nodes = cluster_balanced(Some(Guard::open()), security, Quota::default(), streaming).await;
         Site { nodes, deeds: Arc::default() }
@@ -369,7 +369,7 @@ async fn a_node_that_rejects_or_hangs_is_avoided() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_continues_where_the_last_one_stopped() {
-    let site = Site::start(crate::config::Streaming { balancer_operation_timeout_ms: 60_000, ..eager() }).await;
+    let site = Site::start(roost_core::config::Streaming { balancer_operation_timeout_ms: 60_000, ..eager() }).await;
     let mut listener = site.listen(2).await;
     let node = Arc::new(FakeNode { id: 931, deeds: site.deeds.clone(), ..FakeNode::default() });
     node.hangs.store(true, Ordering::Relaxed);
@@ -441,7 +441,7 @@ async fn a_report_moves_a_channel_once_and_a_listener_says_goodbye() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_see_plans_and_set_the_policy() {
-    let site = Site::start(crate::config::Streaming { balancer_min_interval_ms: 600_000, ..eager() }).await;
+    let site = Site::start(roost_core::config::Streaming { balancer_min_interval_ms: 600_000, ..eager() }).await;
     site.join(951).await;
     site.settled(&[951]).await;
     site.join(952).await;

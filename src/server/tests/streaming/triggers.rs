@@ -3,8 +3,8 @@
 use super::*;
 
 /// Returns the settings of a balancer that is never triggered by time.
-fn patient() -> crate::config::Streaming {
-    crate::config::Streaming { balancer_check_interval_ms: 600_000, ..eager() }
+fn patient() -> roost_core::config::Streaming {
+    roost_core::config::Streaming { balancer_check_interval_ms: 600_000, ..eager() }
 }
 
 impl Site {
@@ -93,7 +93,7 @@ async fn an_operator_triggers_a_plan_which_only_the_leader_makes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn time_triggers_a_plan_that_moves_channels_past_their_minimum_stay() {
-    let settings = crate::config::Streaming { balancer_min_interval_ms: 2000, ..eager() };
+    let settings = roost_core::config::Streaming { balancer_min_interval_ms: 2000, ..eager() };
     let site = Site::start(settings).await;
     site.join(1031).await;
     site.settled(&[1031]).await;
@@ -111,7 +111,7 @@ async fn time_triggers_a_plan_that_moves_channels_past_their_minimum_stay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_imbalance_below_the_threshold_is_left_alone() {
-    let settings = crate::config::Streaming { balancer_rebalance_threshold: 1000.0, ..eager() };
+    let settings = roost_core::config::Streaming { balancer_rebalance_threshold: 1000.0, ..eager() };
     let site = Site::start(settings).await;
     site.join(1041).await;
     site.settled(&[1041]).await;

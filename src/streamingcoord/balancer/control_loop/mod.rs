@@ -9,6 +9,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::replica::Events;
+use roost_core::error::Rejection;
+use roost_core::nodes::streaming::NodeError;
+use roost_core::pb::roost_streaming::PlanResponse;
+use roost_core::pb::store::{self, PChannelState};
+use roost_core::state::limits::{MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED};
+use roost_core::state::{Command, Event, PChannelCommand, PChannelReply, Reply, View};
 use roost_raft::apply::AppliedEvents;
 use roost_raft::mutation;
 use tokio::sync::broadcast::error::RecvError;
@@ -27,16 +36,7 @@ use super::planning::{Planned, examined};
 use super::previous_owners::PreviousOwners;
 use super::snapshot::{ClusterSnapshot, Known, streaming_nodes};
 use super::{Balancer, report};
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::LeaderTerm;
-use crate::cluster::replica::Events;
-use crate::error::Rejection;
-use crate::nodes::streaming::NodeError;
-use crate::pb::roost_streaming::PlanResponse;
-use crate::pb::store::{self, PChannelState};
-use crate::state::limits::{MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED};
-use crate::state::{Command, Event, PChannelCommand, PChannelReply, Reply, View};
-use crate::streamingcoord::policy::Policy;
+use crate::policy::Policy;
 
 /// The balancer collects events for this long before it plans.
 const BALANCER_GATHER: Duration = Duration::from_millis(5);

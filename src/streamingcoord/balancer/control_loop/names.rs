@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::state::{ChannelNames, PChannelCommand, View};
+
 use super::LeaderState;
-use crate::cluster::call_error::CallError;
-use crate::error::Rejection;
-use crate::state::{ChannelNames, PChannelCommand, View};
 use std::time::Duration;
 
 /// Pause before the names of channels are settled again. A new cluster can settle them after its first second.

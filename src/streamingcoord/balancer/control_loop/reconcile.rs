@@ -3,20 +3,20 @@
 use std::io;
 use std::time::Instant;
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::loads::Loads;
+use roost_core::limits;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::session::Resources;
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::quota::load;
+use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
+use roost_core::state::{PChannelCommand, View};
 use tokio::time::timeout;
 
 use super::LeaderState;
-use crate::cluster::call_error::CallError;
-use crate::cluster::loads::Loads;
-use crate::limits;
-use crate::nodes::streaming::Nodes;
-use crate::pb::session::Resources;
-use crate::pb::store::{self, WorkerRole};
-use crate::quota::load;
-use crate::state::limits::MAX_PCHANNEL_ORDERS;
-use crate::state::{PChannelCommand, View};
-use crate::streamingcoord::balancer::health::Answer;
-use crate::streamingcoord::balancer::snapshot::streaming_nodes;
+use crate::balancer::health::Answer;
+use crate::balancer::snapshot::streaming_nodes;
 
 impl LeaderState<'_> {
     pub(super) fn ask_health(&mut self) -> io::Result<()> {

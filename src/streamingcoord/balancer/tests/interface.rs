@@ -4,22 +4,23 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::relay::Relay;
+use roost_core::cluster::replica;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::streaming::PChannelInfo;
+use roost_core::process::metrics::Metrics;
+use roost_core::state::worker::RegisterWorker;
+use roost_core::state::{AssignOrder, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name};
+use roost_core::testing::{SoloReplica, call};
+
 use super::*;
-use crate::cluster::call_error::CallError;
-use crate::cluster::leader::LeaderTask;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::relay::Relay;
-use crate::cluster::replica;
-use crate::nodes::streaming::Nodes;
-use crate::pb::streaming::PChannelInfo;
-use crate::process::metrics::Metrics;
-use crate::state::worker::RegisterWorker;
-use crate::state::{AssignOrder, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name};
-use crate::streamingcoord::balancer::{Balancer, Parts};
-use crate::streamingcoord::discovery::Assignments;
-use crate::streamingcoord::policy::Registry;
-use crate::testing::{SoloReplica, call};
+use crate::balancer::{Balancer, Parts};
+use crate::discovery::Assignments;
+use crate::policy::Registry;
 
 /// A leader of term 1 without streaming nodes, and its balancer, which is not running yet.
 struct Leader {
@@ -34,10 +35,13 @@ impl Leader {
         let replica = SoloReplica::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), clock.clone());
-        let lessor =
-            crate::cluster::lessor::Lessor::new(replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
+        let lessor = roost_core::cluster::lessor::Lessor::new(
+            replica.clone(),
+            proposer.clone(),
+            Arc::new(SystemClock::default()),
+        );
         let (peers, requests) =
-            (Arc::new(crate::cluster::peers::Peers::new(None)), crate::cluster::call::Requests::new(1, 1));
+            (Arc::new(roost_core::cluster::peers::Peers::new(None)), roost_core::cluster::call::Requests::new(1, 1));
         let (loads, metrics) = (Arc::<Loads>::default(), Arc::new(Metrics::new()));
         let relay = Relay::new(replica.clone(), proposer.clone(), lessor, loads.clone(), peers, requests, metrics);
         clock.settled_for(1);
@@ -156,7 +160,7 @@ async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
     let leader = Leader::new().await;
     assert!(leader.balancer.trigger().is_err_and(|failure| is_not_leader(&failure)), "it is not running");
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
-    let running = tokio::spawn(crate::cluster::leader::run(leader.replica.clone(), tasks));
+    let running = tokio::spawn(roost_core::cluster::leader::run(leader.replica.clone(), tasks));
     until(|| leader.balancer.trigger().is_ok()).await;
     assert!(leader.balancer.plan(&call(), true).await.unwrap().moves.is_empty());
     leader.balancer.close();

@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
+use roost_core::cluster::metastore::reply;
+use roost_core::state::CreateCollection;
+use roost_core::state::testing::{create_collection, create_partition};
+
 use super::*;
-use crate::cluster::metastore::reply;
-use crate::rootcoord::CatalogFollowers;
-use crate::state::CreateCollection;
-use crate::state::tests::support::{create_collection, create_partition};
+use crate::broadcast::CatalogFollowers;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn created_objects_are_confirmed_once_all_logs_have_them() {

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use roost_core::pb::common::ImmutableMessage;
+use roost_core::pb::store::BroadcastState;
+
 use super::*;
-use crate::pb::common::ImmutableMessage;
-use crate::pb::store::BroadcastState;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broadcast_reaches_all_its_vchannels_over_streams_that_are_used_again() {

@@ -10,30 +10,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roost_core::cluster::call::{Call, OpenRequest, Requests};
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_core::cluster::leader::tso::Oracle;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config;
+use roost_core::limits::Limits;
+use roost_core::nodes::streaming::Nodes;
+use roost_core::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey as WireKey};
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
+use roost_core::pb::streaming::{BroadcastAckRequest, BroadcastRequest, BroadcastResponse};
+use roost_core::process::metrics::Metrics;
+use roost_core::state::broadcast::message;
+use roost_core::state::worker::RegisterWorker;
+use roost_core::state::{
+    AssignOrder, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, View, WorkerCommand, WorkerReply,
+};
+use roost_core::testing::{SoloReplica, call};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::cluster::call::{Call, OpenRequest, Requests};
-use crate::cluster::leader::LeaderTask;
-use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::leader::tso::Oracle;
-use crate::cluster::metastore::Metastore;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::config;
-use crate::limits::Limits;
-use crate::nodes::streaming::Nodes;
-use crate::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey as WireKey};
-use crate::pb::store::{self, WorkerRole};
-use crate::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
-use crate::pb::streaming::{BroadcastAckRequest, BroadcastRequest, BroadcastResponse};
-use crate::process::metrics::Metrics;
-use crate::state::broadcast::message;
-use crate::state::worker::RegisterWorker;
-use crate::state::{
-    AssignOrder, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, View, WorkerCommand, WorkerReply,
-};
-use crate::testing::{SoloReplica, call};
 use node::{Logs, StreamingNode};
 
 /// A leader of term 1 with streaming nodes.
@@ -83,7 +83,7 @@ impl World {
             nodes: Arc::new(Nodes::new("by-dev".into())),
         });
         let tasks: Vec<Arc<dyn LeaderTask>> = vec![broadcaster];
-        self.leading = tokio::spawn(crate::cluster::leader::run(self.replica.clone(), tasks));
+        self.leading = tokio::spawn(roost_core::cluster::leader::run(self.replica.clone(), tasks));
     }
 
     async fn propose(&self, command: Command) -> Reply {

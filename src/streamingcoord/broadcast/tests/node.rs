@@ -11,24 +11,23 @@ use base64::prelude::BASE64_STANDARD;
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message as _;
+use roost_core::nodes::streaming_error::refusal;
+use roost_core::pb::common::MessageId;
+use roost_core::pb::messages::{BroadcastHeader, Message};
+use roost_core::pb::streaming::produce_message_response::Response as Outcome;
+use roost_core::pb::streaming::produce_request::Request as RequestKind;
+use roost_core::pb::streaming::produce_response::Response as Answer;
+use roost_core::pb::streaming::streaming_node_handler_service_server::{
+    StreamingNodeHandlerService, StreamingNodeHandlerServiceServer,
+};
+use roost_core::pb::streaming::*;
+use roost_core::state::broadcast::message;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
-
-use crate::nodes::streaming_error::refusal;
-use crate::pb::common::MessageId;
-use crate::pb::messages::{BroadcastHeader, Message};
-use crate::pb::streaming::produce_message_response::Response as Outcome;
-use crate::pb::streaming::produce_request::Request as RequestKind;
-use crate::pb::streaming::produce_response::Response as Answer;
-use crate::pb::streaming::streaming_node_handler_service_server::{
-    StreamingNodeHandlerService, StreamingNodeHandlerServiceServer,
-};
-use crate::pb::streaming::*;
-use crate::state::broadcast::message;
 
 /// One message in a log.
 #[derive(Clone, Debug)]

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
+use roost_core::nodes::streaming_error::streaming_code;
+use roost_core::pb::store::PChannelState;
+use roost_core::pb::streaming::StreamingCode;
+
 use super::*;
-use crate::nodes::streaming_error::streaming_code;
-use crate::pb::store::PChannelState;
-use crate::pb::streaming::StreamingCode;
 
 /// Returns the broadcasts in the order of a vchannel's log, each once.
 fn in_effect(world: &World, number: u16) -> Vec<u64> {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use roost_core::config::BALANCER_POLICIES;
+
 use super::super::{Move, PChannelCountFair, Registry};
 use super::*;
-use crate::config::BALANCER_POLICIES;
 
 #[test]
 fn channels_without_a_node_are_spread_evenly() {

@@ -1,9 +1,10 @@
 //! The forms of a user's request.
 
+use roost_core::error::Rejection;
+use roost_core::pb::milvus::ManualCompactionRequest;
+
 use super::super::by_hand::{Chosen, Wanted, chosen};
 use super::*;
-use crate::error::Rejection;
-use crate::pb::milvus::ManualCompactionRequest;
 use WorkKind::{Cluster, Merge};
 
 /// Two partitions with segments of all kinds.

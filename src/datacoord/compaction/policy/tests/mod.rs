@@ -5,7 +5,7 @@ mod examples;
 mod properties;
 
 use super::*;
-use crate::datacoord::compaction::picture::{ClusteringKey, Deletes, Group, NEVER, Segment};
+use crate::compaction::picture::{ClusteringKey, Deletes, Group, NEVER, Segment};
 
 pub const MIB: u64 = 1 << 20;
 /// The size of a full segment.
@@ -28,7 +28,7 @@ pub fn deletes(id: i64, age_s: u64, logs: u64, mib: u64) -> Deletes {
 }
 
 pub fn ago(age_s: u64) -> u64 {
-    (NOW_MS - age_s * 1000) << crate::state::LOGICAL_BITS
+    (NOW_MS - age_s * 1000) << roost_core::state::LOGICAL_BITS
 }
 
 pub fn group(partition_id: i64, segments: Vec<Segment>) -> Group {

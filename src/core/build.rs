@@ -1,0 +1,93 @@
+//! Compiles Roost's own protocols into Rust without protoc, and writes the descriptors of all of them for reflection.
+//! The protocols of others are compiled by the crate `proto/`, and peer.proto by the crate `raft/`.
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use heck::ToUpperCamelCase;
+use prost_types::FileDescriptorProto;
+
+const PROTOCOLS: &str = "../../proto";
+/// Packages that the crate `proto/` compiles.
+const ELSEWHERE: [(&str, &str); 6] = [
+    (".milvus", "::roost_proto::milvus"),
+    (".authpb", "::roost_proto::authpb"),
+    (".etcdserverpb", "::roost_proto::etcdserverpb"),
+    (".mvccpb", "::roost_proto::mvccpb"),
+    (".v3electionpb", "::roost_proto::v3electionpb"),
+    (".v3lockpb", "::roost_proto::v3lockpb"),
+];
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=build.rs");
+    println!("cargo:rerun-if-changed={PROTOCOLS}");
+    let mut compiler = protox::Compiler::new([PROTOCOLS])?;
+    compiler.include_imports(true).include_source_info(true);
+    for folder in ["milvus", "etcd", "roost"] {
+        for file in proto_files(Path::new(PROTOCOLS).join(folder))? {
+            compiler.open_file(file)?;
+        }
+    }
+    // Encoded by protox itself, because decoding it here would drop the privilege annotations.
+    let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
+    fs::write(out_dir.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
+    let mut files = compiler.file_descriptor_set();
+    fs::write(out_dir.join("replies.rs"), replies(&files.file))?;
+    for file in files.file.iter_mut().filter(|file| !file.package().starts_with("roost.")) {
+        file.service.clear();
+    }
+    let mut config = tonic_prost_build::configure()
+        .build_transport(false)
+        .bytes(".roost.relay.v1") // commands are handed on as they came, without a copy
+        .btree_map(".") // a message's bytes must depend on its value alone: rows and state hashes are made of them
+        .include_file("packages.rs");
+    // roostctl prints these messages as they are.
+    for package in [".roost.monitor.v1", ".roost.serving.v1", ".roost.access.v1.CollectionUse"] {
+        config = config.message_attribute(package, "#[derive(serde::Serialize)]");
+    }
+    for (package, path) in ELSEWHERE {
+        config = config.extern_path(package, path);
+    }
+    config.compile_fds(files)?;
+    Ok(())
+}
+
+/// Returns the call of the macro `replies!` with every reply that has a field for Milvus' status.
+fn replies(files: &[FileDescriptorProto]) -> String {
+    let methods = files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let answers: BTreeSet<&str> = methods.map(|method| method.output_type()).collect();
+    let mut types = BTreeSet::new();
+    for file in files {
+        let module = match file.package().split('.').collect::<Vec<_>>()[..] {
+            ["milvus", "proto", name] => name.to_owned(),
+            ["roost", "streaming", _] => "roost_streaming".to_owned(),
+            ["roost", name, _] => name.to_owned(),
+            _ => continue,
+        };
+        for message in &file.message_type {
+            let has_status = message
+                .field
+                .iter()
+                .any(|field| field.name() == "status" && field.type_name() == ".milvus.proto.common.Status");
+            if has_status && answers.contains(format!(".{}.{}", file.package(), message.name()).as_str()) {
+                types.insert(format!("crate::pb::{module}::{}", message.name().to_upper_camel_case()));
+            }
+        }
+    }
+    format!("replies!({});", types.into_iter().collect::<Vec<_>>().join(",\n"))
+}
+
+/// The .proto files of one directory, sorted so that a build does not depend on the file system's order.
+fn proto_files(dir: impl AsRef<Path>) -> Result<Vec<PathBuf>, Box<dyn Error>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let is_proto = path.extension().is_some_and(|extension| extension == "proto");
+        if is_proto && !path.ends_with("peer.proto") {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}

@@ -1,0 +1,168 @@
+//! Gives a coordinator's handlers access to the replicated state: they propose commands and read behind a barrier.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use roost_raft::kv::Read;
+
+use crate::cluster::call::Call;
+use crate::cluster::call_error::CallError;
+use crate::cluster::followers::{Change, Followers};
+use crate::cluster::leader::tso::{self, Oracle};
+use crate::cluster::proposer::{Proposer, read_reply};
+use crate::cluster::replica::Replica;
+use crate::error::Rejection;
+use crate::limits::{self, Limits};
+use crate::process::backoff::Backoff;
+use crate::state::{Command, Reply, View};
+use std::time::Duration;
+
+/// How long a command waits for members that do not support it yet. A new cluster needs a second to query its members.
+/// An operator who upgrades a cluster should not wait for the usual end of a call.
+const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Proposes commands and reads the replicated state; cheap to clone.
+#[derive(Clone)]
+pub struct Metastore {
+    replica: Arc<dyn Replica>,
+    proposer: Arc<Proposer>,
+    oracle: Arc<Oracle>,
+    followers: Option<Arc<dyn Followers>>,
+    pub limits: Arc<Limits>,
+}
+
+impl Metastore {
+    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, limits: Limits) -> Self {
+        Metastore { replica, proposer, oracle, followers: None, limits: Arc::new(limits) }
+    }
+
+    /// Sets the followers. The caller of a change of the catalogue gets its answer only after they have received the
+    /// change.
+    pub fn followed_by(self, followers: Arc<dyn Followers>) -> Self {
+        Metastore { followers: Some(followers), ..self }
+    }
+
+    /// Proposes a command. Must run on the leader. `expected` picks the command's own reply; any other reply is an
+    /// internal error.
+    pub async fn propose<T>(
+        &self,
+        call: &Call,
+        command: Command,
+        expected: impl FnOnce(Reply) -> Result<T, Reply>,
+    ) -> Result<T, CallError> {
+        let change = self.followers.as_ref().and_then(|_| Change::by(&command));
+        let reply = self.execute(call, command).await?;
+        if let (Some(followers), Some(change)) = (&self.followers, &change) {
+            followers.hear(change, &reply, call.deadline).await;
+        }
+        picked(reply, expected)
+    }
+
+    /// Rejects a call before it reaches the log, because of the current state. Must run on the leader. If an earlier
+    /// copy of the same call has a reply in the log, that reply counts instead.
+    pub async fn refuse<T>(
+        &self,
+        call: &Call,
+        why: Rejection,
+        expected: impl FnOnce(Reply) -> Result<T, Reply>,
+    ) -> Result<T, CallError> {
+        let answered = {
+            let view = self.view(call).await?;
+            View::new(view.as_ref()).answered(call.request)?
+        };
+        match answered {
+            Some(reply) => picked(read_reply(&reply)?, expected),
+            None => Err(why.into()),
+        }
+    }
+
+    /// Executes a command, and retries for a while if some members do not support it yet. That is the case shortly
+    /// after a cluster is created, and while it is upgraded.
+    async fn execute(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
+        const ALWAYS_KNOWN: u32 = 1;
+        if command.min_apply_version() == ALWAYS_KNOWN {
+            return self.proposer.propose(call, command).await;
+        }
+        let retry_until = call.deadline.min(Instant::now() + UPGRADE_WAIT_MAX);
+        let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
+        loop {
+            match self.proposer.propose(call, command.clone()).await {
+                Err(CallError::Rejected(Rejection::NotSupported { .. }))
+                    if Instant::now() + backoff.peek() < retry_until => {}
+                answered => return answered,
+            }
+            tokio::time::sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Returns a new hybrid timestamp. Must run on the leader.
+    pub async fn timestamp(&self, call: &Call) -> Result<u64, CallError> {
+        Ok(self.oracle.allocate(1, call.deadline).await?)
+    }
+
+    /// Returns a timestamp that is not above any timestamp served from now on. Works on any node.
+    pub fn moment(&self) -> io::Result<u64> {
+        if let Some(moment) = self.oracle.moment() {
+            return Ok(moment);
+        }
+        let view = self.replica.view()?;
+        let view = View::new(view.as_ref());
+        Ok(tso::compose(view.clock_ms()?.min(view.tso_bound_ms()?)))
+    }
+
+    /// Returns a consistent view of everything that was acknowledged before the call. Use it for a few rows only.
+    pub async fn view(&self, call: &Call) -> Result<Box<dyn Read + '_>, CallError> {
+        self.barrier(call).await?;
+        self.now()
+    }
+
+    /// Waits until this node shows everything that was acknowledged before the call.
+    pub async fn barrier(&self, call: &Call) -> Result<(), CallError> {
+        self.replica.read_barrier(call.deadline).await?;
+        Ok(())
+    }
+
+    /// Returns this node's current view.
+    pub fn now(&self) -> Result<Box<dyn Read + '_>, CallError> {
+        Ok(self.replica.view()?)
+    }
+
+    /// Reads many rows behind a barrier, on a thread that may block. A long listing must not delay other calls.
+    pub async fn list<T: Send + 'static>(
+        &self,
+        call: &Call,
+        read: impl FnOnce(&View<'_>) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        self.replica.read_barrier(call.deadline).await?;
+        let replica = self.replica.clone();
+        let reading = tokio::task::spawn_blocking(move || {
+            let view = replica.view()?;
+            read(&View::new(view.as_ref()))
+        });
+        match reading.await {
+            Ok(result) => result,
+            Err(error) => Err(Rejection::Internal { detail: format!("a listing was cut off: {error}") }.into()),
+        }
+    }
+}
+
+fn picked<T>(reply: Reply, expected: impl FnOnce(Reply) -> Result<T, Reply>) -> Result<T, CallError> {
+    expected(reply).map_err(|reply| {
+        tracing::error!(?reply, "unexpected reply type for a command");
+        Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into()
+    })
+}
+
+/// Picks one kind of reply for [`Metastore::propose`]: `reply!(Reply::IdsAllocated { first, .. } => first)`.
+#[macro_export]
+macro_rules! reply {
+    ($pattern:pat => $value:expr) => {
+        |reply| match reply {
+            $pattern => Ok($value),
+            other => Err(other),
+        }
+    };
+}
+
+pub use reply;

@@ -1,0 +1,92 @@
+//! Channels to the other nodes' peer listeners. Each address has one channel, which opens on first use and is kept.
+
+use std::collections::HashMap;
+use std::fmt::Write;
+
+use http::HeaderValue;
+use parking_lot::Mutex;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::limits;
+
+/// Maximum number of cached channels. At this number all are dropped, because some lead to former members.
+const PEER_CHANNELS_MAX: usize = 64;
+
+/// Metadata key for the proof of the cluster's secret.
+pub const SECRET: &str = "roost-secret";
+const CONTEXT: &str = "roost 2026 shared secret v1";
+/// Reply metadata key: `host:port` of the leader's listener, of the same kind as the listener that was called.
+pub const LEADER_KEY: &str = "roost-leader";
+/// Metadata key between nodes: the id of the cluster that the call belongs to.
+pub const CLUSTER: &str = "roost-cluster";
+
+/// Returns the proof that a caller has `secret`: 64 hexadecimal digits.
+pub fn secret_proof(secret: &str) -> String {
+    let mut text = String::with_capacity(64);
+    for byte in blake3::derive_key(CONTEXT, secret.as_bytes()) {
+        // Writing to a String cannot fail.
+        let _ = write!(text, "{byte:02x}");
+    }
+    text
+}
+
+/// Connects to peers and authenticates with the cluster's secret.
+pub struct Peers {
+    proof: Option<HeaderValue>,
+    channels: Mutex<HashMap<String, Channel>>,
+}
+
+impl Peers {
+    pub fn new(secret: Option<&str>) -> Self {
+        let proof = secret.and_then(|secret| HeaderValue::from_str(&secret_proof(secret)).ok());
+        Peers { proof, channels: Mutex::default() }
+    }
+
+    /// Returns the channel to `address` (`host:port`). The channel connects on first use, and again after every break.
+    pub fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+        let mut channels = self.channels.lock();
+        if let Some(channel) = channels.get(address) {
+            return Ok(channel.clone());
+        }
+        if channels.len() >= PEER_CHANNELS_MAX {
+            channels.clear();
+        }
+        let channel = Endpoint::from_shared(format!("http://{address}"))?
+            .http2_keep_alive_interval(limits::PEER_KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
+            .keep_alive_while_idle(false)
+            .http2_adaptive_window(true)
+            .connect_with_connector_lazy(tower::service_fn(roost_raft::network::connect));
+        channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+
+    /// Returns the proof of the secret, which is the value of `roost-secret`.
+    pub fn proof(&self) -> Option<HeaderValue> {
+        self.proof.clone()
+    }
+
+    /// Wraps `channel` for a generated client and adds the proof of the secret to every call.
+    pub fn authenticated(&self, channel: Channel) -> InterceptedService<Channel, Authenticate> {
+        let proof = self.proof.as_ref().and_then(|proof| AsciiMetadataValue::try_from(proof.as_bytes()).ok());
+        InterceptedService::new(channel, Authenticate { proof })
+    }
+}
+
+/// Adds the proof of the secret to a call.
+#[derive(Clone)]
+pub struct Authenticate {
+    proof: Option<AsciiMetadataValue>,
+}
+
+impl Interceptor for Authenticate {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
+        if let Some(proof) = &self.proof {
+            request.metadata_mut().insert(SECRET, proof.clone());
+        }
+        Ok(request)
+    }
+}

@@ -1,0 +1,37 @@
+//! What all coordinators share. [`state`] contains the tables and commands of the log, and [`cluster`] the path to the
+//! log and the leader.
+//!
+//! Modules may use only those above them in this list, which a test checks.
+
+pub mod limits;
+pub mod pb;
+
+pub mod error;
+pub mod state;
+
+pub mod config;
+pub mod schema;
+
+pub mod process;
+
+pub mod cluster;
+pub mod rpc;
+
+pub mod client;
+pub mod nodes;
+
+pub mod access;
+pub mod quota;
+
+pub mod proxies;
+
+pub mod admin;
+
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
+pub mod testing;
+
+/// The version of Milvus whose API Roost implements. Clients and Milvus' nodes compare it.
+pub const MILVUS_VERSION: &str = "2.6.20";
+/// The same with Roost's own version, for operators.
+pub const VERSION: &str = concat!("2.6.20-roost-", env!("CARGO_PKG_VERSION"));

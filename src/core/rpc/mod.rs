@@ -1,0 +1,14 @@
+//! Code that all gRPC services share.
+
+pub mod body;
+mod cluster_secret;
+pub mod component;
+mod database;
+pub mod encoded;
+pub mod fields;
+mod forwarded_call;
+pub mod handler;
+pub mod json;
+
+pub use cluster_secret::ClusterSecretLayer;
+pub use forwarded_call::{ForwardedCallLayer, local};

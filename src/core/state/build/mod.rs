@@ -1,0 +1,38 @@
+//! The work of data nodes on segments: sorting, building indexes, statistics of texts and JSON, and compactions.
+//!
+//! Writing a segment or creating an index also queues the work that follows from it, so nothing searches for work. The
+//! leader assigns works to nodes (`datacoord/work`) and records their results.
+//!
+//! - `command`: the leader's commands; `queue`: the ordered works; `needs`: the next work of a segment;
+//! - `order`: compactions that the leader or a user wants; `exclude`: which of them must not run at the same time;
+//! - `deletes`: the segments that deletes concern; `record`: the compactions of users;
+//! - `outcome`: the results of nodes; `replace`: new segments in place of their inputs;
+//! - `starts`: segments that are older than an index;
+//! - `totals`: the progress of indexes; `view`: queries for services;
+//! - `covered`: whether queries can use a segment's files.
+
+mod command;
+mod covered;
+mod deletes;
+mod exclude;
+mod needs;
+mod order;
+mod outcome;
+mod queue;
+mod record;
+mod replace;
+mod starts;
+#[cfg(test)]
+mod tests;
+mod totals;
+mod view;
+
+pub use command::{BuildCommand, BuildReply, FinishWork, GiveWork};
+pub use covered::Covered;
+pub(super) use needs::follow;
+pub use order::OrderCompaction;
+pub use outcome::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
+pub use queue::{GIVEN, SORTS, place_of};
+pub(super) use starts::index_created;
+pub(super) use totals::{put as put_index, segment_written};
+pub use view::BuildView;

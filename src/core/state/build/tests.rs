@@ -1,0 +1,194 @@
+//! Tests of the order of a segment's works, and of late results.
+
+mod compaction;
+
+use prost::Message;
+use roost_raft::kv::Txn;
+
+use super::{BuildCommand, BuildReply, BuiltIndex, FinishWork, GiveWork, Made, SortedSegment};
+use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
+use crate::pb::data::{Binlog, FieldBinlog};
+use crate::pb::store::{self, WorkKind};
+use crate::state::testing::segments::{flushed, write};
+use crate::state::testing::*;
+use crate::state::*;
+
+impl World {
+    fn flush_rows(&mut self, id: i64, collection: &store::Collection, rows: i64) {
+        let (segment, files) = flushed(id, collection, rows);
+        let rows = {
+            let mut txn = Txn::new(&self.tables);
+            write(&mut txn, &segment, &files);
+            txn.into_rows()
+        };
+        self.tables.commit(rows);
+    }
+
+    fn build_command(&mut self, command: BuildCommand) -> BuildReply {
+        match self.run(Command::Build(command)) {
+            Reply::Build(reply) => reply,
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn give_work(&mut self, id: i64) -> BuildReply {
+        self.build_command(BuildCommand::Give(GiveWork { id, node: 3, node_revision: 9, logs: 20_000 }))
+    }
+
+    fn finish_work(&mut self, id: i64, attempt: i64, made: Made) -> BuildReply {
+        self.build_command(BuildCommand::Finish(FinishWork { id, attempt, made }))
+    }
+
+    fn all_works(&self) -> Vec<store::Work> {
+        let queue = self.view().builds().queue(None, 100).unwrap();
+        queue.into_iter().map(|(_, id)| self.view().builds().work(id).unwrap().unwrap()).collect()
+    }
+
+    fn new_collection(&mut self) -> store::Collection {
+        let reply = self.run(Command::CreateCollection(create_collection("", "books")));
+        let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
+        self.view().collection_by_id(collection_id).unwrap().unwrap()
+    }
+
+    fn new_index(&mut self, collection_id: i64, name: &str, index_type: &str) -> i64 {
+        let pairs = [("index_type", index_type), ("metric_type", "L2")];
+        let command = CreateIndex {
+            collection_id,
+            field_id: 101,
+            name: name.into(),
+            default_name: String::new(),
+            type_params: vec![("dim".into(), "8".into())],
+            index_params: pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec(),
+            user_params: Vec::new(),
+            is_auto: false,
+            metric_is_default: false,
+            ts: TS,
+        };
+        match self.run(Command::Index(IndexCommand::Create(command))) {
+            Reply::Index(IndexReply::Created { index_id, .. }) => index_id,
+            reply => panic!("{reply:?}"),
+        }
+    }
+}
+
+fn sorted(rows: i64, files: &store::SegmentFiles) -> Made {
+    let files = files.encode_to_vec();
+    Made::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files })
+}
+
+fn index() -> Made {
+    Made::Index(BuiltIndex {
+        files: vec!["part_0".into()],
+        disk_bytes: 5,
+        memory_bytes: 6,
+        engine_version: 8,
+        scalar_engine_version: 3,
+    })
+}
+
+#[test]
+fn a_flushed_segment_is_sorted_and_then_indexed() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    let index_id = world.new_index(collection.id, "v", "HNSW");
+    world.flush_rows(5000, &collection, 2000);
+    let [sort] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
+    assert_eq!((sort.kind(), sort.segment_id, sort.attempt), (WorkKind::Sort, 5000, 0));
+    assert_eq!(world.give_work(sort.id), BuildReply::Given { attempt: 1 });
+    let given = world.all_works().remove(0);
+    assert_eq!((given.node, given.node_revision, given.logs), (3, 9, 20_000));
+    assert!(given.first_log > given.id + 1, "the id of the sorted segment is reserved");
+    // The work goes to another node, and the result of the first one arrives late.
+    assert_eq!(world.give_work(sort.id), BuildReply::Given { attempt: 2 });
+    let (_, files) = flushed(0, &collection, 2000);
+    assert_eq!(world.finish_work(sort.id, 1, sorted(2000, &files)), BuildReply::Gone);
+    let (_, files) = flushed(0, &collection, 1999);
+    assert_eq!(world.finish_work(sort.id, 2, sorted(1999, &files)), BuildReply::Done);
+
+    let (old, new) = (world.view().segments().get(5000).unwrap(), world.view().segments().get(sort.id + 1).unwrap());
+    let (old, new) = (old.unwrap(), new.unwrap());
+    assert!(old.state() == SegmentState::Dropped && old.compacted && old.dropped_at_ms > 0);
+    assert!(new.state() == SegmentState::Flushed && new.sorted && !new.invisible && !new.created_by_streaming);
+    assert_eq!((new.rows, &new.compaction_from[..], new.partition_id), (1999, &[5000][..], 7));
+    assert_eq!(new.start_position.as_ref().unwrap().timestamp, TS + 1);
+    assert_eq!(new.dml_position.as_ref().unwrap().timestamp, TS + 9);
+
+    let [build] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
+    assert_eq!((build.kind(), build.segment_id, build.index_id), (WorkKind::Index, new.id, index_id));
+    assert!(!world.view().builds().covered(collection.id).unwrap().has(&new).unwrap());
+    world.give_work(build.id);
+    assert_eq!(world.view().builds().index(new.id, index_id).unwrap().unwrap().state(), IndexState::InProgress);
+    assert_eq!(world.finish_work(build.id, 1, index()), BuildReply::Done);
+    let row = world.view().builds().index(new.id, index_id).unwrap().unwrap();
+    assert_eq!((row.state(), row.version, &row.files[..]), (IndexState::Finished, 1, &["part_0".to_owned()][..]));
+    assert!(world.view().builds().covered(collection.id).unwrap().has(&new).unwrap());
+    assert!(world.all_works().is_empty());
+    let builds = world.view().builds();
+    assert_eq!(builds.flushed_totals(collection.id).unwrap(), store::FlushedTotals { segments: 1, rows: 1999 });
+    let totals = builds.index_totals(collection.id, index_id).unwrap();
+    assert_eq!((totals.finished_segments, totals.finished_rows, totals.engine_versions), (1, 1999, [(8, 1)].into()));
+}
+
+#[test]
+fn a_new_index_reaches_existing_segments() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    let early = world.new_index(collection.id, "v", "HNSW");
+    assert!(world.view().builds().starts(9).unwrap().is_empty(), "no segment to check");
+    for (id, rows) in [(5000, 3000), (5001, 10)] {
+        world.flush_rows(id, &collection, rows);
+        let sort = world.all_works().into_iter().find(|work| work.kind() == WorkKind::Sort).unwrap();
+        world.give_work(sort.id);
+        world.finish_work(sort.id, 1, sorted(rows, &flushed(0, &collection, rows).1));
+    }
+    let drop = DropIndex { collection_id: collection.id, name: "v".into() };
+    world.run(Command::Index(IndexCommand::Drop(drop)));
+    // The work for the dropped index ends when its turn comes.
+    let [old] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
+    assert_eq!((old.index_id, world.give_work(old.id)), (early, BuildReply::Gone));
+    let index_id = world.new_index(collection.id, "v", "HNSW");
+    let start = BuildCommand::Start { collection_id: collection.id, index_id };
+    while !world.view().builds().starts(9).unwrap().is_empty() {
+        world.build_command(start.clone());
+    }
+    let [work] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
+    assert_eq!((work.kind(), work.index_id), (WorkKind::Index, index_id));
+    let states = |world: &World| -> Vec<IndexState> {
+        let segments = world.view().segments().of_channel_in(&collection.vchannels[0], SegmentState::Flushed).unwrap();
+        let row = |segment: &store::Segment| world.view().builds().index(segment.id, index_id).unwrap().unwrap();
+        segments.iter().map(|segment| row(segment).state()).collect()
+    };
+    assert_eq!(states(&world), [IndexState::Unissued, IndexState::Finished], "small segments are not indexed");
+    let failed = BuildCommand::Fail { id: work.id, attempt: 0, reason: "no such file".into() };
+    assert_eq!(world.build_command(failed), BuildReply::Done);
+    assert_eq!(states(&world), [IndexState::Failed, IndexState::Finished]);
+}
+
+#[test]
+fn dropped_segments_need_no_work() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.flush_rows(5000, &collection, 2000);
+    let sort = world.all_works().remove(0);
+    world.give_work(sort.id);
+    let failed = BuildCommand::Fail { id: sort.id, attempt: 1, reason: "rows differ".into() };
+    assert_eq!(world.build_command(failed.clone()), BuildReply::Done);
+    assert_eq!(world.all_works().len(), 1, "sorting is retried");
+    world.run(drop_collection("", "books"));
+    assert_eq!(world.finish_work(sort.id, 1, sorted(2000, &store::SegmentFiles::default())), BuildReply::Gone);
+    assert!(world.all_works().is_empty());
+    assert_eq!(world.build_command(failed), BuildReply::Gone);
+    assert_eq!(world.give_work(sort.id), BuildReply::Gone);
+}
+
+#[test]
+fn a_result_of_the_wrong_kind_changes_nothing() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.flush_rows(5000, &collection, 2000);
+    let sort = world.all_works().remove(0);
+    world.give_work(sort.id);
+    let finish = FinishWork { id: sort.id, attempt: 1, made: index() };
+    assert_eq!(world.rejected(Command::Build(BuildCommand::Finish(finish))).code(), 1100);
+    assert_eq!(world.all_works().len(), 1);
+}

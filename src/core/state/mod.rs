@@ -1,0 +1,326 @@
+//! The replicated state: everything that the log decided. Apply is pure, synchronous and deterministic. It uses no
+//! clock, no randomness, and no I/O except the tables.
+//!
+//! [`Roost`] applies one [`Entry`] at a time. It answers copies of a request from the stored reply (dedup.rs), advances
+//! the replicated clock (clock.rs) and executes the [`Command`]. It then rolls back the writes of a rejected command,
+//! stores the reply, and does a bounded amount of cleanup (reply_gc.rs). Services read through a [`View`].
+//!
+//! Stored replies are part of the state hash. A change of a command's result, even of the text of a rejection,
+//! therefore needs a new apply version. The `*_SINCE` constants keep the old results for old entries.
+//!
+//! # Tables
+//! All tables are in `Space::STATE`. A key is the tag followed by its parts. Integers are fixed-width and big-endian;
+//! ids have their sign bit flipped, so that they sort as numbers. A name comes last, as raw bytes. A value is a message
+//! of `proto/roost/store.proto`. Tags are never reused.
+//!
+//! | tag  | table                 | key                         | value            |
+//! |------|-----------------------|-----------------------------|------------------|
+//! | 0x01 | clock                 |                             | `Clock`          |
+//! | 0x02 | id counter            |                             | `IdCounter`      |
+//! | 0x03 | tso bound             |                             | `TsoBound`       |
+//! | 0x04 | totals                |                             | `Totals`         |
+//! | 0x05 | journal head          |                             | `JournalHead`    |
+//! | 0x06 | event                 | id u64                      | `monitor.Event`  |
+//! | 0x10 | session               | node u64                    | `Session`        |
+//! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
+//! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
+//! | 0x13 | reply page            | node, boot, page u64        | `ReplyPage`      |
+//! | 0x20 | database              | id i64                      | `Database`       |
+//! | 0x21 | database name         | name                        | `Reference`      |
+//! | 0x22 | database use          | database i64                | `DatabaseUse`    |
+//! | 0x30 | collection            | id i64                      | `Collection`     |
+//! | 0x31 | collection name       | database i64, name          | `Reference`      |
+//! | 0x32 | database's collection | database, collection i64    | `Present`        |
+//! | 0x33 | alias                 | database i64, name          | `Reference`      |
+//! | 0x34 | collection's alias    | collection i64, name        | `Present`        |
+//! | 0x35 | dropping collection   | database, collection i64    | `Present`        |
+//! | 0x36 | user use              | name                        | `UserUse`        |
+//! | 0x40 | partition             | collection, partition i64   | `Partition`      |
+//! | 0x41 | partition name        | collection i64, name        | `Reference`      |
+//! | 0x50 | channel use           | pchannel number u16         | `ChannelUse`     |
+//! | 0x51 | channel order         |                             | `ChannelOrder`   |
+//! | 0x52 | channel by use        | vchannels u64, number u16   | `Present`        |
+//! | 0x60 | key space             |                             | `KeySpace`       |
+//! | 0x61 | lease                 | id i64                      | `Lease`          |
+//! | 0x62 | lease's key           | lease i64, key bytes        | `Present`        |
+//! | 0x80 | index                 | collection, index i64       | `Index`          |
+//! | 0x90 | load                  | collection i64              | `Load`           |
+//! | 0x91 | serving               | collection i64              | `Serving`        |
+//! | 0x92 | resource group        | name                        | `ResourceGroup`  |
+//! | 0x93 | balance               |                             | `Balance`        |
+//! | 0x70 | user                  | name                        | `User`           |
+//! | 0x71 | role                  | name                        | `Role`           |
+//! | 0x72 | user's role           | user n, role                | `Present`        |
+//! | 0x73 | role's user           | role n, user                | `Present`        |
+//! | 0x74 | grant                 | the grant                   | `Grant`          |
+//! | 0x75 | object's grant        | database n, object n, grant | `Present`        |
+//! | 0x76 | group's grant         | group n, the grant          | `Present`        |
+//! | 0x77 | privilege group       | name                        | `PrivilegeGroup` |
+//! | 0x78 | access totals         |                             | `AccessTotals`   |
+//! | 0x79 | grant shift           | database n, object n, shift | `GrantShift`     |
+//! | 0x7a | grant source          | database n, object n, shift | `GrantPlace`     |
+//! | 0x7b | role cut              | role                        | `RoleCut`        |
+//! | 0xa0 | worker                | server id i64, role u8      | `Worker`         |
+//! | 0xa1 | worker book           |                             | `WorkerBook`     |
+//! | 0xa2 | worker change         | revision u64                | `WorkerName`     |
+//! | 0xa3 | worker request        | request bytes               | `WorkerName`     |
+//! | 0xb0 | pchannel              | name                        | `PChannel`       |
+//! | 0xb1 | streaming             |                             | `Streaming`      |
+//! | 0xb2 | assigning pchannel    | name                        | `Present`        |
+//! | 0xb3 | pchannel's term       | name n, term i64            | `PChannelTerm`   |
+//! | 0xc0 | broadcast             | id i64                      | `BroadcastTask`  |
+//! | 0xc1 | broadcast lock        | resource, mode u8, id i64   | `Present`        |
+//! | 0xc2 | broadcast state       | state u8, id i64            | `Present`        |
+//! | 0xc3 | broadcast message     | id i64                      | `BroadcastMessage` |
+//! | 0xc4 | subject's broadcast   | subject, id i64             | `Present`        |
+//! | 0xc5 | broadcast totals      |                             | `BroadcastTotals` |
+//! | 0xc8 | replication           |                             | `Replication`    |
+//! | 0xd0 | segment               | id i64                      | `Segment`        |
+//! | 0xd1 | segment's files       | segment i64                 | `SegmentFiles`   |
+//! | 0xd2 | collection's segment  | collection, partition, segment i64 | `Present` |
+//! | 0xd3 | vchannel's segment    | vchannel n, state u8, segment i64 | `Segment`  |
+//! | 0xd4 | checkpoint            | vchannel                    | `Checkpoint`     |
+//! | 0xd5 | segment totals        | collection, partition i64   | `SegmentTotals`  |
+//! | 0xd6 | segment sweep         | collection, partition i64   | `SegmentSweep`   |
+//! | 0xd7 | truncation            | vchannel                    | `Truncation`     |
+//! | 0xd8 | work                  | id i64                      | `Work`           |
+//! | 0xd9 | work queue            | place u8, work i64          | `Present`        |
+//! | 0xda | segment's work        | segment i64, kind u8, index i64 | `Reference`  |
+//! | 0xdb | segment's index       | segment, index i64          | `SegmentIndex`   |
+//! | 0xdc | index start           | collection, index i64       | `IndexStart`     |
+//! | 0xdd | index totals          | collection, index i64       | `IndexTotals`    |
+//! | 0xde | flushed totals        | collection i64              | `FlushedTotals`  |
+//! | 0xdf | vchannel's compaction | vchannel n, kind u8, work i64 | `Reference`    |
+//! | 0xe0 | compaction            | id i64                      | `Compaction`     |
+//! | 0xe8 | import job            | id i64                      | `ImportJob`      |
+//! | 0xe9 | import input          | job i64                     | `ImportInput`    |
+//! | 0xea | import task           | job, task i64               | `ImportTask`     |
+//! | 0xeb | open import           | job i64                     | `Present`        |
+//! | 0xf0 | garbage               |                             | `Garbage`        |
+//! | 0xf1 | garbage run           | id i64                      | `GarbageRun`     |
+//! | 0xf2 | garbage pause         | collection i64, ticket      | `GarbagePause`   |
+//! | 0xf3 | discarded segment     | segment i64                 | `DiscardedSegment` |
+//! | 0xf4 | collection's discarded segment | collection, partition, segment i64 | `Present`        |
+//! | 0xf5 | discarded index       | segment, index i64          | `DiscardedIndex` |
+//!
+//! `n` marks a name that is not the last part: it is preceded by its length in one byte. A grant is role n, object type
+//! u8 (Milvus' number), database n, object n, privilege. A resource is its domain u8, then its key preceded by two
+//! bytes of length. A subject is a collection or a database.
+//!
+//! The etcd key space has its own spaces, so that a stored key is the user's key and sorts as in etcd. `KEYS` holds the
+//! current values; the other two hold the history of all revisions and are not part of the state hash.
+//!
+//! | space       | key                                    | value                                                |
+//! |-------------|----------------------------------------|------------------------------------------------------|
+//! | `KEYS`      | the user's                             | `KeyRow`                                             |
+//! | `REVISIONS` | main, sub revision i64 big-endian      | `mvccpb.KeyValue`; only the key for a deletion       |
+//! | `VERSIONS`  | escaped key, main, sub revision        | empty; one byte for a deletion                       |
+//!
+//! Counts (totals, database use, channel use, `Collection.partitions` and `.aliases`, `Clock.retired`) change in the
+//! same transaction as the rows they count. A missing count row means zero. The very first apply writes the default
+//! database (id 1) before its command, with that entry's time.
+//!
+//! A worker's row holds the contents of its session key and the operators' orders for the worker. Every command that
+//! puts or deletes such a key changes the row in the same transaction (worker/rows.rs).
+//!
+//! A collection that is being dropped keeps a row in `collection`, in state Dropping, and one in `dropping collection`,
+//! until all its parts are deleted. Its name, its place in the database and its counts are removed at once.
+
+pub mod access;
+mod alias;
+pub mod broadcast;
+pub mod build;
+mod channel;
+mod clock;
+pub mod codec;
+mod collection;
+mod command;
+mod context;
+mod database;
+mod dedup;
+mod entry;
+mod event;
+pub mod garbage;
+pub mod id;
+pub mod import;
+mod index;
+pub mod journal;
+pub mod keyspace;
+pub mod limits;
+mod load;
+pub mod name;
+mod partition;
+pub mod pchannel;
+mod property;
+mod reply;
+mod reply_gc;
+mod schema;
+pub mod segment;
+pub mod serving;
+pub mod system_field;
+mod table;
+pub mod tables;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod totals;
+mod tso;
+mod view;
+pub mod worker;
+
+use std::io;
+
+use roost_raft::kv::{Read, Txn};
+use roost_raft::machine::{ApplyContext, Machine};
+
+pub use alias::AliasCommand;
+pub use broadcast::{BroadcastCommand, BroadcastReply};
+pub use build::{BuildCommand, BuildReply};
+pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
+pub use clock::{LOGICAL_BITS, physical_ms};
+pub use collection::{
+    AddField, AlterField, AlterSettings, ChangeFunction, Conditional, ConditionalChange, EnableDynamicField,
+    EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection, TruncateCollection, check_added_field,
+    check_free_name,
+};
+pub use command::{
+    AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
+    CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,
+};
+use context::CommandContext;
+pub use database::max_collections;
+use dedup::Admission;
+pub use entry::{Entry, RequestId};
+pub use event::Event;
+pub use garbage::{GarbageCommand, GarbageReply};
+pub use import::{ImportCommand, ImportReply};
+pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
+pub use limits::Limits;
+pub use load::{
+    LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, ReleaseCollection, ReleasePartitions,
+    SKIP_LOAD, usual_fields,
+};
+pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
+pub use property::{Properties, pairs, switch};
+pub use reply::Reply;
+pub use segment::{SegmentCommand, SegmentReply, SegmentView};
+pub use serving::{
+    ChangeReplicas, DEFAULT_GROUP, GroupConfig, RecordServing, ServedReplica, ServedTarget, ServingCommand,
+    ServingReply, UNBOUNDED, Waiting, group_label,
+};
+pub use table::Table;
+pub use view::View;
+pub use worker::{RegisterWorker, WorkerCommand, WorkerReply};
+
+/// The database of requests that do not name one.
+pub const DEFAULT_DATABASE: &str = "default";
+/// The id of the default database, as in Milvus.
+pub const DEFAULT_DATABASE_ID: i64 = 1;
+/// The property with the time zone for times that have none. A database's value is the default of its new collections.
+pub const TIME_ZONE: &str = "timezone";
+/// The partition of a collection without a partition key, which cannot be dropped, and the prefix of numbered ones.
+pub const DEFAULT_PARTITION: &str = "_default";
+
+/// The state machine that the Raft host runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Roost;
+
+impl Machine for Roost {
+    type Event = Event;
+
+    const APPLY_VERSION: u32 = 9;
+    const BATCHES_SINCE: u32 = 3;
+
+    fn apply(
+        &self,
+        context: &ApplyContext,
+        command: &[u8],
+        txn: &mut Txn<'_>,
+        events: &mut Vec<Event>,
+    ) -> io::Result<Vec<u8>> {
+        let entry = Entry::decode(command).map_err(|error| invalid(&format!("log entry {}", context.index), &error))?;
+        let encoded = |reply: &Reply| reply.encode().map_err(|error| invalid("reply", &error));
+        let open = match entry.request.map(|request| dedup::admit(txn, request)).transpose()? {
+            None => None,
+            Some(Admission::Execute(open)) => Some(open),
+            Some(Admission::Repeated(reply)) => return Ok(reply),
+            Some(Admission::Refused(reply)) => return encoded(&reply),
+        };
+        let mut clock = clock::advance(txn, entry.at_ms)?;
+        let reply = execute(&entry, clock.now_ms, context, txn, events)?;
+        let bytes = encoded(&reply)?;
+        if let Some(open) = open {
+            match reply.for_copies(&bytes) {
+                None => open.close(txn, &mut clock, context.apply_version, &bytes)?,
+                Some(shorter) => open.close(txn, &mut clock, context.apply_version, &encoded(&shorter)?)?,
+            }
+        }
+        reply_gc::proceed(txn, &mut clock)?;
+        tables::CLOCK.put(txn, &(), &clock);
+        Ok(bytes)
+    }
+
+    fn is_long(&self, command: &[u8]) -> bool {
+        Entry::is_long(command)
+    }
+
+    fn is_common(event: &Event) -> bool {
+        event.is_of_plain_keys()
+    }
+
+    fn describe(&self, command: &[u8]) -> String {
+        match Entry::decode(command) {
+            Ok(entry) => entry.to_string(),
+            Err(error) => format!("unreadable entry of {} bytes: {error}", command.len()),
+        }
+    }
+
+    /// Reads what every request needs, so that a foreign or damaged table set is detected before requests are served.
+    fn restored(&self, view: &dyn Read) -> io::Result<()> {
+        let view = View::new(view);
+        view.clock_ms()?;
+        view.next_id()?;
+        view.tso_bound_ms()?;
+        view.totals()?;
+        view.database(DEFAULT_DATABASE)?;
+        Ok(())
+    }
+}
+
+/// Executes one command. A rejected command leaves neither rows nor events.
+fn execute(
+    entry: &Entry,
+    now_ms: u64,
+    context: &ApplyContext,
+    txn: &mut Txn<'_>,
+    events: &mut Vec<Event>,
+) -> io::Result<Reply> {
+    let (mark, before) = (txn.mark(), events.len());
+    let (index, apply_version) = (context.index, context.apply_version);
+    let Entry { command, principal, source, .. } = entry;
+    let mut ctx = CommandContext { txn, now_ms, index, apply_version, principal, source, events };
+    let may = match command.is_replicated() {
+        true => broadcast::check_may_change(&ctx),
+        false => Ok(()),
+    };
+    let outcome = may
+        .and_then(|()| command.apply(&mut ctx))
+        .and_then(|reply| broadcast::outbox::follow(&mut ctx, before).map(|()| reply));
+    let reply = ctx.resolve(mark, outcome)?;
+    if matches!(reply, Reply::Rejected(_)) {
+        events.truncate(before);
+        return Ok(reply);
+    }
+    journal::follow(&mut ctx, before)?;
+    // Every leader begins with this command.
+    if matches!(command, Command::ExtendTso(_)) {
+        journal::led(&mut ctx, context.leader, context.term)?;
+    }
+    Ok(reply)
+}
+
+fn invalid(what: &str, error: &codec::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {error}"))
+}

@@ -1,0 +1,43 @@
+//! The commands that start an import.
+
+use prost::Message;
+use roost_raft::kv::Txn;
+
+use super::schema;
+use crate::pb::store;
+use crate::pb::streaming::AckedCheckpoint;
+use crate::state::broadcast::Acked;
+use crate::state::import::SubmitImport;
+use crate::state::tables::STREAMING;
+use crate::state::{BroadcastCommand, View};
+
+pub const PATHS: [&str; 3] = ["/import/a.json", "/import/b.json", "/import/c.json"];
+
+/// Lets the catalogue send messages to the logs.
+pub fn enable_streaming(txn: &mut Txn<'_>) {
+    let control_channel = "by-dev-rootcoord-dml_0".to_owned();
+    STREAMING.put(txn, &(), &store::Streaming { ever_enabled: true, control_channel, ..Default::default() });
+}
+
+pub fn submit(collection: &store::Collection, partitions: &[i64]) -> SubmitImport {
+    SubmitImport {
+        collection_id: collection.id,
+        partitions: partitions.to_vec(),
+        schema: schema("c").encode_to_vec(),
+        files: PATHS.iter().map(|path| vec![(*path).to_owned()]).collect(),
+        options: Vec::new(),
+        of_deletes: false,
+        timeout_ms: 0,
+    }
+}
+
+/// Returns the acknowledgements of an import's message by all logs, with rising times.
+pub fn arrivals(view: &View<'_>, collection: &store::Collection, first_ts: u64) -> Vec<BroadcastCommand> {
+    let id = view.broadcasts().about(collection.id, 9).unwrap()[0];
+    let checkpoint = |time_tick| AckedCheckpoint { time_tick, ..AckedCheckpoint::default() }.encode_to_vec();
+    let ack = |(vchannel, ts): (&String, u64)| {
+        BroadcastCommand::Acked(Acked { id, checkpoints: vec![(vchannel.clone(), checkpoint(ts))], finish: true })
+    };
+    let acks = collection.vchannels.iter().zip(first_ts..).map(ack);
+    [BroadcastCommand::Begin { ids: vec![id] }].into_iter().chain(acks).collect()
+}

@@ -1,0 +1,256 @@
+//! Examples of segments, and repeated reports of streaming nodes in any order.
+
+use proptest::prelude::*;
+use roost_raft::kv::Txn;
+
+use crate::error::Rejection;
+use crate::pb::common::{SegmentLevel, SegmentState};
+use crate::pb::data::{Binlog, FieldBinlog};
+use crate::pb::msg::MsgPosition;
+use crate::pb::store;
+use crate::state::segment::{AllocSegment, FilesChange, Position, SaveCheckpoints, SaveSegment, SetState};
+use crate::state::tables::PCHANNEL_ROWS;
+use crate::state::testing::*;
+use crate::state::*;
+
+const SEGMENT: i64 = 5000;
+
+/// A collection whose logs belong to one streaming node.
+struct Cluster {
+    world: World,
+    node: i64,
+    collection: store::Collection,
+    partition: i64,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        const NODE: i64 = 3;
+        let mut world = World::default();
+        world.run(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") }));
+        let database = world.view().database("").unwrap().unwrap();
+        let collection = world.view().collection(database.id, "c").unwrap().unwrap();
+        let partition = world.view().partitions(collection.id).unwrap()[0].id;
+        let name = collection.pchannels[0].clone();
+        let node = Some(store::StreamingNode { server_id: NODE, ..Default::default() });
+        let mut txn = Txn::new(&world.tables);
+        PCHANNEL_ROWS.put(&mut txn, &name.clone(), &store::PChannel { name, node, ..Default::default() });
+        let rows = txn.into_rows();
+        world.tables.commit(rows);
+        Cluster { node: NODE, world, collection, partition }
+    }
+
+    fn vchannel(&self) -> String {
+        self.collection.vchannels[0].clone()
+    }
+
+    fn run(&mut self, command: SegmentCommand) -> Result<SegmentReply, Rejection> {
+        match self.world.run(Command::Segment(command)) {
+            Reply::Segment(reply) => Ok(reply),
+            Reply::Rejected(rejection) => Err(rejection),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn alloc(&mut self, segment_id: i64) {
+        let command = AllocSegment {
+            segment_id,
+            collection_id: self.collection.id,
+            partition_id: self.partition,
+            vchannel: self.vchannel(),
+            storage_version: 2,
+            created_by_streaming: true,
+        };
+        assert_eq!(self.run(SegmentCommand::Alloc(command)), Ok(SegmentReply::Done));
+    }
+
+    /// Returns the change from the segment's present files to `files`, at time `ts`.
+    fn save(&self, segment_id: i64, files: &store::SegmentFiles, ts: u64) -> SaveSegment {
+        let view = self.world.view();
+        let base = view.segments().get(segment_id).unwrap().map_or(0, |row| row.files_revision);
+        SaveSegment {
+            segment_id,
+            collection_id: self.collection.id,
+            partition_id: self.partition,
+            vchannel: self.vchannel(),
+            node: self.node,
+            level: SegmentLevel::L1.into(),
+            storage_version: 2,
+            flushed: false,
+            dropped: false,
+            unsorted: true,
+            files: FilesChange::between(base, &view.segments().files(segment_id).unwrap(), files),
+            saved: Some(position(ts)),
+            begins: vec![(segment_id, position(1))],
+            manifest_path: String::new(),
+        }
+    }
+
+    fn tell(&mut self, save: SaveSegment) -> Result<SegmentReply, Rejection> {
+        self.run(SegmentCommand::Save(Box::new(save)))
+    }
+
+    fn checkpoint(&mut self, ts: u64) {
+        let positions = vec![(self.vchannel(), position(ts))];
+        let command = SaveCheckpoints { node: self.node, positions };
+        assert_eq!(self.run(SegmentCommand::Checkpoints(command)), Ok(SegmentReply::Done));
+    }
+
+    /// Returns a segment, and checks that its vchannel lists the same row, once.
+    fn segment(&self, id: i64) -> store::Segment {
+        let segments = self.world.view().segments();
+        let row = segments.get(id).unwrap().unwrap();
+        let mut listed = segments.of_channel(&row.vchannel).unwrap();
+        listed.retain(|copy| copy.id == id);
+        assert_eq!(listed, std::slice::from_ref(&row));
+        row
+    }
+
+    fn rows(&self) -> i64 {
+        self.world.view().segments().rows(self.collection.id, &[]).unwrap()
+    }
+
+    fn saved_ts(&self) -> Option<u64> {
+        self.world.view().segments().checkpoint(&self.vchannel()).unwrap().map(|position| position.timestamp)
+    }
+}
+
+fn position(ts: u64) -> Position {
+    Position::of(&MsgPosition { msg_id: vec![7], timestamp: ts, wal_name: 1, ..Default::default() })
+}
+
+/// Returns the files after this many saves of 10 rows in two groups. The last save merges the statistics.
+fn files(saves: i64, merged: bool) -> store::SegmentFiles {
+    let log = |log_id| Binlog { log_id, entries_num: 10, log_size: 100, memory_size: 90, ..Default::default() };
+    let group = |field_id: i64| FieldBinlog {
+        field_id,
+        binlogs: (1..=saves).map(|save| log(field_id * 100 + save)).collect(),
+        child_fields: vec![field_id],
+    };
+    let mut statistics = group(100);
+    statistics.binlogs.extend(merged.then(|| log(1)));
+    store::SegmentFiles { binlogs: vec![group(0), group(101)], statslogs: vec![statistics], ..Default::default() }
+}
+
+#[test]
+fn a_segment_is_created_saved_and_flushed() {
+    let mut cluster = Cluster::new();
+    cluster.alloc(SEGMENT);
+    cluster.alloc(SEGMENT);
+    assert_eq!(cluster.segment(SEGMENT).state(), SegmentState::Growing);
+    let first = cluster.save(SEGMENT, &files(1, false), 10);
+    assert_eq!(cluster.tell(first.clone()), Ok(SegmentReply::Done));
+    assert_eq!(cluster.tell(first), Ok(SegmentReply::Moved), "made of files that are not the last ones");
+    let last = SaveSegment { flushed: true, ..cluster.save(SEGMENT, &files(3, true), 30) };
+    assert!(last.files.binlogs.iter().all(|group| group.kept == 1), "the log has what is new");
+    assert_eq!(cluster.tell(last.clone()), Ok(SegmentReply::Done));
+    assert_eq!(cluster.tell(last), Ok(SegmentReply::Done), "the answer was lost");
+    let row = cluster.segment(SEGMENT);
+    assert_eq!((row.state(), row.rows, row.invisible, row.disk_bytes), (SegmentState::Flushed, 30, true, 1000));
+    assert_eq!(cluster.world.view().segments().files(SEGMENT).unwrap(), files(3, true));
+    assert_eq!(cluster.rows(), 30);
+    // Reading the log again changes nothing.
+    cluster.alloc(SEGMENT);
+    assert_eq!(cluster.segment(SEGMENT), row);
+    // A segment without rows is dropped.
+    cluster.alloc(SEGMENT + 1);
+    let empty = SaveSegment { flushed: true, ..cluster.save(SEGMENT + 1, &files(0, false), 40) };
+    assert_eq!(cluster.tell(empty), Ok(SegmentReply::Done));
+    assert_eq!(cluster.segment(SEGMENT + 1).state(), SegmentState::Dropped);
+}
+
+#[test]
+fn only_the_owner_of_the_log_can_report() {
+    let mut cluster = Cluster::new();
+    cluster.alloc(SEGMENT);
+    let foreign = SaveSegment { node: cluster.node + 1, ..cluster.save(SEGMENT, &files(1, false), 10) };
+    assert_eq!(cluster.tell(foreign).unwrap_err().code(), 500);
+    let positions = vec![(cluster.vchannel(), position(9))];
+    let foreign = SaveCheckpoints { node: cluster.node + 1, positions };
+    assert_eq!(cluster.run(SegmentCommand::Checkpoints(foreign)).unwrap_err().code(), 500);
+    let unknown = cluster.save(SEGMENT + 1, &files(1, false), 10);
+    assert_eq!(cluster.tell(unknown.clone()).unwrap_err().code(), 600);
+    // A segment of deletes is created with its first files.
+    let deletes = SaveSegment { level: SegmentLevel::L0.into(), partition_id: -1, flushed: true, ..unknown };
+    assert_eq!(cluster.tell(deletes), Ok(SegmentReply::Done));
+    assert_eq!(cluster.segment(SEGMENT + 1).state(), SegmentState::Flushed);
+    assert_eq!(cluster.saved_ts(), None);
+    for (ts, saved) in [(20, 20), (10, 20), (30, 30)] {
+        cluster.checkpoint(ts);
+        assert_eq!(cluster.saved_ts(), Some(saved), "it never goes back");
+    }
+}
+
+#[test]
+fn dropped_segments_keep_their_records() {
+    let mut cluster = Cluster::new();
+    let save = |cluster: &mut Cluster, id: i64, ts| {
+        cluster.alloc(id);
+        let save = SaveSegment { flushed: true, ..cluster.save(id, &files(1, true), ts) };
+        assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
+    };
+    save(&mut cluster, SEGMENT, 10);
+    let command = SetState { segments: vec![SEGMENT, 1], state: SegmentState::Dropped.into() };
+    assert_eq!(cluster.run(SegmentCommand::SetState(command)), Ok(SegmentReply::Done));
+    assert_eq!((cluster.segment(SEGMENT).state(), cluster.rows()), (SegmentState::Dropped, 0));
+    cluster.world.run(create_partition("c", "p"));
+    let kept = cluster.partition;
+    cluster.partition = cluster.world.view().partition(cluster.collection.id, "p").unwrap().unwrap().id;
+    save(&mut cluster, SEGMENT + 1, 10);
+    cluster.partition = kept;
+    save(&mut cluster, SEGMENT + 2, 10);
+    cluster.world.run(drop_partition("c", "p"));
+    assert_eq!(cluster.segment(SEGMENT + 1).state(), SegmentState::Dropped);
+    assert_eq!(cluster.rows(), 10, "the other partition's");
+    // The log is read again after the drop.
+    cluster.world.run(drop_collection("", "c"));
+    cluster.alloc(SEGMENT + 3);
+    let vchannel = cluster.vchannel();
+    assert_eq!(cluster.run(SegmentCommand::DropChannel { vchannel: vchannel.clone() }), Ok(SegmentReply::Done));
+    assert_eq!(cluster.run(SegmentCommand::DropChannel { vchannel }), Ok(SegmentReply::Done));
+    for id in SEGMENT..=SEGMENT + 3 {
+        assert_eq!(cluster.segment(id).state(), SegmentState::Dropped, "{id}");
+    }
+    assert_eq!((cluster.rows(), cluster.saved_ts()), (0, None));
+    let view = cluster.world.view();
+    assert!(!view.segments().is_empty(cluster.collection.id, None).unwrap(), "their files are still there");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// A node saves a segment four times, and flushes it with the last save. Saves may be late, repeated, or based on
+    /// outdated files. Outdated saves are computed again, as the service does.
+    #[test]
+    fn repeated_and_reordered_saves_lose_no_row_and_count_none_twice(
+        order in proptest::collection::vec((1_i64..=4, any::<bool>()), 1..24),
+    ) {
+        let mut cluster = Cluster::new();
+        cluster.alloc(SEGMENT);
+        let last = 4;
+        let mut furthest = 0;
+        let mut early: Option<(i64, SaveSegment)> = None;
+        for (number, is_made_early) in order {
+            let make = |cluster: &Cluster| {
+                let save = cluster.save(SEGMENT, &files(number, number == last), 10 * number as u64);
+                SaveSegment { flushed: number == last, ..save }
+            };
+            let save = make(&cluster);
+            if is_made_early {
+                early.get_or_insert((number, save));
+                continue;
+            }
+            prop_assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
+            furthest = furthest.max(number);
+            if let Some((number, save)) = early.take()
+                && cluster.tell(save) == Ok(SegmentReply::Done)
+            {
+                furthest = furthest.max(number);
+            }
+            let row = cluster.segment(SEGMENT);
+            prop_assert_eq!((row.rows, cluster.rows()), (10 * furthest, 10 * furthest));
+            prop_assert_eq!(cluster.world.view().segments().files(SEGMENT).unwrap(), files(furthest, furthest == last));
+            prop_assert_eq!(row.state() == SegmentState::Flushed, furthest == last);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Tests of served collections and resource groups: Milvus' replies, the placement of nodes, and stored bytes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::prelude::*;
+
+use super::golden::check;
+use super::worker::registration;
+use crate::pb::store::{self, Worker, WorkerRole};
+use crate::state::testing::*;
+use crate::state::*;
+
+const DEFAULT: &str = "__default_resource_group";
+
+fn config(requests: i32, limits: i32) -> GroupConfig {
+    GroupConfig { requests, limits, ..GroupConfig::default() }
+}
+
+fn create(name: &str, config: GroupConfig) -> ServingCommand {
+    ServingCommand::CreateGroup { name: name.into(), config }
+}
+
+fn update(name: &str, config: GroupConfig) -> ServingCommand {
+    ServingCommand::UpdateGroups { groups: vec![(name.into(), config)] }
+}
+
+fn drop_group(name: &str) -> ServingCommand {
+    ServingCommand::DropGroup { name: name.into() }
+}
+
+fn transfer(source: &str, target: &str, count: i32) -> ServingCommand {
+    ServingCommand::TransferNodes { source: source.into(), target: target.into(), count }
+}
+
+impl World {
+    fn serve(&mut self, command: ServingCommand) -> Result<bool, (i32, String)> {
+        match self.run(Command::Serving(command)) {
+            Reply::Serving(ServingReply::Recorded { changed }) => Ok(changed),
+            Reply::Rejected(rejection) => Err((rejection.code(), rejection.reason())),
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn query_node(&mut self, labels: &[(&str, &str)]) -> i64 {
+        let name = format!("node {}", self.index);
+        let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        let address = format!("10.0.0.1:{}", 21_000 + self.index);
+        self.register(RegisterWorker { labels, address, ..registration(&name, WorkerRole::QueryNode) }).0
+    }
+
+    fn nodes_of(&self, group: &str) -> Vec<i64> {
+        self.view().resource_groups().unwrap().remove(group).map(|group| group.nodes).unwrap()
+    }
+}
+
+/// The expected replies were recorded from Milvus 2.6.20.
+#[test]
+fn commands_about_groups_get_milvus_replies() {
+    let mut world = World::with_workers();
+    let refused = [
+        (create("", config(0, 0)), 1101, "resource group name couldn't be empty: missing parameter"),
+        (
+            create(DEFAULT, config(0, 0)),
+            301,
+            "resource group already exist, but create with different config[rg=__default_resource_group]",
+        ),
+        (
+            update("arg", config(-1, 0)),
+            303,
+            "node num in `requests` or `limits` should not less than 0: resource group illegal \
+             config[rg=arg][config=requests:{node_num:-1} limits:{}]",
+        ),
+        (
+            update("arg", config(5, 1)),
+            303,
+            "limits node num should not less than requests node num: resource group illegal \
+             config[rg=arg][config=requests:{node_num:5} limits:{node_num:1}]",
+        ),
+        (update("nothing", config(0, 0)), 300, "resource group not found[rg=nothing]"),
+        (
+            transfer("arg", "arg", 1),
+            1100,
+            "source resource group and target resource group should not be the same, resource group: arg: invalid \
+             parameter",
+        ),
+        (transfer("nothing", "arg", 1), 300, "resource group not found[rg=nothing]"),
+        (transfer("arg", DEFAULT, 0), 1100, "invalid parameter[expected=NumNode > 0][actual=invalid NumNode 0]"),
+        (
+            transfer("arg", DEFAULT, 99),
+            304,
+            "resource group node not enough[rg=arg][currentNodeNum=0][expectedNodeNum=99]",
+        ),
+        (
+            drop_group("arg"),
+            1100,
+            "resource group's limits node num is not 0: invalid parameter[expected=not empty resource \
+             group][actual=arg]",
+        ),
+        (
+            drop_group(DEFAULT),
+            1100,
+            "default resource group is not deletable: invalid parameter[expected=not default resource \
+             group][actual=__default_resource_group]",
+        ),
+    ];
+    assert_eq!(world.serve(create("arg", config(0, 0))), Ok(true));
+    assert_eq!(world.serve(create("arg", config(0, 0))), Ok(false));
+    assert_eq!(world.serve(update("arg", config(0, 5))), Ok(true));
+    for (command, code, text) in refused {
+        assert_eq!(world.serve(command), Err((code, text.to_owned())));
+    }
+    world.serve(update("arg", config(0, 0))).unwrap();
+    assert_eq!((world.serve(drop_group("arg")), world.serve(drop_group("arg"))), (Ok(true), Ok(false)));
+    assert_eq!(world.view().resource_groups().unwrap().into_keys().collect::<Vec<_>>(), [DEFAULT]);
+}
+
+#[test]
+fn nodes_join_the_groups_that_need_them_and_stay() {
+    let mut world = World::with_workers();
+    let (first, second) = (world.query_node(&[]), world.query_node(&[]));
+    world.query_node(&[("STREAMING-EMBEDDED", "1")]);
+    assert_eq!(world.nodes_of(DEFAULT), [first, second], "those inside streaming nodes belong to no group");
+    assert!(!world.view().has_unplaced_nodes().unwrap());
+    world.serve(create("rg1", config(0, 0))).unwrap();
+    let both = vec![(DEFAULT.to_owned(), config(1, 5)), ("rg1".to_owned(), config(1, 1))];
+    world.serve(ServingCommand::UpdateGroups { groups: both }).unwrap();
+    assert_eq!((world.nodes_of("rg1"), world.nodes_of(DEFAULT)), (vec![first], vec![second]));
+    // A new node takes the free place. A node that is bound to a group creates that group.
+    let third = world.query_node(&[]);
+    let pinned = world.query_node(&[("RESOURCE_GROUP", "own")]);
+    assert_eq!((world.nodes_of(DEFAULT), world.nodes_of("own")), (vec![second, third], vec![pinned]));
+    assert!(world.view().has_unplaced_nodes().unwrap());
+    assert_eq!(world.serve(ServingCommand::PlaceNodes), Ok(true));
+    assert!(!world.view().has_unplaced_nodes().unwrap());
+    world.run(Command::Worker(WorkerCommand::Leave { id: first }));
+    assert_eq!(world.nodes_of("rg1"), [second], "it wants one, and the default group has more than it wants");
+    world.serve(transfer("rg1", DEFAULT, 1)).unwrap();
+    assert_eq!((world.nodes_of("rg1"), world.nodes_of(DEFAULT)), (vec![], vec![second, third]));
+}
+
+#[test]
+fn records_apply_only_to_their_own_load() {
+    let mut world = World::default();
+    let Reply::CollectionCreated { collection_id, .. } =
+        world.run(Command::CreateCollection(create_collection("", "c")))
+    else {
+        panic!()
+    };
+    let record = |load_ts| {
+        let target = Some(ServedTarget { version: 7, channels: vec!["v".into()], partitions: vec![1] });
+        let waiting = Some(Waiting { partitions: 0, percent: 0 });
+        ServingCommand::Record(RecordServing { collection_id, load_ts, target, waiting, replicas: None })
+    };
+    assert_eq!(world.serve(record(TS)), Ok(false), "it is not loaded");
+    let row = store::Load { collection_id, updated_ts: TS, ..Default::default() };
+    let mut txn = roost_raft::kv::Txn::new(&world.tables);
+    tables::LOADS.put(&mut txn, &collection_id, &row);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+    assert_eq!(
+        (world.serve(record(TS - 1)), world.serve(record(TS)), world.serve(record(TS))),
+        (Ok(false), Ok(true), Ok(false))
+    );
+    assert_eq!(world.view().serving(collection_id).unwrap().target_version, 7);
+    world.run(drop_collection("", "c"));
+    assert_eq!(world.view().serving(collection_id).unwrap(), store::Serving::default());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_node_has_one_group_and_no_group_lacks_what_another_one_has_to_spare(
+        sizes in proptest::collection::vec((0..4_i32, 0..4_i32), 1..5),
+        count in 0..12_i64,
+        before in proptest::collection::vec(0..5_usize, 12),
+    ) {
+        let mut groups = BTreeMap::new();
+        for (at, (requests, more)) in sizes.iter().enumerate() {
+            let name = if at == 0 { DEFAULT.to_owned() } else { format!("g{at}") };
+            let had = (1..=12).filter(|id| before[usize::try_from(*id).unwrap() - 1] == at).collect();
+            let limits = requests + more;
+            let group = store::ResourceGroup {
+                name: name.clone(),
+                requests: *requests,
+                limits,
+                nodes: had,
+                ..Default::default()
+            };
+            groups.insert(name, group);
+        }
+        let node = |id| Worker { id, role: WorkerRole::QueryNode.into(), ..Default::default() };
+        let nodes: Vec<Worker> = (1..=count).map(node).collect();
+        serving::place(&mut groups, &nodes);
+        let placed: Vec<i64> = groups.values().flat_map(|group| &group.nodes).copied().collect();
+        prop_assert_eq!(placed.len(), nodes.len());
+        prop_assert_eq!(placed.into_iter().collect::<BTreeSet<_>>().len(), nodes.len());
+        let size = |group: &store::ResourceGroup| i32::try_from(group.nodes.len()).unwrap();
+        let lacks = groups.values().any(|group| size(group) < group.requests);
+        let spares = groups.values().any(|group| size(group) > group.requests);
+        prop_assert!(!(lacks && spares), "{:?}", groups);
+        let overfull = groups.values().any(|group| group.name != DEFAULT && size(group) > group.limits);
+        prop_assert!(!overfull, "{:?}", groups);
+        let once = groups.clone();
+        serving::place(&mut groups, &nodes);
+        prop_assert_eq!(groups, once, "placed nodes stay");
+    }
+}
+
+#[test]
+fn commands_keep_their_bytes() {
+    let served =
+        ServedReplica { id: 1, nodes: vec![2], streaming_nodes: vec![3], delegators: vec![("v".into(), 3, true)] };
+    let record = RecordServing {
+        collection_id: 300,
+        load_ts: 1,
+        target: Some(ServedTarget { version: 2, channels: vec!["v".into()], partitions: vec![301] }),
+        waiting: Some(Waiting { partitions: 1, percent: 50 }),
+        replicas: Some(vec![served]),
+    };
+    let replicas = ChangeReplicas { collection_id: 300, groups: vec!["g".into()], ts: 1 };
+    let full = GroupConfig {
+        transfer_from: vec!["a".into()],
+        transfer_to: vec!["b".into()],
+        node_labels: vec![("k".into(), "v".into())],
+        ..config(1, 2)
+    };
+    let settings = Some(LoadSettings { replicas: 2, groups: vec!["g".into()] });
+    let commands = [
+        ("record serving", ServingCommand::Record(record)),
+        ("create group", create("g", full)),
+        ("update groups", update("g", config(1, 2))),
+        ("drop group", drop_group("g")),
+        ("transfer nodes", transfer("a", "b", 1)),
+        ("place nodes", ServingCommand::PlaceNodes),
+        ("change replicas", ServingCommand::ChangeReplicas(replicas)),
+        ("configure loads", ServingCommand::ConfigureLoads { collections: vec![300], settings }),
+        ("set balance", ServingCommand::SetBalance { policy: Some("p".into()), suspended: Some(true) }),
+    ];
+    let entries: Vec<_> = commands
+        .into_iter()
+        .map(|(name, command)| (name, entry(TS_MS, None, Command::Serving(command)).encode().unwrap()))
+        .collect();
+    check(&entries, GOLDEN);
+}
+
+const GOLDEN: &[(&str, &str)] = &[
+    (
+        "record serving",
+        "01fd9883df51930100000004726f6f740f3132372e302e302e313a34303030301600fb580201010401017601fb5a020101320101020104\
+         01060101760601",
+    ),
+    (
+        "create group",
+        "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016010167020401016101016201016b0176",
+    ),
+    ("update groups", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016020101670204000000"),
+    ("drop group", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016030167"),
+    ("transfer nodes", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016040161016202"),
+    ("place nodes", "01fd9883df51930100000004726f6f740f3132372e302e302e313a34303030301605"),
+    ("change replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a34303030301606fb580201016701"),
+    ("configure loads", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160701fb58020104010167"),
+    ("set balance", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016080101700101"),
+];

@@ -1,0 +1,97 @@
+//! DataCoord manages the segments of collections with their files, the checkpoints of vchannels, and indexes.
+//!
+//! - `segments`: segments and vchannels; `files`: names of files; `objects`: the object store;
+//! - `recovery`: which segments and log positions make up a collection;
+//! - `flush`: flushes; `statistics`: numbers of rows, and sizes;
+//! - `index`: index calls of clients, by name; `index_calls`: those of Milvus' proxies, by id;
+//! - `progress`: progress of indexes; `builds`: finished indexes;
+//! - `params`, `kinds`, `metrics`, `scalar`, `path`: validate the parameters of an index;
+//! - `work`: the tasks of data nodes;
+//! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
+//! - `operator`: the operators' API; `pages`: Milvus' web pages.
+
+pub mod builds;
+mod compaction;
+pub mod files;
+mod flush;
+mod gc;
+mod import;
+mod index;
+mod index_calls;
+mod kinds;
+mod metrics;
+mod objects;
+mod operator;
+mod pages;
+mod params;
+mod path;
+mod progress;
+pub mod recovery;
+mod scalar;
+pub mod segments;
+mod service;
+pub mod statistics;
+#[cfg(test)]
+mod tests;
+mod work;
+
+use std::sync::Arc;
+
+use prometheus_client::registry::Registry;
+use roost_core::admin::operations::Operations;
+use roost_core::client::data::data_server::DataServer;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::data::data_coord_server::DataCoordServer;
+use roost_core::rpc::component::{Component, limited};
+use roost_streamingcoord::broadcast::LogWriter;
+use tonic::service::Routes;
+
+pub use index_calls::definition;
+use operator::OperatorService;
+pub use work::WorkTask;
+
+/// The DataCoord service. Cheap to clone.
+#[derive(Clone)]
+pub struct DataCoord {
+    metastore: Metastore,
+    logs: LogWriter,
+    operations: Arc<Operations>,
+    /// The object store of Milvus' nodes.
+    storage: Arc<ObjectStorage>,
+    works: Arc<WorkTask>,
+}
+
+impl DataCoord {
+    pub fn new(
+        metastore: Metastore,
+        logs: LogWriter,
+        operations: Arc<Operations>,
+        storage: Arc<ObjectStorage>,
+        works: Arc<WorkTask>,
+    ) -> Self {
+        DataCoord { metastore, logs, operations, storage, works }
+    }
+}
+
+impl Component for DataCoord {
+    fn services(&self) -> &'static [&'static str] {
+        &["milvus.proto.data.DataCoord", "roost.data.v1.Data"]
+    }
+
+    fn add_to(&self, routes: Routes) -> Routes {
+        routes
+            .add_service(limited!(DataCoordServer<_>, self.clone()))
+            .add_service(limited!(DataServer<_>, OperatorService(self.clone())))
+    }
+
+    fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
+        let (replica, proposer) = (self.logs.service.replica.clone(), self.logs.proposer.clone());
+        vec![self.works.clone(), Arc::new(segments::Sweeper { replica, proposer })]
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        self.works.rounds.register(registry);
+    }
+}

@@ -1,0 +1,135 @@
+//! QueryCoord decides which collections are loaded, and makes query nodes serve them.
+//!
+//! - `load`, `release`, `partition`: validate load requests and commit them; `fields`, `room`: their checks;
+//! - `progress`, `shown`, `replicas`, `leaders`: read requests about loaded collections;
+//! - `groups`: resource groups; `nodes`: the operators' calls about query nodes;
+//! - `analyzer`: calls that a query node answers; `balance`: requests to move segments and vchannels;
+//! - `operator`: the API for `roostctl`; `pages`: Milvus' web pages;
+//! - `serving`: the leader's task that controls the query nodes;
+//! - `service`: the calls of Milvus' own processes, by id. The clients' calls, by name, use the same functions.
+//!
+//! A cluster that has never had a streaming node has no data plane. There every load is complete at once.
+
+mod analyzer;
+mod balance;
+mod fields;
+mod groups;
+mod leaders;
+mod load;
+mod nodes;
+mod operator;
+mod pages;
+mod partition;
+mod progress;
+mod release;
+mod replicas;
+mod room;
+mod service;
+mod serving;
+mod shown;
+#[cfg(test)]
+mod tests;
+
+pub use groups::configure_loads;
+pub use progress::{Progress, collection_percent};
+pub use serving::{CollectionHealth, ServingTask};
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use prometheus_client::registry::Registry;
+use roost_core::admin::operations::Operations;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::error::Rejection;
+use roost_core::pb::query::query_coord_server::QueryCoordServer;
+use roost_core::pb::serving::serving_server::ServingServer;
+use roost_core::pb::store;
+use roost_core::rpc::component::{Component, limited};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
+use tonic::service::Routes;
+
+/// The QueryCoord service. Cheap to clone.
+#[derive(Clone)]
+pub struct QueryCoord {
+    metastore: Metastore,
+    serving: Arc<ServingTask>,
+    operations: Arc<Operations>,
+}
+
+impl QueryCoord {
+    pub fn new(metastore: Metastore, serving: Arc<ServingTask>, operations: Arc<Operations>) -> Self {
+        QueryCoord { metastore, serving, operations }
+    }
+
+    /// Returns the segments that query nodes have loaded or will load. Their files must not be deleted. Must run on the
+    /// leader.
+    pub fn loaded_segments(&self) -> BTreeSet<i64> {
+        self.serving.board.segments()
+    }
+
+    /// Returns the health of loaded collections, and whether all of them were checked yet. Must run on the leader.
+    pub async fn served(&self) -> Result<(BTreeMap<i64, CollectionHealth>, bool), CallError> {
+        self.serving.ask(|state| state.health()).await
+    }
+
+    /// Reads a collection from one view. Fails if it does not exist.
+    async fn look<T, R>(
+        &self,
+        asked: &CallContext<T>,
+        database: &str,
+        collection: &str,
+        read: impl FnOnce(&View<'_>, store::Collection) -> Result<R, CallError>,
+    ) -> Result<R, CallError> {
+        let view = self.metastore.view(&asked.call).await?;
+        let view = View::new(view.as_ref());
+        let row = named_collection(&view, asked.database(database), collection)?;
+        read(&view, row)
+    }
+
+    /// Reads a collection by id from one view. Fails if it does not exist.
+    async fn look_by_id<T, R>(
+        &self,
+        asked: &CallContext<T>,
+        id: i64,
+        read: impl FnOnce(&View<'_>, store::Collection) -> Result<R, CallError>,
+    ) -> Result<R, CallError> {
+        let view = self.metastore.view(&asked.call).await?;
+        let view = View::new(view.as_ref());
+        let row = view.collection_by_id(id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
+        read(&view, row)
+    }
+
+    /// Returns the collection, or an error if it does not exist.
+    async fn collection<T>(
+        &self,
+        asked: &CallContext<T>,
+        database: &str,
+        collection: &str,
+    ) -> Result<store::Collection, CallError> {
+        self.look(asked, database, collection, |_, row| Ok(row)).await
+    }
+}
+
+impl Component for QueryCoord {
+    fn services(&self) -> &'static [&'static str] {
+        &["milvus.proto.query.QueryCoord", "roost.serving.v1.Serving"]
+    }
+
+    fn add_to(&self, routes: Routes) -> Routes {
+        routes
+            .add_service(limited!(QueryCoordServer<_>, self.clone()))
+            .add_service(limited!(ServingServer<_>, self.clone()))
+    }
+
+    fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
+        vec![self.serving.clone()]
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        self.serving.metrics.register(registry);
+    }
+}

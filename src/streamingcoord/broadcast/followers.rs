@@ -1,0 +1,123 @@
+//! Delays the answer to a change of the catalogue until its followers have processed it, as in Milvus. Followers are
+//! the logs, which carry the change to streaming nodes, and the proxies, which cache the previous state. Otherwise an
+//! insert right after the creation of its partition could be rejected by either of them.
+//!
+//! The change is committed in any case, so the wait is limited and cannot fail. A log without a node receives the
+//! message later, and the leader retries the invalidations of a proxy until its session ends.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use roost_core::cluster::followers::{Change, Followers};
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::proxies::ProxyStatuses;
+use roost_core::state::broadcast::message::is_control_channel;
+use roost_core::state::{Reply, View};
+
+use crate::broadcast::BroadcastProgress;
+
+/// Maximum time that a change waits for the logs. A dead node's channels are without a node for as long.
+const LOGS_HEAR_WAIT: Duration = Duration::from_secs(20);
+
+/// Interval between checks of the tables, because broadcasts that ended long ago are no longer in `BroadcastProgress`.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Waits for the logs and the proxies.
+pub struct CatalogFollowers {
+    replica: Arc<dyn Replica>,
+    broadcasts: Arc<BroadcastProgress>,
+    proxies: Arc<ProxyStatuses>,
+}
+
+fn collection_of(change: &Change, reply: &Reply, view: &View<'_>) -> io::Result<Option<i64>> {
+    if let Change::Partition { database, collection } = change {
+        let Some(database) = view.database(database)? else { return Ok(None) };
+        return Ok(view.collection(database.id, collection)?.map(|row| row.id));
+    }
+    Ok(match reply {
+        Reply::CollectionCreated { collection_id, .. } | Reply::CollectionAltered { collection_id, .. } => {
+            Some(*collection_id)
+        }
+        Reply::CollectionDropped { collection_id } => *collection_id,
+        _ => None,
+    })
+}
+
+impl CatalogFollowers {
+    pub fn new(
+        replica: Arc<dyn Replica>,
+        broadcasts: Arc<BroadcastProgress>,
+        proxies: Arc<ProxyStatuses>,
+    ) -> Arc<Self> {
+        Arc::new(CatalogFollowers { replica, broadcasts, proxies })
+    }
+
+    /// Returns the broadcasts for the collection that go to its own logs and are not in all of them yet.
+    fn awaited(&self, change: &Change, reply: &Reply) -> io::Result<Vec<i64>> {
+        let view = self.replica.view()?;
+        let view = View::new(view.as_ref());
+        if !view.streaming()?.ever_enabled {
+            return Ok(Vec::new());
+        }
+        let Some(collection) = collection_of(change, reply, &view)? else { return Ok(Vec::new()) };
+        let mut ids = Vec::new();
+        for id in view.broadcasts().about(collection, limits::BROADCASTS_HEARD)? {
+            let goes_to_logs = |task: &store::BroadcastTask| {
+                task.channels.iter().any(|channel| !is_control_channel(&channel.vchannel))
+            };
+            if view.broadcasts().task(id)?.is_some_and(|task| goes_to_logs(&task)) {
+                ids.push(id);
+            }
+        }
+        let is_there = |worker: &store::Worker| worker.role() == WorkerRole::StreamingNode;
+        // Without a streaming node, the logs are neither written nor read.
+        Ok(if ids.is_empty() || view.workers()?.iter().any(is_there) { ids } else { Vec::new() })
+    }
+
+    async fn in_logs(&self, mut ids: Vec<i64>, deadline: Instant) {
+        let (mut changes, mut leadership) = (self.broadcasts.changes(), self.replica.leadership());
+        let mut looked = Instant::now();
+        loop {
+            changes.borrow_and_update();
+            ids.retain(|id| !self.broadcasts.is_over(*id));
+            if looked.elapsed() >= LOOK_EVERY {
+                looked = Instant::now();
+                ids.retain(|id| self.is_pending(*id));
+            }
+            if ids.is_empty() || !leadership.borrow_and_update().is_self {
+                return;
+            }
+            tokio::select! {
+                // Neither channel closes before this node stops.
+                _ = changes.changed() => {}
+                _ = leadership.changed() => {}
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep_until(deadline.into()) => {
+                    tracing::warn!(broadcasts = ?ids, "answering a change before all logs contain it");
+                    return;
+                }
+            }
+        }
+    }
+
+    fn is_pending(&self, id: i64) -> bool {
+        let found = self.replica.view().and_then(|view| View::new(view.as_ref()).broadcasts().task(id));
+        found.is_ok_and(|task| task.is_some_and(|task| task.is_pending()))
+    }
+}
+
+#[tonic::async_trait]
+impl Followers for CatalogFollowers {
+    async fn hear(&self, change: &Change, reply: &Reply, deadline: Instant) {
+        let Some(deadline) = deadline.checked_sub(limits::FOLLOWERS_MARGIN) else { return };
+        match self.awaited(change, reply) {
+            Ok(ids) => self.in_logs(ids, deadline.min(Instant::now() + LOGS_HEAR_WAIT)).await,
+            Err(error) => tracing::error!(%error, "cannot read the broadcasts"),
+        }
+        // After the logs: proxies that read the changed catalogue start to write accordingly.
+        self.proxies.wait_processed(deadline.min(Instant::now() + limits::PROXIES_HEAR_WAIT)).await;
+    }
+}
