@@ -1,7 +1,7 @@
 //! The wire that Roost shares with others, one module for each package: Milvus 2.6's contract between its processes and
 //! with its clients, and etcd v3's.
 
-mod codec;
+pub mod codec;
 
 /// Generated code names sibling packages by relative paths, so it keeps the packages' own nesting.
 #[allow(clippy::all, clippy::pedantic, missing_docs, rustdoc::all, unreachable_pub, reason = "generated code")]

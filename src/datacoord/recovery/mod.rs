@@ -29,7 +29,7 @@ const DROPPED_TOLD_MS: u64 = 3 * 60 * 60 * 1000;
 pub struct Recovery {
     pub channels: Vec<data::VchannelInfo>,
     /// Segments that are read from files, without the names of these files.
-    pub segments: Vec<data::SegmentInfo>,
+    pub segments: Vec<data::SegmentOutline>,
 }
 
 /// Returns the recovery information of these partitions, or of all if the list is empty. It is empty for a missing
@@ -156,8 +156,8 @@ fn still_listed(dropped: &[&store::Segment], now_ms: u64, seek_ts: u64) -> Vec<i
 }
 
 /// Returns the fields of a segment that query nodes need to load it.
-fn outline(row: &store::Segment, vchannel: &str) -> data::SegmentInfo {
-    data::SegmentInfo {
+fn outline(row: &store::Segment, vchannel: &str) -> data::SegmentOutline {
+    data::SegmentOutline {
         id: row.id,
         collection_id: row.collection_id,
         partition_id: row.partition_id,
@@ -166,6 +166,5 @@ fn outline(row: &store::Segment, vchannel: &str) -> data::SegmentInfo {
         level: row.level,
         is_sorted: row.sorted,
         manifest_path: row.manifest_path.clone(),
-        ..data::SegmentInfo::default()
     }
 }

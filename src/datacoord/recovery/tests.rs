@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
+use prost::Message;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::state::build::{FinishWork, GiveWork, OrderCompaction};
@@ -18,7 +19,7 @@ use roost_core::state::testing::*;
 use roost_core::state::{BuildCommand, BuildReply, Command, IndexCommand, Reply};
 use roost_raft::kv::Txn;
 
-use super::{later_deletes, recovery};
+use super::{later_deletes, outline, recovery};
 
 /// A key, and when it was written or deleted.
 type Row = (i64, u64);
@@ -362,4 +363,30 @@ proptest! {
         cluster.settle();
         cluster.check();
     }
+}
+
+#[test]
+fn milvus_reads_an_outline_as_a_segment() {
+    let row = store::Segment {
+        id: 11,
+        collection_id: 12,
+        partition_id: 13,
+        rows: 14,
+        level: SegmentLevel::L2.into(),
+        sorted: true,
+        manifest_path: "m".into(),
+        ..Default::default()
+    };
+    let expected = SegmentInfo {
+        id: 11,
+        collection_id: 12,
+        partition_id: 13,
+        insert_channel: "v".into(),
+        num_of_rows: 14,
+        level: SegmentLevel::L2.into(),
+        is_sorted: true,
+        manifest_path: "m".into(),
+        ..Default::default()
+    };
+    assert_eq!(outline(&row, "v").encode_to_vec(), expected.encode_to_vec());
 }

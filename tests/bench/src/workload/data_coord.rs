@@ -2,6 +2,7 @@
 //! Milvus' nodes do. There are no data nodes, so flushed segments wait for their sort. Roost only.
 
 pub mod fixture;
+mod recovery;
 mod rounds;
 pub mod writer;
 
@@ -9,8 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use roost::pb::data::GetRecoveryInfoRequestV2;
-use roost::pb::data::data_coord_client::DataCoordClient;
 
 use crate::cluster::Cluster;
 use crate::connect::{connect, connect_all};
@@ -103,13 +102,12 @@ impl Filled {
 
     /// Requests the recovery view of the largest collection. No answer is cached.
     async fn view(&self, times: usize) -> Result<Outcome> {
-        let mut client = DataCoordClient::new(connect(&self.leader().await?).await?);
+        let channel = connect(&self.leader().await?).await?;
         let collection_id = self.segments.homes[0].collection_id;
         let mut latencies = Vec::new();
         for _ in 0..times {
             let asked = Instant::now();
-            let request = GetRecoveryInfoRequestV2 { collection_id, ..Default::default() };
-            let view = client.get_recovery_info_v2(request).await?.into_inner();
+            let view = recovery::view(channel.clone(), collection_id).await?;
             latencies.push(asked.elapsed());
             ensure!(view.segments.len() == OF_LARGEST, "{} segments: {:?}", view.segments.len(), view.status);
         }

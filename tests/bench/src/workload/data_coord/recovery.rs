@@ -1,0 +1,28 @@
+//! Requests a recovery view and decodes it into whole records of segments, as Milvus' own processes do.
+
+use anyhow::Result;
+use roost::pb::common::Status;
+use roost::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, VchannelInfo};
+use roost_proto::codec::SliceCodec;
+use tonic::Request;
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+
+const METHOD: &str = "/milvus.proto.data.DataCoord/GetRecoveryInfoV2";
+
+#[derive(prost::Message)]
+pub struct View {
+    #[prost(message, optional, tag = "1")]
+    pub status: Option<Status>,
+    #[prost(message, repeated, tag = "2")]
+    pub channels: Vec<VchannelInfo>,
+    #[prost(message, repeated, tag = "3")]
+    pub segments: Vec<SegmentInfo>,
+}
+
+pub async fn view(channel: Channel, collection_id: i64) -> Result<View> {
+    let mut client = Grpc::new(channel);
+    client.ready().await?;
+    let request = Request::new(GetRecoveryInfoRequestV2 { collection_id, ..Default::default() });
+    Ok(client.unary(request, METHOD.parse()?, SliceCodec::default()).await?.into_inner())
+}
