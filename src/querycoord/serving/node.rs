@@ -194,6 +194,10 @@ pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), Trouble> {
         Call::Sync(request) => {
             within(limits::QUERY_NODE_CALL_WAIT, client.sync_distribution(Request::new(*request))).await?
         }
+        // The nodes read the segment's deletes and bloom filters.
+        Call::Route(request) => {
+            within(limits::QUERY_NODE_LOAD_WAIT, client.sync_distribution(Request::new(*request))).await?
+        }
         Call::Unwatch(request) => {
             within(limits::QUERY_NODE_CALL_WAIT, client.unsub_dm_channel(Request::new(request))).await?
         }

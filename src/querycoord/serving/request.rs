@@ -25,6 +25,7 @@ pub enum Call {
     Watch(Box<WatchDmChannelsRequest>),
     Unwatch(UnsubDmChannelRequest),
     Sync(Box<SyncDistributionRequest>),
+    Route(Box<SyncDistributionRequest>),
     Load(Box<LoadSegmentsRequest>),
     Release(ReleaseSegmentsRequest),
 }
@@ -147,7 +148,7 @@ impl<'t> Frame<'t> {
                         info: Some(info),
                         ..Default::default()
                     };
-                    Call::Sync(Box::new(SyncDistributionRequest {
+                    Call::Route(Box::new(SyncDistributionRequest {
                         base: base(MsgType::LoadSegments, *delegator, stamp),
                         collection_id: self.collection_id,
                         channel: channel.clone(),
@@ -195,7 +196,8 @@ impl<'t> Frame<'t> {
             segment_infos: growing.into_iter().map(|segment| (segment.id, segment)).collect(),
             version: stamp.version,
             index_info_list: self.indexes.clone(),
-            target_version: self.target.version,
+            // So a delegator reports the target's own version only after it has switched to the target.
+            target_version: self.target.version.saturating_sub(1),
             sealed_segment_row_count: channel.rows(),
             ..Default::default()
         })

@@ -58,7 +58,9 @@ impl Component {
         }
         let info = request.infos.first().ok_or_else(|| Refusal(code::OTHER, "no segment".to_owned()))?;
         if request.need_transfer {
-            return self.delegator(&info.insert_channel)?.load(request, info);
+            let loaded = self.delegator(&info.insert_channel)?.load(request, info);
+            self.node.reads().touch();
+            return loaded;
         }
         let reads = self.node.reads();
         reads.segments.load(&self.node.world.store, request, info)?;

@@ -67,6 +67,9 @@ impl LeaderState<'_> {
         let recorded = self.record(&facts, &target, &teams, &made);
         self.count(id, made.shares());
         self.give(id, target.version, &made.orders);
+        if made.lost_route {
+            self.reissue_target(id, &target);
+        }
         let failure = made.stuck.clone().or_else(|| self.runs.failure(id));
         let time_ms = task.clock.wall_ms();
         self.recoveries.observe(id, |node| made.does_without(node), failure.as_ref(), time_ms);
@@ -141,6 +144,15 @@ impl LeaderState<'_> {
         (known.read_at, known.rest) = (Instant::now(), (began.elapsed() * READ_REST).min(READ_REST_MAX));
         self.task.board.set_target(id, known.target.clone());
         Ok(known.target.clone())
+    }
+
+    /// Gives the target a new version, so that all delegators switch to it again.
+    fn reissue_target(&mut self, id: i64, target: &Target) {
+        let target = Arc::new(Target { version: self.next_version(), ..target.clone() });
+        let Some(known) = self.known.get_mut(&id) else { return };
+        known.target = Some(target.clone());
+        self.task.board.set_target(id, Some(target));
+        self.check_later(id);
     }
 
     /// Returns the nodes of each replica, and a plan. Changes nothing.

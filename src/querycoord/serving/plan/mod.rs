@@ -93,6 +93,9 @@ pub struct Plan {
     pub settled: bool,
     /// Whether an order was left out because its node has too many.
     pub deferred: bool,
+    /// Whether a delegator may have lost a route since it switched to the target. It would not search a new route
+    /// before the next switch, so the target needs a new version.
+    pub lost_route: bool,
     /// The least number of replicas that answer searches of a vchannel.
     pub answering: usize,
     /// What cannot be done for lack of nodes.
@@ -179,9 +182,18 @@ pub fn plan(scene: &Scene<'_>) -> Plan {
 
 impl Planner<'_> {
     fn order(&mut self, order: Order) {
-        if !self.scene.busy.contains_key(&order.matter()) && !order.nodes().any(|node| self.node(node).silent) {
+        let is_releasing = order.loads().zip(order.worker()).is_some_and(|(id, node)| self.is_busy(id, node));
+        if !self.scene.busy.contains_key(&order.matter())
+            && !is_releasing
+            && !order.nodes().any(|node| self.node(node).silent)
+        {
             self.plan.orders.push(order);
         }
+    }
+
+    /// Whether a node has an open order about a segment, as its delegator or for a direct release.
+    fn is_busy(&self, segment: i64, node: i64) -> bool {
+        self.scene.busy.contains_key(&Matter::Segment(segment, node))
     }
 
     fn node(&self, id: i64) -> NodeView {

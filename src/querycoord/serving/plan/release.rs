@@ -1,7 +1,7 @@
 //! Releases the delegators and the copies of segments that no search needs.
 
 use super::super::held::{Delegator, SegmentCopy};
-use super::super::order::{Matter, Order};
+use super::super::order::Order;
 use super::super::team::Team;
 use super::Planner;
 
@@ -76,8 +76,9 @@ impl Planner<'_> {
         let users = || all().filter(|one| one.shard.routes.get(segment) == Some(node));
         let team = scene.teams.iter().find(|team| team.workers.contains(node));
         let reader = team.map(|team| self.readers.get(&(team.replica, &**name)));
-        // A delegator may be about to use this copy.
-        if all().any(|one| scene.busy.contains_key(&Matter::Segment(*segment, one.node))) {
+        // A delegator may be about to use this copy, or a worker to release another one.
+        let holders = scene.held.copies_of(*segment).map(|(_, one)| one.node);
+        if all().map(|one| one.node).chain(holders).any(|node| self.is_busy(*segment, node)) {
             return None;
         }
         if !channel.sealed.contains_key(segment) {

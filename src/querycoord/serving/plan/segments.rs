@@ -1,5 +1,7 @@
 //! Gives each segment of a replica a worker, and each delegator a route to it.
 
+use roost_raft::mutation;
+
 use super::super::held::Delegator;
 use super::super::layout::{Layout, Placement, Reason, Worker};
 use super::super::order::{Matter, Order, Purpose};
@@ -40,6 +42,9 @@ impl Planner<'_> {
             let copy = listed.and_then(|node| copy_of((segment, node))).inspect(|at| self.used[*at] = true);
             let route = listed.filter(|node| copy.is_some() || self.node(*node).unknown);
             let pending = lane.loader.and_then(|loader| *scene.busy.get(&Matter::Segment(segment, loader.node))?);
+            if let Some(loader) = lane.loader.filter(|_| route.is_none() && (listed.is_none() || pending != listed)) {
+                self.check_route(loader, listed);
+            }
             let present = route.and_then(|node| layout.position(node));
             let staying = present.filter(|at| self.keeps(lane, segment, &layout.workers[*at]));
             // The delegator may report a new route before the worker reports its copy.
@@ -69,6 +74,14 @@ impl Planner<'_> {
         }
         self.answering[lane.at] += usize::from(answers);
         is_complete
+    }
+
+    /// Judges a route that is missing or leads to no copy. Routes outlive dead workers. A live worker loses a copy only
+    /// by a release, which the delegator may not have reported yet.
+    fn check_route(&mut self, delegator: &Delegator, worker: Option<i64>) {
+        let is_released = worker.is_none_or(|id| self.scene.nodes.get(&id).is_some_and(|view| !view.unknown));
+        let has_switched = delegator.shard.target == self.scene.target.version;
+        self.plan.lost_route |= is_released && has_switched && !mutation::active("sync-before-load");
     }
 
     /// Whether a reported route may be gone, because its partition was released just before it was loaded again.
@@ -124,7 +137,10 @@ impl Planner<'_> {
         for (segment, sealed) in &channel.sealed {
             is_complete &= !self.may_lose(*segment, sealed, delegator);
             let own = delegator.shard.routes.get(segment);
-            is_complete &= own.is_some_and(|node| self.use_copy(*segment, *node).is_some());
+            if own.and_then(|node| self.use_copy(*segment, *node)).is_none() {
+                is_complete = false;
+                self.check_route(delegator, own.copied());
+            }
             let wanted = lane.loader.and_then(|loader| loader.shard.routes.get(segment));
             if let Some(worker) = wanted.filter(|_| wanted != own) {
                 self.route(lane, *segment, *worker, delegator.node);
@@ -145,7 +161,10 @@ impl Planner<'_> {
         for (_, at, purpose) in open {
             let Placement { segment, channel, reason, .. } = layout.placements[at];
             let lane = lanes[channel];
-            let Some(worker) = layout.best(channel, |node| self.allows(lane, segment, node)) else {
+            // Milvus' delegator sends no earlier deletes to a worker to which it has a route already.
+            let listed = lane.loader.and_then(|loader| loader.shard.routes.get(&segment)).copied();
+            let best_but = |other| layout.best(channel, |node| Some(node) != other && self.allows(lane, segment, node));
+            let Some(worker) = best_but(listed).or_else(|| best_but(None)) else {
                 let replica = lane.team.replica;
                 self.plan.stuck = Some(format!("replica {replica} has no query node for segment {segment}"));
                 return;

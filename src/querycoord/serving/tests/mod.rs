@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::store;
 
-use super::order::Order;
+use super::order::{Matter, Order};
 use super::plan::NodeView;
 use super::team::teams;
 use model::{Deed, World};
@@ -94,6 +94,7 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
         world.nodes.get_mut(&worker).unwrap().held.sealed.clear();
     }
     assert_eq!(world.count(0), None);
+    assert_eq!(world.step(|_| true), ["load 101 on 3 by 1"], "on worker 2 it would lack its deletes");
     world.settle();
     assert_eq!(world.count(0), Some(world.rows));
 }
@@ -118,7 +119,13 @@ fn a_move_that_another_leader_began_is_completed() {
     assert!(matches!(orders[..], [Order::Release { holder: 3, delegator: None, .. }]), "{orders:?}");
 
     world.pins.segments.clear();
+    world.busy.insert(Matter::Segment(101, 3), None);
+    assert_eq!(world.step(|_| true), [""; 0], "no route to a copy that is being released");
+    world.busy.clear();
     assert_eq!(world.step(|_| true), ["route 101 on 3 by 1"]);
+    world.busy.insert(Matter::Segment(101, 3), None);
+    assert_eq!(world.step(|_| true), [""; 0], "the other copy may soon be the last one");
+    world.busy.clear();
     assert_eq!(world.step(|_| true), ["release 101 on 2"]);
     assert_eq!(world.count(0), Some(world.rows));
 }

@@ -13,7 +13,7 @@ use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
 
 use super::super::held::{Builds, Distribution, Held, Sealed, Shard};
-use super::super::order::Order;
+use super::super::order::{Matter, Order};
 use super::super::plan::{NodeView, Pins, Plan, Scene, plan};
 use super::super::target::{Channel, Sealed as Wanted, Target};
 use super::super::team::{Team, teams};
@@ -69,6 +69,7 @@ pub struct World {
     pub rows: i64,
     pub policy: SegmentPolicy,
     pub pins: Pins,
+    pub busy: BTreeMap<Matter, Option<i64>>,
     pub load: store::Load,
     recorded: store::Serving,
     version: i64,
@@ -88,6 +89,7 @@ impl World {
             rows: 0,
             policy: SegmentPolicy::default(),
             pins: Pins::default(),
+            busy: BTreeMap::new(),
             load: store::Load::default(),
             recorded: store::Serving::default(),
             version: 1,
@@ -220,7 +222,7 @@ impl World {
             recorded: &self.recorded,
             totals: &LiteMap::new(),
             counted: &[],
-            busy: &BTreeMap::new(),
+            busy: &self.busy,
             pins: &self.pins,
             policy: self.policy,
             balances: true,
@@ -320,7 +322,7 @@ impl World {
                 let sealed = Sealed { channel: channel.as_str().into(), version: self.loads, builds: Builds::new() };
                 let held = &mut self.nodes.get_mut(worker).unwrap().held.sealed;
                 assert!(loads || held.contains_key(segment), "a route to a worker that has nothing");
-                held.extend(loads.then_some((*segment, sealed)));
+                held.insert(*segment, sealed);
                 let at = self.nodes.get_mut(delegator).unwrap();
                 at.held.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
                 format!("{} {segment} on {worker} by {delegator}", if loads { "load" } else { "route" })

@@ -46,6 +46,14 @@ struct Shard {
     partitions: Vec<i64>,
 }
 
+impl Shard {
+    /// A later route to the segment is searched only from the next target on.
+    fn remove_route(&mut self, segment: i64) {
+        self.routes.remove(&segment);
+        self.reads.remove(&segment);
+    }
+}
+
 /// A running node.
 pub struct Running {
     pub address: String,
@@ -98,6 +106,16 @@ impl Nodes {
     /// Deletes the data of a dead node.
     pub fn forget(&self, id: i64) {
         self.held.lock().remove(&id);
+    }
+
+    /// Releases a segment through its delegator, like a delayed order of a former leader.
+    pub fn release(&self, delegator: i64, segment: i64) {
+        self.change(delegator, |all| {
+            for held in all.values_mut() {
+                held.sealed.remove(&segment);
+                held.shards.values_mut().for_each(|shard| shard.remove_route(segment));
+            }
+        });
     }
 
     /// Returns the rows that a search through this delegator finds, and the searched partitions. Returns `None` if the
@@ -262,7 +280,7 @@ impl QueryNode for Node {
                     && let Some(shard) = held.get_mut(&self.id).unwrap().shards.get_mut(&request.shard)
                     && shard.routes.get(id).is_some_and(|place| place.node_id == request.node_id)
                 {
-                    shard.routes.remove(id);
+                    shard.remove_route(*id);
                 }
                 held.get_mut(&request.node_id).and_then(|holder| holder.sealed.remove(id));
             }

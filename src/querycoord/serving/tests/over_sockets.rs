@@ -245,3 +245,13 @@ async fn a_deposed_leader_gives_no_orders() {
     *bench.replica.deposed.lock() = None;
     until("loaded", || bench.is_loaded()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_segment_that_a_late_order_released_is_searched_again() {
+    let bench = Bench::new().await;
+    bench.flush(1001, 10);
+    bench.load().await;
+    until("loaded", || bench.search() == Some(10)).await;
+    bench.nodes.release(1, 1001);
+    until("all rows again", || bench.search() == Some(10)).await;
+}

@@ -54,6 +54,12 @@ impl Segments {
         Ok(())
     }
 
+    pub fn raise_version(&self, segment_id: i64, version: i64) {
+        if let Some(loaded) = self.by_id.lock().get_mut(&segment_id) {
+            loaded.version = loaded.version.max(version);
+        }
+    }
+
     /// Whether it was here.
     pub fn release(&self, segment_id: i64) -> bool {
         self.by_id.lock().remove(&segment_id).is_some()

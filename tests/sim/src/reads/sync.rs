@@ -10,9 +10,7 @@ use roost::pb::query::{
 impl Delegator {
     /// Has a worker load a segment, makes up for the deletes that its files lack, and sends searches there.
     pub fn load(&self, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
-        let worker = self.world().node(request.dst_node_id);
-        let worker = worker
-            .ok_or_else(|| Refusal(code::NODE_NOT_FOUND, format!("node {} is not there", request.dst_node_id)))?;
+        let worker = self.world().node(request.dst_node_id).ok_or_else(|| no_node(request.dst_node_id))?;
         let said = request.load_meta.as_ref().map_or(0, |meta| meta.schema_version);
         if said < self.state().schema_tick {
             return Err(Refusal(code::OTHER, "schema version changed".to_owned()));
@@ -28,11 +26,15 @@ impl Delegator {
     /// From now on a segment is there. An older order changes nothing.
     fn route(&self, segment_id: i64, (node, version, partition_id): (i64, i64, i64), since: u64) {
         let mut state = self.state();
+        let known = state.routes.get(&segment_id).copied();
+        // Milvus assumes that this worker has all deletes, even if it has loaded the segment anew.
+        if known.is_some_and(|known| known.node == node) {
+            return;
+        }
         let deletes: Vec<_> = state.deletes.iter().filter(|deleted| deleted.time_tick >= since).copied().collect();
         if let Some(worker) = self.world().node(node) {
             worker.reads().segments.delete(segment_id, &deletes);
         }
-        let known = state.routes.get(&segment_id).copied();
         if known.is_none_or(|known| known.version < version) {
             // One that was read before is read on; a new one only with the next target.
             let readable = known.is_some_and(|known| known.readable);
@@ -76,12 +78,10 @@ impl Delegator {
                     let info = action.info.as_ref();
                     let info =
                         info.ok_or_else(|| Refusal(code::OTHER, "a segment without a description".to_owned()))?;
-                    let there = self.world().node(action.node_id);
-                    let there = there.is_some_and(|node| node.reads().segments.rows(action.segment_id).is_some());
-                    if !there {
-                        let said = format!("node {} does not have segment {}", action.node_id, action.segment_id);
-                        return Err(Refusal(code::SEGMENT_NOT_FOUND, said));
-                    }
+                    let worker = self.world().node(action.node_id).ok_or_else(|| no_node(action.node_id))?;
+                    // Milvus also accepts a route to a worker without the segment.
+                    worker.reads().segments.raise_version(action.segment_id, action.version);
+                    worker.reads().touch();
                     let since = info.start_position.as_ref().map_or(0, |start| start.timestamp);
                     self.route(action.segment_id, (action.node_id, action.version, action.partition_id), since);
                 }
@@ -115,4 +115,8 @@ impl Delegator {
         state.deletes.retain(|deleted| deleted.time_tick >= older);
         state.synced = true;
     }
+}
+
+fn no_node(id: i64) -> Refusal {
+    Refusal(code::NODE_NOT_FOUND, format!("node {id} is not there"))
 }
