@@ -245,6 +245,15 @@ fn only_one_crate_uses_openraft_and_rocksdb() {
 }
 
 #[test]
+fn only_tests_use_test_support() {
+    let sources = sources();
+    let found = search(&sources, Source::is_product, |_, _, line| {
+        ["::testing", "testing::", "fake::"].into_iter().find(|name| code(line).contains(name)).map(str::to_owned)
+    });
+    assert_none(found, "the feature `testing` is on in builds with tests, and off in those of users");
+}
+
+#[test]
 fn modules_use_only_those_above_them() {
     let sources = sources();
     let found = ["src/core/", "src/"].map(|folder| uses_of_later_modules(&sources, folder)).concat();

@@ -4,13 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::admin::{AdminService, AskMember, Error, Node, SnapshotSource};
-use crate::pb::admin::*;
 use parking_lot::Mutex;
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{MemTables, Space, Txn};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use tonic::transport::Server;
+
+use crate::admin::{AdminService, AskMember, Error, Node, SnapshotSource};
+use crate::pb::admin::*;
 
 /// A node whose membership changes as requested and whose learners catch up at once.
 pub struct MemoryNode {

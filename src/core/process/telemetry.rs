@@ -32,7 +32,7 @@ pub fn init(log: &Log) -> Result<(), Error> {
 }
 
 /// Parses tracing directives. One for `roost::MODULE` also holds in the crate that defines the module.
-fn filter(directives: &str) -> Result<EnvFilter, ParseError> {
+pub fn filter(directives: &str) -> Result<EnvFilter, ParseError> {
     let modules = directives.split(',').filter_map(|directive| directive.trim().strip_prefix("roost::"));
     let in_crates: String = modules.map(|module| format!("roost_core::{module},roost_{module},")).collect();
     EnvFilter::builder().parse(in_crates + directives)

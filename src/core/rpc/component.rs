@@ -1,5 +1,5 @@
-//! The interface between a node and its coordinators. All coordinators implement the same trait, so a new one is one
-//! line in the node's list.
+//! The interface between a node and a part with its own services and tasks, such as DataCoord. A new part is one line
+//! in the node's list.
 
 use std::sync::Arc;
 

@@ -8,6 +8,8 @@
 //!                             stamp,    └──> peer listener: secret check, read stamp ──> services of the leader
 //!                             retry
 //! ```
+//!
+//! The layers that check the secret and read the stamp are in [`roost_core::rpc`].
 
 mod checked;
 mod dispatch;

@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 
 /// Writes the nodes' own log to stderr with virtual times, as selected by the filter.
 pub fn log(filter: &str) -> anyhow::Result<()> {
-    let filter = tracing_subscriber::EnvFilter::try_new(filter)?;
+    let filter = roost::process::telemetry::filter(filter)?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
     log.with_timer(VirtualTime).init();
     Ok(())
