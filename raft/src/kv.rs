@@ -1,17 +1,12 @@
 //! The small key-value interface that state machines use. RocksDB implements it in production, an ordered map in models
 //! and simulations. No code above this file names a storage engine.
 
-mod slot;
+mod rows;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
-use parking_lot::Mutex;
-
-pub(crate) use slot::find;
-use slot::take;
-pub use slot::{Rows, Slot};
+pub use rows::{Rows, Slot};
 
 /// A named key space with its own order (a RocksDB column family).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,7 +43,12 @@ impl Space {
 
     /// Returns the name of the column family.
     pub fn name(self) -> &'static str {
-        ["meta", "log", "system", "state", "keys", "revisions", "versions"][self.0 as usize]
+        ["meta", "log", "system", "state", "keys", "revisions", "versions"][self.index()]
+    }
+
+    /// Returns the position in [`Space::ALL`].
+    pub(crate) fn index(self) -> usize {
+        usize::from(self.0)
     }
 }
 
@@ -73,7 +73,11 @@ impl<'a> KeyRange<'a> {
 
     /// Returns whether the range ends before it begins, and is therefore empty. Ordered maps panic on such bounds.
     pub fn is_inverted(&self) -> bool {
-        inverted(self.from, self.to)
+        match (self.from, self.to) {
+            (Bound::Included(a), Bound::Included(b)) => a > b,
+            (Bound::Included(a) | Bound::Excluded(a), Bound::Excluded(b) | Bound::Included(b)) => a >= b,
+            _ => false,
+        }
     }
 }
 
@@ -147,40 +151,6 @@ pub struct Txn<'a> {
     rows: Rows,
     undo: Vec<(Slot, Option<Option<Vec<u8>>>)>,
     bytes: usize,
-    known: Mutex<KnownRows>,
-}
-
-/// Rows that a [`Txn`] has read from its base. Writing the transaction needs the old rows, and does not have to read
-/// them again.
-#[derive(Debug, Default)]
-pub struct KnownRows {
-    rows: Rows,
-    bytes: usize,
-}
-
-/// Maximum size of the rows that a transaction keeps, each and in total. A larger row is read again: handling it costs
-/// more than the read.
-const KNOWN_ROW_BYTES_MAX: usize = 64 << 10;
-const KNOWN_BYTES_MAX: usize = 16 << 20;
-
-impl KnownRows {
-    fn remember(&mut self, space: Space, key: &[u8], row: Option<&[u8]>) {
-        let bytes = key.len() + row.map_or(0, <[u8]>::len);
-        if space.hashed() && bytes <= KNOWN_ROW_BYTES_MAX && self.bytes + bytes <= KNOWN_BYTES_MAX {
-            self.bytes += bytes;
-            self.rows.insert((space, key.to_vec()), row.map(<[u8]>::to_vec));
-        }
-    }
-
-    /// Removes and returns the row, if it was read. `Some(None)` means that the row did not exist.
-    pub fn take(&mut self, space: Space, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        take(&mut self.rows, space, key)
-    }
-
-    /// Returns all remaining rows.
-    pub fn into_rows(self) -> Rows {
-        self.rows
-    }
 }
 
 /// Memory that a write takes in a [`Txn`] in addition to its bytes. It influences which commands of a shared entry are
@@ -193,7 +163,7 @@ pub struct Savepoint(usize);
 
 impl<'a> Txn<'a> {
     pub fn new(base: &'a dyn Read) -> Self {
-        Txn { base, rows: BTreeMap::new(), undo: Vec::new(), bytes: 0, known: Mutex::default() }
+        Txn { base, rows: Rows::default(), undo: Vec::new(), bytes: 0 }
     }
 
     pub fn put(&mut self, space: Space, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
@@ -207,9 +177,8 @@ impl<'a> Txn<'a> {
     fn set(&mut self, space: Space, key: Vec<u8>, value: Option<Vec<u8>>) {
         // The key is stored twice. Writes that are rolled back count as well.
         self.bytes += ROW_BYTES + 2 * key.len() + value.as_ref().map_or(0, Vec::len);
-        let slot = (space, key);
-        let old = self.rows.insert(slot.clone(), value);
-        self.undo.push((slot, old));
+        let old = self.rows.insert(space, key.clone(), value);
+        self.undo.push(((space, key), old));
     }
 
     /// Returns the approximate memory that the writes take. It depends only on the writes, so it is the same on every
@@ -226,43 +195,32 @@ impl<'a> Txn<'a> {
     /// Undoes every write since `mark`.
     pub fn rollback(&mut self, mark: Savepoint) {
         while self.undo.len() > mark.0 {
-            let Some((slot, old)) = self.undo.pop() else { return };
+            let Some(((space, key), old)) = self.undo.pop() else { return };
             match old {
-                Some(value) => self.rows.insert(slot, value),
-                None => self.rows.remove(&slot),
+                Some(value) => self.rows.insert(space, key, value),
+                None => self.rows.remove(space, &key),
             };
         }
     }
 
-    /// Returns the rows to write in key order: `(space, key, new value or deletion)`.
+    /// Returns the rows to write.
     pub fn into_rows(self) -> Rows {
         self.rows
-    }
-
-    /// Returns [`Txn::into_rows`], and the rows of hashed spaces that were read from the base.
-    pub fn into_parts(self) -> (Rows, KnownRows) {
-        (self.rows, self.known.into_inner())
     }
 }
 
 impl Read for Txn<'_> {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if let Some(value) = find(&self.rows, space, key) {
-            return Ok(value.clone());
+        match self.rows.get(space, key) {
+            Some(row) => Ok(row.clone()),
+            None => self.base.get(space, key),
         }
-        let mut known = self.known.lock();
-        if let Some(row) = find(&known.rows, space, key) {
-            return Ok(row.clone());
-        }
-        let row = self.base.get(space, key)?;
-        known.remember(space, key, row.as_deref());
-        Ok(row)
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        let own = overlay_range(&self.rows, space, range);
+        let own = self.rows.range(space, range);
         let own: Box<dyn Iterator<Item = _>> = if reverse { Box::new(own.rev()) } else { Box::new(own) };
-        let mut own = own.map(|((_, key), value)| (key.as_slice(), value.as_deref())).peekable();
+        let mut own = own.map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
         let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
         let mut stopped = false;
         self.base.scan(space, range, reverse, &mut |key, value| {
@@ -294,32 +252,6 @@ impl Read for Txn<'_> {
     }
 }
 
-fn overlay_range<'r>(
-    rows: &'r Rows,
-    space: Space,
-    range: KeyRange<'_>,
-) -> impl DoubleEndedIterator<Item = (&'r (Space, Vec<u8>), &'r Option<Vec<u8>>)> {
-    let from = match range.from {
-        Bound::Included(key) => Bound::Included((space, key.to_vec())),
-        Bound::Excluded(key) => Bound::Excluded((space, key.to_vec())),
-        Bound::Unbounded => Bound::Included((space, Vec::new())),
-    };
-    let to = match range.to {
-        Bound::Included(key) => Bound::Included((space, key.to_vec())),
-        Bound::Excluded(key) => Bound::Excluded((space, key.to_vec())),
-        Bound::Unbounded => Bound::Excluded((Space(space.0 + 1), Vec::new())),
-    };
-    (!inverted(from.as_ref(), to.as_ref())).then(|| rows.range((from, to))).into_iter().flatten()
-}
-
-fn inverted<T: Ord>(from: Bound<T>, to: Bound<T>) -> bool {
-    match (from, to) {
-        (Bound::Included(a), Bound::Included(b)) => a > b,
-        (Bound::Included(a) | Bound::Excluded(a), Bound::Excluded(b) | Bound::Included(b)) => a >= b,
-        _ => false,
-    }
-}
-
 /// In-memory tables, for models and unit tests.
 #[derive(Clone, Debug, Default)]
 pub struct MemTables {
@@ -329,7 +261,7 @@ pub struct MemTables {
 impl MemTables {
     /// Writes the rows of [`Txn::into_rows`].
     pub fn commit(&mut self, rows: Rows) {
-        for ((space, key), value) in rows {
+        for (space, key, value) in rows.into_ops() {
             self.set(space, key, value);
         }
     }
@@ -346,14 +278,14 @@ impl MemTables {
 
     fn set(&mut self, space: Space, key: Vec<u8>, value: Option<Vec<u8>>) {
         match value {
-            Some(value) => self.rows.insert((space, key), Some(value)),
-            None => self.rows.remove(&(space, key)),
+            Some(value) => self.rows.insert(space, key, Some(value)),
+            None => self.rows.remove(space, &key),
         };
     }
 
     /// Returns the number of rows in `space`.
     pub fn len(&self, space: Space) -> usize {
-        overlay_range(&self.rows, space, KeyRange::ALL).count()
+        self.rows.range(space, KeyRange::ALL).count()
     }
 
     pub fn delete_range(&mut self, space: Space, from: &[u8], to: &[u8]) {
@@ -361,22 +293,22 @@ impl MemTables {
     }
 
     fn delete(&mut self, space: Space, range: KeyRange<'_>) {
-        let doomed: Vec<_> = overlay_range(&self.rows, space, range).map(|(slot, _)| slot.clone()).collect();
-        for slot in doomed {
-            self.rows.remove(&slot);
+        let doomed: Vec<_> = self.rows.range(space, range).map(|(key, _)| key.clone()).collect();
+        for key in doomed {
+            self.rows.remove(space, &key);
         }
     }
 }
 
 impl Read for MemTables {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        Ok(find(&self.rows, space, key).cloned().flatten())
+        Ok(self.rows.get(space, key).cloned().flatten())
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        let rows = overlay_range(&self.rows, space, range);
+        let rows = self.rows.range(space, range);
         let rows: Box<dyn Iterator<Item = _>> = if reverse { Box::new(rows.rev()) } else { Box::new(rows) };
-        for ((_, key), value) in rows {
+        for (key, value) in rows {
             if let Some(value) = value
                 && visit(key, value)?.is_break()
             {

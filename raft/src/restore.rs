@@ -104,7 +104,7 @@ fn found_cluster(
     system::delete_nodes(&mut txn)?;
     rewrite(&mut txn)?;
     let mut batch = Batch::default();
-    for ((space, key), value) in txn.into_rows() {
+    for (space, key, value) in txn.into_rows().into_ops() {
         if let Some(old) = engine.get(space, &key)? {
             position.hash.remove(space, &key, &old);
         }

@@ -1,8 +1,8 @@
 //! Executes committed entries. Several entries form one batch, written together with the new position of the state.
 
+mod cache;
 mod hash;
 mod position;
-mod recent;
 mod shared;
 mod store;
 

@@ -30,6 +30,11 @@ impl Position {
         Ok(Position { applied: fact(view, APPLIED)?, membership: fact(view, MEMBERSHIP)?, hash })
     }
 
+    /// Returns the index of the last applied entry, or 0.
+    pub fn index(&self) -> u64 {
+        self.applied.map_or(0, |id| id.index())
+    }
+
     /// Adds the position to the batch that brings the state there.
     pub fn put(&self, batch: &mut Batch) -> io::Result<()> {
         batch.put(Space::META, MEMBERSHIP, record::encode(&self.membership)?);

@@ -73,17 +73,15 @@ impl SystemFacts {
     }
 }
 
-/// A consistent view of the state together with its position.
+/// A consistent view of the state.
 pub struct StateView {
     rows: Arc<dyn Read>,
-    /// The log position of this view.
-    pub position: Position,
 }
 
 impl StateView {
-    /// Returns the index of the last entry in this view.
-    pub fn index(&self) -> u64 {
-        self.position.applied.map_or(0, |id| id.index())
+    /// Reads the log position of this view. Most readers do not need it.
+    pub fn position(&self) -> io::Result<Position> {
+        Position::read(self)
     }
 
     pub(crate) fn rows(&self) -> Arc<dyn Read> {
@@ -116,7 +114,7 @@ impl<M: Machine> StateShared<M> {
             applied: watch::Sender::new(position.applied),
             events: broadcast::Sender::new(EVENTS_MAX),
             all_events: broadcast::Sender::new(EVENTS_MAX),
-            shown: AtomicU64::new(position.applied.map_or(0, |id| id.index())),
+            shown: AtomicU64::new(position.index()),
             wal,
             snapshot_dir,
             replaced: RwLock::new(None),
@@ -131,13 +129,10 @@ impl<M: Machine> StateShared<M> {
     }
 
     /// Returns a consistent view of everything applied so far. During a snapshot installation it is the previous state.
-    pub fn view(&self) -> io::Result<StateView> {
-        let rows = {
-            let replaced = self.replaced.read();
-            replaced.clone().unwrap_or_else(|| self.engine.pin())
-        };
-        let position = Position::read(rows.as_ref())?;
-        Ok(StateView { rows, position })
+    pub fn view(&self) -> StateView {
+        // The lock is held during the pin, so that no installation begins between the check and the pin.
+        let replaced = self.replaced.read();
+        StateView { rows: replaced.clone().unwrap_or_else(|| self.engine.pin()) }
     }
 
     /// Keeps the current rows visible while a snapshot replaces them, until [`Self::show_replaced`] is called.
@@ -163,11 +158,11 @@ impl<M: Machine> StateShared<M> {
     /// on a quorum's disks.
     pub async fn snapshot(&self) -> io::Result<Snapshot> {
         self.wal.barrier().await?;
-        let view = self.view()?;
+        let view = self.view();
         let mut header = SnapshotHeader::of(&view)?;
         if mutation::active("snapshot-late-metadata") {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            header.last_log_id = self.view()?.position.applied;
+            header.last_log_id = self.view().position()?.applied;
         }
         let meta = header.meta();
         failpoint::point("snapshot.built");
@@ -228,7 +223,7 @@ impl<M: Machine> StateShared<M> {
         if recent.len() == RECENT_HASHES {
             recent.pop_front();
         }
-        recent.push_back((position.applied.map_or(0, |id| id.index()), position.hash));
+        recent.push_back((position.index(), position.hash));
     }
 
     pub(super) fn publish(&self, applied: Option<LogId>, events: Vec<AppliedEvents<M::Event>>) {

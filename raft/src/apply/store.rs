@@ -13,8 +13,8 @@ use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, entry::RaftEntry};
 
+use super::cache::RowCache;
 use super::position::Position;
-use super::recent::RecentRows;
 use super::shared::{AppliedEvents, Snapshot, StateShared, SystemFacts};
 use crate::apply_version;
 use crate::codec::{self, corrupt};
@@ -46,7 +46,7 @@ const LONG_BATCH_BYTES: usize = 256 << 10;
 pub struct StateStore<M: Machine> {
     shared: Arc<StateShared<M>>,
     position: Position,
-    recent: RecentRows,
+    cache: RowCache,
 }
 
 impl<M: Machine> StateStore<M> {
@@ -57,7 +57,7 @@ impl<M: Machine> StateStore<M> {
         let position = Position::read(engine.as_ref())?;
         machine.restored(engine.as_ref())?;
         let shared = StateShared::new(engine, wal, snapshot_dir, machine, &position)?;
-        Ok(StateStore { shared: Arc::new(shared), position, recent: RecentRows::default() })
+        Ok(StateStore { shared: Arc::new(shared), position, cache: RowCache::default() })
     }
 
     pub(crate) fn shared(&self) -> Arc<StateShared<M>> {
@@ -93,7 +93,7 @@ impl<M: Machine> StateStore<M> {
             return Err(corrupt("the snapshot file does not match its announced position"));
         }
         shared.keep_showing();
-        self.recent = RecentRows::default();
+        self.cache = RowCache::default();
         snapshot::install(shared.engine.as_ref(), &file)?;
         check_apply_version::<M>(shared.engine.as_ref())?;
         self.position = Position::read(shared.engine.as_ref())?;
@@ -109,7 +109,9 @@ impl<M: Machine> StateStore<M> {
     /// Applies entries until their rows and replies fill one write.
     fn apply_some(&mut self, entries: &mut impl Iterator<Item = EntryResponder<TypeConfig>>) -> io::Result<()> {
         let shared = self.shared.clone();
-        let rows = self.recent.over(shared.engine.as_ref());
+        // After an error the cache is dropped, because it may be ahead of the engine.
+        let cache = std::mem::take(&mut self.cache);
+        let rows = cache.over(shared.engine.as_ref());
         let mut txn = Txn::new(&rows);
         let mut next = self.position.clone();
         let mut published = Vec::new();
@@ -130,12 +132,12 @@ impl<M: Machine> StateStore<M> {
                 break;
             }
         }
-        let (batch, recent) = self.changes(txn, &mut next)?;
+        let batch = self.changes(txn, &cache, &mut next)?;
         let system_changed = batch.ops.iter().any(|(space, _, _)| *space == Space::SYSTEM);
         failpoint::point("apply.before_write");
         shared.will_show(next.applied);
         shared.engine.write(batch)?;
-        self.recent = recent;
+        self.cache = cache;
         failpoint::point("apply.after_write");
         if system_changed {
             *shared.system.write() = SystemFacts::read(shared.engine.as_ref())?;
@@ -147,21 +149,15 @@ impl<M: Machine> StateStore<M> {
         Ok(())
     }
 
-    /// Returns the changed rows with the resulting hash and position, and the rows that the next apply is likely to
-    /// read.
-    fn changes(&self, txn: Txn<'_>, next: &mut Position) -> io::Result<(Batch, RecentRows)> {
-        let (mut batch, mut recent) = (Batch::default(), RecentRows::default());
-        let (rows, mut known) = txn.into_parts();
-        for ((space, key), value) in rows {
+    /// Returns the changed rows with the resulting hash and position, and records them in the cache.
+    fn changes(&self, txn: Txn<'_>, cache: &RowCache, next: &mut Position) -> io::Result<Batch> {
+        let mut batch = Batch::default();
+        for (space, key, value) in txn.into_rows().into_ops() {
             if !space.hashed() {
                 batch.ops.push((space, key, value));
                 continue;
             }
-            recent.keep(space, &key, value.as_deref());
-            let old = match known.take(space, &key) {
-                Some(old) => old,
-                None => self.shared.engine.get(space, &key)?,
-            };
+            let old = cache.replace(self.shared.engine.as_ref(), space, &key, value.as_deref())?;
             if old == value {
                 continue;
             }
@@ -173,9 +169,8 @@ impl<M: Machine> StateStore<M> {
             }
             batch.ops.push((space, key, value));
         }
-        recent.keep_read(known);
         next.put_after(&self.position, &mut batch)?;
-        Ok((batch, recent))
+        Ok(batch)
     }
 }
 
@@ -324,7 +319,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateStore<M> {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
         run_blocking(|| self.install(meta, data))?;
         let shared = self.shared.clone();
-        let index = self.position.applied.map_or(0, |id| id.index());
+        let index = self.position.index();
         shared.publish(self.position.applied, vec![AppliedEvents { index, events: Vec::new() }]);
         let newest = shared.snapshot().await?;
         *shared.newest.lock() = Some(newest);

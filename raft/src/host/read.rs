@@ -38,7 +38,7 @@ impl<M: Machine> HostCore<M> {
 
     /// Returns a consistent view of everything applied so far.
     pub fn view(&self) -> std::io::Result<StateView> {
-        self.shared.view()
+        Ok(self.shared.view())
     }
 
     /// Returns the index that a node must have applied to show everything acknowledged before this call. Must run on

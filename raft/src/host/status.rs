@@ -71,6 +71,7 @@ impl<M: Machine> HostCore<M> {
     /// Returns the status of this node. Errors are storage errors.
     pub fn status(&self) -> std::io::Result<HostStatus> {
         let view = self.view()?;
+        let position = view.position()?;
         let metrics = self.raft.metrics().borrow_watched().clone();
         let last_log_index = metrics.last_log_index.unwrap_or(0);
         let membership = metrics.membership_config.membership();
@@ -112,8 +113,8 @@ impl<M: Machine> HostCore<M> {
             leader: metrics.current_leader,
             last_log_index,
             committed_index: metrics.local_committed.map_or(0, |id| id.index()),
-            applied_index: view.index(),
-            state_hash: view.position.hash,
+            applied_index: position.index(),
+            state_hash: position.hash,
             snapshot_index,
             snapshot_term: metrics.snapshot.map_or(0, |id| **id.committed_leader_id()),
             first_log_index: metrics.purged.map_or(0, |id| id.index() + 1),

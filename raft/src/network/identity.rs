@@ -271,7 +271,7 @@ mod tests {
         let view = engine.pin();
         let mut txn = crate::kv::Txn::new(view.as_ref());
         apply(&SystemCommand::Announce { node, incarnation, apply_version: 1 }, &mut txn).unwrap();
-        let ops = txn.into_rows().into_iter().map(|((space, key), value)| (space, key, value)).collect();
+        let ops = txn.into_rows().into_ops().collect();
         engine.write(Batch { ops, cleared: Vec::new() }).unwrap();
     }
 

@@ -40,12 +40,13 @@ impl SnapshotHeader {
     /// Returns the header for a view.
     pub fn of(view: &StateView) -> io::Result<Self> {
         let marker = Marker::read(view)?;
+        let position = view.position()?;
         Ok(SnapshotHeader {
             cluster_id: marker.as_ref().and_then(|marker| marker.cluster_id),
             node_id: marker.map_or(0, |marker| marker.node_id),
-            last_log_id: view.position.applied,
-            membership: view.position.membership.clone(),
-            hash: view.position.hash,
+            last_log_id: position.applied,
+            membership: position.membership,
+            hash: position.hash,
         })
     }
 

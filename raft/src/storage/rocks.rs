@@ -32,6 +32,8 @@ const WRITE_BUFFERS: usize = 16;
 const BACKGROUND_JOBS_MIN: usize = 4;
 /// The index or filter of one table can take megabytes, which would fill one of RocksDB's usual 64 shards.
 const CACHE_SHARD_BITS: i32 = 3;
+/// Enough for the header of a write batch, and for that of each of its rows.
+const OP_BYTES: usize = 12;
 
 /// Memory that the whole process gives to RocksDB, in bytes. Indexes and filters of open tables may exceed it.
 #[derive(Clone, Copy, Debug)]
@@ -207,7 +209,8 @@ impl Read for RocksEngine {
 
 impl Engine for RocksEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
-        let mut rows = WriteBatch::default();
+        let bytes = batch.ops.iter().map(|(_, key, value)| OP_BYTES + key.len() + value.as_ref().map_or(0, Vec::len));
+        let mut rows = WriteBatch::with_capacity_bytes(OP_BYTES + bytes.sum::<usize>());
         for (space, from, to) in &batch.cleared {
             let family = self.family(*space)?;
             match to {

@@ -111,11 +111,7 @@ proptest! {
             }).unwrap();
             prop_assert_eq!(prefixed, of(&model, space, |other| other.starts_with(&key)));
         }
-        let (rows, mut known) = txn.into_parts();
-        for (space, key) in rows.keys() {
-            // The known rows are those of the base, not those written in the transaction.
-            prop_assert!(known.take(*space, key).is_none_or(|row| row == tables.get(*space, key).unwrap()));
-        }
+        let rows = txn.into_rows();
         tables.commit(rows);
         for space in Space::ALL {
             prop_assert_eq!(scanned(&tables, space, KeyRange::ALL, false, usize::MAX), of(&model, space, |_| true));
@@ -133,7 +129,9 @@ proptest! {
 #[test]
 fn an_error_in_the_visitor_ends_the_scan() {
     let mut tables = MemTables::default();
-    tables.commit([((Space::STATE, vec![1]), Some(vec![1])), ((Space::STATE, vec![3]), Some(vec![3]))].into());
+    tables.commit(
+        [((Space::STATE, vec![1]), Some(vec![1])), ((Space::STATE, vec![3]), Some(vec![3]))].into_iter().collect(),
+    );
     let mut txn = Txn::new(&tables);
     txn.put(Space::STATE, [2], [2]);
     for stop_at in 1u8..=3 {

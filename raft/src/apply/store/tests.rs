@@ -97,14 +97,14 @@ impl Engine for Watched {
 
 /// Returns the index and the number of system rows of a view.
 fn shows(state: &StateShared<Idle>) -> (u64, usize) {
-    let view = state.view().unwrap();
+    let view = state.view();
     let mut rows = 0;
     let mut count = |_: &[u8], _: &[u8]| {
         rows += 1;
         Ok(std::ops::ControlFlow::Continue(()))
     };
     view.scan(Space::SYSTEM, KeyRange::ALL, false, &mut count).unwrap();
-    (view.index(), rows)
+    (view.position().unwrap().index(), rows)
 }
 
 fn opened(engine: &Arc<Watched>) -> (tempfile::TempDir, StateStore<Idle>) {

@@ -17,7 +17,7 @@ async fn every_node_reads_what_was_written() {
         let applied = cluster.propose(&Op::put("key", &value)).await;
         for id in [1, 2, 3] {
             assert_eq!(cluster.read(id, "key").await, Some(value.clone().into_bytes()), "node {id}");
-            assert!(cluster.host(id).view().unwrap().index() >= applied.index);
+            assert!(cluster.host(id).view().unwrap().position().unwrap().index() >= applied.index);
         }
     }
     assert_eq!(cluster.propose(&Op::Reject(b"key".to_vec())).await.reply, b"value19");
