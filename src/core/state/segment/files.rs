@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::encoded::{EncodedFiles, EncodedGroup};
 use crate::error::Rejection;
 use crate::pb::data::FieldBinlog;
 use crate::pb::store;
@@ -42,8 +43,8 @@ impl FilesChange {
     }
 
     /// Returns the files after the change. Lists that are not part of the change stay as they are.
-    pub(super) fn applied(&self, old: store::SegmentFiles) -> Result<store::SegmentFiles, Rejection> {
-        Ok(store::SegmentFiles {
+    pub(super) fn applied(&self, old: EncodedFiles) -> Result<EncodedFiles, Rejection> {
+        Ok(EncodedFiles {
             binlogs: changed(old.binlogs, &self.binlogs)?,
             statslogs: changed(old.statslogs, &self.statslogs)?,
             deltalogs: changed(old.deltalogs, &self.deltalogs)?,
@@ -57,25 +58,23 @@ fn difference(old: &[FieldBinlog], new: &[FieldBinlog]) -> Vec<GroupChange> {
     let change = |group: &FieldBinlog| {
         let before = old.iter().find(|old| old.field_id == group.field_id).map_or(&[][..], |old| &old.binlogs);
         let kept = before.iter().zip(&group.binlogs).take_while(|(old, new)| old == new).count();
-        let added = FieldBinlog {
-            field_id: group.field_id,
-            child_fields: group.child_fields.clone(),
-            binlogs: group.binlogs.iter().skip(kept).cloned().collect(),
-        };
+        let binlogs = group.binlogs.iter().skip(kept).map(Message::encode_to_vec).collect();
+        let added = EncodedGroup { field_id: group.field_id, binlogs, child_fields: group.child_fields.clone() };
         GroupChange { kept: u32::try_from(kept).unwrap_or(u32::MAX), added: added.encode_to_vec() }
     };
     new.iter().map(change).collect()
 }
 
-fn changed(old: Vec<FieldBinlog>, changes: &[GroupChange]) -> Result<Vec<FieldBinlog>, Rejection> {
-    let mut old: BTreeMap<i64, FieldBinlog> = old.into_iter().map(|group| (group.field_id, group)).collect();
+fn changed(old: Vec<EncodedGroup>, changes: &[GroupChange]) -> Result<Vec<EncodedGroup>, Rejection> {
+    let mut old: BTreeMap<i64, EncodedGroup> = old.into_iter().map(|group| (group.field_id, group)).collect();
     let change = |change: &GroupChange| {
         let unreadable = |error| Rejection::invalid(format!("a group of files cannot be read: {error}"));
-        let mut group = FieldBinlog::decode(change.added.as_slice()).map_err(unreadable)?;
+        // New files are decoded completely, so that the stored row can always be read.
+        let mut group = EncodedGroup::from(&FieldBinlog::decode(change.added.as_slice()).map_err(unreadable)?);
         let mut binlogs = old.remove(&group.field_id).map(|old| old.binlogs).unwrap_or_default();
         binlogs.truncate(change.kept as usize);
         binlogs.append(&mut group.binlogs);
-        Ok(FieldBinlog { binlogs, ..group })
+        Ok(EncodedGroup { binlogs, ..group })
     };
     changes.iter().map(change).collect()
 }

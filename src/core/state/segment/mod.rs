@@ -1,6 +1,6 @@
 //! Segments, their files, and the checkpoints of vchannels: the data of DataCoord.
 //!
-//! - `rows`: writes a segment with its counts and indexes; `files`: changes of file lists;
+//! - `rows`: writes a segment with its counts and indexes; `files`, `encoded`: changes of file lists;
 //! - `alloc`, `save`: reports of streaming nodes about segments; `channel`: their reports about vchannels;
 //! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services.
 //!
@@ -9,6 +9,7 @@
 
 mod alloc;
 mod channel;
+mod encoded;
 mod files;
 mod outline;
 mod read;
@@ -80,6 +81,7 @@ pub enum SegmentReply {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The message id as this kind of log encodes it.
+    #[serde(with = "serde_bytes")]
     pub message_id: Vec<u8>,
     pub group: String,
     /// A hybrid timestamp.

@@ -2,17 +2,20 @@
 
 use std::io;
 
+use prost::DecodeError;
 use roost_raft::kv::{Read, Txn};
 
+use super::encoded::{EncodedFiles, Totals};
 use super::state_key;
 use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::data::FieldBinlog;
 use crate::pb::store;
 use crate::state::context::CommandContext;
 use crate::state::event::Event;
-use crate::state::table::Name;
+use crate::state::table::{Name, Table};
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
 use crate::state::{build, journal};
+
+const ENCODED_FILES: Table<i64, EncodedFiles> = SEGMENT_FILES.read_as();
 
 /// Returns a segment in any state.
 pub(in crate::state) fn find(read: &dyn Read, id: i64) -> io::Result<Option<store::Segment>> {
@@ -32,45 +35,63 @@ pub(in crate::state) fn write(txn: &mut Txn<'_>, row: &store::Segment) -> io::Re
     }
     build::segment_written(txn, old.as_ref(), row)?;
     count(txn, old.as_ref(), Some(row))?;
-    let (by_channel, by_collection) = (by_channel(row), by_collection(row));
-    let is_listed =
-        |old: &store::Segment| self::by_channel(old) == by_channel && self::by_collection(old) == by_collection;
+    let is_listed = |old: &store::Segment| {
+        (&old.vchannel, old.state(), by_collection(old)) == (&row.vchannel, row.state(), by_collection(row))
+    };
     if !old.as_ref().is_some_and(is_listed) {
         if let Some(old) = &old {
             unlist(txn, old);
         }
-        CHANNEL_SEGMENTS.put(txn, &by_channel, &store::Segment::default());
-        COLLECTION_SEGMENTS.put(txn, &by_collection, &store::Present {});
+        CHANNEL_SEGMENTS.put(txn, &by_channel(row), &store::Segment::default());
+        COLLECTION_SEGMENTS.put(txn, &by_collection(row), &store::Present {});
     }
     if row.state() != SegmentState::Growing {
-        CHANNEL_SEGMENTS.put(txn, &by_channel, row);
+        CHANNEL_SEGMENTS.put(txn, &by_channel(row), row);
     }
     SEGMENTS.put(txn, &row.id, row);
     Ok(())
 }
 
-/// Writes a segment with its files and their totals, and returns the segment. Rows are counted from the files, because
-/// sorting a segment fails if the count is wrong. Without files, the reported count stays.
+/// Writes a segment with its files and their totals, and returns the segment.
 pub(in crate::state) fn save_files(
     ctx: &mut CommandContext<'_, '_>,
-    mut row: store::Segment,
+    row: store::Segment,
     files: &store::SegmentFiles,
 ) -> io::Result<store::Segment> {
-    let rows = files.binlogs.iter().map(entries).max().unwrap_or(0);
-    if rows > 0 {
-        row.rows = rows;
-    }
-    row.deleted_rows = files.deltalogs.iter().map(entries).fold(0, i64::saturating_add);
-    let lists = [&files.binlogs, &files.statslogs, &files.deltalogs, &files.bm25_logs];
-    let logs = || lists.into_iter().flatten().flat_map(|group| &group.binlogs);
-    let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
-    row.disk_bytes = logs().map(|log| bytes(log.log_size)).fold(0, u64::saturating_add);
-    row.memory_bytes = logs().map(|log| bytes(log.memory_size)).fold(0, u64::saturating_add);
+    let files = EncodedFiles::of(files).map_err(|error| unreadable(row.id, &error))?;
+    let row = with_totals(row, &files)?;
+    save_encoded(ctx, row, &files)
+}
+
+/// Returns the files of a segment without decoding each of them.
+pub(super) fn encoded_files(read: &dyn Read, id: i64) -> io::Result<EncodedFiles> {
+    ENCODED_FILES.get_or_default(read, &id)
+}
+
+/// Returns the segment with the totals of these files. Rows are counted from the files, because sorting a segment fails
+/// if the count is wrong. Without files, the reported count stays.
+pub(super) fn with_totals(row: store::Segment, files: &EncodedFiles) -> io::Result<store::Segment> {
+    let Totals { rows, deleted_rows, disk_bytes, memory_bytes } =
+        files.totals().map_err(|error| unreadable(row.id, &error))?;
+    let rows = if rows > 0 { rows } else { row.rows };
+    Ok(store::Segment { rows, deleted_rows, disk_bytes, memory_bytes, ..row })
+}
+
+/// Writes a segment with its files, whose totals it has already, and returns the segment.
+pub(super) fn save_encoded(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::Segment,
+    files: &EncodedFiles,
+) -> io::Result<store::Segment> {
     row.files_revision = ctx.index;
-    SEGMENT_FILES.put(ctx.txn, &row.id, files);
+    ENCODED_FILES.put(ctx.txn, &row.id, files);
     write(ctx.txn, &row)?;
     changed(ctx, row.collection_id);
     Ok(row)
+}
+
+fn unreadable(id: i64, error: &DecodeError) -> io::Error {
+    SEGMENT_FILES.corrupt(&SEGMENT_FILES.key(&id), &error.to_string())
 }
 
 /// Writes a finished segment with its files and indexes, and queues no work. For programs that prepare a state outside
@@ -133,11 +154,6 @@ pub(super) fn changed(ctx: &mut CommandContext<'_, '_>, collection_id: i64) {
     if !ctx.events.contains(&event) {
         ctx.events.push(event);
     }
-}
-
-/// Returns the number of rows in one group of files.
-fn entries(group: &FieldBinlog) -> i64 {
-    group.binlogs.iter().map(|log| log.entries_num).fold(0, i64::saturating_add)
 }
 
 fn unlist(txn: &mut Txn<'_>, row: &store::Segment) {

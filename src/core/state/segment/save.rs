@@ -88,8 +88,9 @@ impl SaveSegment {
         }
     }
 
-    fn save(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::Segment, of_deletes: bool) -> Result<(), Refusal> {
-        let files = self.files.applied(rows::files(ctx.txn, row.id)?)?;
+    fn save(&self, ctx: &mut CommandContext<'_, '_>, row: store::Segment, of_deletes: bool) -> Result<(), Refusal> {
+        let files = self.files.applied(rows::encoded_files(ctx.txn, row.id)?)?;
+        let mut row = rows::with_totals(row, &files)?;
         let state = row.state;
         row.storage_version = self.storage_version;
         if let Some(saved) = &self.saved {
@@ -98,14 +99,13 @@ impl SaveSegment {
         if !self.manifest_path.is_empty() {
             row.manifest_path.clone_from(&self.manifest_path);
         }
-        let has_rows = files.binlogs.iter().flat_map(|group| &group.binlogs).any(|log| log.entries_num > 0);
-        if self.dropped || (self.flushed && !of_deletes && !has_rows && row.rows == 0) {
+        if self.dropped || (self.flushed && !of_deletes && row.rows == 0) {
             rows::mark_dropped(&mut row, ctx.now_ms);
         } else if self.flushed && row.state() != SegmentState::Dropped {
             row.set_state(SegmentState::Flushed);
             row.invisible = self.unsorted && !of_deletes;
         }
-        let row = rows::save_files(ctx, row, &files)?;
+        let row = rows::save_encoded(ctx, row, &files)?;
         if row.state != state || (of_deletes && self.files.base == 0) {
             rows::announce(ctx, &row)?;
         }

@@ -1,0 +1,148 @@
+//! The files of a segment, each of which stays encoded. A save adds a few files to many, and would spend most of its time
+//! on decoding and encoding the others.
+
+use prost::{DecodeError, Message};
+
+use crate::pb::data::FieldBinlog;
+use crate::pb::store;
+
+/// Has the same bytes as `store::SegmentFiles`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct EncodedFiles {
+    #[prost(message, repeated, tag = "1")]
+    pub binlogs: Vec<EncodedGroup>,
+    #[prost(message, repeated, tag = "2")]
+    pub statslogs: Vec<EncodedGroup>,
+    #[prost(message, repeated, tag = "3")]
+    pub deltalogs: Vec<EncodedGroup>,
+    #[prost(message, repeated, tag = "4")]
+    pub bm25_logs: Vec<EncodedGroup>,
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub text_stats: Vec<Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub json_stats: Vec<Vec<u8>>,
+}
+
+/// Has the same bytes as `data::FieldBinlog`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct EncodedGroup {
+    #[prost(int64, tag = "1")]
+    pub field_id: i64,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub binlogs: Vec<Vec<u8>>,
+    #[prost(int64, repeated, tag = "3")]
+    pub child_fields: Vec<i64>,
+}
+
+/// The sizes in a `data::Binlog`.
+#[derive(Message)]
+struct Sizes {
+    #[prost(int64, tag = "1")]
+    entries_num: i64,
+    #[prost(int64, tag = "5")]
+    log_size: i64,
+    #[prost(int64, tag = "7")]
+    memory_size: i64,
+}
+
+/// The sums over the files of a segment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    /// Every group of columns has the same rows.
+    pub rows: i64,
+    pub deleted_rows: i64,
+    pub disk_bytes: u64,
+    pub memory_bytes: u64,
+}
+
+impl From<&FieldBinlog> for EncodedGroup {
+    fn from(group: &FieldBinlog) -> Self {
+        let binlogs = group.binlogs.iter().map(Message::encode_to_vec).collect();
+        EncodedGroup { field_id: group.field_id, binlogs, child_fields: group.child_fields.clone() }
+    }
+}
+
+impl EncodedFiles {
+    pub fn of(files: &store::SegmentFiles) -> Result<Self, DecodeError> {
+        Self::decode(files.encode_to_vec().as_slice())
+    }
+
+    pub fn totals(&self) -> Result<Totals, DecodeError> {
+        let mut totals = Totals::default();
+        for group in &self.binlogs {
+            let rows = totals.add_bytes(group)?;
+            totals.rows = totals.rows.max(rows);
+        }
+        for group in &self.deltalogs {
+            let rows = totals.add_bytes(group)?;
+            totals.deleted_rows = totals.deleted_rows.saturating_add(rows);
+        }
+        for group in self.statslogs.iter().chain(&self.bm25_logs) {
+            totals.add_bytes(group)?;
+        }
+        Ok(totals)
+    }
+}
+
+impl Totals {
+    /// Adds the bytes of a group, and returns its number of rows.
+    fn add_bytes(&mut self, group: &EncodedGroup) -> Result<i64, DecodeError> {
+        let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
+        let mut rows: i64 = 0;
+        for log in &group.binlogs {
+            let sizes = Sizes::decode(log.as_slice())?;
+            rows = rows.saturating_add(sizes.entries_num);
+            self.disk_bytes = self.disk_bytes.saturating_add(bytes(sizes.log_size));
+            self.memory_bytes = self.memory_bytes.saturating_add(bytes(sizes.memory_size));
+        }
+        Ok(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_reflect::DescriptorPool;
+
+    use super::*;
+    use crate::pb::FILE_DESCRIPTOR_SET;
+    use crate::pb::data::{Binlog, JsonKeyStats, TextIndexStats};
+
+    #[test]
+    fn encoded_files_have_the_bytes_and_sums_of_decoded_ones() {
+        let log = |entries_num: &i64| Binlog {
+            entries_num: *entries_num,
+            log_size: 10,
+            log_id: 4,
+            memory_size: 100,
+            timestamp_to: u64::MAX,
+            field_null_counts: [(100, 0), (101, 3)].into(),
+            ..Binlog::default()
+        };
+        let group = |field_id, rows: &[i64]| FieldBinlog {
+            field_id,
+            binlogs: rows.iter().map(log).chain([Binlog::default()]).collect(),
+            child_fields: vec![100, 0],
+        };
+        let files = store::SegmentFiles {
+            binlogs: vec![group(0, &[5, 6]), group(101, &[5])],
+            statslogs: vec![group(100, &[1000])],
+            deltalogs: vec![group(0, &[1]), group(1, &[2])],
+            bm25_logs: vec![group(102, &[1000])],
+            text_stats: [(0, TextIndexStats::default()), (103, TextIndexStats { version: 1, ..Default::default() })]
+                .into(),
+            json_stats: [(104, JsonKeyStats { version: 2, ..Default::default() })].into(),
+        };
+        let encoded = EncodedFiles::of(&files).unwrap();
+        assert_eq!(encoded.encode_to_vec(), files.encode_to_vec());
+        assert_eq!(encoded.binlogs[0], EncodedGroup::from(&files.binlogs[0]));
+        assert_eq!(encoded.totals(), Ok(Totals { rows: 11, deleted_rows: 3, disk_bytes: 70, memory_bytes: 700 }));
+    }
+
+    /// A save would delete a field that is missing here.
+    #[test]
+    fn the_stored_messages_have_no_further_fields() {
+        let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
+        let fields = |name: &str| pool.get_message_by_name(name).unwrap().fields().count();
+        assert_eq!((fields("roost.store.v1.SegmentFiles"), fields("milvus.proto.data.FieldBinlog")), (6, 3));
+    }
+}
