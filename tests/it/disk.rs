@@ -89,6 +89,10 @@ async fn a_full_disk_refuses_writes_and_recovers() {
     assert_eq!((&alarms["alarms"][0]["kind"], &alarms["alarms"][0]["node_id"]), (&"NOSPACE".into(), &2.into()));
     let health = cluster.ctl(&["cluster", "health"]).await;
     assert!(health.code == 6 && health.stdout.contains("NOSPACE"), "{health:?}");
+    for arguments in [&["gc", "pause", "--minutes", "1"][..], &["gc", "resume"]] {
+        let ran = cluster.ctl(arguments).await;
+        assert_eq!(ran.code, 0, "{ran:?}");
+    }
     cluster.client(2).remove("before").await.expect("drops still work");
 
     disk.clear();

@@ -11,7 +11,7 @@ use crate::cluster::leader::clock::GuardedClock;
 use crate::cluster::replica::{self, Proposal, Replica};
 use crate::error::Rejection;
 use crate::limits;
-use crate::state::{AliasCommand, Command, Entry, Reply, codec};
+use crate::state::{Command, Entry, Reply, codec};
 
 /// Builds log entries on behalf of callers and of this node's own tasks.
 pub struct Proposer {
@@ -40,7 +40,7 @@ impl Proposer {
             source: call.source.clone(),
             command,
         };
-        let proposal = proposal(&entry, frees_space(&entry.command), Some(term))?;
+        let proposal = proposal(&entry, entry.command.frees_space(), Some(term))?;
         match tokio::time::timeout_at(call.deadline.into(), self.replica.propose(proposal)).await {
             Ok(applied) => Ok(applied?.reply),
             Err(_) => Err(replica::Error::Unknown("no answer from the log in time".into()).into()),
@@ -95,22 +95,6 @@ async fn in_time<T>(sent: impl Future<Output = Result<T, replica::Error>>) -> Re
     match tokio::time::timeout(limits::CALL_TIME_DEFAULT, sent).await {
         Ok(done) => Ok(done?),
         Err(_) => Err(replica::Error::Unknown("no answer from the log in time".into()).into()),
-    }
-}
-
-/// Returns whether the command frees space. Such a command must pass while the disks are full, or they stay full.
-fn frees_space(command: &Command) -> bool {
-    match command {
-        Command::DropCollection(_) | Command::DropPartition(_) | Command::DropDatabase(_) => true,
-        Command::Alias(command) => matches!(command, AliasCommand::Drop { .. }),
-        Command::Keyspace(command) => command.frees_space(),
-        Command::Collection(command) => command.frees_space(),
-        Command::Access(command) => command.frees_space(),
-        Command::Worker(command) => command.frees_space(),
-        Command::Conditional(command) => command.change.frees_space(),
-        Command::Broadcast(command) => command.frees_space(),
-        Command::Segment(command) => command.frees_space(),
-        _ => false,
     }
 }
 

@@ -94,6 +94,39 @@ impl Command {
         matches!(self, Command::Segment(_) | Command::Serving(ServingCommand::ConfigureLoads { .. }))
     }
 
+    /// Whether the command must succeed even while the disks are full, because they would stay full without it.
+    pub fn frees_space(&self) -> bool {
+        match self {
+            Command::DropCollection(_) | Command::DropPartition(_) | Command::DropDatabase(_) => true,
+            Command::Alias(command) => matches!(command, AliasCommand::Drop { .. }),
+            Command::Index(command) => matches!(command, IndexCommand::Drop(_)),
+            // A loaded partition, or the index of a loaded collection, cannot be dropped.
+            Command::Load(command) => {
+                matches!(command, LoadCommand::ReleaseCollection(_) | LoadCommand::ReleasePartitions(_))
+            }
+            Command::Serving(command) => matches!(command, ServingCommand::DropGroup { .. }),
+            Command::Import(command) => matches!(command, ImportCommand::Fail { .. }),
+            // Garbage collection goes on while the disks are full, so operators must be able to control it.
+            Command::Garbage(_) => true,
+            Command::Keyspace(command) => command.frees_space(),
+            Command::Collection(command) => command.frees_space(),
+            Command::Access(command) => command.frees_space(),
+            Command::Worker(command) => command.frees_space(),
+            Command::Conditional(command) => command.change.frees_space(),
+            Command::Broadcast(command) => command.frees_space(),
+            Command::Segment(command) => command.frees_space(),
+            Command::CreateDatabase(_)
+            | Command::CreateCollection(_)
+            | Command::CreatePartition(_)
+            | Command::AlterCollectionProperties(_)
+            | Command::AlterDatabase(_)
+            | Command::AllocId(_)
+            | Command::ExtendTso(_)
+            | Command::PChannel(_)
+            | Command::Build(_) => false,
+        }
+    }
+
     /// Whether the command changes data that replicas of this cluster also have: the catalogue and access.
     pub fn is_replicated(&self) -> bool {
         match self {
