@@ -27,6 +27,7 @@ const METHODS: &[(RateType, &[&str])] = &[
     (RateType::DdlPartition, &["CreatePartition", "DropPartition", "LoadPartitions", "ReleasePartitions"]),
     (RateType::DdlIndex, &["CreateIndex", "AlterIndex", "DropIndex"]),
     (RateType::DdlFlush, &["Flush"]),
+    (RateType::DdlCompaction, &["ManualCompaction"]),
     (RateType::Ddldb, &["CreateDatabase", "DropDatabase", "AlterDatabase"]),
 ];
 

@@ -20,7 +20,8 @@ use crate::config::{Quota, Rate};
 use crate::pb::common::ErrorCode;
 use crate::pb::internal::RateType;
 use crate::pb::milvus::{
-    AlterDatabaseRequest, CreateCollectionRequest, CreateDatabaseRequest, CreateIndexRequest, FlushRequest, QuotaState,
+    AlterDatabaseRequest, CreateCollectionRequest, CreateDatabaseRequest, CreateIndexRequest, FlushRequest,
+    ManualCompactionRequest, QuotaState,
 };
 use crate::pb::proxy::LimiterNode;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
@@ -190,6 +191,22 @@ async fn each_node_admits_its_share_for_the_cluster_and_for_each_database() {
     site.replica.members.lock().truncate(1);
     site.clock.pass(10_000);
     assert_eq!(site.creating("default", 20), 12);
+}
+
+#[test]
+fn every_rate_of_metadata_counts_some_method() {
+    for kind in KINDS.into_iter().filter(|kind| deny::is_ddl(*kind)) {
+        assert!(counted().any(|(_, counted)| counted == kind), "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn compactions_are_counted_by_database() {
+    let site = Site::new("{enabled: true, compaction: {enabled: true, database: 3}}").await;
+    let compact = |database: &str| {
+        site.call("ManualCompaction", &ManualCompactionRequest { db_name: database.into(), ..Default::default() }).0
+    };
+    assert_eq!((compact("shelf"), compact("shelf"), compact("default")), (0, 8, 0));
 }
 
 #[tokio::test]
