@@ -37,15 +37,15 @@ pub enum Command {
     },
     /// Grant a privilege or a privilege group to a role
     #[command(after_help = DONE_JSON)]
-    Add(What),
+    Add(GrantArgs),
     /// Revoke a privilege or a privilege group from a role
     #[command(after_help = DONE_JSON)]
-    Remove(What),
+    Remove(GrantArgs),
     /// Set the condition of a grant; an empty one removes it
     #[command(after_help = CONDITION)]
     Condition {
         #[command(flatten)]
-        what: What,
+        what: GrantArgs,
         /// Collection, Global or User, if the grant was created for an object type
         #[arg(long = "type", default_value = "")]
         object_type: String,
@@ -68,7 +68,7 @@ pub enum Command {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct What {
+pub struct GrantArgs {
     role: String,
     /// API name of a privilege or a privilege group: Search, CollectionReadOnly, ...
     privilege: String,
@@ -80,9 +80,9 @@ pub struct What {
     collection: String,
 }
 
-impl fmt::Display for What {
+impl fmt::Display for GrantArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let What { role, privilege, database, collection } = self;
+        let GrantArgs { role, privilege, database, collection } = self;
         write!(f, "{privilege} on {database}.{collection} to {role}")
     }
 }
@@ -113,9 +113,9 @@ async fn list(context: &Context, role: String) -> Result<(), Failure> {
     context.output.print(&Grants { grants })
 }
 
-async fn operate(context: &Context, what: What, operation: OperatePrivilegeType) -> Result<(), Failure> {
+async fn operate(context: &Context, what: GrantArgs, operation: OperatePrivilegeType) -> Result<(), Failure> {
     let name = what.to_string();
-    let What { role, privilege, database, collection } = what;
+    let GrantArgs { role, privilege, database, collection } = what;
     let done = match operation {
         OperatePrivilegeType::Grant => "added",
         OperatePrivilegeType::Revoke => "removed",
@@ -143,9 +143,9 @@ async fn operate(context: &Context, what: What, operation: OperatePrivilegeType)
     context.output.print(&Done { kind: "grant", name: &name, done })
 }
 
-async fn set(context: &Context, what: What, object_type: String, condition: String) -> Result<(), Failure> {
+async fn set(context: &Context, what: GrantArgs, object_type: String, condition: String) -> Result<(), Failure> {
     let name = what.to_string();
-    let What { role, privilege, database, collection } = what;
+    let GrantArgs { role, privilege, database, collection } = what;
     let done = if condition.is_empty() { "unconditional" } else { "conditional" };
     let grantor = String::new();
     let grant = Grant { role, object_type, database, object: collection, privilege, grantor, condition };

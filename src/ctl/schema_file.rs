@@ -11,9 +11,7 @@ use super::exit::Failure;
 use roost::pb::common::KeyValuePair;
 use roost::pb::schema::value_field::Data;
 use roost::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType, ValueField};
-
-/// Fields with smaller ids belong to the server.
-const FIRST_FIELD_ID: i64 = 100;
+use roost::state::system_field::FIRST_USER_ID;
 
 pub const FORM: &str = "\
 FILE is JSON: {\"description\": text, \"dynamic_field\": bool,
@@ -75,7 +73,7 @@ pub fn read(path: &Path, name: &str) -> Result<CollectionSchema, Failure> {
 
 fn parse(text: &str, name: &str) -> Result<CollectionSchema, String> {
     let schema: Schema = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let own = |field: &Field| field.id.is_none_or(|id| id >= FIRST_FIELD_ID) && !has(field, "dynamic");
+    let own = |field: &Field| field.id.is_none_or(|id| id >= FIRST_USER_ID) && !has(field, "dynamic");
     let fields = schema.fields.into_iter().filter(own).map(field).collect::<Result<_, _>>()?;
     Ok(CollectionSchema {
         name: name.to_owned(),

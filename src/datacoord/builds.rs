@@ -6,6 +6,7 @@ use roost_core::pb::common::{IndexState, KeyValuePair};
 use roost_core::pb::index::IndexFilePathInfo;
 use roost_core::pb::store;
 use roost_core::state::View;
+use roost_core::state::param_key::INDEX_TYPE;
 
 /// The folder of index files, below the root path of the object store.
 pub const FOLDER: &str = "index_files";
@@ -52,7 +53,7 @@ fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexF
     let folder = folder(root, built);
     // The type that was built, even if the index has been changed to another type since.
     let param = |param: &store::Property| {
-        let value = if param.key == "index_type" { &built.index_type } else { &param.value };
+        let value = if param.key == INDEX_TYPE { &built.index_type } else { &param.value };
         KeyValuePair { key: param.key.clone(), value: value.clone() }
     };
     IndexFilePathInfo {

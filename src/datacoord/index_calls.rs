@@ -16,6 +16,7 @@ use roost_core::pb::index::{
 use roost_core::pb::schema::DataType;
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::{
     AlterIndex, Command, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH, Properties, Reply, View, pairs,
 };
@@ -49,7 +50,7 @@ impl DataCoord {
         }
         params::check_changeable(index_params.iter())?;
         let user_params = properties(&request.user_index_params);
-        let chosen = user_params.iter().any(|(key, value)| key == params::INDEX_TYPE && value == kinds::AUTO);
+        let chosen = user_params.iter().any(|(key, value)| key == INDEX_TYPE && value == kinds::AUTO);
         let type_params = properties(&request.type_params);
         let command = CreateIndex {
             collection_id: row.id,
@@ -79,9 +80,9 @@ impl DataCoord {
         if !params.is_empty() && !delete_keys.is_empty() {
             return Err(Rejection::invalid("cannot provide both DeleteKeys and ExtraParams").into());
         }
-        let index_type = index.param(params::INDEX_TYPE).unwrap_or_default().to_owned();
+        let index_type = index.param(INDEX_TYPE).unwrap_or_default().to_owned();
         let set = properties(params);
-        params::check_changeable([(params::INDEX_TYPE.to_owned(), index_type)].iter().chain(&set))?;
+        params::check_changeable([(INDEX_TYPE.to_owned(), index_type)].iter().chain(&set))?;
         let command = AlterIndex {
             collection_id: row.id,
             index_id: index.id,

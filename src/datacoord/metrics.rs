@@ -2,10 +2,10 @@
 
 use roost_core::error::Rejection;
 use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::state::param_key::{INDEX_TYPE, METRIC_TYPE};
 
 use super::params::{Map, invalid_params};
 
-pub(super) const METRIC: &str = "metric_type";
 pub(super) const BM25: &str = "BM25";
 /// Compares signatures; only for an index that finds duplicates.
 const DUPLICATES: &str = "MHJACCARD";
@@ -74,7 +74,7 @@ pub(super) fn between_lists(metric: &str) -> String {
 
 /// Checks whether an index of this type supports the metric. Binary vectors have metrics that few indexes support.
 pub(super) fn check_index(index_type: &str, params: &Map) -> Result<(), Rejection> {
-    let Some(metric) = params.get(METRIC) else { return Ok(()) };
+    let Some(metric) = params.get(METRIC_TYPE) else { return Ok(()) };
     let known: &[&str] = match index_type {
         "BIN_IVF_FLAT" | "HNSW" if BINARY.contains(&metric.as_str()) => &BINARY_LISTS,
         "MINHASH_LSH" => &[DUPLICATES],
@@ -90,9 +90,11 @@ pub(super) fn check_index(index_type: &str, params: &Map) -> Result<(), Rejectio
 /// Returns the index that the server chooses for such vectors: Milvus' `autoIndex.params`.
 pub(super) fn automatic(vector: DataType, metric: Option<&str>) -> &'static [(&'static str, &'static str)] {
     match vector {
-        DataType::SparseFloatVector => &[("index_type", "SPARSE_INVERTED_INDEX"), (METRIC, "IP")],
-        DataType::BinaryVector if metric == Some(DUPLICATES) => &[("index_type", "MINHASH_LSH"), (METRIC, DUPLICATES)],
-        DataType::BinaryVector => &[("index_type", "BIN_IVF_FLAT"), ("nlist", "1024"), (METRIC, "HAMMING")],
-        _ => &[("index_type", "HNSW"), ("M", "18"), ("efConstruction", "240"), (METRIC, "COSINE")],
+        DataType::SparseFloatVector => &[(INDEX_TYPE, "SPARSE_INVERTED_INDEX"), (METRIC_TYPE, "IP")],
+        DataType::BinaryVector if metric == Some(DUPLICATES) => {
+            &[(INDEX_TYPE, "MINHASH_LSH"), (METRIC_TYPE, DUPLICATES)]
+        }
+        DataType::BinaryVector => &[(INDEX_TYPE, "BIN_IVF_FLAT"), ("nlist", "1024"), (METRIC_TYPE, "HAMMING")],
+        _ => &[(INDEX_TYPE, "HNSW"), ("M", "18"), ("efConstruction", "240"), (METRIC_TYPE, "COSINE")],
     }
 }

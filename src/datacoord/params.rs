@@ -8,26 +8,23 @@ use roost_core::error::{Rejection, inserted};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 use roost_core::schema;
+use roost_core::state::param_key::{DIM, INDEX_TYPE, MAX_LENGTH, METRIC_TYPE, MMAP, WARMUP};
+use roost_core::state::vector::has_vectors;
 use roost_core::state::{JSON_PATH, Properties};
 
 use super::{kinds, metrics, scalar};
 
 pub(super) type Map = BTreeMap<String, String>;
 
-pub(super) const INDEX_TYPE: &str = "index_type";
 /// A JSON object with further parameters.
 const PARAMS: &str = "params";
-const DIM: &str = "dim";
-const MAX_LENGTH: &str = "max_length";
-const MMAP: &str = "mmap.enabled";
 const OFFSET_CACHE: &str = "indexoffsetcache.enabled";
-const WARMUP: &str = "warmup";
 /// The usual constants of the BM25 formula. Data nodes replace the average length of documents.
 const BM25_DEFAULTS: [(&str, &str); 3] = [("bm25_k1", "1.2"), ("bm25_b", "0.75"), ("bm25_avgdl", "100")];
 
 /// A valid index that may be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct IndexSpec {
     pub(super) type_params: Properties,
     pub(super) index_params: Properties,
     pub(super) user_params: Properties,
@@ -52,7 +49,7 @@ pub(super) fn complete(
     field: &FieldSchema,
     asked_field: &str,
     extra: &[KeyValuePair],
-) -> Result<Wanted, Rejection> {
+) -> Result<IndexSpec, Rejection> {
     let mut asked = flat(extra)?;
     for key in [scalar::CAST, scalar::CAST_FUNCTION] {
         if let Some(value) = asked.get_mut(key) {
@@ -71,14 +68,14 @@ pub(super) fn complete(
         }
     }
     check_warmup(&asked)?;
-    let mut wanted = Wanted {
+    let mut wanted = IndexSpec {
         type_params: Vec::new(),
         index_params: Vec::new(),
         user_params: extra.iter().map(|pair| (pair.key.clone(), pair.value.clone())).collect(),
         is_auto: false,
         metric_is_default: false,
     };
-    if is_vector(data_type) {
+    if has_vectors(data_type) {
         vector(&mut wanted, &mut asked, field, data_type, function_of(schema, field))?;
     } else {
         of_scalar(&mut wanted, &mut asked, field)?;
@@ -125,7 +122,7 @@ fn flat(extra: &[KeyValuePair]) -> Result<Map, Rejection> {
     Ok(asked)
 }
 
-fn of_scalar(wanted: &mut Wanted, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
+fn of_scalar(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
     if asked.get(INDEX_TYPE).is_none_or(|index_type| index_type == kinds::AUTO) {
         asked.insert(INDEX_TYPE.to_owned(), scalar::automatic(field)?.to_owned());
         wanted.is_auto = true;
@@ -139,7 +136,7 @@ fn of_scalar(wanted: &mut Wanted, asked: &mut Map, field: &FieldSchema) -> Resul
 }
 
 fn vector(
-    wanted: &mut Wanted,
+    wanted: &mut IndexSpec,
     asked: &mut Map,
     field: &FieldSchema,
     data_type: DataType,
@@ -150,7 +147,7 @@ fn vector(
         choose(wanted, asked, field, data_type)?;
     }
     if of_bm25 {
-        let metric = asked.entry(metrics::METRIC.to_owned()).or_insert_with(|| metrics::BM25.to_owned());
+        let metric = asked.entry(METRIC_TYPE.to_owned()).or_insert_with(|| metrics::BM25.to_owned());
         if metric != metrics::BM25 {
             let detail = format!("index metric type of BM25 function output field must be BM25, got {metric}");
             return Err(Rejection::invalid(detail));
@@ -164,7 +161,7 @@ fn vector(
     if let Some(kind) = kind {
         kind.complete(asked);
     }
-    let Some(metric) = asked.get(metrics::METRIC) else {
+    let Some(metric) = asked.get(METRIC_TYPE) else {
         return Err(invalid_params("metric type not set for vector index"));
     };
     metrics::check_field(field, data_type, of_bm25, metric)?;
@@ -187,8 +184,8 @@ fn vector(
 }
 
 /// Lets the server choose the index. The user may only choose the metric type.
-fn choose(wanted: &mut Wanted, asked: &mut Map, field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
-    let metric = asked.get(metrics::METRIC).cloned();
+fn choose(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
+    let metric = asked.get(METRIC_TYPE).cloned();
     let named = usize::from(asked.contains_key(INDEX_TYPE)) + usize::from(metric.is_some());
     if asked.len() > named {
         return Err(Rejection::invalid("only metric type can be passed when use AutoIndex"));
@@ -197,7 +194,7 @@ fn choose(wanted: &mut Wanted, asked: &mut Map, field: &FieldSchema, data_type: 
     let vector = if data_type == DataType::ArrayOfVector { element } else { data_type };
     let chosen = metrics::automatic(vector, metric.as_deref());
     asked.extend(chosen.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
-    let usual = asked.get(metrics::METRIC).cloned().unwrap_or_default();
+    let usual = asked.get(METRIC_TYPE).cloned().unwrap_or_default();
     // Users see the metric between two vectors also if the index compares lists of them.
     let shown = metric.clone().unwrap_or_else(|| usual.clone());
     let used = match &metric {
@@ -205,8 +202,8 @@ fn choose(wanted: &mut Wanted, asked: &mut Map, field: &FieldSchema, data_type: 
         None if data_type == DataType::ArrayOfVector => metrics::between_lists(&usual),
         None => usual,
     };
-    asked.insert(metrics::METRIC.to_owned(), used);
-    wanted.user_params = vec![(INDEX_TYPE.to_owned(), kinds::AUTO.to_owned()), (metrics::METRIC.to_owned(), shown)];
+    asked.insert(METRIC_TYPE.to_owned(), used);
+    wanted.user_params = vec![(INDEX_TYPE.to_owned(), kinds::AUTO.to_owned()), (METRIC_TYPE.to_owned(), shown)];
     wanted.metric_is_default = metric.is_none();
     Ok(())
 }
@@ -228,10 +225,6 @@ fn dimension(field: &FieldSchema, data_type: DataType, asked: &Map) -> Result<Op
 
 fn function_of<'a>(schema: &'a CollectionSchema, field: &FieldSchema) -> Option<&'a FunctionSchema> {
     schema.functions.iter().find(|function| function.output_field_names.contains(&field.name))
-}
-
-fn is_vector(data_type: DataType) -> bool {
-    schema::is_vector(data_type) || data_type == DataType::ArrayOfVector
 }
 
 /// Whether AlterIndex may set this parameter.

@@ -4,7 +4,7 @@ use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 
-use super::params::{Wanted, complete, named_field};
+use super::params::{IndexSpec, complete, named_field};
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<KeyValuePair> {
     pairs.iter().map(|(key, value)| KeyValuePair { key: key.to_string(), value: value.to_string() }).collect()
@@ -54,12 +54,12 @@ fn schema() -> CollectionSchema {
     CollectionSchema { fields, functions: vec![bm25], ..CollectionSchema::default() }
 }
 
-fn ask(field: &str, extra: &[(&str, &str)]) -> Result<Wanted, Rejection> {
+fn ask(field: &str, extra: &[(&str, &str)]) -> Result<IndexSpec, Rejection> {
     let schema = schema();
     complete(&schema, named_field(&schema, field)?, field, &pairs(extra))
 }
 
-fn built(wanted: &Wanted) -> Vec<(&str, &str)> {
+fn built(wanted: &IndexSpec) -> Vec<(&str, &str)> {
     wanted.index_params.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
 }
 

@@ -65,7 +65,7 @@ pub enum Protocol {
 }
 
 /// A request in flight to a proxy.
-pub struct Passing<'p> {
+pub struct ForwardedRequest<'p> {
     pub protocol: Protocol,
     pub parts: &'p Parts,
     /// The part of the body that was already read.
@@ -120,8 +120,8 @@ impl DataPlane {
     }
 
     /// Passes a request on to a proxy.
-    pub async fn pass(&self, mut passing: Passing<'_>) -> Result<Response<Body>, Rejection> {
-        let Passing { protocol, parts, repeatable, for_users, .. } = passing;
+    pub async fn pass(&self, mut passing: ForwardedRequest<'_>) -> Result<Response<Body>, Rejection> {
+        let ForwardedRequest { protocol, parts, repeatable, for_users, .. } = passing;
         // A body that is passed on while it arrives cannot be sent twice.
         let whole = passing.rest.is_none();
         let is_bulk = protocol == Protocol::Grpc && (!whole || passing.begun.len() >= BULK_BYTES_MIN);

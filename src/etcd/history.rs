@@ -4,8 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::cleanup::Cleanup;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
 use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
@@ -26,10 +28,13 @@ pub struct HistoryTask {
     keep_revisions: u64,
     check_every: Duration,
     compact_every: Duration,
+    progress: Mutex<Option<Progress>>,
 }
 
 /// The progress of one term.
+#[derive(Clone, Copy)]
 struct Progress {
+    term: u64,
     /// All compacted rows below this revision were reclaimed.
     reclaimed: i64,
     compacted_at: Instant,
@@ -38,22 +43,27 @@ struct Progress {
 }
 
 #[tonic::async_trait]
-impl LeaderTask for HistoryTask {
+impl Cleanup for HistoryTask {
     fn name(&self) -> &'static str {
         "history"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
-        self.proposer.clock_settled(leading.term).await;
+    fn proposer(&self) -> &Proposer {
+        &self.proposer
+    }
+
+    fn interval(&self) -> Duration {
+        self.check_every
+    }
+
+    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
         // It is unknown what an earlier leader reclaimed. So the first check finds work, unless nothing was ever
         // compacted.
-        let mut progress = Progress { reclaimed: 0, compacted_at: Instant::now(), current_then: 0 };
-        loop {
-            if let Err(error) = self.check(leading, &mut progress).await {
-                tracing::warn!(term = leading.term, %error, "cannot compact the history; retrying");
-            }
-            tokio::time::sleep(self.check_every).await;
-        }
+        let first = Progress { term: leading.term, reclaimed: 0, compacted_at: Instant::now(), current_then: 0 };
+        let mut progress = self.progress.lock().filter(|known| known.term == leading.term).unwrap_or(first);
+        let checked = self.check(leading, &mut progress).await;
+        *self.progress.lock() = Some(progress);
+        checked
     }
 }
 
@@ -69,7 +79,14 @@ impl HistoryTask {
         check_every: Duration,
         compact_every: Duration,
     ) -> Arc<Self> {
-        Arc::new(HistoryTask { replica, proposer, keep_revisions, check_every, compact_every })
+        Arc::new(HistoryTask {
+            replica,
+            proposer,
+            keep_revisions,
+            check_every,
+            compact_every,
+            progress: Mutex::default(),
+        })
     }
 
     async fn check(&self, leading: LeaderTerm, progress: &mut Progress) -> Result<(), CallError> {

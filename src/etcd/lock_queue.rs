@@ -168,18 +168,18 @@ impl LockQueue {
 
     /// Returns a guard that deletes the key when dropped, unless the key was kept. The caller may disconnect at any
     /// time.
-    pub fn hold(&self, call: &Call, place: &QueuedKey) -> Held {
+    pub fn hold(&self, call: &Call, place: &QueuedKey) -> LockGuard {
         let held = (self.clone(), call.clone(), place.key.clone(), place.revision);
-        Held { held: Some(held) }
+        LockGuard { held: Some(held) }
     }
 }
 
 /// Deletes a queued key when dropped. [`LockQueue::hold`] creates it.
-pub struct Held {
+pub struct LockGuard {
     held: Option<(LockQueue, Call, Vec<u8>, i64)>,
 }
 
-impl Held {
+impl LockGuard {
     pub fn keep(mut self) {
         self.held = None;
     }
@@ -205,7 +205,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         let Some(deletion) = self.deletion() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {

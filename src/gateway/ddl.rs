@@ -12,7 +12,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
-use roost_rootcoord::Which;
+use roost_rootcoord::Lookup;
 
 use super::Gateway;
 
@@ -121,7 +121,7 @@ impl Gateway {
         if *r#type == i32::from(ShowType::InMemory) {
             partition_names.iter().try_for_each(|name| schema::partition_name(name.trim()))?;
         }
-        self.catalog.show_partitions(asked, Which::Existing).await
+        self.catalog.show_partitions(asked, Lookup::Existing).await
     }
 
     pub(super) async fn create_alias(&self, asked: &CallContext<CreateAliasRequest>) -> Result<(), CallError> {

@@ -15,7 +15,7 @@ use roost_core::state::View;
 use tonic::Request;
 
 use super::QueryCoord;
-use super::serving::{Trouble, connect, live};
+use super::serving::{NodeError, connect, live};
 
 /// Calls one node after the other, and returns the first answer.
 macro_rules! ask_any {
@@ -26,7 +26,7 @@ macro_rules! ask_any {
             let call = client.$method(Request::new($asked.message.clone()));
             match tokio::time::timeout(limits::QUERY_NODE_CALL_WAIT, call).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) => why = Trouble::Unreachable(status.message().to_owned()).to_string(),
+                Ok(Err(status)) => why = NodeError::Unreachable(status.message().to_owned()).to_string(),
                 Err(_) => why = format!("node {} did not answer", worker.id),
             }
         }
@@ -98,7 +98,7 @@ impl QueryCoord {
             let call = client.run_analyzer(Request::new(request));
             match tokio::time::timeout(limits::QUERY_NODE_CALL_WAIT, call).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) => why = Trouble::Unreachable(status.message().to_owned()).to_string(),
+                Ok(Err(status)) => why = NodeError::Unreachable(status.message().to_owned()).to_string(),
                 Err(_) => why = format!("node {node} did not answer"),
             }
         }

@@ -1,9 +1,11 @@
 //! Selects the fields of a collection that are loaded: all loadable ones, or the requested ones.
 
 use roost_core::error::{Rejection, inserted};
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::schema;
+use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::usual_fields;
+use roost_core::state::vector::is_vector_field;
 
 /// Returns the ids of the fields to load.
 pub(super) fn to_load(schema: &CollectionSchema, named: &[String], skip_dynamic: bool) -> Result<Vec<i64>, Rejection> {
@@ -24,8 +26,7 @@ pub(super) fn to_load(schema: &CollectionSchema, named: &[String], skip_dynamic:
 /// Returns the fields that a proxy requests by id, or all loadable ones. System fields are always loaded and not
 /// listed.
 pub(super) fn by_id(schema: &CollectionSchema, named: &[i64]) -> Vec<i64> {
-    const FIRST_OF_USERS: i64 = 100;
-    let named: Vec<i64> = named.iter().copied().filter(|id| *id >= FIRST_OF_USERS).collect();
+    let named: Vec<i64> = named.iter().copied().filter(|id| *id >= FIRST_USER_ID).collect();
     if named.is_empty() { all(schema, false) } else { named }
 }
 
@@ -57,7 +58,7 @@ fn check(schema: &CollectionSchema, named: &[String], chosen: &[&FieldSchema]) -
     };
     let detail = if let Some(name) = lacks(|field| field.is_primary_key) {
         format!("{list} primary key field {name}")
-    } else if !chosen.iter().any(|field| is_vector(field)) {
+    } else if !chosen.iter().any(|field| is_vector_field(field)) {
         format!("{list} vector field")
     } else if let Some(name) = lacks(|field| field.is_partition_key) {
         format!("{list} partition key field {name}")
@@ -67,9 +68,4 @@ fn check(schema: &CollectionSchema, named: &[String], chosen: &[&FieldSchema]) -
         return Ok(());
     };
     Err(Rejection::invalid(detail))
-}
-
-pub(super) fn is_vector(field: &FieldSchema) -> bool {
-    DataType::try_from(field.data_type)
-        .is_ok_and(|data_type| schema::is_vector(data_type) || data_type == DataType::ArrayOfVector)
 }

@@ -10,13 +10,14 @@ use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::{query, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
+use roost_core::state::vector::is_vector_field;
 use roost_core::state::{Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View};
 
 use super::progress::{Progress, partition_ids};
 use super::{QueryCoord, fields, room};
 
 /// A validated load request.
-struct Wish {
+struct LoadSpec {
     collection_id: i64,
     /// `None` means all partitions, including those that are created later.
     partitions: Option<Vec<i64>>,
@@ -109,8 +110,8 @@ impl QueryCoord {
         self.load(&asked.call, wish.await?).await
     }
 
-    async fn load(&self, call: &Call, wish: Wish) -> Result<(), CallError> {
-        let Wish { collection_id, partitions, fields, replicas, refresh } = wish;
+    async fn load(&self, call: &Call, wish: LoadSpec) -> Result<(), CallError> {
+        let LoadSpec { collection_id, partitions, fields, replicas, refresh } = wish;
         if refresh {
             self.serving.ask(move |state| state.renew(collection_id)).await?;
             self.serving.board.refresh(collection_id);
@@ -141,7 +142,7 @@ fn check_indexes(
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     let bare = schema.fields.iter().chain(members).filter(|field| {
         let is_indexed = indexes.iter().any(|index| index.field_id == field.field_id);
-        fields.contains(&field.field_id) && fields::is_vector(field) && !is_indexed
+        fields.contains(&field.field_id) && is_vector_field(field) && !is_indexed
     });
     let bare: Vec<&str> = bare.map(|field| field.name.as_str()).collect();
     if bare.is_empty() {
@@ -159,12 +160,12 @@ fn wish(
     fields: Vec<i64>,
     (number, groups): (i32, &[String]),
     refresh: bool,
-) -> Result<Wish, CallError> {
+) -> Result<LoadSpec, CallError> {
     let progress = Progress::read(view, row.id)?;
     if refresh {
         let detail = match progress.map(|progress| progress.collection()) {
             Some(100) => {
-                return Ok(Wish { collection_id: row.id, partitions, fields, replicas: Vec::new(), refresh });
+                return Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas: Vec::new(), refresh });
             }
             Some(_) => "collection not fully loaded".to_owned(),
             None => String::new(),
@@ -174,7 +175,7 @@ fn wish(
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
     let replicas = replicas(number, groups, row, &database)?;
     room::check(view, &replicas, progress.is_none() || partitions.is_some())?;
-    Ok(Wish { collection_id: row.id, partitions, fields, replicas, refresh })
+    Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, refresh })
 }
 
 /// Returns the resource group of each replica. A request without number and groups gets those of the collection's

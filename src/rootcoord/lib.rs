@@ -16,6 +16,6 @@ mod service;
 pub use cache::{CacheGauges, Listing, MetadataCache};
 pub use catalog::Catalog;
 pub use clock::allocate_after;
-pub use collection::{DroppedCollectionGc, Which};
+pub use collection::{DroppedCollectionGc, Lookup};
 pub use operator::CatalogService;
 pub use service::RootCoordService;

@@ -18,7 +18,7 @@ use roost_core::state::View;
 use roost_querycoord::collection_percent;
 
 use super::catalog::Catalog;
-use super::{Which, describe};
+use super::{Lookup, describe};
 
 #[derive(Clone)]
 pub struct CatalogService {
@@ -75,7 +75,7 @@ impl CatalogService {
         let view = self.catalog.metastore.view(&asked.call).await?;
         let view = View::new(view.as_ref());
         let row = match by_id {
-            true => Which::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?,
+            true => Lookup::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?,
             false => named_collection(&view, asked.database(db_name), collection_name)?,
         };
         // A database can be dropped while data of its last collections is left.

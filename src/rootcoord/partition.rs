@@ -16,7 +16,7 @@ use roost_datacoord::statistics::row_count;
 use roost_querycoord::Progress;
 
 use super::catalog::Catalog;
-use super::{Which, describe};
+use super::{Lookup, describe};
 
 impl Catalog {
     /// Must run on the leader. Creating an existing partition is a success.
@@ -61,7 +61,7 @@ impl Catalog {
     pub async fn show_partitions(
         &self,
         asked: &CallContext<ShowPartitionsRequest>,
-        which: Which,
+        which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
         let ShowPartitionsRequest { collection_name, collection_id, r#type, partition_names, .. } = &asked.message;
         schema::not_too_many(partition_names)?;
@@ -108,7 +108,7 @@ fn shown_collection(
     database: &str,
     name: &str,
     id: i64,
-    which: Which,
+    which: Lookup,
 ) -> Result<store::Collection, CallError> {
     if !name.is_empty() {
         return named_collection(view, database, name);

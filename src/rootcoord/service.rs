@@ -44,7 +44,7 @@ use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::{Request, Response, Status};
 
-use super::{Catalog, Listing, Which, allocate_after};
+use super::{Catalog, Listing, Lookup, allocate_after};
 
 #[derive(Clone)]
 pub struct RootCoordService {
@@ -85,7 +85,7 @@ impl RootCoordService {
         &self,
         asked: &CallContext<DescribeCollectionRequest>,
     ) -> Result<DescribeCollectionResponse, CallError> {
-        let described = self.catalog.describe_collection(asked, Which::Existing).await?;
+        let described = self.catalog.describe_collection(asked, Lookup::Existing).await?;
         if !asked.message.collection_name.is_empty() {
             self.accounts.sight_of_process(&self.policy, &asked.call)?.check(&described)?;
         }
@@ -108,7 +108,7 @@ impl RootCoordService {
     async fn partitions(
         &self,
         asked: &CallContext<ShowPartitionsRequest>,
-        which: Which,
+        which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
         let message = ShowPartitionsRequest { r#type: ShowType::All.into(), ..asked.message.clone() };
         self.catalog.show_partitions(&asked.about(message), which).await
@@ -189,7 +189,7 @@ impl RootCoord for RootCoordService {
         describe_collection(DescribeCollectionRequest) -> DescribeCollectionResponse =
             |this, asked| this.described(asked);
         describe_collection_internal(DescribeCollectionRequest) -> DescribeCollectionResponse =
-            |this, asked| this.catalog.describe_collection(asked, Which::AnyState);
+            |this, asked| this.catalog.describe_collection(asked, Lookup::AnyState);
         show_collections(ShowCollectionsRequest) -> ShowCollectionsResponse =
             |this, asked| this.collections(asked);
         show_collection_i_ds(ShowCollectionIDsRequest) -> ShowCollectionIDsResponse =
@@ -216,9 +216,9 @@ impl RootCoord for RootCoordService {
         drop_partition(DropPartitionRequest) -> common::Status = |this, asked| this.catalog.drop_partition(asked);
         has_partition(HasPartitionRequest) -> BoolResponse = |this, asked| this.catalog.has_partition(asked);
         show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, asked| this.partitions(asked, Which::Existing);
+            |this, asked| this.partitions(asked, Lookup::Existing);
         show_partitions_internal(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, asked| this.partitions(asked, Which::AnyState);
+            |this, asked| this.partitions(asked, Lookup::AnyState);
 
         // Aliases.
         create_alias(CreateAliasRequest) -> common::Status = |this, asked| this.catalog.create_alias(asked);

@@ -31,7 +31,7 @@ use roost_core::rpc::component::Component;
 use roost_datacoord::{DataCoord, WorkTask};
 use roost_querycoord::{QueryCoord, ServingTask};
 use roost_rootcoord::{CacheGauges, Catalog, CatalogService, DroppedCollectionGc, MetadataCache, RootCoordService};
-use roost_streamingcoord::broadcast::{BroadcastProgress, CatalogFollowers};
+use roost_streamingcoord::broadcast::{BroadcastProgress, CatalogBarrier};
 
 use crate::dataplane::{DataPlane, Proxies};
 use crate::etcd::HistoryTask;
@@ -134,9 +134,9 @@ impl Node {
         let proposer = Proposer::new(replica.clone(), clock);
         let (departed, board) = (Arc::<DroppedNames>::default(), Arc::<ProxyStatuses>::default());
         let broadcasts = Arc::<BroadcastProgress>::default();
-        let followers = CatalogFollowers::new(replica.clone(), broadcasts.clone(), board.clone());
+        let barrier = CatalogBarrier::new(replica.clone(), broadcasts.clone(), board.clone());
         let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), config.limits.clone())
-            .followed_by(followers);
+            .with_barrier(barrier);
         let storage = Arc::new(config.object_storage.clone());
         let (cluster, quota) = (etcd.names.cluster.clone(), access.quota.clone());
         let works =

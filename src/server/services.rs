@@ -16,6 +16,7 @@ use tonic_health::pb::health_server::{Health as HealthApi, HealthServer};
 use tonic_reflection::server::Error as ReflectionError;
 
 use super::etcd;
+use super::ingress::{ADMIN, MILVUS, ROOT_COORD, SESSION, TIMESTAMP};
 use super::listings::WithListings;
 use super::node::Node;
 use crate::server::http;
@@ -24,13 +25,8 @@ use std::time::Duration;
 /// Interval at which gRPC health checks this node, in addition to elections.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 
-const MILVUS: &str = "milvus.proto.milvus.MilvusService";
-const ROOT_COORD: &str = "milvus.proto.rootcoord.RootCoord";
-const TIMESTAMP: &str = "roost.tso.v1.Timestamp";
-const ADMIN: &str = "roost.admin.v1.Admin";
 const ACCESS: &str = "roost.access.v1.Access";
 const CATALOG: &str = "roost.catalog.v1.Catalog";
-const SESSION: &str = "roost.session.v1.Session";
 const HEALTH: &str = "grpc.health.v1.Health";
 
 pub(super) fn client(node: &Node, health: HealthServer<impl HealthApi>) -> Result<Routes, ReflectionError> {

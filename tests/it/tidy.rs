@@ -280,13 +280,29 @@ fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
         let Some(path) = source.path.strip_prefix(folder) else { continue };
         let Some(own) = place(path.split(['/', '.']).next().unwrap_or_default()) else { continue };
         let text: String = source.lines_before_tests().map(|(_, line)| code(line) + "\n").collect();
-        for used in modules_used(&text) {
+        // As many steps up as the module is deep lead to the root too.
+        let depth = path.trim_end_matches("/mod.rs").split('/').count();
+        for used in modules_used(&text.replace(&"super::".repeat(depth), "crate::")) {
             if place(used).is_some_and(|used| used > own) {
                 found.push(format!("{}: {} uses {used}", source.path, order[own]));
             }
         }
     }
     found
+}
+
+#[test]
+fn a_use_of_a_later_module_is_found_by_either_path() {
+    let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
+    let sources = [
+        source("src/lib.rs", "mod low;\nmod high;"),
+        source("src/high/mod.rs", "use crate::low::A;"),
+        source("src/low/mod.rs", "use crate::high::A;"),
+        source("src/low/near.rs", "use super::high::A;"),
+        source("src/low/far.rs", "use super::super::high::A;"),
+    ];
+    let found = uses_of_later_modules(&sources, "src/");
+    assert_eq!(found, ["src/low/mod.rs: low uses high", "src/low/far.rs: low uses high"]);
 }
 
 /// Returns the first names of all paths that begin with `crate::`.

@@ -96,9 +96,9 @@ struct Waiting {
 }
 
 /// Fails all waiting callers when the confirming task ends, for whatever reason.
-struct Closing(Arc<Waiting>);
+struct CloseOnDrop(Arc<Waiting>);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         *self.0.queue.lock() = None;
     }
@@ -167,7 +167,7 @@ impl LeaderChecks {
 }
 
 async fn run<M: Machine>(raft: Raft<M>, lease: Duration, waiting: Arc<Waiting>, suspensions: Arc<SuspendDetector>) {
-    let _closing = Closing(waiting.clone());
+    let _closing = CloseOnDrop(waiting.clone());
     loop {
         waiting.arrived.notified().await;
         let batch = waiting.queue.lock().as_mut().map(std::mem::take).unwrap_or_default();

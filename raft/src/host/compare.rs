@@ -23,14 +23,14 @@ const NO_NODE: NodeId = 0;
 const UNDECIDED_MAX: Duration = Duration::from_secs(10);
 
 /// State that the housekeeping task keeps between comparisons.
-pub(super) struct Comparing {
+pub(super) struct HashComparison {
     last: Instant,
     undecided_since: Option<Instant>,
 }
 
-impl Comparing {
+impl HashComparison {
     pub fn new() -> Self {
-        Comparing { last: Instant::now(), undecided_since: None }
+        HashComparison { last: Instant::now(), undecided_since: None }
     }
 }
 
@@ -55,7 +55,7 @@ fn judge(own: StateHash, votes: &[StateHash], voters: usize) -> Verdict {
 }
 
 impl<M: Machine> HostCore<M> {
-    pub(super) async fn compare_states(&self, comparing: &mut Comparing) {
+    pub(super) async fn compare_states(&self, comparing: &mut HashComparison) {
         let mut doubt = self.shared.differs_at();
         if comparing.last.elapsed() >= self.config.compare_every {
             comparing.last = Instant::now();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 
 use super::clock;
-use super::compare::Comparing;
+use super::compare::HashComparison;
 use super::config::KEEP_LOG_ENTRIES;
 use super::start::HostCore;
 use super::warnings::Warnings;
@@ -26,7 +26,7 @@ const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let mut failure = core.failure();
-    let mut comparing = Comparing::new();
+    let mut comparing = HashComparison::new();
     let (mut members, mut warnings) = (BTreeSet::new(), Warnings::default());
     while failure.borrow().is_none() {
         // A failing check must not prevent the others.

@@ -60,7 +60,7 @@ impl<M: Machine> HostCore<M> {
         self.check(&proposal)?;
         let (responder, committed, response) = ProgressResponder::new();
         let term = self.submit(CommandKind::App, proposal.command, proposal.term, responder).await?;
-        let done = tokio::spawn(Writing { term, response }.outcome());
+        let done = tokio::spawn(PendingWrite { term, response }.outcome());
         match committed.await {
             Ok(_) => Ok(()),
             // The entry was not committed: the outcome contains the reason.
@@ -118,10 +118,10 @@ impl<M: Machine> HostCore<M> {
         kind: CommandKind,
         data: Bytes,
         term: Option<u64>,
-    ) -> Result<Writing, ProposeError> {
+    ) -> Result<PendingWrite, ProposeError> {
         let (responder, response) = ProgressResponder::complete_only();
         let term = self.submit(kind, data, term, responder).await?;
-        Ok(Writing { term, response })
+        Ok(PendingWrite { term, response })
     }
 
     /// Does the same with a responder of the caller. Returns the term in which the entry is valid.
@@ -155,12 +155,12 @@ pub(super) struct Written {
 type Response = openraft::type_config::alias::OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>;
 
 /// An entry in flight.
-pub(super) struct Writing {
+pub(super) struct PendingWrite {
     term: u64,
     response: Response,
 }
 
-impl Writing {
+impl PendingWrite {
     pub async fn outcome(self) -> Result<Written, ProposeError> {
         // A dropped responder means that the core stopped while the entry was in flight.
         match self.response.await.map_err(|_| ProposeError::Unknown)? {

@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use super::MESSAGE_BYTES_MAX;
 use super::addresses::AddressBook;
-use super::append::{Appending, Line, Opening};
+use super::append::{AppendStream, Line, Opening};
 use super::channel::{Channels, Dial, Purpose};
 use super::commit_coalescer::CommitCoalescer;
 use super::frames::Frames;
@@ -245,7 +245,7 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 Ok(()) => {
                     self.failed_openings = 0;
                     let requests = Box::pin(transport.commits.merge(input));
-                    let answers: BoxStream<'s, _> = Box::pin(Appending::new(line, requests, no_progress));
+                    let answers: BoxStream<'s, _> = Box::pin(AppendStream::new(line, requests, no_progress));
                     Ok(answers)
                 }
                 Err(error) => {

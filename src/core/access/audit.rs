@@ -3,14 +3,14 @@
 
 use tonic::Status;
 
-use super::guard::Asking;
+use super::guard::AccessRequest;
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::state::access::GrantKey;
 use crate::state::name::shown;
 
 /// Records a call that was denied.
-pub fn denied(call: &Call, path: &str, asking: Option<&Asking<'_>>, status: &Status) {
+pub fn denied(call: &Call, path: &str, asking: Option<&AccessRequest<'_>>, status: &Status) {
     tracing::warn!(
         target: "audit",
         user = %call.principal,
@@ -29,7 +29,7 @@ pub fn is_on() -> bool {
 }
 
 /// Records a call that was allowed, with its result: Milvus' code and text, or gRPC's code as a negative number.
-pub fn done(call: &Call, path: &str, asking: &Asking<'_>, code: i32, reason: &str) {
+pub fn done(call: &Call, path: &str, asking: &AccessRequest<'_>, code: i32, reason: &str) {
     tracing::info!(
         target: "audit",
         user = %call.principal,

@@ -57,7 +57,7 @@ impl std::fmt::Debug for Condition {
 
 /// The values of the variables.
 #[derive(Clone, Debug)]
-pub struct Circumstances<'a> {
+pub struct ConditionContext<'a> {
     pub user: &'a str,
     pub database: &'a str,
     pub collection: &'a str,
@@ -88,7 +88,7 @@ impl Condition {
             return Err(Error::Variable(name));
         }
         let condition = Condition { source: source.into(), program };
-        let example = Circumstances { user: "a", database: "b", collection: "c", address: "::1", at: UNIX_EPOCH };
+        let example = ConditionContext { user: "a", database: "b", collection: "c", address: "::1", at: UNIX_EPOCH };
         match condition.evaluate(&example) {
             Ok(Value::Bool(_)) => Ok(condition),
             Ok(other) => Err(Error::NotBool(format!("{other:?}"))),
@@ -100,7 +100,7 @@ impl Condition {
         &self.source
     }
 
-    pub fn holds(&self, circumstances: &Circumstances<'_>) -> bool {
+    pub fn holds(&self, circumstances: &ConditionContext<'_>) -> bool {
         match self.evaluate(circumstances) {
             Ok(Value::Bool(holds)) => holds,
             Ok(_) => false,
@@ -111,7 +111,7 @@ impl Condition {
         }
     }
 
-    fn evaluate(&self, circumstances: &Circumstances<'_>) -> Result<Value, String> {
+    fn evaluate(&self, circumstances: &ConditionContext<'_>) -> Result<Value, String> {
         let evaluated = catch_unwind(AssertUnwindSafe(|| self.program.execute(&context(circumstances))));
         match evaluated {
             Ok(Ok(value)) => Ok(value),
@@ -121,10 +121,10 @@ impl Condition {
     }
 }
 
-fn context<'a>(circumstances: &Circumstances<'_>) -> Context<'a, 'a> {
+fn context<'a>(circumstances: &ConditionContext<'_>) -> Context<'a, 'a> {
     static ENVIRONMENT: std::sync::LazyLock<Arc<Env>> = std::sync::LazyLock::new(|| Arc::new(Env::stdlib()));
     let mut context = Context::with_env(ENVIRONMENT.clone());
-    let Circumstances { user, database, collection, address, at } = circumstances;
+    let ConditionContext { user, database, collection, address, at } = circumstances;
     for (name, text) in [("user", user), ("database", database), ("collection", collection), ("address", address)] {
         context.add_variable_from_value(name, Value::from((*text).to_owned()));
     }
@@ -190,7 +190,7 @@ mod tests {
     fn holds(source: &str) -> bool {
         let condition = Condition::compile(source).unwrap_or_else(|error| panic!("{source}: {error}"));
         assert_eq!(condition.source(), source);
-        condition.holds(&Circumstances {
+        condition.holds(&ConditionContext {
             user: "alice",
             database: "sales",
             collection: "orders",

@@ -1,6 +1,6 @@
 //! Explains why a user may or may not do something, and which grants decide it.
 
-use super::condition::Circumstances;
+use super::condition::ConditionContext;
 use super::grants::shown_name;
 use super::policy::{Wanted, entries};
 use super::policy_cache::Policy;
@@ -30,7 +30,7 @@ pub fn explain(
     policy: &Policy,
     user: &str,
     wanted: &Wanted<'_>,
-    circumstances: &Circumstances<'_>,
+    circumstances: &ConditionContext<'_>,
     root_needs_grants: bool,
 ) -> Explanation {
     let decided = |allowed, reason: String| Explanation { allowed, reason, grants: Vec::new() };

@@ -13,7 +13,7 @@ use http::HeaderMap;
 use tonic::Status;
 
 use super::Hasher;
-use super::condition::Circumstances;
+use super::condition::ConditionContext;
 pub use super::credential::Caller;
 use super::credential::{self, Credential, Verified};
 use super::policy::{UserPolicy, Wanted};
@@ -44,10 +44,10 @@ pub struct Guard {
 }
 
 /// A request for a privilege.
-struct Question<'a> {
+struct PrivilegeRequest<'a> {
     caller: &'a Caller,
     call: &'a Call,
-    asking: Asking<'a>,
+    asking: AccessRequest<'a>,
     need: Need,
     /// The database in which the privilege is needed.
     database: &'a str,
@@ -61,7 +61,7 @@ struct Named {
 
 /// The parts of a request that the check needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Asking<'a> {
+pub struct AccessRequest<'a> {
     pub rule: &'a Rule,
     pub message: &'a [u8],
     /// The database that the request means: its own field, or else the connection's.
@@ -122,7 +122,7 @@ impl Guard {
     }
 
     /// Returns an error unless the caller may do this.
-    pub async fn authorize(&self, caller: &Caller, call: &Call, asking: Asking<'_>) -> Result<(), Status> {
+    pub async fn authorize(&self, caller: &Caller, call: &Call, asking: AccessRequest<'_>) -> Result<(), Status> {
         if !asking.rule.reads_state {
             return Ok(());
         }
@@ -152,8 +152,8 @@ impl Guard {
             )));
         }
         let asked_in = asking.database;
-        let asking = Asking { database: named, ..asking };
-        let question = Question { caller, call, asking, need, database, objects };
+        let asking = AccessRequest { database: named, ..asking };
+        let question = PrivilegeRequest { caller, call, asking, need, database, objects };
         // The caller may not be allowed to see the database of a collection that was named by its id.
         let denied_in = if by_id.is_some() { asked_in } else { database };
         match self.allowed(&policy, user, &question) {
@@ -169,8 +169,8 @@ impl Guard {
         }
     }
 
-    fn allowed(&self, policy: &Policy, user: &UserPolicy, question: &Question<'_>) -> Result<bool, Malformed> {
-        let Question { caller, call, asking, need, database, objects } = question;
+    fn allowed(&self, policy: &Policy, user: &UserPolicy, question: &PrivilegeRequest<'_>) -> Result<bool, Malformed> {
+        let PrivilegeRequest { caller, call, asking, need, database, objects } = question;
         // Users may always view and change their own account, and view the grants of their own roles.
         if need.object_type == ObjectType::User && *objects == [&*caller.name] {
             return Ok(true);
@@ -192,15 +192,20 @@ impl Guard {
             let wanted = Wanted { object_type: need.object_type, privilege: need.privilege, database, object };
             // Conditions see the database of the request, not the one that the privilege is checked in.
             let (user_name, at) = (&*caller.name, SystemTime::now());
-            let around =
-                Circumstances { user: user_name, database: asking.database, collection: object, address: &address, at };
+            let around = ConditionContext {
+                user: user_name,
+                database: asking.database,
+                collection: object,
+                address: &address,
+                at,
+            };
             may(policy, user, &wanted, &around)
         };
         Ok(!objects.is_empty() && objects.iter().all(|named| one(named)))
     }
 
     /// Finds the collection of a request that has an id but no name. Like the handlers, it searches all databases.
-    fn named_by_id(&self, asking: Asking<'_>, need: &Need) -> Result<Option<Named>, Status> {
+    fn named_by_id(&self, asking: AccessRequest<'_>, need: &Need) -> Result<Option<Named>, Status> {
         let ObjectField::Text { number, repeated: false } = need.object else { return Ok(None) };
         let Some(id) = asking.rule.collection_id else { return Ok(None) };
         let malformed = |error: Malformed| Status::invalid_argument(error.to_string());
@@ -234,13 +239,13 @@ impl Guard {
     }
 }
 
-impl<'a> Asking<'a> {
+impl<'a> AccessRequest<'a> {
     /// Finds the request's database by the same rules as the handlers.
     pub fn new(rule: &'a Rule, message: &'a [u8], headers: &'a HeaderMap) -> Result<Self, Malformed> {
         let field = rule.database.map(|number| fields::text(message, number)).transpose()?.unwrap_or_default();
         let or = |name: &'a str, other| if name.is_empty() { other } else { name };
         let connection_database = or(connection_database(headers), DEFAULT_DATABASE);
-        Ok(Asking { rule, message, database: or(field, connection_database), connection_database })
+        Ok(AccessRequest { rule, message, database: or(field, connection_database), connection_database })
     }
 
     /// The name of the request's object, for the audit log.
@@ -250,7 +255,7 @@ impl<'a> Asking<'a> {
 }
 
 /// Whether the user may do this, by its own roles or by the role `public`.
-pub fn may(policy: &Policy, user: &UserPolicy, wanted: &Wanted<'_>, circumstances: &Circumstances<'_>) -> bool {
+pub fn may(policy: &Policy, user: &UserPolicy, wanted: &Wanted<'_>, circumstances: &ConditionContext<'_>) -> bool {
     let mut holds = |condition: &super::condition::Condition| condition.holds(circumstances);
     policy.public().allows(wanted, &mut holds) || user.allows(wanted, policy.groups(), &mut holds)
 }

@@ -49,7 +49,7 @@ use crate::pb::common::ErrorCode;
 use crate::state::access::{AccessCommand, AccessView, ROOT};
 use crate::state::{Command, Reply};
 
-pub use guard::{Asking, Guard};
+pub use guard::{AccessRequest, Guard};
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;
 pub use root::RootTask;

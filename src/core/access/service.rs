@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tonic::{Request, Response, Status};
 
-use super::condition::{Circumstances, Condition};
+use super::condition::{Condition, ConditionContext};
 use super::explain::{Relevant, explain};
 use super::grants::{shown_name, stored_name};
 use super::policy::Wanted;
@@ -103,7 +103,7 @@ impl GrantService {
         let object = own.as_deref().unwrap_or(object);
         let wanted = Wanted { object_type: privilege.object_type(), privilege, database, object };
         let at = if at_ms == 0 { SystemTime::now() } else { UNIX_EPOCH + Duration::from_millis(at_ms) };
-        let circumstances = Circumstances { user: &user, database, collection: object, address: &address, at };
+        let circumstances = ConditionContext { user: &user, database, collection: object, address: &address, at };
         let found = explain(&policy, &user, &wanted, &circumstances, self.security.root_should_bind_role);
         let relevant = |relevant: Relevant| RelevantGrant {
             grant: Some(shown(relevant.key, String::new(), relevant.condition)),

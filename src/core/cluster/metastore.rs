@@ -8,7 +8,7 @@ use roost_raft::kv::Read;
 
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
-use crate::cluster::followers::{Change, Followers};
+use crate::cluster::change_barrier::{Change, ChangeBarrier};
 use crate::cluster::leader::tso::{self, Oracle};
 use crate::cluster::proposer::{Proposer, read_reply};
 use crate::cluster::replica::Replica;
@@ -28,19 +28,18 @@ pub struct Metastore {
     replica: Arc<dyn Replica>,
     proposer: Arc<Proposer>,
     oracle: Arc<Oracle>,
-    followers: Option<Arc<dyn Followers>>,
+    change_barrier: Option<Arc<dyn ChangeBarrier>>,
     pub limits: Arc<Limits>,
 }
 
 impl Metastore {
     pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, limits: Limits) -> Self {
-        Metastore { replica, proposer, oracle, followers: None, limits: Arc::new(limits) }
+        Metastore { replica, proposer, oracle, change_barrier: None, limits: Arc::new(limits) }
     }
 
-    /// Sets the followers. The caller of a change of the catalogue gets its answer only after they have received the
-    /// change.
-    pub fn followed_by(self, followers: Arc<dyn Followers>) -> Self {
-        Metastore { followers: Some(followers), ..self }
+    /// Delays the answers to changes of the catalogue until the barrier lets them pass.
+    pub fn with_barrier(self, change_barrier: Arc<dyn ChangeBarrier>) -> Self {
+        Metastore { change_barrier: Some(change_barrier), ..self }
     }
 
     /// Proposes a command. Must run on the leader. `expected` picks the command's own reply; any other reply is an
@@ -51,10 +50,10 @@ impl Metastore {
         command: Command,
         expected: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let change = self.followers.as_ref().and_then(|_| Change::by(&command));
+        let change = self.change_barrier.as_ref().and_then(|_| Change::by(&command));
         let reply = self.execute(call, command).await?;
-        if let (Some(followers), Some(change)) = (&self.followers, &change) {
-            followers.hear(change, &reply, call.deadline).await;
+        if let (Some(change_barrier), Some(change)) = (&self.change_barrier, &change) {
+            change_barrier.wait(change, &reply, call.deadline).await;
         }
         picked(reply, expected)
     }

@@ -2,7 +2,7 @@
 
 pub mod call;
 pub mod call_error;
-pub mod followers;
+pub mod change_barrier;
 pub mod leader;
 pub mod lessor;
 pub mod loads;

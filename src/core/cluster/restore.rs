@@ -210,7 +210,7 @@ mod tests {
     fn nodes_of_the_old_cluster_are_not_registered() {
         let mut tables = MemTables::default();
         let command = |command| Command::Worker(command);
-        execute(&mut tables, 1, command(WorkerCommand::Found { root: "by-dev".into() }));
+        execute(&mut tables, 1, command(WorkerCommand::SetPrefix { root: "by-dev".into() }));
         for (index, role) in [WorkerRole::StreamingNode, WorkerRole::QueryNode].into_iter().enumerate() {
             let register = RegisterWorker {
                 request: vec![index as u8],

@@ -10,8 +10,8 @@ pub const BROADCAST_RETRY_MIN: Duration = Duration::from_millis(10);
 pub const BROADCAST_RETRY_MAX: Duration = Duration::from_secs(10);
 /// Total size of messages in flight to nodes. A larger message is sent alone.
 pub const BROADCAST_COPY_BYTES_AT_ONCE: usize = 64 << 20;
-/// Time that is left to the caller when a change is answered although some followers have not processed it.
-pub const FOLLOWERS_MARGIN: Duration = Duration::from_millis(200);
+/// Time that is left to the caller when a change is answered although some logs or proxies do not have it.
+pub const CHANGE_BARRIER_MARGIN: Duration = Duration::from_millis(200);
 /// Interval between checks whether the rows of a truncated collection are deleted.
 pub const TRUNCATED_LOOK: Duration = Duration::from_millis(50);
 /// Latest messages about a collection that a change waits for. The logs contain earlier messages by then.
@@ -66,7 +66,7 @@ pub const NODE_COLLECTIONS_MAX: usize = 131_072;
 pub const PROXY_CALL_WAIT: Duration = Duration::from_secs(3);
 /// Maximum time that a change of the catalogue waits for proxies to process its invalidations. Changes do not wait for
 /// a proxy that has not answered for this long.
-pub const PROXIES_HEAR_WAIT: Duration = Duration::from_secs(3);
+pub const PROXIES_CONFIRM_WAIT: Duration = Duration::from_secs(3);
 /// Pause after a call to a proxy failed. It doubles from the minimum to the maximum.
 pub const PROXY_RETRY_MIN: Duration = Duration::from_millis(50);
 pub const PROXY_RETRY_MAX: Duration = Duration::from_secs(3);

@@ -29,10 +29,10 @@ const STREAMING: &str = "/milvus.proto.streaming.";
 /// The layer of the internal listener that checks which coordinator a call is meant for.
 #[derive(Clone)]
 pub struct AddresseeLayer {
-    own: Arc<Own>,
+    own: Arc<Identity>,
 }
 
-struct Own {
+struct Identity {
     cluster: String,
     replica: Arc<dyn Replica>,
     /// The key under which the coordinator's server id is published.
@@ -45,11 +45,11 @@ impl AddresseeLayer {
     /// `cluster` is the name that Milvus' processes use for the cluster, and `root` is Milvus' etcd.rootPath.
     pub fn new(replica: Arc<dyn Replica>, cluster: String, root: &str) -> Self {
         let key = format!("{}mixcoord", folder(root)).into_bytes();
-        AddresseeLayer { own: Arc::new(Own { cluster, replica, key, id: AtomicI64::new(0) }) }
+        AddresseeLayer { own: Arc::new(Identity { cluster, replica, key, id: AtomicI64::new(0) }) }
     }
 }
 
-impl Own {
+impl Identity {
     /// Returns why the call is meant for another coordinator, or `None` if it is not.
     fn objection(&self, headers: &HeaderMap) -> Option<String> {
         let named = |key: &str| headers.get(key).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty());
@@ -85,7 +85,7 @@ impl<S> Layer<S> for AddresseeLayer {
 /// A service behind the layer.
 #[derive(Clone)]
 pub struct Addressee<S> {
-    own: Arc<Own>,
+    own: Arc<Identity>,
     inner: S,
 }
 

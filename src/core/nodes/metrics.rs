@@ -39,7 +39,7 @@ pub struct WorkerGauges {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Standing {
+struct WorkerLabels {
     role: &'static str,
     standing: &'static str,
 }
@@ -54,14 +54,14 @@ impl Collector for WorkerGauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         // If the tables cannot be read, the node stops, so these gauges are left out.
         if let Ok(workers) = self.replica.view().and_then(|view| View::new(view.as_ref()).workers()) {
-            let family = Family::<Standing, Gauge>::default();
+            let family = Family::<WorkerLabels, Gauge>::default();
             for worker in workers {
                 let standing = match (worker.draining, worker.frozen) {
                     (true, _) => "draining",
                     (false, true) => "frozen",
                     (false, false) => "serving",
                 };
-                family.get_or_create(&Standing { role: worker::role_name(worker.role()), standing }).inc();
+                family.get_or_create(&WorkerLabels { role: worker::role_name(worker.role()), standing }).inc();
             }
             let help = "Live worker nodes, as seen by this node";
             family.encode(encoder.encode_descriptor("workers", help, None, family.metric_type())?)?;

@@ -12,11 +12,11 @@ use tonic::{Request, Status};
 use crate::limits;
 
 /// A connection to one process of Milvus.
-pub type Introduced = InterceptedService<Channel, Introduce>;
+pub type Introduced = InterceptedService<Channel, TargetHeaders>;
 
 /// Adds the cluster and the intended server id to each call.
 #[derive(Clone)]
-pub struct Introduce {
+pub struct TargetHeaders {
     cluster: Option<AsciiMetadataValue>,
     server_id: AsciiMetadataValue,
 }
@@ -30,11 +30,11 @@ pub fn dial(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Res
         .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)
         .connect_lazy();
-    let introduce = Introduce { cluster: cluster.parse().ok(), server_id: server_id.into() };
+    let introduce = TargetHeaders { cluster: cluster.parse().ok(), server_id: server_id.into() };
     Ok(InterceptedService::new(channel, introduce))
 }
 
-impl Interceptor for Introduce {
+impl Interceptor for TargetHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(cluster) = &self.cluster {
             request.metadata_mut().insert("cluster", cluster.clone());

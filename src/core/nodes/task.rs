@@ -33,9 +33,9 @@ pub struct SessionTask {
 }
 
 /// Clears the reported loads when the term ends, for whatever reason.
-struct Closing<'a>(&'a Loads);
+struct CloseOnDrop<'a>(&'a Loads);
 
-impl Drop for Closing<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.clear();
     }
@@ -65,7 +65,7 @@ impl SessionTask {
         if known == worker::folder(&self.root) {
             return Ok(());
         }
-        let command = Command::Worker(WorkerCommand::Found { root: self.root.clone() });
+        let command = Command::Worker(WorkerCommand::SetPrefix { root: self.root.clone() });
         self.proposer.propose_internal(leading.term, command).await?;
         Ok(())
     }
@@ -100,7 +100,7 @@ impl LeaderTask for SessionTask {
     }
 
     async fn run(&self, leading: LeaderTerm) {
-        let _closing = Closing(&self.loads);
+        let _closing = CloseOnDrop(&self.loads);
         self.loads.clear();
         let mut events = self.replica.events();
         self.proposer.clock_settled(leading.term).await;

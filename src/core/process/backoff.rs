@@ -2,23 +2,30 @@
 
 use std::time::Duration;
 
-/// Each pause is twice as long as the previous one, up to a maximum.
+/// Each pause is longer than the previous one, up to a maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     first: Duration,
     current: Duration,
     max: Duration,
+    growth_percent: u32,
 }
 
 impl Backoff {
+    /// Each pause is twice as long as the previous one.
     pub const fn new(first: Duration, max: Duration) -> Self {
-        Backoff { first, current: first, max }
+        Backoff { first, current: first, max, growth_percent: 100 }
     }
 
-    /// Returns the pause before the next attempt, and doubles the one after it.
+    /// Each pause is longer than the previous one by this share instead.
+    pub const fn growing_by(self, growth_percent: u32) -> Self {
+        Backoff { growth_percent, ..self }
+    }
+
+    /// Returns the pause before the next attempt, and lengthens the one after it.
     pub fn pause(&mut self) -> Duration {
         let pause = self.current;
-        self.current = pause.saturating_mul(2).min(self.max);
+        self.current = pause.saturating_add(pause.saturating_mul(self.growth_percent) / 100).min(self.max);
         pause
     }
 
@@ -54,5 +61,11 @@ mod tests {
         assert_eq!(backoff.pause(), ms(10));
         backoff.slow_down();
         assert_eq!(backoff.pause(), ms(35));
+    }
+
+    #[test]
+    fn pauses_grow_by_the_chosen_share() {
+        let mut backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(100)).growing_by(50);
+        assert_eq!([(); 4].map(|()| backoff.pause().as_millis()), [40, 60, 90, 100]);
     }
 }

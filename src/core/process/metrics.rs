@@ -24,7 +24,7 @@ struct Ended {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Of {
+struct MethodLabel {
     method: String,
 }
 
@@ -34,7 +34,7 @@ pub struct Metrics {
     /// Process metrics, without Roost's prefix.
     process: Registry,
     calls: Family<Ended, Counter>,
-    seconds: Family<Of, Histogram>,
+    seconds: Family<MethodLabel, Histogram>,
     forwarded: Counter,
     retried: Counter,
     /// A cache by path: the counter of successful calls and the histogram of all calls.
@@ -45,7 +45,7 @@ impl Metrics {
     pub fn new() -> Self {
         let mut registry = Registry::with_prefix("roost");
         let calls = Family::<Ended, Counter>::default();
-        let seconds = Family::<Of, Histogram>::new_with_constructor(latency);
+        let seconds = Family::<MethodLabel, Histogram>::new_with_constructor(latency);
         let (forwarded, retried) = (Counter::default(), Counter::default());
         registry.register("calls", "Completed calls by method and gRPC code", calls.clone());
         registry.register("call_seconds", "Time from the first byte of a call to its reply", seconds.clone());
@@ -79,7 +79,7 @@ impl Metrics {
     /// Caches a method's series, so that calls do not build labels.
     fn learn(&self, path: &str) {
         let succeeded = self.calls.get_or_create_owned(&Ended { method: name_of(path), code: 0 });
-        let seconds = self.seconds.get_or_create_owned(&Of { method: name_of(path) });
+        let seconds = self.seconds.get_or_create_owned(&MethodLabel { method: name_of(path) });
         self.known.write().insert(path.to_owned(), (succeeded, seconds));
     }
 

@@ -74,7 +74,7 @@ impl Awaited {
     /// for a proxy that has not answered for a long time.
     pub async fn wait_processed(self, deadline: Instant) {
         let stale_since = self.link.state.lock().stale_since;
-        let end = stale_since.map_or(deadline, |since| deadline.min(since + limits::PROXIES_HEAR_WAIT));
+        let end = stale_since.map_or(deadline, |since| deadline.min(since + limits::PROXIES_CONFIRM_WAIT));
         let mut processed = self.link.processed.subscribe();
         let waiting = processed.wait_for(|number| *number >= self.latest);
         if tokio::time::timeout_at(end.into(), waiting).await.is_err() {

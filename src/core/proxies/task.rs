@@ -20,7 +20,7 @@ use crate::limits;
 use crate::nodes::proxy::{Session, SessionFolder};
 use crate::pb::proxy::SetRatesRequest;
 use crate::quota::load::NodeLoads;
-use crate::quota::tree::{self, Catalogue, Situation};
+use crate::quota::tree::{self, Catalogue, TreeInput};
 use crate::state::{Event, View};
 
 /// Keeps the proxies' caches and rates up to date.
@@ -214,7 +214,7 @@ impl<'t> LeaderState<'t> {
             };
             let snapshot = loads.unwrap_or_default();
             let (disk_full, factors) = (replica.disk_full(), &snapshot.factors);
-            let now = Situation { quota: &quota, disk_full, proxies, factors };
+            let now = TreeInput { quota: &quota, disk_full, proxies, factors };
             let root_limiter = Some(tree::build(now, &catalogue));
             Ok::<_, io::Error>((catalogue, SetRatesRequest { root_limiter, ..SetRatesRequest::default() }))
         });

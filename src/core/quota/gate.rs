@@ -14,7 +14,7 @@ use prometheus_client::metrics::family::Family;
 use super::bucket::{Buckets, Claim, Key};
 use super::limits::{Level, limit};
 use super::{deny, kind};
-use crate::access::{Asking, ObjectField, Rules};
+use crate::access::{AccessRequest, ObjectField, Rules};
 use crate::cluster::call::Call;
 use crate::cluster::leader::clock::Clock;
 use crate::cluster::replica::Replica;
@@ -140,7 +140,7 @@ impl Gate {
     fn scopes(&self, counted: &Counted, message: &[u8], headers: &HeaderMap) -> io::Result<Scopes> {
         let mut scopes = Scopes { denial: None, ids: vec![(Level::Cluster, 0)] };
         // The handler will reject a request that cannot be decoded.
-        let Ok(asking) = Asking::new(&counted.rule, message, headers) else { return Ok(scopes) };
+        let Ok(asking) = AccessRequest::new(&counted.rule, message, headers) else { return Ok(scopes) };
         if counted.kind == RateType::Ddldb {
             return Ok(scopes);
         }

@@ -61,7 +61,7 @@ pub type Catalogue = BTreeMap<i64, DatabaseLimits>;
 
 /// The inputs of the tree, except for the catalogue.
 #[derive(Clone, Copy, Debug)]
-pub struct Situation<'a> {
+pub struct TreeInput<'a> {
     pub quota: &'a Quota,
     pub disk_full: bool,
     /// Number of proxies that share the rates.
@@ -133,7 +133,7 @@ fn set_by(properties: &[store::Property], keys: &[(RateType, &str, f64)]) -> BTr
 }
 
 /// Builds the whole tree. The rates are those of a single proxy.
-pub fn build(now: Situation<'_>, catalogue: &Catalogue) -> LimiterNode {
+pub fn build(now: TreeInput<'_>, catalogue: &Catalogue) -> LimiterNode {
     let children = catalogue.iter().map(|(id, database)| (*id, of_database(now, *id, database))).collect();
     let mut denials = deny::in_cluster(now.quota, now.disk_full);
     denials.extend(without_space(now.factors.full.cluster));
@@ -144,7 +144,7 @@ fn without_space(is_full: bool) -> Option<Denial> {
     is_full.then_some(DISK_QUOTA_USED)
 }
 
-fn of_database(now: Situation<'_>, id: i64, database: &DatabaseLimits) -> LimiterNode {
+fn of_database(now: TreeInput<'_>, id: i64, database: &DatabaseLimits) -> LimiterNode {
     let full = &now.factors.full;
     let collections = database.collections.iter().filter_map(|(id, collection)| {
         let partitions = partitions(now, *id, collection);
@@ -167,7 +167,7 @@ fn of_database(now: Situation<'_>, id: i64, database: &DatabaseLimits) -> Limite
 }
 
 /// Returns the nodes of the partitions that have a rate or no space.
-fn partitions(now: Situation<'_>, id: i64, collection: &CollectionLimits) -> BTreeMap<i64, LimiterNode> {
+fn partitions(now: TreeInput<'_>, id: i64, collection: &CollectionLimits) -> BTreeMap<i64, LimiterNode> {
     let limited = collection.partitions.iter().filter(|_| is_limited(now.quota, Level::Partition));
     let full = now.factors.full.partitions.get(&id);
     let ids: BTreeSet<i64> = limited.chain(full.into_iter().flatten()).copied().collect();
@@ -179,7 +179,7 @@ fn partitions(now: Situation<'_>, id: i64, collection: &CollectionLimits) -> BTr
 }
 
 /// Returns one proxy's share of the minimum rate.
-fn least_of(now: Situation<'_>, collection: &CollectionLimits, kind: RateType) -> f64 {
+fn least_of(now: TreeInput<'_>, collection: &CollectionLimits, kind: RateType) -> f64 {
     let configured = match kind {
         RateType::DmlInsert => now.quota.dml.insert_min,
         _ => now.quota.dml.delete_min,
@@ -213,7 +213,7 @@ fn has_rate(kind: RateType, level: Level) -> bool {
 }
 
 fn node(
-    now: Situation<'_>,
+    now: TreeInput<'_>,
     level: Level,
     denials: &[Denial],
     own: &BTreeMap<RateType, f64>,

@@ -103,7 +103,7 @@ pub async fn counted(response: Response<Body>, budget: &Arc<Semaphore>) -> Resul
 
 /// Returns `body` so that it keeps `what` until its last piece was sent or its reader disconnected.
 pub fn held(body: Body, what: impl Send + Unpin + 'static) -> Body {
-    Body::new(Held { body, _what: what })
+    Body::new(GuardedBody { body, _what: what })
 }
 
 /// Extension of a reply: a permit that is released when the whole reply has been sent.
@@ -118,12 +118,12 @@ impl HeldRoom {
     }
 }
 
-struct Held<T> {
+struct GuardedBody<T> {
     body: Body,
     _what: T,
 }
 
-impl<T: Unpin> http_body::Body for Held<T> {
+impl<T: Unpin> http_body::Body for GuardedBody<T> {
     type Data = Bytes;
     type Error = Status;
 

@@ -5,11 +5,10 @@ use serde_json::{Map, Value};
 
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
+use crate::state::param_key::{ENABLE_ANALYZER, ENABLE_MATCH};
 
 use super::params;
 
-const ENABLE_ANALYZER: &str = "enable_analyzer";
-const ENABLE_MATCH: &str = "enable_match";
 const ANALYZER_PARAMS: &str = "analyzer_params";
 const MULTI_ANALYZER_PARAMS: &str = "multi_analyzer_params";
 

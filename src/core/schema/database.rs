@@ -4,9 +4,9 @@ use super::{params, times};
 use crate::error::Rejection;
 use crate::limits::MAX_PROPERTIES;
 use crate::pb::common::KeyValuePair;
+use crate::state::param_key::REPLICATE_ID;
 
 const CIPHERS: [&str; 3] = ["cipher.enabled", "cipher.key", "cipher.ezID"];
-const REPLICATE_ID: &str = "replicate.id";
 const REPLICATE_END: &str = "replicate.endTS";
 
 /// Validates the properties of a new database.

@@ -5,6 +5,8 @@ use chrono_tz::Tz;
 use crate::error::Rejection;
 use crate::pb::schema::value_field::Data;
 use crate::pb::schema::{DataType, FieldSchema, ValueField};
+use crate::state::param_key::MAX_LENGTH;
+use crate::state::vector::is_vector;
 
 use super::{geometry, params, times, types};
 
@@ -40,7 +42,7 @@ fn check_default(field: &FieldSchema, data: &Data) -> Result<(), Rejection> {
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     match (data_type, data) {
         (DataType::Array | DataType::Json, _) => Err(unsupported(field)),
-        (vector, _) if types::is_vector(vector) => Err(unsupported(field)),
+        (vector, _) if is_vector(vector) => Err(unsupported(field)),
         (DataType::Geometry, Data::StringData(value)) if geometry::is_well_known_text(value) => Ok(()),
         (DataType::Geometry, _) => Err(Rejection::invalid("invalid default value for geometry field")),
         (DataType::Int8, Data::IntData(value)) => within(*value, i8::MIN.into(), i8::MAX.into()),
@@ -105,7 +107,7 @@ fn within(value: i32, lower: i32, upper: i32) -> Result<(), Rejection> {
 }
 
 fn fits(field: &FieldSchema, value: &str) -> Result<(), Rejection> {
-    let most = params::get(&field.type_params, types::MAX_LENGTH).and_then(|given| given.parse::<usize>().ok());
+    let most = params::get(&field.type_params, MAX_LENGTH).and_then(|given| given.parse::<usize>().ok());
     match most {
         Some(most) if value.len() > most => Err(Rejection::ParameterUnexpected {
             expected: "valid length string".to_owned(),

@@ -5,11 +5,11 @@ use crate::limits::Limits;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::SKIP_LOAD;
+use crate::state::param_key::WARMUP;
+use crate::state::vector::{has_vectors, vector_fields};
 
 use super::normal::{DYNAMIC_FIELD, NAMESPACE_FIELD, ROW_ID_FIELD, TIMESTAMP_FIELD};
 use super::{names, params, properties, types};
-
-const WARMUP: &str = "warmup";
 
 /// Checks the number of fields and of vector fields. A struct field counts as one, plus one for each member.
 pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result<(), Rejection> {
@@ -19,7 +19,7 @@ pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result
         let most = limits.max_fields;
         return Err(Rejection::invalid(format!("maximum field's number should be limited to {most}")));
     }
-    let vectors = vectors(schema).count();
+    let vectors = vector_fields(schema).count();
     if vectors > limits.max_vector_fields {
         let most = limits.max_vector_fields;
         return Err(Rejection::invalid(format!("maximum vector field's number should be limited to {most}")));
@@ -74,19 +74,10 @@ pub(super) fn check_loaded(schema: &CollectionSchema) -> Result<(), Rejection> {
             return Err(Rejection::invalid(format!("{kind} field {} cannot skip loading", field.name)));
         }
     }
-    if vectors(schema).all(skips_loading) {
+    if vector_fields(schema).all(skips_loading) {
         return Err(Rejection::invalid("cannot config all vector field(s) skip loading"));
     }
     Ok(())
-}
-
-/// All vector fields, including members of struct fields.
-fn vectors(schema: &CollectionSchema) -> impl Iterator<Item = &FieldSchema> {
-    let inner = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    schema.fields.iter().chain(inner).filter(|field| {
-        DataType::try_from(field.data_type)
-            .is_ok_and(|known| types::is_vector(known) || known == DataType::ArrayOfVector)
-    })
 }
 
 /// Checks the name and the parameters of a top-level field, like Milvus' proxy.
@@ -94,8 +85,7 @@ pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> R
     names::field_name(&field.name)?;
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     let is_array = data_type == DataType::Array;
-    let is_vector = types::is_vector(data_type) || data_type == DataType::ArrayOfVector;
-    if is_vector {
+    if has_vectors(data_type) {
         types::check_dimension(field, data_type, limits)?;
     }
     let text = i32::from(DataType::VarChar);

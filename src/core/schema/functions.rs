@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+use crate::state::param_key::ENABLE_ANALYZER;
 
 use super::{params, types};
-
-const ENABLE_ANALYZER: &str = "enable_analyzer";
 
 /// Checks all functions and marks their output fields, ignoring the client's marks.
 pub(super) fn check(schema: &mut CollectionSchema) -> Result<(), Rejection> {

@@ -42,7 +42,6 @@ pub use names::{alias_name, collection_name, database_name, index_name, not_too_
 pub use normal::{client_schema, is_users_own};
 pub use params::switch;
 pub use properties::check_warmup;
-pub use types::is_vector;
 
 /// A valid declaration of a collection, with defaults for everything that the request left open.
 #[derive(Debug, Clone, PartialEq)]

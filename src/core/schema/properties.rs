@@ -4,17 +4,14 @@ use super::{params, times};
 use crate::error::{Rejection, inserted};
 use crate::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use crate::pb::common::{ConsistencyLevel, KeyValuePair};
+use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP};
 
 /// Sent as a property, but stored beside the properties.
 const CONSISTENCY: &str = "consistency_level";
-const TTL_SECONDS: &str = "collection.ttl.seconds";
 /// 100 years. The value -1 means that rows never expire.
 const TTL_MAX: i64 = 3_155_760_000;
-/// Allowed only with a partition key.
-pub(super) const ISOLATION: &str = "partitionkey.isolation";
 pub(super) const QUERY_MODE: &str = "query_mode";
 const LARGE_TOPK: &str = "large_topk";
-const WARMUP: &str = "warmup";
 const WARMUPS: [&str; 4] = ["warmup.scalarField", "warmup.scalarIndex", "warmup.vectorField", "warmup.vectorIndex"];
 /// Whether a proxy calls the services of functions when they are declared.
 const UNCHECKED_FUNCTIONS: &str = "disable_func_runtime_check";

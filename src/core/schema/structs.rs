@@ -4,6 +4,8 @@
 use crate::error::Rejection;
 use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
+use crate::state::param_key::MAX_CAPACITY;
+use crate::state::vector::is_vector;
 
 use super::{fields, names, params, types};
 
@@ -33,7 +35,7 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
     if member.data_type == i32::from(Array) {
         types::check_element(member.element_type)?;
     } else {
-        if !types::is_vector(element) || element == SparseFloatVector {
+        if !is_vector(element) || element == SparseFloatVector {
             let given = types::type_name(member.element_type);
             return Err(Rejection::invalid(format!(
                 "unsupported element type {given} of ArrayOfVector field {name}, only fixed dimension vector types \
@@ -73,7 +75,7 @@ pub(super) fn check_stored(schema: &CollectionSchema, limits: &Limits) -> Result
 
 /// All members of a struct field must have the same capacity, because their arrays have the same length.
 fn same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
-    let (key, parent_name) = (types::MAX_CAPACITY, &parent.name);
+    let (key, parent_name) = (MAX_CAPACITY, &parent.name);
     let mut expected: Option<i64> = None;
     for member in &parent.fields {
         let name = &member.name;

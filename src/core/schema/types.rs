@@ -3,19 +3,11 @@
 use crate::error::Rejection;
 use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::state::param_key::{DIM, MAX_CAPACITY, MAX_LENGTH};
 
 use super::params;
 
-pub(super) const DIM: &str = "dim";
-pub(super) const MAX_LENGTH: &str = "max_length";
-pub(super) const MAX_CAPACITY: &str = "max_capacity";
 const NO_STRING: &str = "string data type not supported yet, please use VarChar type instead";
-
-/// Whether each value of the type is a single vector.
-pub fn is_vector(data_type: DataType) -> bool {
-    use DataType::*;
-    matches!(data_type, BinaryVector | FloatVector | Float16Vector | BFloat16Vector | SparseFloatVector | Int8Vector)
-}
 
 /// Returns the name that Milvus prints for a type, or the number of an unknown type.
 pub(super) fn type_name(data_type: i32) -> String {

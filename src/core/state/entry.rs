@@ -68,7 +68,7 @@ impl Entry {
         const GRANT_LEASE: u8 = 4;
         /// The variant indexes of `Command::Worker`, and of its variants that read all workers or end leases.
         const WORKER: u8 = 16;
-        const FOUND: u8 = 0;
+        const SET_PREFIX: u8 = 0;
         const FREEZE: u8 = 3;
         const LEAVE: u8 = 4;
         /// `Command::DropPartition`, and `Command::Segment` with its variants that drop many segments.
@@ -80,7 +80,7 @@ impl Entry {
             Ok((_, [DROP_COLLECTION | DROP_PARTITION | CONDITIONAL, ..] | [COLLECTION, RENAME, ..])) => true,
             Ok((_, [SEGMENT, DROP_CHANNEL..=u8::MAX, ..])) => true,
             Ok((_, [ACCESS, DROP_ROLE | RESTORE, ..])) => true,
-            Ok((_, [WORKER, FOUND | FREEZE | LEAVE, ..])) => true,
+            Ok((_, [WORKER, SET_PREFIX | FREEZE | LEAVE, ..])) => true,
             _ => false,
         }
     }

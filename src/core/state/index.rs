@@ -16,10 +16,11 @@ use super::tables::{INDEX_STARTS, INDEX_TOTALS, INDEXES, LOADS};
 use super::{build, collection, id, schema};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::param_key::METRIC_TYPE;
+use crate::state::vector::is_vector_field;
 
 /// The parameter that distinguishes the indexes of one JSON field.
 pub const JSON_PATH: &str = "json_path";
-const METRIC: &str = "metric_type";
 /// Parameters that may change later. Two indexes that differ only in these are the same.
 const CHANGEABLE: [&str; 3] = ["mmap.enabled", "indexoffsetcache.enabled", "warmup"];
 
@@ -175,8 +176,9 @@ impl CreateIndex {
     /// Whether an existing index of the same name and field is the requested one.
     fn is_same(&self, old: &store::Index, new: &store::Index, apply_version: u32) -> bool {
         let matter = |params: &[store::Property], changeable: bool| -> Vec<store::Property> {
-            let ignored =
-                |key: &str| (!changeable && CHANGEABLE.contains(&key)) || (self.metric_is_default && key == METRIC);
+            let ignored = |key: &str| {
+                (!changeable && CHANGEABLE.contains(&key)) || (self.metric_is_default && key == METRIC_TYPE)
+            };
             params.iter().filter(|param| !ignored(&param.key)).cloned().collect()
         };
         // Milvus ignores changeable parameters of the old index only. With one, a repeated request differs.
@@ -225,8 +227,7 @@ impl DropIndex {
             return Err(Rejection::IndexAmbiguous { index: self.name.clone() }.into());
         }
         let declared = collection.decoded_schema()?;
-        let of_vectors =
-            |index: &store::Index| schema::field(&declared, index.field_id).is_some_and(schema::is_vector_field);
+        let of_vectors = |index: &store::Index| schema::field(&declared, index.field_id).is_some_and(is_vector_field);
         if named.iter().any(of_vectors) && LOADS.get(ctx.txn, &collection.id)?.is_some() {
             let detail = format!("vector index cannot be dropped on loaded collection: {}", collection.id);
             return Err(Rejection::invalid(detail).into());

@@ -149,6 +149,7 @@ pub mod keyspace;
 pub mod limits;
 mod load;
 pub mod name;
+pub mod param_key;
 mod partition;
 pub mod pchannel;
 mod property;
@@ -167,6 +168,7 @@ pub mod testing;
 mod tests;
 mod totals;
 mod tso;
+pub mod vector;
 mod view;
 pub mod worker;
 

@@ -10,7 +10,7 @@ use super::limits::MAX_SCHEMA_BYTES;
 use super::tables::COLLECTIONS;
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 
 /// Decodes a proposed schema and checks it.
@@ -140,21 +140,6 @@ fn sorted(mut schema: CollectionSchema) -> CollectionSchema {
 
 fn sort(params: &mut [KeyValuePair]) {
     params.sort_by(|a, b| a.key.cmp(&b.key));
-}
-
-/// Whether the field's values are vectors, or arrays of vectors.
-pub(super) fn is_vector_field(field: &FieldSchema) -> bool {
-    use DataType::*;
-    matches!(
-        DataType::try_from(field.data_type),
-        Ok(BinaryVector
-            | FloatVector
-            | Float16Vector
-            | BFloat16Vector
-            | SparseFloatVector
-            | Int8Vector
-            | ArrayOfVector)
-    )
 }
 
 /// Whether the schema has a partition key. If so, users cannot create or drop partitions.

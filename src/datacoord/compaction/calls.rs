@@ -18,7 +18,7 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::build::OrderCompaction;
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
-use super::policy::by_hand::{Chosen, Wanted, chosen};
+use super::policy::manual::{Chosen, ManualRequest, chosen};
 use super::{portions, read};
 use crate::DataCoord;
 
@@ -53,20 +53,21 @@ impl DataCoord {
         &self,
         asked: &CallContext<ManualCompactionRequest>,
     ) -> Result<ManualCompactionResponse, CallError> {
-        let (call, collection_id, wanted) = (&asked.call, asked.message.collection_id, Wanted::of(&asked.message));
+        let (call, collection_id, wanted) =
+            (&asked.call, asked.message.collection_id, ManualRequest::of(&asked.message));
         let status = Some(common::Status::default());
         let compaction_id = self.begin(call, collection_id, &wanted).await?;
         if compaction_id == NOTHING {
             return Ok(ManualCompactionResponse { status, compaction_id, compaction_plan_count: 0 });
         }
-        self.go_on(call, collection_id, Wanted { below: compaction_id, ..wanted }).await?;
+        self.go_on(call, collection_id, ManualRequest { below: compaction_id, ..wanted }).await?;
         let plans = self.recorded(call, compaction_id).await?.map_or(0, |row| row.plans.len());
         let compaction_plan_count = i32::try_from(plans).unwrap_or(i32::MAX);
         Ok(ManualCompactionResponse { status, compaction_id, compaction_plan_count })
     }
 
     /// Orders the first compactions of a request with its record, and returns the id.
-    async fn begin(&self, call: &Call, collection_id: i64, wanted: &Wanted) -> Result<i64, CallError> {
+    async fn begin(&self, call: &Call, collection_id: i64, wanted: &ManualRequest) -> Result<i64, CallError> {
         let until = call.deadline.min(Instant::now() + HELD_MAX);
         let orders = loop {
             match self.next(call, collection_id, wanted, true).await? {
@@ -88,7 +89,7 @@ impl DataCoord {
     }
 
     /// Orders the other compactions of a large request. The call may be a copy, so the state decides what is left.
-    async fn go_on(&self, call: &Call, collection_id: i64, wanted: Wanted) -> Result<(), CallError> {
+    async fn go_on(&self, call: &Call, collection_id: i64, wanted: ManualRequest) -> Result<(), CallError> {
         loop {
             let Next::Chosen(Chosen { orders, .. }) = self.next(call, collection_id, &wanted, false).await? else {
                 return Ok(());
@@ -115,7 +116,7 @@ impl DataCoord {
         &self,
         call: &Call,
         collection_id: i64,
-        wanted: &Wanted,
+        wanted: &ManualRequest,
         may_be_answered: bool,
     ) -> Result<Next, CallError> {
         let (request, wanted) = (call.request, wanted.clone());

@@ -9,17 +9,16 @@ use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::schema::is_vector;
 use roost_core::state::build::Covered;
+use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE, TTL_SECONDS};
+use roost_core::state::vector::{is_vector, vector_fields};
 use roost_core::state::{View, physical_ms, switch};
 
 use super::picture::{Channel, ClusteringKey, Collection, Deletes, Group, NEVER, Segment};
 use super::policy::USELESS_PERCENT;
 
-/// Properties of a collection.
-const AUTOMATIC: &str = "collection.autocompaction.enabled";
+/// A property of a collection.
 const TRUNCATING: &str = "collection.on.truncating";
-const TTL: &str = "collection.ttl.seconds";
 const DISK_INDEX: &str = "DISKANN";
 /// A segment is rewritten if it has more bytes of expired rows (Milvus:
 /// dataCoord.compaction.single.expiredlog.maxsize).
@@ -36,43 +35,32 @@ pub(super) fn collection(view: &View<'_>, id: i64, settings: Compaction) -> io::
     let (schema, indexes) = (row.decoded_schema()?, view.indexes(id)?);
     let property = |key: &str| row.properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str());
     let is_on = |key: &str| property(key).and_then(switch);
-    let ttl_s = property(TTL).and_then(|seconds| seconds.parse::<u64>().ok()).filter(|seconds| *seconds > 0);
+    let ttl_s = property(TTL_SECONDS).and_then(|seconds| seconds.parse::<u64>().ok()).filter(|seconds| *seconds > 0);
     let reader =
         Reader { view, covered: view.builds().covered(id)?, ttl_ms: ttl_s.map(|ttl| ttl.saturating_mul(1000)) };
     Ok(Some(Collection {
         id,
-        automatic: is_on(AUTOMATIC).unwrap_or(true) && !is_on(TRUNCATING).unwrap_or(false),
-        indexed: vectors(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
+        automatic: is_on(AUTO_COMPACTION).unwrap_or(true) && !is_on(TRUNCATING).unwrap_or(false),
+        indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         key: clustering_key(&schema),
         full_bytes: full_bytes(&schema, &indexes, settings),
         channels: row.vchannels.iter().map(|vchannel| reader.channel(vchannel)).collect::<io::Result<_>>()?,
     }))
 }
 
-fn type_of(field: &FieldSchema) -> DataType {
-    DataType::try_from(field.data_type).unwrap_or_default()
-}
-
-/// Returns the fields with vectors, including those of struct fields.
-fn vectors(schema: &CollectionSchema) -> impl Iterator<Item = &FieldSchema> {
-    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let has_vectors = |data_type| is_vector(data_type) || data_type == DataType::ArrayOfVector;
-    schema.fields.iter().chain(members).filter(move |field| has_vectors(type_of(field)))
-}
-
 fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {
     match schema.fields.iter().find(|field| field.is_clustering_key) {
         None => ClusteringKey::None,
-        Some(field) if is_vector(type_of(field)) => ClusteringKey::Vector,
+        Some(field) if is_vector(field.data_type()) => ClusteringKey::Vector,
         Some(_) => ClusteringKey::Scalar,
     }
 }
 
 fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: Compaction) -> u64 {
-    let mut dense = vectors(schema).filter(|field| type_of(field) != DataType::SparseFloatVector).peekable();
+    let mut dense = vector_fields(schema).filter(|field| field.data_type() != DataType::SparseFloatVector).peekable();
     let is_on_disk = |field: &FieldSchema| {
         let mut own = indexes.iter().filter(|index| index.field_id == field.field_id);
-        own.any(|index| index.param("index_type") == Some(DISK_INDEX))
+        own.any(|index| index.param(INDEX_TYPE) == Some(DISK_INDEX))
     };
     if dense.peek().is_some() && dense.all(is_on_disk) { settings.disk_segment_bytes } else { settings.segment_bytes }
 }

@@ -41,15 +41,15 @@ fn is_flushed(
 }
 
 /// The state of a collection when it is flushed.
-struct Standing {
+struct FlushStatus {
     /// Flushed segments that contain rows.
     flushed: Vec<i64>,
     /// The checkpoint of each vchannel.
     checkpoints: BTreeMap<String, MsgPosition>,
 }
 
-fn standing(view: &View<'_>, collection: &store::Collection) -> io::Result<Standing> {
-    let mut standing = Standing { flushed: Vec::new(), checkpoints: BTreeMap::new() };
+fn standing(view: &View<'_>, collection: &store::Collection) -> io::Result<FlushStatus> {
+    let mut standing = FlushStatus { flushed: Vec::new(), checkpoints: BTreeMap::new() };
     for vchannel in &collection.vchannels {
         let flushed = view.segments().of_channel_in(vchannel, SegmentState::Flushed)?;
         let with_rows = flushed.into_iter().filter(|row| row.level() != SegmentLevel::L0);

@@ -2,14 +2,14 @@
 //! The runs, their results, and pauses are in the log (`state/garbage`).
 //!
 //! - `collector`: one run with its steps; `records`: dropped segments and indexes; `scan`: files without records;
-//! - `unused`: finds records that can be discarded; `judge`: decides whether a file has a record;
+//! - `unused`: finds records that can be discarded; `matcher`: decides whether a file has a record;
 //! - `names`: the files of a record; `loaded`: the segments that query nodes use;
 //! - `calls`: the calls about garbage collection.
 
 mod calls;
 mod collector;
-mod judge;
 mod loaded;
+mod matcher;
 mod names;
 mod records;
 mod scan;

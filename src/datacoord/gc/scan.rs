@@ -9,7 +9,7 @@ use roost_core::state::garbage::GarbageView;
 use roost_core::state::{GarbageCommand, View};
 
 use super::collector::{Collector, FILES_AT_ONCE, Halt, Target};
-use super::judge::{FOLDERS, Judge};
+use super::matcher::{FOLDERS, FileMatcher};
 
 /// How long a read may wait for a majority.
 const READ_WAIT: Duration = Duration::from_secs(10);
@@ -63,14 +63,15 @@ impl Collector {
         let files: Vec<_> = files.into_iter().filter_map(named).collect();
         let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
         self.read(move |read| {
-            let (garbage, now_ms, mut judge) = (GarbageView::new(read), View::new(read).clock_ms()?, Judge::new(read)?);
+            let (garbage, now_ms, mut matcher) =
+                (GarbageView::new(read), View::new(read).clock_ms()?, FileMatcher::new(read)?);
             let (since_ms, mut found) = (garbage.status()?.since_ms, Orphans::default());
             for (name, file) in files {
                 let written_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
                 if now_ms.saturating_sub(written_ms) < tolerance_ms {
                     continue;
                 }
-                let Some(collection_id) = judge.orphan(&name)? else { continue };
+                let Some(collection_id) = matcher.orphan(&name)? else { continue };
                 if dry || !garbage.is_paused(collection_id)? {
                     found.foreign |= written_ms.saturating_add(CLOCK_MS) < since_ms;
                     found.files.push(Target { path: file.location, bytes: file.size, collection_id });

@@ -9,7 +9,7 @@ use roost_core::error::Rejection;
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::process::backoff::Backoff;
 use roost_core::state::build::place_of;
-use roost_core::state::import::{GiveImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
+use roost_core::state::import::{AssignImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
 use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
 
 use super::answer::{Answer, answer};
@@ -85,7 +85,7 @@ impl Task<'_> {
         }
         let room = order::room(&subject);
         let node = self.shared.nodes.take((place_of(WorkKind::Index).into(), self.id), room).await;
-        let give = GiveImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
+        let give = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
         if !matches!(self.propose(ImportCommand::Give(give)).await?, ImportReply::Given { .. }) {
             return Ok(());
         }

@@ -5,10 +5,10 @@ use std::io;
 use roost_core::client::data::Cause;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::schema::DataType;
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::schema::is_vector;
+use roost_core::state::param_key::AUTO_COMPACTION;
 use roost_core::state::tables::PARTITIONS;
+use roost_core::state::vector::vector_fields;
 use roost_core::state::{View, switch};
 use roost_raft::kv::Read;
 
@@ -20,8 +20,6 @@ const INDEXED: &str = "indexed";
 const MERGED: &str = "merged";
 const VISIBLE: &str = "visible";
 pub(super) const DELETED: &str = "deleted";
-/// The property of a collection that allows compactions without a request.
-const AUTOMATIC: &str = "collection.autocompaction.enabled";
 
 /// Explains the state of segments, from one view.
 pub(super) struct Explainer<'a> {
@@ -94,12 +92,9 @@ impl<'a> Explainer<'a> {
         }
         let indexes = self.view.indexes(collection.id)?;
         let schema = collection.decoded_schema()?;
-        let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
         let mut texts = Vec::new();
-        for field in schema.fields.iter().chain(members) {
-            let kind = DataType::try_from(field.data_type).unwrap_or(DataType::None);
-            let has_vectors = is_vector(kind) || kind == DataType::ArrayOfVector;
-            if has_vectors && !indexes.iter().any(|index| index.field_id == field.field_id) {
+        for field in vector_fields(&schema) {
+            if !indexes.iter().any(|index| index.field_id == field.field_id) {
                 texts.push(format!("the vector field {} has no index, so create one", field.name));
             }
         }
@@ -121,7 +116,7 @@ impl<'a> Explainer<'a> {
         if let Some(work) = tasks::of_segment(self.read, segment.id)?.iter().find(|work| !work.inputs.is_empty()) {
             return Ok(format!("compaction {} will replace it: {}", work.id, self.nodes.waits_for(&self.view, work)?));
         }
-        let mut properties = collection.properties.iter().filter(|pair| pair.key == AUTOMATIC);
+        let mut properties = collection.properties.iter().filter(|pair| pair.key == AUTO_COMPACTION);
         let is_off = properties.any(|pair| switch(&pair.value) == Some(false));
         Ok(match segment.level() {
             _ if segment.state() != SegmentState::Flushed => "only flushed segments are merged",

@@ -12,6 +12,7 @@ use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::name::shown;
+use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::tables::{COLLECTION_LINES, INDEXES, SEGMENTS};
 use roost_raft::kv::Read;
 
@@ -77,7 +78,7 @@ fn line(read: &dyn Read, row: store::Index) -> io::Result<Index> {
         collection_id: row.collection_id,
         collection: COLLECTION_LINES.get_or_default(read, &row.collection_id)?.name,
         field_id: row.field_id,
-        r#type: row.param("index_type").unwrap_or_default().to_owned(),
+        r#type: row.param(INDEX_TYPE).unwrap_or_default().to_owned(),
         name: row.name,
         state: state.to_owned(),
         rows: progress.total_rows,

@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::store::{self, WorkKind, WorkerRole};
-use roost_core::state::build::{FinishWork, GiveWork, Made, OrderCompaction, SortedSegment};
+use roost_core::state::build::{AssignWork, FinishWork, OrderCompaction, SortedSegment, WorkOutput};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, World, create_collection};
 use roost_core::state::worker::RegisterWorker;
@@ -47,7 +47,7 @@ impl Site {
     }
 
     fn data_node(&mut self) -> store::Worker {
-        self.world.run(Command::Worker(WorkerCommand::Found { root: "by-dev".into() }));
+        self.world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
         let register = RegisterWorker {
             request: vec![1],
             role: WorkerRole::DataNode.into(),
@@ -136,14 +136,14 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     let node = site.data_node();
     assert!(site.causes(5000)[0].contains("it waits for a free slot"), "{:?}", site.causes(5000));
     let (_, work) = site.world.view().builds().queue(None, 9).unwrap()[0];
-    let give = GiveWork { id: work, node: node.id, node_revision: node.created_revision, logs: 100 };
+    let give = AssignWork { id: work, node: node.id, node_revision: node.created_revision, logs: 100 };
     assert_eq!(site.build(BuildCommand::Give(give)), BuildReply::Given { attempt: 1 });
     let running = format!("data node {} works on it, in attempt 1", node.id);
     assert!(site.causes(5000)[0].ends_with(&running), "{:?}", site.causes(5000));
 
     let files = flushed(0, &site.collection, 2000).1.encode_to_vec();
     let sorted = SortedSegment { rows: 2000, storage_version: 2, manifest_path: String::new(), files };
-    let finish = FinishWork { id: work, attempt: 1, made: Made::Sorted(sorted) };
+    let finish = FinishWork { id: work, attempt: 1, made: WorkOutput::Sorted(sorted) };
     assert_eq!(site.build(BuildCommand::Finish(finish)), BuildReply::Done);
     let new = work + 1;
     let expected = [

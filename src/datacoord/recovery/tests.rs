@@ -13,7 +13,7 @@ use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::build::{FinishWork, GiveWork, OrderCompaction};
+use roost_core::state::build::{AssignWork, FinishWork, OrderCompaction};
 use roost_core::state::testing::segments::write;
 use roost_core::state::testing::*;
 use roost_core::state::{BuildCommand, BuildReply, Command, IndexCommand, Reply};
@@ -242,7 +242,7 @@ impl Cluster {
     }
 
     fn give(&mut self, id: i64) {
-        let give = GiveWork { id, node: 3, node_revision: 9, logs: 1000 };
+        let give = AssignWork { id, node: 3, node_revision: 9, logs: 1000 };
         if let BuildReply::Given { attempt } = self.build(BuildCommand::Give(give)) {
             let work = self.world.view().builds().work(id).unwrap().unwrap();
             let made = self.execute(&work);

@@ -71,7 +71,7 @@ impl Cluster {
         );
         let datacoord = DataCoord::new(metastore, logs, operations, storage, works);
         let propose = async |command| proposer.propose_internal(1, command).await.unwrap();
-        propose(Command::Worker(WorkerCommand::Found { root: "by-dev".into() })).await;
+        propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
         let register = RegisterWorker {
             request: vec![1],
             role: WorkerRole::StreamingNode.into(),

@@ -9,7 +9,7 @@ use roost_core::pb::data::{
 use roost_core::pb::index::query_jobs_v2_response::Result as Jobs;
 use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryTaskResponse, StatsResult};
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::build::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
+use roost_core::state::build::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 
 use super::sort::task_id;
 
@@ -17,7 +17,7 @@ use super::sort::task_id;
 #[derive(Debug, PartialEq)]
 pub(super) enum Answer {
     Running,
-    Made(Made),
+    Finished(WorkOutput),
     Failed(String),
     Retry(String),
 }
@@ -45,7 +45,7 @@ fn made(work: &store::Work, payload: &[u8]) -> Result<Answer, String> {
         let results = CompactionStateResponse::decode(payload).map_err(|error| error.to_string())?.results;
         let result = results.into_iter().find(|result| result.plan_id == task_id(work)).ok_or("is not of this plan")?;
         return match result.state() {
-            CompactionTaskState::Completed => compacted(work, &result).map(Answer::Made),
+            CompactionTaskState::Completed => compacted(work, &result).map(Answer::Finished),
             state => Ok(Answer::Retry(format!("the plan is {}", state.as_str_name()))),
         };
     }
@@ -64,9 +64,9 @@ fn made(work: &store::Work, payload: &[u8]) -> Result<Answer, String> {
     }
 }
 
-fn compacted(work: &store::Work, result: &CompactionPlanResult) -> Result<Made, String> {
+fn compacted(work: &store::Work, result: &CompactionPlanResult) -> Result<WorkOutput, String> {
     match (work.kind(), result.segments.as_slice()) {
-        (WorkKind::Sort, [segment]) if segment.segment_id == work.id + 1 => Ok(Made::Sorted(content(segment)?)),
+        (WorkKind::Sort, [segment]) if segment.segment_id == work.id + 1 => Ok(WorkOutput::Sorted(content(segment)?)),
         (WorkKind::Sort, [segment]) => Err(format!("is segment {}, not {}", segment.segment_id, work.id + 1)),
         (WorkKind::Sort, segments) => Err(format!("has {} segments, not one", segments.len())),
         (WorkKind::Deletes, segments) => {
@@ -75,7 +75,7 @@ fn compacted(work: &store::Work, result: &CompactionPlanResult) -> Result<Made, 
                 let files = store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() };
                 Ok(WrittenDeletes { segment_id: segment.segment_id, files: files.encode_to_vec() })
             };
-            Ok(Made::Deletes(segments.iter().map(one).collect::<Result<_, String>>()?))
+            Ok(WorkOutput::Deletes(segments.iter().map(one).collect::<Result<_, String>>()?))
         }
         // Only a merge may end without segments, if all rows were deleted. Milvus rejects this result too.
         (WorkKind::Cluster, []) => Err("has no segments".to_owned()),
@@ -84,7 +84,7 @@ fn compacted(work: &store::Work, result: &CompactionPlanResult) -> Result<Made, 
                 let (id, is_sorted) = (segment.segment_id, segment.is_sorted);
                 Ok(CompactedSegment { id, is_sorted, content: content(segment)? })
             };
-            Ok(Made::Compacted(segments.iter().map(one).collect::<Result<_, String>>()?))
+            Ok(WorkOutput::Compacted(segments.iter().map(one).collect::<Result<_, String>>()?))
         }
     }
 }
@@ -124,7 +124,7 @@ fn numbered(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, String> {
 
 fn index(result: IndexTaskInfo) -> Answer {
     match result.state() {
-        IndexState::Finished => Answer::Made(Made::Index(BuiltIndex {
+        IndexState::Finished => Answer::Finished(WorkOutput::Index(BuiltIndex {
             files: result.index_file_keys,
             disk_bytes: result.serialized_size,
             memory_bytes: result.mem_size,
@@ -141,7 +141,7 @@ fn statistics(result: StatsResult) -> Answer {
         JobState::Finished => {
             let (text_stats, json_stats) = (result.text_stats_logs, result.json_key_stats_logs);
             let files = store::SegmentFiles { text_stats, json_stats, ..store::SegmentFiles::default() };
-            Answer::Made(Made::Statistics(files.encode_to_vec()))
+            Answer::Finished(WorkOutput::Statistics(files.encode_to_vec()))
         }
         JobState::Failed => Answer::Failed(result.fail_reason),
         state => Answer::Retry(format!("the statistics are {}: {}", state.as_str_name(), result.fail_reason)),

@@ -7,14 +7,13 @@ use roost_core::pb::index::{CreateJobRequest, OptionalFieldInfo};
 use roost_core::pb::schema::DataType;
 use roost_core::pb::store;
 use roost_core::state::pairs;
+use roost_core::state::param_key::{DIM, INDEX_TYPE, ISOLATION};
 
 use super::subject::Subject;
 use crate::builds::FOLDER;
 
 /// Set if every query node can read indexes without an additional encoding.
 const NON_ENCODING: &str = "index.nonEncoding";
-/// Set if searches are limited to one value of the partition key.
-const ISOLATION: &str = "partitionkey.isolation";
 /// Milvus' `knowhere.DISKANN.build.*`, unless the index sets them.
 const DISK_INDEX: [(&str, &str); 4] = [
     ("max_degree", "56"),
@@ -35,14 +34,14 @@ pub(super) fn request(
     let field = subject.field().cloned().unwrap_or_default();
     let pair = |key: &str, value: &str| KeyValuePair { key: key.to_owned(), value: value.to_owned() };
     let mut index_params = pairs(&index.index_params);
-    if index.param("index_type") == Some("DISKANN") {
+    if index.param(INDEX_TYPE) == Some("DISKANN") {
         let missing = DISK_INDEX.iter().filter(|(key, _)| index.param(key).is_none());
         index_params.extend(missing.map(|(key, value)| pair(key, value)));
     }
     if versions.non_encoding {
         index_params.push(pair(NON_ENCODING, "true"));
     }
-    let dim = field.type_params.iter().find(|param| param.key == "dim").and_then(|param| param.value.parse().ok());
+    let dim = field.type_params.iter().find(|param| param.key == DIM).and_then(|param| param.value.parse().ok());
     let logs = subject.logs_of(field.field_id).flat_map(|group| &group.binlogs);
     let held = logs.map(|log| log.entries_num).fold(0, i64::saturating_add);
     CreateJobRequest {
@@ -88,7 +87,7 @@ fn partition_key(
     field: &roost_core::pb::schema::FieldSchema,
 ) -> Vec<OptionalFieldInfo> {
     use DataType::{BFloat16Vector, BinaryVector, Float16Vector, FloatVector, Int8Vector};
-    let graph = index.param("index_type").is_some_and(|index_type| index_type.starts_with("HNSW"));
+    let graph = index.param(INDEX_TYPE).is_some_and(|index_type| index_type.starts_with("HNSW"));
     let vectors = [BinaryVector, FloatVector, Float16Vector, BFloat16Vector, Int8Vector].map(i32::from);
     let key = subject.schema.fields.iter().find(|field| field.is_partition_key);
     match key.filter(|_| graph && vectors.contains(&field.data_type)) {

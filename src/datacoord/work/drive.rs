@@ -12,7 +12,7 @@ use roost_core::config::{ObjectStorage, Quota};
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::process::backoff::Backoff;
-use roost_core::state::build::{FinishWork, GiveWork, place_of};
+use roost_core::state::build::{AssignWork, FinishWork, place_of};
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
 use super::answer::{Answer, answer};
@@ -68,7 +68,7 @@ impl Shared {
         let Some(subject) = self.subject(&work)? else { return self.fail(&work, "it is no longer needed").await };
         let room = subject.room(&work);
         let node = self.nodes.take((place_of(work.kind()).into(), id), room).await;
-        let give = GiveWork { id, node: node.id, node_revision: node.revision, logs: subject.logs(&work) };
+        let give = AssignWork { id, node: node.id, node_revision: node.revision, logs: subject.logs(&work) };
         if !matches!(self.propose(BuildCommand::Give(give)).await?, BuildReply::Given { .. }) {
             return Ok(());
         }
@@ -85,7 +85,7 @@ impl Shared {
         loop {
             match answer(work, poll.next().await?) {
                 Answer::Running => {}
-                Answer::Made(made) => {
+                Answer::Finished(made) => {
                     let finish = FinishWork { id: work.id, attempt: work.attempt, made };
                     let reply = self.propose(BuildCommand::Finish(finish)).await?;
                     if reply == BuildReply::Outdated {

@@ -43,9 +43,9 @@ struct Waiting {
 }
 
 /// Removes a task from the queue when it no longer waits.
-struct Leaving<'n>(&'n DataNodes, Turn);
+struct QueueGuard<'n>(&'n DataNodes, Turn);
 
-impl Drop for Leaving<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.lock().remove(&self.1);
     }
@@ -62,7 +62,7 @@ impl DataNodes {
         loop {
             let (given, taken) = oneshot::channel();
             self.waiting.lock().insert(turn, Waiting { room, given });
-            let _leaving = Leaving(self, turn);
+            let _leaving = QueueGuard(self, turn);
             self.asked.notify_one();
             if let Ok(node) = taken.await {
                 return node;

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::index::QueryTaskResponse;
+use roost_core::process::backoff::Backoff;
 
 use super::node::{DataNode, Error, TaskName};
 use super::nodes::DataNodes;
 
-/// Pause between two polls of a task; grows from the first to the second with the length of the task.
-const LOOK_MIN: Duration = Duration::from_millis(50);
-const LOOK_MAX: Duration = Duration::from_secs(2);
+/// Pauses between polls. They grow by half, so that the end of a task is noticed after at most half of its run time.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).growing_by(50);
 /// How long a registered data node may be silent before its tasks are given to another node.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
@@ -40,26 +40,25 @@ pub(crate) struct Poll<'n> {
     node: &'n DataNode,
     name: TaskName,
     /// `None` before the first poll.
-    pause: Option<Duration>,
+    backoff: Option<Backoff>,
     last_answer: Instant,
 }
 
 impl<'n> Poll<'n> {
     pub(crate) fn new(nodes: &'n DataNodes, node: &'n DataNode, name: TaskName) -> Self {
-        Poll { nodes, node, name, pause: None, last_answer: Instant::now() }
+        Poll { nodes, node, name, backoff: None, last_answer: Instant::now() }
     }
 
     /// Returns the next answer of the node.
     pub(crate) async fn next(&mut self) -> Result<QueryTaskResponse, Stopped> {
         loop {
-            if let Some(pause) = self.pause {
+            if let Some(backoff) = &mut self.backoff {
                 if self.nodes.find(self.node.id, self.node.revision)?.is_none() {
                     return Err(Stopped::NodeGone);
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(backoff.pause()).await;
             }
-            // Grows by half, so that the end of a task is noticed after at most half of its run time.
-            self.pause = Some(self.pause.map_or(LOOK_MIN, |pause| (pause * 3 / 2).min(LOOK_MAX)));
+            self.backoff.get_or_insert(PAUSES);
             match self.node.query(&self.name).await {
                 Ok(response) => {
                     self.last_answer = Instant::now();

@@ -4,19 +4,19 @@ use roost_core::config::ObjectStorage;
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
 use roost_core::pb::store;
+use roost_core::state::param_key::TTL_SECONDS;
 use serde::Serialize;
 
 use super::subject::Subject;
 
-const TTL: &str = "collection.ttl.seconds";
 const NS_PER_S: i64 = 1_000_000_000;
 /// Milvus' dataCoord.segment.maxSize.
 const SEGMENT_BYTES: i64 = 1 << 30;
 
 pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &ObjectStorage) -> CompactionPlan {
     let segment = &subject.segment;
-    // Without a TTL, or with a negative one, rows never expire.
-    let ttl_s = subject.property(TTL).and_then(|seconds| seconds.parse::<i64>().ok()).unwrap_or(-1);
+    // Without a TTL_SECONDS, or with a negative one, rows never expire.
+    let ttl_s = subject.property(TTL_SECONDS).and_then(|seconds| seconds.parse::<i64>().ok()).unwrap_or(-1);
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
         plan_id: task_id(work),

@@ -8,6 +8,7 @@ use roost_core::config::ObjectStorage;
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::param_key::METRIC_TYPE;
 use roost_core::state::{View, pairs};
 use roost_raft::kv::Read;
 
@@ -125,7 +126,7 @@ impl Subject {
             Some(index) => self.logs_of(index.field_id).map(bytes).fold(0, u64::saturating_add),
             None => self.files.binlogs.iter().map(bytes).fold(0, u64::saturating_add),
         };
-        let of_vectors = self.index.as_ref().is_some_and(|index| index.param("metric_type").is_some());
+        let of_vectors = self.index.as_ref().is_some_and(|index| index.param(METRIC_TYPE).is_some());
         room(work.kind(), of_vectors, size)
     }
 

@@ -26,7 +26,7 @@ pub struct Watcher {
     pub next: i64,
     /// Whether the watcher reads history. Queued changes are then skipped.
     pub behind: bool,
-    pub wants: Wants,
+    pub wants: EventFilter,
     /// Whether the watcher receives the current revision while nothing else is sent.
     pub progress_notify: bool,
     /// Whether nothing was sent since the last such notice was due.
@@ -35,7 +35,7 @@ pub struct Watcher {
 
 /// The events that a watcher wants of the changes of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wants {
+pub struct EventFilter {
     pub puts: bool,
     pub deletes: bool,
     pub prev_kv: bool,
@@ -87,7 +87,7 @@ impl Encoded for Frame {
 /// The responses for all watchers that want the same events from the same start.
 struct Shared {
     start: usize,
-    wants: Wants,
+    wants: EventFilter,
     bodies: Vec<(bool, Bytes)>,
     events: u64,
 }
@@ -139,7 +139,7 @@ pub fn deliver(
 
 /// Returns the bodies of the responses, without a watch id, and the number of their events. The flag of a body states
 /// whether another fragment follows.
-fn bodies(headers: &Headers, items: &[Item], wants: Wants, current: Option<i64>) -> (Vec<(bool, Bytes)>, u64) {
+fn bodies(headers: &Headers, items: &[Item], wants: EventFilter, current: Option<i64>) -> (Vec<(bool, Bytes)>, u64) {
     let (mut made, mut count) = (Vec::new(), 0);
     let (mut parts, mut bytes, mut revision) = (Vec::new(), 0, 0);
     for item in items {

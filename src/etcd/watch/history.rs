@@ -29,14 +29,18 @@ pub enum HistoryError {
 }
 
 /// The part of history to read.
-pub struct Wanted {
+pub struct HistoryRange {
     pub selector: Selector,
     pub from: i64,
     pub with_prev: bool,
     pub max_bytes: usize,
 }
 
-pub async fn read(replica: &Arc<dyn Replica>, reads: &Arc<Semaphore>, wanted: Wanted) -> Result<Chunk, HistoryError> {
+pub async fn read(
+    replica: &Arc<dyn Replica>,
+    reads: &Arc<Semaphore>,
+    wanted: HistoryRange,
+) -> Result<Chunk, HistoryError> {
     // The semaphore is never closed.
     let permit = reads.clone().acquire_owned().await.map_err(io::Error::other)?;
     let replica = replica.clone();
@@ -47,8 +51,8 @@ pub async fn read(replica: &Arc<dyn Replica>, reads: &Arc<Semaphore>, wanted: Wa
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn read_now(replica: &dyn Replica, wanted: &Wanted) -> Result<Chunk, HistoryError> {
-    let Wanted { selector, from, with_prev, max_bytes } = wanted;
+fn read_now(replica: &dyn Replica, wanted: &HistoryRange) -> Result<Chunk, HistoryError> {
+    let HistoryRange { selector, from, with_prev, max_bytes } = wanted;
     let view = replica.view()?;
     let revisions = keyspace::revisions(view.as_ref())?;
     // etcd uses -1 if nothing was ever compacted.

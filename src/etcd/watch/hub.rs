@@ -22,7 +22,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use super::change::Change;
 use super::counts::Counts;
-use super::history::{self, Chunk, HistoryError, Wanted};
+use super::history::{self, Chunk, HistoryError, HistoryRange};
 use super::index::{Index, Target};
 use super::queue::{Item, Matches, WatchQueue};
 use super::selector::Selector;
@@ -267,7 +267,7 @@ impl Hub {
 
     /// Reads a bounded piece of a selector's history, starting at a revision.
     pub async fn read(&self, selector: &Selector, from: i64, with_prev: bool) -> Result<Chunk, HistoryError> {
-        let wanted = Wanted { selector: selector.clone(), from, with_prev, max_bytes: self.bounds.history_bytes };
+        let wanted = HistoryRange { selector: selector.clone(), from, with_prev, max_bytes: self.bounds.history_bytes };
         history::read(&self.replica, &self.reads, wanted).await
     }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::held::{Distribution, Held};
+use super::node_data::{Distribution, NodeData};
 use super::target::Target;
 
 /// Maximum number of collections whose load errors are kept.
@@ -52,7 +52,7 @@ impl ServingStatus {
     }
 
     /// Replaces a node's data of one collection.
-    pub fn update(&self, collection: i64, node: i64, held: Held) {
+    pub fn update(&self, collection: i64, node: i64, held: NodeData) {
         let mut picture = self.picture.lock();
         let all = Arc::make_mut(picture.held.entry(collection).or_default());
         all.replace(node, held);

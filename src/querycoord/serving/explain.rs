@@ -7,11 +7,16 @@ use roost_core::pb::serving::{Placement, PlanLoadResponse, Score};
 use super::layout::{self, Reason};
 use super::order::{Order, Purpose};
 use super::plan::Plan;
+use super::replica_nodes::ReplicaNodes;
 use super::target::Target;
-use super::team::Team;
 
 /// Returns the channels, segments and scores of a plan.
-pub fn explain(target: &Target, teams: &[Team], owners: &BTreeMap<String, i64>, plan: &Plan) -> PlanLoadResponse {
+pub fn explain(
+    target: &Target,
+    teams: &[ReplicaNodes],
+    owners: &BTreeMap<String, i64>,
+    plan: &Plan,
+) -> PlanLoadResponse {
     let (names, mut shown) = (target.channels.keys().collect::<Vec<_>>(), PlanLoadResponse::default());
     for ((team, layout), delegators) in teams.iter().zip(&plan.layouts).zip(&plan.delegators) {
         let replica = team.replica;

@@ -5,11 +5,8 @@ use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::query::FieldIndexInfo;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::schema::is_users_own;
-
-use crate::fields::is_vector;
-
-const MMAP: &str = "mmap.enabled";
-const WARMUP: &str = "warmup";
+use roost_core::state::param_key::{MMAP, WARMUP};
+use roost_core::state::vector::is_vector_field;
 
 /// Copies the setting `name` to `params` as `key`, unless they have that key.
 fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], name: &str) {
@@ -22,7 +19,7 @@ fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], nam
 pub fn to_fields(schema: &mut CollectionSchema) {
     let CollectionSchema { fields, struct_array_fields, properties, .. } = schema;
     let from_collection = |field: &mut FieldSchema| {
-        let warmup = if is_vector(field) { "warmup.vectorField" } else { "warmup.scalarField" };
+        let warmup = if is_vector_field(field) { "warmup.vectorField" } else { "warmup.scalarField" };
         inherit(&mut field.type_params, WARMUP, properties, warmup);
         if is_users_own(field) {
             inherit(&mut field.type_params, MMAP, properties, MMAP);
@@ -40,7 +37,8 @@ pub fn to_fields(schema: &mut CollectionSchema) {
 
 pub fn to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let of_vectors = schema.fields.iter().chain(members).any(|one| one.field_id == index.field_id && is_vector(one));
+    let of_vectors =
+        schema.fields.iter().chain(members).any(|one| one.field_id == index.field_id && is_vector_field(one));
     let warmup = if of_vectors { "warmup.vectorIndex" } else { "warmup.scalarIndex" };
     inherit(&mut index.index_params, WARMUP, &schema.properties, warmup);
 }

@@ -1,7 +1,7 @@
 //! The leader's task for loaded collections. It makes query nodes load and serve the required data, and release
 //! everything else.
 //!
-//! - `report`, `held`: the data on the nodes; `target`: the data that they should have; `team`: each replica's nodes;
+//! - `report`, `node_data`: the data on the nodes; `target`: the data that they should have; `replica_nodes`: each replica's nodes;
 //! - `plan`: derives the next orders from these; `layout`: the balance policies; `explain`: a plan in words;
 //! - `order`, `request`, `inherit`: an order, and its gRPC call; `sources`: reads segments from DataCoord's state;
 //! - `node`: the client of a node; `runs`: open orders; `recovery`: the replacement of nodes;
@@ -14,21 +14,21 @@
 mod board;
 mod control_loop;
 mod explain;
-mod held;
 mod inherit;
 mod layout;
 mod metrics;
 mod node;
+mod node_data;
 mod order;
 mod plan;
 mod recovery;
+mod replica_nodes;
 mod report;
 mod request;
 mod runs;
 mod seek;
 pub mod sources;
 mod target;
-mod team;
 #[cfg(test)]
 mod tests;
 
@@ -51,7 +51,7 @@ use control_loop::{LeaderState, Question};
 
 pub use board::ServingStatus;
 pub use control_loop::{CollectionHealth, Transfer, live};
-pub use node::{Trouble, connect};
+pub use node::{NodeError, connect};
 pub use order::Order;
 pub use request::index_info;
 

@@ -43,7 +43,7 @@ pub type Client = QueryNodeClient<Introduced>;
 
 /// Why a call to a query node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum NodeError {
     /// The connection was refused, or another process answered.
     #[error("the node is not running: {0}")]
     Gone(String),
@@ -154,7 +154,7 @@ pub async fn ask(
     since: i64,
     last: Arc<Summary>,
     decoding: Arc<Semaphore>,
-) -> Result<Option<Report>, Trouble> {
+) -> Result<Option<Report>, NodeError> {
     let base = Some(MsgBase { source_id: node, target_id: node, ..Default::default() });
     let request = Request::new(GetDataDistributionRequest { base, last_update_ts: since, ..Default::default() });
     let mut grpc = Grpc::new(channel).max_decoding_message_size(HELD_BYTES_MAX);
@@ -169,7 +169,7 @@ pub async fn ask(
     }
     let _turn = decoding.acquire().await;
     let read = tokio::task::spawn_blocking(move || report::read(&bytes, since, &last)).await;
-    read.unwrap_or_else(|error| Err(Trouble::Unreachable(error.to_string())))
+    read.unwrap_or_else(|error| Err(NodeError::Unreachable(error.to_string())))
 }
 
 /// Returns the length of a node's queues of searches, if its metrics contain them.
@@ -182,7 +182,7 @@ pub async fn open_searches(channel: Introduced) -> Option<usize> {
 }
 
 /// Executes a call and waits for its end. Loading may take minutes.
-pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), Trouble> {
+pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), NodeError> {
     let mut client = client(channel);
     let status = match call {
         Call::Watch(request) => {
@@ -209,12 +209,12 @@ pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), Trouble> {
     checked(status)
 }
 
-async fn within<T>(wait: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Trouble> {
+async fn within<T>(wait: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, NodeError> {
     match tokio::time::timeout(wait, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) if is_not_running(&status) => Err(Trouble::Gone(status.message().to_owned())),
-        Ok(Err(status)) => Err(Trouble::Unreachable(format!("{:?}: {}", status.code(), status.message()))),
-        Err(_) => Err(Trouble::Unreachable(format!("no answer within {wait:?}"))),
+        Ok(Err(status)) if is_not_running(&status) => Err(NodeError::Gone(status.message().to_owned())),
+        Ok(Err(status)) => Err(NodeError::Unreachable(format!("{:?}: {}", status.code(), status.message()))),
+        Err(_) => Err(NodeError::Unreachable(format!("no answer within {wait:?}"))),
     }
 }
 
@@ -231,10 +231,10 @@ fn is_not_running(status: &Status) -> bool {
 
 /// Some parts of Milvus' nodes set only the older code.
 #[allow(deprecated, reason = "some parts of nodes set nothing else")]
-pub fn checked(status: common::Status) -> Result<(), Trouble> {
+pub fn checked(status: common::Status) -> Result<(), NodeError> {
     match (status.code, status.error_code) {
         (0, 0) => Ok(()),
-        (0, _) => Err(Trouble::Refused { code: INTERNAL, reason: status.reason }),
-        (code, _) => Err(Trouble::Refused { code, reason: status.reason }),
+        (0, _) => Err(NodeError::Refused { code: INTERNAL, reason: status.reason }),
+        (code, _) => Err(NodeError::Refused { code, reason: status.reason }),
     }
 }

@@ -51,7 +51,7 @@ pub enum Order {
 
 /// What an order changes. Only one order at a time may be in flight for each subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Matter {
+pub enum OrderKey {
     /// A vchannel on a node.
     Shard(String, i64),
     /// A segment on its delegator, or on its holder if there is no delegator.
@@ -59,17 +59,17 @@ pub enum Matter {
 }
 
 impl Order {
-    pub fn matter(&self) -> Matter {
+    pub fn matter(&self) -> OrderKey {
         match self {
             Order::Watch { channel, node, .. }
             | Order::Unwatch { channel, node }
-            | Order::Sync { channel, node, .. } => Matter::Shard(channel.clone(), *node),
+            | Order::Sync { channel, node, .. } => OrderKey::Shard(channel.clone(), *node),
             Order::Load { segment, delegator, .. }
             | Order::Route { segment, delegator, .. }
             | Order::Index { segment, delegator, .. }
-            | Order::ReleaseGrowing { segment, delegator, .. } => Matter::Segment(*segment, *delegator),
+            | Order::ReleaseGrowing { segment, delegator, .. } => OrderKey::Segment(*segment, *delegator),
             Order::Release { segment, holder, delegator, .. } => {
-                Matter::Segment(*segment, delegator.unwrap_or(*holder))
+                OrderKey::Segment(*segment, delegator.unwrap_or(*holder))
             }
         }
     }

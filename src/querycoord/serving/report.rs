@@ -14,8 +14,8 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
-use super::held::{Held, Sealed, Shard};
-use super::node::{Trouble, checked};
+use super::node::{NodeError, checked};
+use super::node_data::{NodeData, Sealed, Shard};
 use super::seek::seeker;
 
 /// What the leader remembers of a node's last complete report.
@@ -37,7 +37,7 @@ pub struct Summary {
 pub struct Report {
     pub summary: Summary,
     /// The data of the collections that differ from the previous report.
-    pub changes: BTreeMap<i64, Held>,
+    pub changes: BTreeMap<i64, NodeData>,
 }
 
 /// The needed fields of `GetDataDistributionResponse`.
@@ -119,8 +119,8 @@ struct Growing {
 }
 
 /// Returns `None` for the short answer that means that nothing has changed after `since`.
-pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Report>, Trouble> {
-    let answer = Answer::decode(bytes).map_err(|error| Trouble::Unreachable(error.to_string()))?;
+pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Report>, NodeError> {
+    let answer = Answer::decode(bytes).map_err(|error| NodeError::Unreachable(error.to_string()))?;
     let Answer { status, mut segments, channels, views, changed, memory_mb } = answer;
     checked(status.unwrap_or_default())?;
     if since != 0 && changed == since && segments.is_empty() && channels.is_empty() && views.is_empty() {
@@ -149,7 +149,8 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
     let (mut before, mut now) = (seeker(&previous.collections), seeker(&summary.collections));
     let different = summary.collections.iter().filter(move |(id, hash)| before(id) != Some(*hash));
     let released = previous.collections.iter().filter(move |(id, _)| now(id).is_none());
-    let mut changes: BTreeMap<i64, Held> = different.chain(released).map(|(id, _)| (*id, Held::default())).collect();
+    let mut changes: BTreeMap<i64, NodeData> =
+        different.chain(released).map(|(id, _)| (*id, NodeData::default())).collect();
     for Segment { id, collection, channel, version, indexes, .. } in segments {
         let Some(held) = changes.get_mut(&collection) else { continue };
         let builds = indexes.iter().map(|entry| entry.value.build).collect();
@@ -245,7 +246,10 @@ mod tests {
         assert_eq!((&changes[&7].shards["v"], changes[&8].sealed[&3].builds[0], summary.version), (&shard, 40, 90));
         answer.segments.pop();
         answer.segments.reverse();
-        assert_eq!(read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes, [(8, Held::default())].into());
+        assert_eq!(
+            read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes,
+            [(8, NodeData::default())].into()
+        );
         answer.leader_views[0].status = None;
         assert_eq!(read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes.len(), 2);
     }

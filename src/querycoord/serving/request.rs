@@ -13,6 +13,7 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::{data, index, store};
+use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::{View, pairs};
 
 use super::order::{Order, Purpose};
@@ -325,7 +326,7 @@ fn base(msg_type: MsgType, node: i64, stamp: Stamp) -> Option<MsgBase> {
 
 /// Converts an index to the query nodes' format, which uses the index type as the name.
 pub fn index_info(built: &index::IndexFilePathInfo) -> FieldIndexInfo {
-    let index_type = built.index_params.iter().find(|param| param.key == "index_type");
+    let index_type = built.index_params.iter().find(|param| param.key == INDEX_TYPE);
     FieldIndexInfo {
         field_id: built.field_id,
         enable_index: true,

@@ -8,7 +8,7 @@ use roost_core::limits;
 use roost_core::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
-use super::order::{Matter, Order, Purpose};
+use super::order::{Order, OrderKey, Purpose};
 
 /// Pause before an order is repeated if the node has executed it without the expected result.
 const SERVING_REPEATED: Duration = Duration::from_secs(1);
@@ -17,7 +17,7 @@ const LOADS_PER_NODE: usize = 32;
 /// An order that has failed this often in a row is reported to operators.
 const FAILURES_REPORTED: u32 = 3;
 
-type Key = (i64, Matter);
+type Key = (i64, OrderKey);
 /// A place in a queue.
 type Ticket = (Purpose, u64);
 
@@ -64,14 +64,14 @@ struct Queue {
     unconfirmed: VecDeque<(Instant, Key)>,
 }
 
-fn of<T>(map: &BTreeMap<Key, T>, collection: i64) -> impl Iterator<Item = (&Matter, &T)> {
-    let all = map.range((collection, Matter::Shard(String::new(), i64::MIN))..);
+fn of<T>(map: &BTreeMap<Key, T>, collection: i64) -> impl Iterator<Item = (&OrderKey, &T)> {
+    let all = map.range((collection, OrderKey::Shard(String::new(), i64::MIN))..);
     all.take_while(move |((id, _), _)| *id == collection).map(|((_, matter), value)| (matter, value))
 }
 
 impl Runs {
     /// Returns the subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
-    pub fn busy(&self, collection: i64) -> BTreeMap<Matter, Option<i64>> {
+    pub fn busy(&self, collection: i64) -> BTreeMap<OrderKey, Option<i64>> {
         let paused = of(&self.failed, collection).filter(|(_, failure)| failure.retry_at > Instant::now());
         let open = of(&self.open, collection).map(|(matter, run)| (matter, run.order.loads().and(run.order.worker())));
         paused.map(|(matter, _)| (matter, None)).chain(open).map(|(matter, worker)| (matter.clone(), worker)).collect()
@@ -93,7 +93,7 @@ impl Runs {
 
     /// Returns the error of an order that keeps failing.
     pub fn failure(&self, collection: i64) -> Option<String> {
-        let is_needed = |matter: &Matter, failure: &Failure| {
+        let is_needed = |matter: &OrderKey, failure: &Failure| {
             failure.retry_at > Instant::now() || self.open.contains_key(&(collection, matter.clone()))
         };
         let found =

@@ -11,7 +11,7 @@ use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
 use roost_datacoord::recovery::Recovery;
 
-use super::held::Builds;
+use super::node_data::Builds;
 
 /// The target of a collection at one moment.
 #[derive(Clone, Debug)]

@@ -10,10 +10,11 @@ use roost_core::error::Rejection;
 use roost_core::pb::milvus::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, RenameCollectionRequest,
 };
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::{self, Alteration, Altered};
+use roost_core::state::vector::is_vector;
 use roost_core::state::{
     self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, Conditional, ConditionalChange,
     CreateCollection, DropCollection, EnableDynamicField, RenameCollection, Reply, View, pairs,
@@ -149,8 +150,7 @@ impl Catalog {
         let declared = row.decoded_schema()?;
         let indexes = view.indexes(row.id)?;
         let is_indexed = |field: &&FieldSchema| indexes.iter().any(|index| index.field_id == field.field_id);
-        let vectors =
-            declared.fields.iter().filter(|field| DataType::try_from(field.data_type).is_ok_and(schema::is_vector));
+        let vectors = declared.fields.iter().filter(|field| is_vector(field.data_type()));
         let altered = Altered {
             schema: &declared,
             properties: &pairs(&row.properties),

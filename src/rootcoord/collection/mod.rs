@@ -16,17 +16,17 @@ pub use erase::DroppedCollectionGc;
 
 /// The collections that a request can find by id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum Lookup {
     Existing,
     /// Dropped collections are found until their data is deleted.
     AnyState,
 }
 
-impl Which {
+impl Lookup {
     pub(super) fn by_id(self, view: &View<'_>, id: i64) -> io::Result<Option<store::Collection>> {
         match self {
-            Which::Existing => view.collection_by_id(id),
-            Which::AnyState => view.collection_in_any_state(id),
+            Lookup::Existing => view.collection_by_id(id),
+            Lookup::AnyState => view.collection_in_any_state(id),
         }
     }
 }

@@ -18,7 +18,7 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_datacoord::statistics::row_count;
 
-use crate::Which;
+use crate::Lookup;
 use crate::cache::Described;
 use crate::catalog::Catalog;
 
@@ -38,7 +38,7 @@ impl Catalog {
     pub async fn describe_collection(
         &self,
         asked: &CallContext<DescribeCollectionRequest>,
-        which: Which,
+        which: Lookup,
     ) -> Result<DescribeCollectionResponse, CallError> {
         let DescribeCollectionRequest { db_name, collection_name: name, collection_id: id, time_stamp, .. } =
             &asked.message;
@@ -70,7 +70,7 @@ impl Catalog {
 
     /// Returns the name of the collection with this id.
     pub async fn name_of(&self, call: &Call, id: i64) -> Result<String, CallError> {
-        Ok(self.described_by_id(call, id, Which::Existing).await?.internal().collection_name.clone())
+        Ok(self.described_by_id(call, id, Lookup::Existing).await?.internal().collection_name.clone())
     }
 
     /// Reads the description of the collection with this name or alias from the cache or from the tables.
@@ -86,7 +86,7 @@ impl Catalog {
         Ok(read)
     }
 
-    async fn described_by_id(&self, call: &Call, id: i64, which: Which) -> Result<Arc<Described>, CallError> {
+    async fn described_by_id(&self, call: &Call, id: i64, which: Lookup) -> Result<Arc<Described>, CallError> {
         self.metastore.barrier(call).await?;
         if let Some(known) = self.cache.of_id(id) {
             return Ok(known);

@@ -47,7 +47,7 @@ impl Catalog {
                     return Ok(());
                 }
             }
-            if call.deadline.saturating_duration_since(Instant::now()) < limits::FOLLOWERS_MARGIN {
+            if call.deadline.saturating_duration_since(Instant::now()) < limits::CHANGE_BARRIER_MARGIN {
                 let detail =
                     "the rows will go when streaming nodes have heard of it, and so may those written until then";
                 return Err(Rejection::OutcomeUnknown { detail: detail.into() }.into());

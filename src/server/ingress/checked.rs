@@ -7,7 +7,7 @@ use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
 use prost::Message;
 use roost_core::access::guard::{Caller, Guard};
-use roost_core::access::{Asking, Rule, audit};
+use roost_core::access::{AccessRequest, Rule, audit};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
 use roost_core::pb::common;
@@ -73,14 +73,14 @@ impl AuthorizedCall<'_> {
     /// Checks that the caller may make this request.
     pub async fn may_pass(&self, checks: Checks<'_>, caller: Option<&Caller>) -> Result<(), Response<Body>> {
         let (Some(guard), Some(caller)) = (checks.guard, caller) else { return Ok(()) };
-        let refused = |asking: Option<&Asking<'_>>, status: Status| {
+        let refused = |asking: Option<&AccessRequest<'_>>, status: Status| {
             audit::denied(self.call, self.parts.uri.path(), asking, &status);
             status.into_http()
         };
         let Some(message) = roost_core::rpc::fields::message(self.body) else {
             return Err(refused(None, Status::unimplemented("a call has one request, which is not compressed")));
         };
-        let asking = match Asking::new(checks.rule, message, &self.parts.headers) {
+        let asking = match AccessRequest::new(checks.rule, message, &self.parts.headers) {
             Ok(asking) => asking,
             Err(malformed) => return Err(refused(None, Status::invalid_argument(malformed.to_string()))),
         };
@@ -93,7 +93,7 @@ impl AuthorizedCall<'_> {
             return response;
         }
         let asking = roost_core::rpc::fields::message(self.body)
-            .map(|message| Asking::new(checks.rule, message, &self.parts.headers));
+            .map(|message| AccessRequest::new(checks.rule, message, &self.parts.headers));
         match asking {
             Some(Ok(asking)) => {
                 let (response, code, reason) = outcome(self.method, response).await;

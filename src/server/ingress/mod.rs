@@ -29,3 +29,4 @@ pub use dispatch::{ForClients, Ingress, Side};
 pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;
 pub use methods::{EtcdCall, Method, Methods, Route, grpc_reply};
+pub use routes::{ADMIN, MILVUS, ROOT_COORD, SESSION, TIMESTAMP};

@@ -11,7 +11,7 @@ use super::checked::{self, AuthorizedCall, Checks};
 use super::dispatch::Stamped;
 use super::methods::Method;
 use super::unary::refuse_unread;
-use crate::dataplane::{DataPlane, NO_PROXY, Passing, Protocol};
+use crate::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, Protocol};
 
 /// Maximum size of a request about rows that is read whole, because its user's privileges depend on it. This is four
 /// times the default limit of Milvus' proxies (proxy.grpc.serverMaxRecvSize).
@@ -62,7 +62,8 @@ pub(super) async fn serve(
         }
     }
     let (begun, repeatable) = (kept.bytes.clone(), method.repeatable);
-    let passing = Passing { protocol: Protocol::Grpc, parts: &parts, begun, rest, repeatable, for_users: false };
+    let passing =
+        ForwardedRequest { protocol: Protocol::Grpc, parts: &parts, begun, rest, repeatable, for_users: false };
     plane.pass(passing).await.unwrap_or_else(|rejection| method.refuse(&rejection))
 }
 
@@ -101,7 +102,7 @@ pub(super) async fn rest(plane: &DataPlane, request: Request<Body>, for_users: b
             }
         };
     let begun = kept.bytes.clone();
-    let passing = Passing { protocol: Protocol::Rest, parts: &parts, begun, rest, repeatable, for_users };
+    let passing = ForwardedRequest { protocol: Protocol::Rest, parts: &parts, begun, rest, repeatable, for_users };
     plane.pass(passing).await.unwrap_or_else(|rejection| refused(&rejection))
 }
 

@@ -5,11 +5,11 @@ use roost_core::quota::COLLECTION_WRITES;
 
 use super::methods::Route;
 
-pub(super) const MILVUS: &str = "milvus.proto.milvus.MilvusService";
-const ROOT_COORD: &str = "milvus.proto.rootcoord.RootCoord";
-const TIMESTAMP: &str = "roost.tso.v1.Timestamp";
-const SESSION: &str = "roost.session.v1.Session";
-const ADMIN: &str = "roost.admin.v1.Admin";
+pub const MILVUS: &str = "milvus.proto.milvus.MilvusService";
+pub const ROOT_COORD: &str = "milvus.proto.rootcoord.RootCoord";
+pub const TIMESTAMP: &str = "roost.tso.v1.Timestamp";
+pub const SESSION: &str = "roost.session.v1.Session";
+pub const ADMIN: &str = "roost.admin.v1.Admin";
 pub(super) const DATA_COORD: &str = "milvus.proto.data.DataCoord";
 /// Calls of streaming nodes. These nodes end their process on any answer that is neither a success nor a request to
 /// retry.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use roost_core::limits;
+use roost_core::process::backoff::Backoff;
 
-/// A failure, and the number of consecutive ones.
+/// A failure, and the pause after the next consecutive one.
 #[derive(Clone, Debug)]
 struct Failed {
-    count: u32,
+    backoff: Backoff,
     until: Instant,
     why: String,
 }
@@ -21,9 +22,8 @@ impl Failed {
     }
 
     fn again(before: Option<&Failed>, now: Instant, why: &str, shortest: Duration, longest: Duration) -> Self {
-        let count = before.map_or(1, |before| before.count.saturating_add(1));
-        let doubled = shortest.saturating_mul(1 << (count - 1).min(16));
-        Failed { count, until: now + doubled.min(longest), why: why.to_owned() }
+        let mut backoff = before.map_or(Backoff::new(shortest, longest), |before| before.backoff);
+        Failed { until: now + backoff.pause(), backoff, why: why.to_owned() }
     }
 }
 

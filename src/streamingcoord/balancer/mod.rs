@@ -201,9 +201,9 @@ impl Balancer {
 }
 
 /// Rejects operators' requests once the leader's term has ended, however it ends.
-struct Closing<'a>(&'a Balancer);
+struct CloseOnDrop<'a>(&'a Balancer);
 
-impl Drop for Closing<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         *self.0.asks.lock() = None;
         // Only the leader needs connections to all streaming nodes.
@@ -228,7 +228,7 @@ impl LeaderTask for Balancer {
             () = is_closed(&mut closed) => return std::future::pending().await,
             () = self.proposer.clock_settled(leading.term) => {}
         }
-        let closing = Closing(self);
+        let closing = CloseOnDrop(self);
         loop {
             let (sender, asks) = mpsc::channel(BALANCER_QUESTIONS_MAX);
             // Subscribe before the tables are read, so that no change is missed.

@@ -13,11 +13,11 @@ const FORMER_OWNERS_MAX: usize = 4;
 /// The previous owners of all channels; their number is bounded.
 #[derive(Debug, Default)]
 pub struct PreviousOwners {
-    by_channel: BTreeMap<String, Had>,
+    by_channel: BTreeMap<String, OwnerHistory>,
 }
 
 #[derive(Debug)]
-struct Had {
+struct OwnerHistory {
     /// The term and time of the last assignment. The entry is outdated if they differ from the channel's row.
     as_of: (i64, u64),
     nodes: Vec<store::StreamingNode>,
@@ -30,7 +30,7 @@ impl PreviousOwners {
             let as_of = (row.term, row.last_assigned_ms);
             if self.by_channel.get(&row.name).is_none_or(|had| had.as_of != as_of) {
                 let nodes = had(view.pchannel_terms(&row.name)?);
-                self.by_channel.insert(row.name.clone(), Had { as_of, nodes });
+                self.by_channel.insert(row.name.clone(), OwnerHistory { as_of, nodes });
             }
         }
         Ok(())
@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn a_restarted_node_is_recognised_by_its_address() {
         let nodes = had(vec![term(1, "a", 5), term(2, "b", 6), term(3, "c", 7)]);
-        let former = PreviousOwners { by_channel: BTreeMap::from([("x".to_owned(), Had { as_of: (4, 7), nodes })]) };
+        let former =
+            PreviousOwners { by_channel: BTreeMap::from([("x".to_owned(), OwnerHistory { as_of: (4, 7), nodes })]) };
         let worker = |id: i64, address: &str| (id, store::Worker { id, address: address.into(), ..Default::default() });
         let workers = BTreeMap::from([worker(2, "b"), worker(9, "a")]);
         let at = workers.values().map(|worker| (worker.address.as_str(), worker.id)).collect();

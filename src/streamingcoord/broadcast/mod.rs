@@ -5,7 +5,7 @@
 //! - `sweep`: deletes old broadcasts; `announcer`: writes the creation of old collections to the logs;
 //! - `producer`: a stream of appends to one node; `producers`: the streams of all pchannels;
 //! - `writer`: how other coordinators write to the logs; `progress`: read by waiting callers; `operate`: the operators'
-//!   calls; `followers`: delays the answers to changes of the catalogue; `metrics`;
+//!   calls; `change_barrier`: delays the answers to changes of the catalogue; `metrics`;
 //! - `replication`: the configuration of replication between clusters.
 //!
 //! The replicated state is in `state/broadcast`. A leader that dies leaves tasks that have begun and are not fully
@@ -13,8 +13,8 @@
 //! id.
 
 mod announcer;
+mod change_barrier;
 mod drive;
-mod followers;
 mod metrics;
 pub mod operate;
 mod producer;
@@ -31,7 +31,7 @@ mod tests;
 mod writer;
 
 pub use announcer::Announcer;
-pub use followers::CatalogFollowers;
+pub use change_barrier::CatalogBarrier;
 pub use metrics::BroadcastMetrics;
 pub use progress::BroadcastProgress;
 pub use replication::Replication;

@@ -131,7 +131,7 @@ impl Open {
 /// A request is created only after the previous one was answered. openraft takes an answer for all requests up to its
 /// log id. This includes a request that only announces a commit for the same entry, even if the peer has not seen it.
 /// The time at which *that* request was created would then count for the lease.
-pub struct Appending<'l, S> {
+pub struct AppendStream<'l, S> {
     line: &'l mut Line,
     /// `None` after the last request.
     requests: Option<S>,
@@ -142,11 +142,11 @@ pub struct Appending<'l, S> {
     no_progress: Duration,
 }
 
-impl<'l, S: Stream<Item = Request> + Unpin> Appending<'l, S> {
+impl<'l, S: Stream<Item = Request> + Unpin> AppendStream<'l, S> {
     /// Must be called with an open line.
     pub fn new(line: &'l mut Line, requests: S, no_progress: Duration) -> Self {
         let stale = if let Line::Open(open) = line { open.unanswered } else { 0 };
-        Appending { line, requests: Some(requests), stale, finished: false, no_progress }
+        AppendStream { line, requests: Some(requests), stale, finished: false, no_progress }
     }
 
     fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<Option<Answered>> {
@@ -163,7 +163,7 @@ impl<'l, S: Stream<Item = Request> + Unpin> Appending<'l, S> {
     }
 }
 
-impl<S: Stream<Item = Request> + Unpin> Stream for Appending<'_, S> {
+impl<S: Stream<Item = Request> + Unpin> Stream for AppendStream<'_, S> {
     type Item = Answered;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answered>> {

@@ -16,7 +16,7 @@ use crate::codec;
 use crate::record::Recorded;
 use crate::types::{TypeConfig, Vote};
 
-pub use client::{Appending, Line, Opening};
+pub use client::{AppendStream, Line, Opening};
 pub use service::{AppendService, append_service};
 
 type Request = AppendEntriesRequest<TypeConfig>;

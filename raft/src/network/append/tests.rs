@@ -92,7 +92,7 @@ async fn every_append_is_answered_for_and_the_line_stays() {
     let mut line = line_to(accept).await;
     for first in [1, 101] {
         let requests = stream::iter((first..first + 100).map(|index| append(index, 1000)));
-        let answers: Vec<_> = Appending::new(&mut line, requests, NO_PROGRESS).collect().await;
+        let answers: Vec<_> = AppendStream::new(&mut line, requests, NO_PROGRESS).collect().await;
         assert!(answers.len() <= 100);
         assert_eq!(answers.last().unwrap().as_ref().unwrap(), &Ok(Some(log_id(first + 99))));
         line.open(None, NO_PROGRESS, || panic!("it is open")).await.unwrap();
@@ -109,11 +109,11 @@ async fn an_answer_other_than_success_ends_the_stream_but_not_the_line() {
     }
     let mut line = line_to(conflict_at_two).await;
     let requests = stream::iter((1..5).map(|index| append(index, 1)));
-    let answers: Vec<_> = Appending::new(&mut line, requests, NO_PROGRESS).collect().await;
+    let answers: Vec<_> = AppendStream::new(&mut line, requests, NO_PROGRESS).collect().await;
     assert_eq!(answers.last().unwrap().as_ref().unwrap(), &Err(StreamAppendError::Conflict(log_id(1))));
     // Answers to later requests of that stream are ignored.
     line.open(None, NO_PROGRESS, || panic!("it is open")).await.unwrap();
-    let mut answers = Appending::new(&mut line, stream::iter([append(9, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::iter([append(9, 1)]), NO_PROGRESS);
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(9))));
     assert!(answers.next().await.is_none());
 }
@@ -125,7 +125,7 @@ async fn a_peer_that_does_not_answer_is_cut_off_and_connected_to_again() {
     line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
     let begin = Instant::now();
     let requests = stream::iter([append(1, 1)]).chain(stream::pending());
-    let answers: Vec<_> = Appending::new(&mut line, requests.boxed(), NO_PROGRESS).collect().await;
+    let answers: Vec<_> = AppendStream::new(&mut line, requests.boxed(), NO_PROGRESS).collect().await;
     assert!(answers.len() == 1 && answers[0].is_err(), "{answers:?}");
     let waited = begin.elapsed();
     assert!((NO_PROGRESS..NO_PROGRESS * 2).contains(&waited), "{waited:?}");
@@ -140,7 +140,7 @@ async fn a_peer_that_does_not_answer_is_cut_off_and_connected_to_again() {
 async fn silence_without_requests_is_not_an_error() {
     let mut line = line_to(accept).await;
     let (requests, queue) = mpsc::unbounded_channel();
-    let mut answers = Appending::new(&mut line, UnboundedReceiverStream::new(queue), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, UnboundedReceiverStream::new(queue), NO_PROGRESS);
     for index in 1..4 {
         assert!(tokio::time::timeout(NO_PROGRESS * 5, answers.next()).await.is_err());
         requests.send(append(index, 1)).unwrap();
@@ -159,7 +159,7 @@ async fn a_peer_that_stops_reading_gets_no_more_requests() {
         count.fetch_add(1, Ordering::Relaxed);
         append(index, 1 << 10)
     });
-    let mut answers = Appending::new(&mut line, requests, NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, requests, NO_PROGRESS);
     assert!(answers.next().await.unwrap().is_err());
     assert_eq!(made.load(Ordering::Relaxed), 1);
 }
@@ -183,7 +183,7 @@ async fn a_request_is_created_only_after_the_previous_answer() {
         count.fetch_add(1, Ordering::Relaxed);
         append(index, 1)
     });
-    let mut answers = Appending::new(&mut line, requests, NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, requests, NO_PROGRESS);
     for index in 1..4 {
         assert!(tokio::time::timeout(Duration::from_millis(20), answers.next()).await.is_err());
         assert_eq!(made.load(Ordering::Relaxed) as u64, index);
@@ -216,7 +216,7 @@ async fn a_broken_connection_fails_its_stream_and_is_opened_again() {
     line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
     let (requests, queue) = mpsc::unbounded_channel();
     requests.send(append(1, 1)).unwrap();
-    let mut answers = Appending::new(&mut line, UnboundedReceiverStream::new(queue), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, UnboundedReceiverStream::new(queue), NO_PROGRESS);
     assert!(answers.next().now_or_never().is_none());
     drop(theirs);
     assert!(answers.next().await.unwrap().is_err());
@@ -228,7 +228,7 @@ async fn a_broken_connection_fails_its_stream_and_is_opened_again() {
     let (ours, theirs) = duplex(1 << 16);
     tokio::spawn(answer(frames(theirs), accept));
     line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
-    let mut answers = Appending::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(1))));
 }
 
@@ -243,17 +243,17 @@ async fn answers_to_an_abandoned_stream_are_ignored() {
         }
     })
     .await;
-    let mut answers = Appending::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
     assert!(tokio::time::timeout(NO_PROGRESS / 4, answers.next()).await.is_err());
     line.open(None, NO_PROGRESS, || panic!("it is open")).await.unwrap();
-    let mut answers = Appending::new(&mut line, stream::iter([append(2, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::iter([append(2, 1)]), NO_PROGRESS);
     assert!(answers.next().now_or_never().is_none());
     release.send_replace(true);
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(2))));
     assert!(answers.next().await.is_none());
     // But the peer must answer in time.
     release.send_replace(false);
-    let mut answers = Appending::new(&mut line, stream::iter([append(3, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::iter([append(3, 1)]), NO_PROGRESS);
     assert!(answers.next().now_or_never().is_none());
     tokio::time::sleep(NO_PROGRESS).await;
     let (ours, _theirs) = duplex(100);
@@ -288,14 +288,14 @@ async fn answers_without_a_request_are_an_error() {
     let unexpected: Answer = Ok(Ok(None));
     peer.put(|out| codec::encode_into(&unexpected.to_record(), out)).unwrap();
     peer.send().await.unwrap();
-    let mut answers = Appending::new(&mut line, stream::pending(), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::pending(), NO_PROGRESS);
     assert!(answers.next().await.unwrap().is_err());
 }
 
 #[tokio::test]
 async fn a_peer_whose_raft_has_stopped_is_unreachable() {
     let mut line = line_to(async |_| Err("it has stopped".to_owned())).await;
-    let mut answers = Appending::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
     let failed = answers.next().await.unwrap().unwrap_err();
     assert!(matches!(failed, openraft::errors::RPCError::Unreachable(_)), "{failed}");
 }

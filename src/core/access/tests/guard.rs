@@ -6,7 +6,7 @@ use tonic::Code;
 
 use super::*;
 use crate::access::Rules;
-use crate::access::guard::Asking;
+use crate::access::guard::AccessRequest;
 use crate::state::access::{AccessCommand, GrantKey, ObjectType, SetCondition};
 use crate::state::{CreateCollection, Reply as StateReply};
 
@@ -38,7 +38,7 @@ impl Fixture {
         let caller = self.guard.authenticate(&headers, &call).await.map_err(said)?;
         let rules = Rules::known().unwrap();
         let rule = rules.get(&format!("{SERVICE}/{method}")).unwrap();
-        let asking = Asking::new(rule, &bytes, &headers).unwrap();
+        let asking = AccessRequest::new(rule, &bytes, &headers).unwrap();
         self.guard.authorize(&caller, &call, asking).await.map_err(said)
     }
 
@@ -180,7 +180,7 @@ async fn a_dropped_user_lists_nothing_on_any_node() {
     // The user was authenticated on a node that had not applied the drop yet.
     let rules = Rules::known().unwrap();
     let rule = rules.get(&format!("{SERVICE}/ListDatabases")).unwrap();
-    let asking = Asking::new(rule, &[], &headers).unwrap();
+    let asking = AccessRequest::new(rule, &[], &headers).unwrap();
     let refused = fixture.guard.authorize(&caller, &call("alice"), asking).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
 }
@@ -212,7 +212,7 @@ async fn an_address_is_the_same_through_either_kind_of_socket() {
     ] {
         let call = Call { source: source.into(), ..call("alice") };
         let caller = fixture.guard.authenticate(&headers, &call).await.unwrap();
-        let asking = Asking::new(rule, &bytes, &headers).unwrap();
+        let asking = AccessRequest::new(rule, &bytes, &headers).unwrap();
         assert_eq!(fixture.guard.authorize(&caller, &call, asking).await.is_ok(), allowed, "{source}");
     }
 }
@@ -447,7 +447,7 @@ async fn without_a_quorum_calls_that_need_a_privilege_are_denied() {
 
 #[tokio::test]
 async fn an_explanation_agrees_with_the_check_and_names_the_grants() {
-    use crate::access::condition::Circumstances;
+    use crate::access::condition::ConditionContext;
     use crate::access::explain::explain;
     use crate::access::policy::Wanted;
     use crate::access::privilege::Privilege;
@@ -461,7 +461,7 @@ async fn an_explanation_agrees_with_the_check_and_names_the_grants() {
         let privilege = Privilege::named(privilege).unwrap();
         let wanted = Wanted { object_type: privilege.object_type(), privilege, database: "default", object };
         let at = std::time::SystemTime::now();
-        let around = Circumstances { user, database: "default", collection: object, address: "::1", at };
+        let around = ConditionContext { user, database: "default", collection: object, address: "::1", at };
         explain(&policy, user, &wanted, &around, false)
     };
     let yes = ask("alice", "Insert", "books");

@@ -8,7 +8,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::access::built_in::{BuiltInGroup, legacy_group};
-use crate::access::condition::{Circumstances, Condition};
+use crate::access::condition::{Condition, ConditionContext};
 use crate::access::policy::{Groups, RolePolicy, UserPolicy, Wanted};
 use crate::access::privilege::{Privilege, PrivilegeSet};
 use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PrivilegeLevel};
@@ -208,7 +208,7 @@ fn conditions_are_evaluated_only_if_needed() {
         let allowed = user.allows(&wanted, &groups, &mut |condition| {
             asked += 1;
             let (database, collection, address) = ("default", "books", "::1");
-            condition.holds(&Circumstances { user: name, database, collection, address, at: UNIX_EPOCH })
+            condition.holds(&ConditionContext { user: name, database, collection, address, at: UNIX_EPOCH })
         });
         (allowed, asked)
     };

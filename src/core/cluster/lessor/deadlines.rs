@@ -18,14 +18,14 @@ const LEASE_CHECKPOINT_MIN_MS: u64 = 1000;
 
 #[derive(Default)]
 pub(super) struct LeaseDeadlines {
-    leases: HashMap<i64, Held>,
+    leases: HashMap<i64, LeaseEntry>,
     /// (time of the next check, id). The time is never later than the lease's next event.
     queue: BTreeSet<(u64, i64)>,
     /// Leases that were renewed after their remaining time was stored in the log.
     outdated: BTreeSet<i64>,
 }
 
-struct Held {
+struct LeaseEntry {
     generation: u64,
     ttl_s: i64,
     deadline_ms: u64,
@@ -58,10 +58,10 @@ pub(super) struct Due {
     pub checkpoints: Vec<(i64, u64, i64)>,
 }
 
-impl Held {
+impl LeaseEntry {
     fn new(now_ms: u64, lease: &Lease) -> Self {
         let left_s = if lease.remaining_ttl_s > 0 { lease.remaining_ttl_s } else { lease.granted_ttl_s };
-        let mut held = Held {
+        let mut held = LeaseEntry {
             generation: lease.generation,
             ttl_s: lease.granted_ttl_s,
             deadline_ms: 0,
@@ -107,7 +107,7 @@ impl LeaseDeadlines {
             return;
         }
         self.remove(lease.id);
-        let held = Held::new(now_ms, lease);
+        let held = LeaseEntry::new(now_ms, lease);
         self.queue.insert((held.queued_ms, lease.id));
         self.leases.insert(lease.id, held);
     }

@@ -87,9 +87,9 @@ impl LeaderState {
 }
 
 /// Drops the deadlines when the term ends, for whatever reason.
-struct Closing<'a>(&'a Lessor);
+struct CloseOnDrop<'a>(&'a Lessor);
 
-impl Drop for Closing<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         *self.0.state.lock() = None;
         self.0.settled.send_replace(());
@@ -103,7 +103,7 @@ impl LeaderTask for Lessor {
     }
 
     async fn run(&self, leading: LeaderTerm) {
-        let _closing = Closing(self);
+        let _closing = CloseOnDrop(self);
         self.proposer.clock_settled(leading.term).await;
         let events = self.load_until_done(leading).await;
         tokio::select! {

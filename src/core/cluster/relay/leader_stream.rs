@@ -40,7 +40,7 @@ impl LeaderStream {
     /// Starts to connect to `leader`, whose peer listener is at `address`.
     pub fn start(leader: u64, address: String, replica: Arc<dyn Replica>, peers: Arc<Peers>) -> Arc<Self> {
         let stream = Arc::new(LeaderStream { leader, questions: Batcher::new(), open: Mutex::default() });
-        let breaking = Breaking { stream: stream.clone(), sent: Attempt::Unknown };
+        let breaking = StreamGuard { stream: stream.clone(), sent: Attempt::Unknown };
         tokio::spawn(run(breaking, address, replica, peers));
         stream
     }
@@ -126,18 +126,18 @@ impl Drop for CallContext {
 }
 
 /// Breaks the stream when its task ends, for whatever reason.
-struct Breaking {
+struct StreamGuard {
     stream: Arc<LeaderStream>,
     sent: Attempt,
 }
 
-impl Drop for Breaking {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         self.stream.break_off(self.sent);
     }
 }
 
-async fn run(mut breaking: Breaking, address: String, replica: Arc<dyn Replica>, peers: Arc<Peers>) {
+async fn run(mut breaking: StreamGuard, address: String, replica: Arc<dyn Replica>, peers: Arc<Peers>) {
     let stream = breaking.stream.clone();
     tokio::select! {
         ended = converse(&stream, &address, &replica, &peers) => {

@@ -107,7 +107,7 @@ impl RelayApi for RelayService {
         }
         let answers = Batcher::new();
         let messages = answers.messages().map(|answers| Ok(AnswerBatch { answers }));
-        tokio::spawn(serve(self.handler.clone(), request.into_inner(), Closing(answers)));
+        tokio::spawn(serve(self.handler.clone(), request.into_inner(), CloseOnDrop(answers)));
         Ok(Response::new(messages.boxed()))
     }
 }
@@ -119,15 +119,15 @@ impl RelayService {
 }
 
 /// Closes the stream of answers when the serving task ends, for whatever reason.
-struct Closing(Arc<Batcher<Answer>>);
+struct CloseOnDrop(Arc<Batcher<Answer>>);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
     }
 }
 
-async fn serve(handler: LeaderHandler, mut questions: Streaming<SubmitBatch>, answers: Closing) {
+async fn serve(handler: LeaderHandler, mut questions: Streaming<SubmitBatch>, answers: CloseOnDrop) {
     let answers = &answers.0;
     let mut running = FuturesUnordered::new();
     loop {

@@ -160,7 +160,7 @@ impl LeaderTask for Collector {
         if !self.quota.lowers_rates() {
             return std::future::pending().await;
         }
-        let _shown = Shown(&self.loads);
+        let _shown = ClearOnDrop(&self.loads);
         let mut nodes = Nodes::new();
         let mut last = Factors::new();
         let mut disk = Follower::new(self.replica.clone(), self.quota.clone());
@@ -177,9 +177,9 @@ impl LeaderTask for Collector {
 }
 
 /// Clears the published load when the term ends.
-struct Shown<'b>(&'b NodeLoads);
+struct ClearOnDrop<'b>(&'b NodeLoads);
 
-impl Drop for Shown<'_> {
+impl Drop for ClearOnDrop<'_> {
     fn drop(&mut self) {
         self.0.show(None);
     }

@@ -7,7 +7,7 @@ use crate::config::{Quota, Rate};
 use crate::limits::NODE_COLLECTIONS_MAX;
 use crate::pb::internal::RateType;
 use crate::pb::proxy::LimiterNode;
-use crate::quota::tree::{self, Catalogue, CollectionLimits, DatabaseLimits, Situation};
+use crate::quota::tree::{self, Catalogue, CollectionLimits, DatabaseLimits, TreeInput};
 
 const GIB: u64 = 1 << 30;
 const NOW_MS: u64 = 1_732_245_423_000;
@@ -108,7 +108,7 @@ fn rates_do_not_fall_below_their_minimum() {
     let rates = |value: f64, id: i64| {
         let factors = limits(&[(id, Factor { value, why: ErrorCode::MemoryQuotaExhausted })].into());
         let root =
-            tree::build(Situation { quota: &quota, disk_full: false, proxies: 2, factors: &factors }, &catalogue);
+            tree::build(TreeInput { quota: &quota, disk_full: false, proxies: 2, factors: &factors }, &catalogue);
         let limiter = root.children[&1].children[&id].limiter.clone().unwrap();
         let of = |kind| limiter.rates.iter().find(|rate| rate.rt() == kind).unwrap().r / 1_048_576.0;
         (of(RateType::DmlInsert), of(RateType::DmlDelete))
@@ -173,7 +173,7 @@ fn proxies_receive_lower_rates_and_denials() {
     let nothing = Factor { value: 0.0, why: ErrorCode::TimeTickLongDelay };
     let told = |factors: &Factors| {
         let factors = &limits(factors);
-        tree::build(Situation { quota: &quota, disk_full: false, proxies: 1, factors }, &catalogue)
+        tree::build(TreeInput { quota: &quota, disk_full: false, proxies: 1, factors }, &catalogue)
     };
     let rate = |root: &LimiterNode, id: i64, kind: RateType| {
         let limiter = root.children[&1].children[&id].limiter.clone().unwrap();
@@ -190,7 +190,7 @@ fn proxies_receive_lower_rates_and_denials() {
     // Denials are sent to proxies even without configured limits.
     quota.dml.enabled = false;
     let root = tree::build(
-        Situation { quota: &quota, disk_full: false, proxies: 1, factors: &limits(&[(2, nothing)].into()) },
+        TreeInput { quota: &quota, disk_full: false, proxies: 1, factors: &limits(&[(2, nothing)].into()) },
         &catalogue,
     );
     assert_eq!(root.children[&1].children.keys().collect::<Vec<_>>(), [&2]);

@@ -280,7 +280,7 @@ fn the_tree_names_every_database_and_what_is_limited_below() {
          dql: {enabled: true, query: {database: 30}}}",
     );
     let factors = load::WriteLimits::default();
-    let now = |proxies| tree::Situation { quota: &quota, disk_full: false, proxies, factors: &factors };
+    let now = |proxies| tree::TreeInput { quota: &quota, disk_full: false, proxies, factors: &factors };
     let root = tree::build(now(2), &catalogue());
     let unlimited = f64::MAX;
     let cluster = rates_at(&root, &[]).unwrap();
@@ -322,7 +322,7 @@ fn denied_kinds_have_a_rate_of_zero_and_a_reason() {
     databases.get_mut(&2).unwrap().denials = deny::in_database(&[property("writing"), property("index")]);
     let factors = load::WriteLimits::default();
     let root =
-        tree::build(tree::Situation { quota: &quota, disk_full: true, proxies: 3, factors: &factors }, &databases);
+        tree::build(tree::TreeInput { quota: &quota, disk_full: true, proxies: 3, factors: &factors }, &databases);
     let cluster = rates_at(&root, &[]).unwrap();
     assert!(cluster.values().all(|rate| *rate == 0.0), "{cluster:?}");
     let limiter = root.limiter.as_ref().unwrap();
@@ -357,7 +357,7 @@ proptest! {
         collection.rates.extend(own.map(|rate| (RateType::DmlDelete, rate)));
         let factors = load::WriteLimits::default();
         let root =
-            tree::build(tree::Situation { quota: &quota, disk_full: false, proxies, factors: &factors }, &databases);
+            tree::build(tree::TreeInput { quota: &quota, disk_full: false, proxies, factors: &factors }, &databases);
         prop_assert_eq!(root.children.len(), 2);
         for (path, level) in [(&[][..], Level::Cluster), (&[1], Level::Database), (&[1, 11], Level::Collection),
             (&[1, 11, 110], Level::Partition)]

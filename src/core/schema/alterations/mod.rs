@@ -9,6 +9,7 @@ use crate::pb::common::KeyValuePair;
 use crate::pb::milvus::{AlterCollectionFieldRequest, AlterCollectionRequest};
 use crate::pb::schema::{CollectionSchema, FieldSchema, FieldState, FunctionSchema, FunctionType};
 use crate::pb::store;
+use crate::state::param_key::{ISOLATION, MMAP, REPLICATE_ID};
 use crate::state::{FieldLimits, check_added_field, check_free_name, pairs};
 
 use super::{defaults, fields, functions, names, params, properties, times, types};
@@ -19,9 +20,7 @@ const DESCRIPTION: &str = "collection.description";
 const DYNAMIC_FIELD: &str = "dynamicfield.enabled";
 /// Allowed only if the server generates the primary keys.
 const INSERT_AUTO_ID: &str = "allow_insert_auto_id";
-const MMAP: [&str; 2] = ["mmap.enabled", "lazyload.enabled"];
-/// Set only by replication between clusters.
-const REPLICATE_ID: &str = "replicate.id";
+const MMAP_KEYS: [&str; 2] = [MMAP, "lazyload.enabled"];
 const CIPHER: [&str; 3] = ["cipher.enabled", "cipher.ezID", "cipher.key"];
 
 /// The collection that an AlterCollection request changes.
@@ -62,7 +61,7 @@ pub fn sets_or_deletes(req: &AlterCollectionRequest) -> Result<(), Rejection> {
 pub fn check_alteration(req: &AlterCollectionRequest, altered: &Altered<'_>, limits: &Limits) -> Result<(), Rejection> {
     let AlterCollectionRequest { collection_name: name, properties: set, delete_keys: deleted, .. } = req;
     let in_memory = |detail: String| Err(Rejection::CollectionLoaded { collection: name.clone(), detail });
-    let is_mmap = |key: &str| MMAP.contains(&key);
+    let is_mmap = |key: &str| MMAP_KEYS.contains(&key);
     if altered.loaded && set.iter().any(|pair| is_mmap(&pair.key)) {
         return in_memory("can not alter mmap properties if collection loaded".to_owned());
     }
@@ -79,7 +78,7 @@ pub fn check_alteration(req: &AlterCollectionRequest, altered: &Altered<'_>, lim
     properties::check_values(set)?;
     let frozen = |key: &&String| is_mmap(key) || properties::is_warmup(key);
     if let Some(key) = deleted.iter().find(frozen).filter(|_| altered.loaded) {
-        let key = if key == "mmap.enabled" { "mmap" } else { key };
+        let key = if key == MMAP { "mmap" } else { key };
         return in_memory(format!("can not delete {key} properties if collection loaded"));
     }
     check_layout(req, altered)?;
@@ -95,9 +94,9 @@ fn check_layout(req: &AlterCollectionRequest, altered: &Altered<'_>) -> Result<(
     let is_deleted = |key: &str| deleted.iter().any(|own| own == key);
     let has_key = altered.schema.fields.iter().any(|field| field.is_partition_key);
     let isolated = properties::isolation(altered.properties, name, true).unwrap_or(false);
-    let isolates = match params::get(set, properties::ISOLATION) {
+    let isolates = match params::get(set, ISOLATION) {
         Some(_) => properties::isolation(set, name, has_key)?,
-        None => isolated && !is_deleted(properties::ISOLATION),
+        None => isolated && !is_deleted(ISOLATION),
     };
     let mode = params::get(altered.properties, properties::QUERY_MODE).unwrap_or_default();
     let new_mode = match params::get(set, properties::QUERY_MODE) {

@@ -6,7 +6,7 @@ use std::io;
 
 use super::command::AccessEvent;
 use super::grant::{self, GrantKey};
-use super::shift::{self, Fate, ObjectName, SHIFTS_SINCE, Shifts, USERS_CUT_SINCE};
+use super::shift::{self, GrantStatus, ObjectName, SHIFTS_SINCE, ShiftCache, USERS_CUT_SINCE};
 use super::{AccessView, role};
 use crate::error::Rejection;
 use crate::pb::store;
@@ -37,9 +37,9 @@ pub(super) fn has_any(ctx: &CommandContext<'_, '_>, role: &str, counted: u64) ->
     }
     let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), None, GRANTS_AT_ONCE)?;
     let is_full = page.len() == GRANTS_AT_ONCE;
-    let mut shifts = Shifts::read(ctx.txn)?;
+    let mut shifts = ShiftCache::read(ctx.txn)?;
     for (key, row) in page {
-        if !shifts.fate(ctx.txn, &key, &row)?.is_gone() {
+        if !shifts.status(ctx.txn, &key, &row)?.is_gone() {
             return Ok(true);
         }
     }
@@ -55,14 +55,14 @@ pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -
         shift::cut(ctx, role)?;
         return Ok(None);
     }
-    let (mut shifts, mut seen) = (Shifts::read(ctx.txn)?, Vec::new());
+    let (mut shifts, mut seen) = (ShiftCache::read(ctx.txn)?, Vec::new());
     for (key, row) in page {
-        let fate = shifts.fate(ctx.txn, &key, &row)?;
-        grant::remove(ctx, &key, &row, &fate)?;
-        match fate {
-            Fate::AtHome => seen.push(key),
-            Fate::Moved { to, .. } => seen.push(key.on(&to)),
-            Fate::Gone { .. } | Fate::Cut => {}
+        let status = shifts.status(ctx.txn, &key, &row)?;
+        grant::remove(ctx, &key, &row, &status)?;
+        match status {
+            GrantStatus::Current => seen.push(key),
+            GrantStatus::Moved { to, .. } => seen.push(key.on(&to)),
+            GrantStatus::Gone { .. } | GrantStatus::Cut => {}
         }
     }
     Ok(Some(seen))
@@ -76,7 +76,7 @@ pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::
         shift::cut_users(ctx, role)?;
         return Ok(None);
     }
-    let (mut shifts, mut had_it) = (Shifts::read(ctx.txn)?, Vec::new());
+    let (mut shifts, mut had_it) = (ShiftCache::read(ctx.txn)?, Vec::new());
     for ((_, user), row) in page {
         role::unbind(ctx, &user, role);
         if shifts.has_role(ctx.txn, role, &row)? {
@@ -87,8 +87,12 @@ pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::
     Ok(Some(had_it))
 }
 
-/// Returns the stored grants on a collection with their fate, or `None` if there are too many to change each row.
-fn lying_on(ctx: &CommandContext<'_, '_>, shifts: &mut Shifts, place: &ObjectName) -> io::Result<Option<Vec<Lying>>> {
+/// Returns the stored grants on a collection with their status, or `None` if there are too many to change each row.
+fn lying_on(
+    ctx: &CommandContext<'_, '_>,
+    shifts: &mut ShiftCache,
+    place: &ObjectName,
+) -> io::Result<Option<Vec<Lying>>> {
     let most = most(ctx);
     let page = OBJECT_GRANTS.page(ctx.txn, &place.name(), None, most.saturating_add(1))?;
     if page.len() > most {
@@ -98,14 +102,14 @@ fn lying_on(ctx: &CommandContext<'_, '_>, shifts: &mut Shifts, place: &ObjectNam
     for ((_, key), _) in page {
         if shift::is_on_collection(&key) {
             let row = GRANTS.get(ctx.txn, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
-            let fate = shifts.fate(ctx.txn, &key, &row)?;
-            lying.push((key, row, fate));
+            let status = shifts.status(ctx.txn, &key, &row)?;
+            lying.push((key, row, status));
         }
     }
     Ok(Some(lying))
 }
 
-type Lying = (GrantKey, store::Grant, Fate);
+type Lying = (GrantKey, store::Grant, GrantStatus);
 
 /// Deletes every grant on a dropped collection.
 pub(in crate::state) fn delete_object_grants(
@@ -114,12 +118,12 @@ pub(in crate::state) fn delete_object_grants(
     object: &str,
 ) -> Result<(), Refusal> {
     let place = ObjectName::new(database, object);
-    match lying_on(ctx, &mut Shifts::read(ctx.txn)?, &place)? {
+    match lying_on(ctx, &mut ShiftCache::read(ctx.txn)?, &place)? {
         None => shift::record(ctx, &place, None)?,
         Some(lying) => {
-            for (key, row, fate) in lying {
-                if !matches!(fate, Fate::Moved { .. }) {
-                    grant::remove(ctx, &key, &row, &fate)?;
+            for (key, row, status) in lying {
+                if !matches!(status, GrantStatus::Moved { .. }) {
+                    grant::remove(ctx, &key, &row, &status)?;
                     role::changed(ctx, &key.role);
                 }
             }
@@ -135,7 +139,7 @@ pub(in crate::state) fn rename_object(
     to: (&str, &str),
 ) -> Result<(), Refusal> {
     let (from, to) = (ObjectName::new(from.0, from.1), ObjectName::new(to.0, to.1));
-    let mut shifts = Shifts::read(ctx.txn)?;
+    let mut shifts = ShiftCache::read(ctx.txn)?;
     match lying_on(ctx, &mut shifts, &from)? {
         None => {
             let sweeps = AccessView::new(ctx.txn).totals()?.sweeps;
@@ -147,19 +151,19 @@ pub(in crate::state) fn rename_object(
             shift::record(ctx, &from, Some(&to))?;
         }
         Some(lying) => {
-            for (key, row, fate) in lying {
-                if matches!(fate, Fate::Moved { .. }) {
+            for (key, row, status) in lying {
+                if matches!(status, GrantStatus::Moved { .. }) {
                     continue;
                 }
                 let leaves_first = ctx.apply_version < MOVES_FIRST_SINCE;
                 if leaves_first {
-                    grant::remove(ctx, &key, &row, &fate)?;
+                    grant::remove(ctx, &key, &row, &status)?;
                 }
-                if fate == Fate::AtHome {
+                if status == GrantStatus::Current {
                     grant::place(ctx, &mut shifts, &key.on(&to), row.clone(), 0)?;
                 }
                 if !leaves_first {
-                    grant::remove(ctx, &key, &row, &fate)?;
+                    grant::remove(ctx, &key, &row, &status)?;
                 }
                 role::changed(ctx, &key.role);
             }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cascade::unswept;
 use super::command::AccessEvent;
-use super::shift::{Fate, Found, Shifts};
+use super::shift::{GrantStatus, ShiftCache, StoredGrant};
 use super::{ANY, AccessView, check_name, count, group, role};
 use crate::error::Rejection;
 use crate::pb::store;
@@ -133,7 +133,7 @@ impl Grant {
 /// Writes a grant to an existing role. Returns false if the grant exists already.
 fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, Refusal> {
     let Grant { key, grantor, of_group } = grant;
-    let mut shifts = Shifts::read(ctx.txn)?;
+    let mut shifts = ShiftCache::read(ctx.txn)?;
     if !shifts.seen_as(ctx.txn, key)?.is_empty() {
         return Ok(false);
     }
@@ -154,7 +154,7 @@ fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, Refusal>
 /// the row at this key was itself moved, writes that row at its new key. Returns the number of rows written.
 pub(super) fn place(
     ctx: &mut CommandContext<'_, '_>,
-    shifts: &mut Shifts,
+    shifts: &mut ShiftCache,
     key: &GrantKey,
     row: store::Grant,
     by: u64,
@@ -165,9 +165,9 @@ pub(super) fn place(
             break;
         }
         if let Some(other) = GRANTS.get(ctx.txn, &key)? {
-            let fate = shifts.fate(ctx.txn, &key, &other)?;
-            remove(ctx, &key, &other, &fate)?;
-            if let Fate::Moved { to, by } = fate {
+            let status = shifts.status(ctx.txn, &key, &other)?;
+            remove(ctx, &key, &other, &status)?;
+            if let GrantStatus::Moved { to, by } = status {
                 next = Some((key.on(&to), other, by));
             }
         }
@@ -202,7 +202,7 @@ pub(super) fn remove(
     ctx: &mut CommandContext<'_, '_>,
     key: &GrantKey,
     row: &store::Grant,
-    fate: &Fate,
+    status: &GrantStatus,
 ) -> io::Result<()> {
     GRANTS.delete(ctx.txn, key);
     if key.object != ANY {
@@ -211,7 +211,7 @@ pub(super) fn remove(
     if row.of_group {
         GROUP_GRANTS.delete(ctx.txn, &by_group(key));
     }
-    if *fate != Fate::Cut {
+    if *status != GrantStatus::Cut {
         let mut of = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
         of.grants = of.grants.checked_sub(1).ok_or_else(|| GRANTS.missing(key))?;
         ROLES.put(ctx.txn, &key.role, &of);
@@ -225,12 +225,12 @@ pub(super) fn remove(
 impl Revoke {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         role::must_be_there(ctx, &self.key.role)?;
-        let found = Shifts::read(ctx.txn)?.seen_as(ctx.txn, &self.key)?;
+        let found = ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, &self.key)?;
         for one in &found {
-            remove(ctx, &one.key, &one.row, &Fate::AtHome)?;
+            remove(ctx, &one.key, &one.row, &GrantStatus::Current)?;
             role::changed(ctx, &self.key.role);
         }
-        if let Some(Found { row, .. }) = found.into_iter().next() {
+        if let Some(StoredGrant { row, .. }) = found.into_iter().next() {
             let was = Grant { key: self.key.clone(), grantor: row.grantor, of_group: row.of_group };
             outbox::revoked(ctx, &was)?;
         }
@@ -245,8 +245,8 @@ impl SetCondition {
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         let missing = || Rejection::invalid(format!("there is no grant of {}", self.key));
-        let found = Shifts::read(ctx.txn)?.seen_as(ctx.txn, &self.key)?;
-        let Found { key, mut row, .. } = found.into_iter().next().ok_or_else(missing)?;
+        let found = ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, &self.key)?;
+        let StoredGrant { key, mut row, .. } = found.into_iter().next().ok_or_else(missing)?;
         row.condition = self.condition.clone();
         GRANTS.put(ctx.txn, &key, &row);
         role::changed(ctx, &self.key.role);
@@ -268,17 +268,17 @@ fn by_group(key: &GrantKey) -> (Name, GrantKey) {
 /// Returns the visible grants of a role, in the order of their keys.
 pub(super) fn of_role(read: &dyn Read, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
     let rows = GRANTS.page(read, &Name::from(role.to_owned()), None, usize::MAX)?;
-    Shifts::read(read)?.seen(read, rows)
+    ShiftCache::read(read)?.seen(read, rows)
 }
 
 /// Returns a role that was granted the group, if any.
 pub(super) fn a_role_with(read: &dyn Read, group: &str) -> Result<Option<String>, Refusal> {
-    let mut shifts = Shifts::read(read)?;
+    let mut shifts = ShiftCache::read(read)?;
     let page = GROUP_GRANTS.page(read, &Name::from(group.to_owned()), None, GRANTS_AT_ONCE)?;
     let is_full = page.len() == GRANTS_AT_ONCE;
     for ((_, key), _) in page {
         let row = GRANTS.get(read, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
-        if !shifts.fate(read, &key, &row)?.is_gone() {
+        if !shifts.status(read, &key, &row)?.is_gone() {
             return Ok(Some(key.role));
         }
     }

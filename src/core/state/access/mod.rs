@@ -26,7 +26,7 @@ pub use user::{CreateRoot, CreateUser, DropUser, UpdateUser};
 
 pub(super) use cascade::{delete_object_grants, rename_object};
 
-use self::shift::Shifts;
+use self::shift::ShiftCache;
 use super::Event;
 use super::context::{CommandContext, Refusal};
 use super::limits::MAX_NAME_BYTES;
@@ -120,7 +120,7 @@ impl<'a> AccessView<'a> {
     /// Returns the roles that were granted to a user, by name. Omits `public`, which every user has.
     pub fn roles_of(&self, user: &str) -> io::Result<Vec<String>> {
         let page = USER_ROLES.page(self.read, &Name::from(user.to_owned()), None, usize::MAX)?;
-        let (mut shifts, mut roles) = (Shifts::read(self.read)?, Vec::with_capacity(page.len()));
+        let (mut shifts, mut roles) = (ShiftCache::read(self.read)?, Vec::with_capacity(page.len()));
         for ((_, role), row) in page {
             if shifts.has_role(self.read, &role, &row)? {
                 roles.push(role);
@@ -132,7 +132,7 @@ impl<'a> AccessView<'a> {
     /// Returns the users to whom a role was granted, by name.
     pub fn users_of(&self, role: &str) -> io::Result<Vec<String>> {
         let page = ROLE_USERS.page(self.read, &Name::from(role.to_owned()), None, usize::MAX)?;
-        let (mut shifts, mut users) = (Shifts::read(self.read)?, Vec::with_capacity(page.len()));
+        let (mut shifts, mut users) = (ShiftCache::read(self.read)?, Vec::with_capacity(page.len()));
         for ((_, user), row) in page {
             if shifts.has_role(self.read, role, &row)? {
                 users.push(user);

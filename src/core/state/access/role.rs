@@ -5,7 +5,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::command::AccessEvent;
-use super::shift::{Shifts, USERS_CUT_SINCE};
+use super::shift::{ShiftCache, USERS_CUT_SINCE};
 use super::user::check_description;
 use super::{AccessView, TEXTS_SINCE, cascade, check_name, count, is_built_in};
 use crate::error::Rejection;
@@ -183,7 +183,7 @@ impl BindRole {
         existing(ctx, &self.role)?;
         check_name("user name", &self.user)?;
         let had_it = match USER_ROLES.get(ctx.txn, &(self.user.clone().into(), self.role.clone()))? {
-            Some(row) => Shifts::read(ctx.txn)?.has_role(ctx.txn, &self.role, &row)?,
+            Some(row) => ShiftCache::read(ctx.txn)?.has_role(ctx.txn, &self.role, &row)?,
             None => false,
         };
         if self.bind {

@@ -8,7 +8,7 @@
 //!   same applies to the role's earlier users, if there were many.
 //!
 //! Shifts and cuts share one counter. A grant stores the count at which it was written, so comparing two numbers shows
-//! which is older. Readers look up the fate of each grant here. The leader updates the rows in steps (`sweep`), and
+//! which is older. Readers look up the status of each grant here. The leader updates the rows in steps (`sweep`), and
 //! then the shift is deleted.
 //!
 //! At most one shift moves a grant: if the target of a shift is renamed or dropped, the shift itself is changed. Two
@@ -81,9 +81,9 @@ impl GrantKey {
 
 /// The present meaning of a stored grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum GrantStatus {
     /// The grant is valid as stored.
-    AtHome,
+    Current,
     /// The grant was moved to this object by this shift.
     Moved { to: ObjectName, by: u64 },
     /// The grant was deleted by this shift.
@@ -92,22 +92,22 @@ pub(super) enum Fate {
     Cut,
 }
 
-impl Fate {
+impl GrantStatus {
     pub(super) fn is_gone(&self) -> bool {
-        matches!(self, Fate::Gone { .. } | Fate::Cut)
+        matches!(self, GrantStatus::Gone { .. } | GrantStatus::Cut)
     }
 }
 
 /// A grant as stored in the tables.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct StoredGrant {
     pub(super) rank: u64,
     pub(super) key: GrantKey,
     pub(super) row: store::Grant,
 }
 
 /// Reads shifts and cuts. Caches them, so an instance is valid only while the shifts do not change.
-pub(super) struct Shifts {
+pub(super) struct ShiftCache {
     /// Whether any shift or cut is left to sweep.
     any: bool,
     cuts: BTreeMap<String, store::RoleCut>,
@@ -115,27 +115,27 @@ pub(super) struct Shifts {
     of: BTreeMap<ObjectName, Vec<(u64, Option<ObjectName>)>>,
 }
 
-impl Shifts {
+impl ShiftCache {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
         let any = ACCESS_TOTALS.get_or_default(read, &())?.sweeps > 0;
-        Ok(Shifts { any, cuts: BTreeMap::new(), of: BTreeMap::new() })
+        Ok(ShiftCache { any, cuts: BTreeMap::new(), of: BTreeMap::new() })
     }
 
-    pub(super) fn fate(&mut self, read: &dyn Read, key: &GrantKey, row: &store::Grant) -> io::Result<Fate> {
+    pub(super) fn status(&mut self, read: &dyn Read, key: &GrantKey, row: &store::Grant) -> io::Result<GrantStatus> {
         if !self.any {
-            return Ok(Fate::AtHome);
+            return Ok(GrantStatus::Current);
         }
         if row.written < self.cut(read, &key.role)?.before {
-            return Ok(Fate::Cut);
+            return Ok(GrantStatus::Cut);
         }
         if !is_on_collection(key) {
-            return Ok(Fate::AtHome);
+            return Ok(GrantStatus::Current);
         }
         let shift = self.shifts_of(read, ObjectName::of(key))?.iter().find(|(number, _)| row.written < *number);
         Ok(match shift {
-            None => Fate::AtHome,
-            Some((by, Some(to))) => Fate::Moved { to: to.clone(), by: *by },
-            Some((by, None)) => Fate::Gone { by: *by },
+            None => GrantStatus::Current,
+            Some((by, Some(to))) => GrantStatus::Moved { to: to.clone(), by: *by },
+            Some((by, None)) => GrantStatus::Gone { by: *by },
         })
     }
 
@@ -168,12 +168,12 @@ impl Shifts {
 
     /// Returns every visible grant for this key, the valid one first. There are several only if equal grants have been
     /// moved.
-    pub(super) fn seen_as(&mut self, read: &dyn Read, key: &GrantKey) -> io::Result<Vec<Found>> {
+    pub(super) fn seen_as(&mut self, read: &dyn Read, key: &GrantKey) -> io::Result<Vec<StoredGrant>> {
         let mut found = Vec::new();
         if let Some(row) = GRANTS.get(read, key)?
-            && self.fate(read, key, &row)? == Fate::AtHome
+            && self.status(read, key, &row)? == GrantStatus::Current
         {
-            found.push(Found { rank: AT_HOME, key: key.clone(), row });
+            found.push(StoredGrant { rank: AT_HOME, key: key.clone(), row });
         }
         if !self.any || !is_on_collection(key) {
             return Ok(found);
@@ -181,9 +181,9 @@ impl Shifts {
         for (number, from) in sources(read, &ObjectName::of(key))?.into_iter().rev() {
             let lies = key.on(&from);
             if let Some(row) = GRANTS.get(read, &lies)?
-                && matches!(self.fate(read, &lies, &row)?, Fate::Moved { by, .. } if by == number)
+                && matches!(self.status(read, &lies, &row)?, GrantStatus::Moved { by, .. } if by == number)
             {
-                found.push(Found { rank: number, key: lies, row });
+                found.push(StoredGrant { rank: number, key: lies, row });
             }
         }
         Ok(found)
@@ -203,16 +203,16 @@ impl Shifts {
         if !self.any {
             return Ok(rows);
         }
-        let mut seen: BTreeMap<Vec<u8>, Found> = BTreeMap::new();
+        let mut seen: BTreeMap<Vec<u8>, StoredGrant> = BTreeMap::new();
         for (key, row) in rows {
-            let (key, rank) = match self.fate(read, &key, &row)? {
-                Fate::AtHome => (key, AT_HOME),
-                Fate::Moved { to, by } => (key.on(&to), by),
-                Fate::Gone { .. } | Fate::Cut => continue,
+            let (key, rank) = match self.status(read, &key, &row)? {
+                GrantStatus::Current => (key, AT_HOME),
+                GrantStatus::Moved { to, by } => (key.on(&to), by),
+                GrantStatus::Gone { .. } | GrantStatus::Cut => continue,
             };
             let place = GRANTS.key(&key);
             if seen.get(&place).is_none_or(|other| other.rank < rank) {
-                seen.insert(place, Found { rank, key, row });
+                seen.insert(place, StoredGrant { rank, key, row });
             }
         }
         Ok(seen.into_values().map(|found| (found.key, found.row)).collect())

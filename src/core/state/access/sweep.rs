@@ -4,7 +4,7 @@
 use std::io;
 
 use super::grant::{self, GrantKey};
-use super::shift::{Fate, ObjectName, Shifts};
+use super::shift::{GrantStatus, ObjectName, ShiftCache};
 use super::{count, role};
 use crate::pb::store;
 use crate::state::Reply;
@@ -49,7 +49,7 @@ fn sweep_grants(
     let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), after.as_ref(), GRANTS_AT_ONCE)?;
     for (key, row) in &page {
         if row.written < cut.before {
-            grant::remove(ctx, key, row, &Fate::Cut)?;
+            grant::remove(ctx, key, row, &GrantStatus::Cut)?;
         }
     }
     Ok(match page.last() {
@@ -90,7 +90,7 @@ fn sweep_object(
     number: u64,
     mut shift: store::GrantShift,
 ) -> io::Result<()> {
-    let mut shifts = Shifts::read(ctx.txn)?;
+    let mut shifts = ShiftCache::read(ctx.txn)?;
     let after = last_swept(&shift.after).map(|key| (place.name(), key));
     let page = OBJECT_GRANTS.page(ctx.txn, &place.name(), after.as_ref(), GRANTS_AT_ONCE)?;
     let mut left = page.len() == GRANTS_AT_ONCE;
@@ -102,13 +102,13 @@ fn sweep_object(
             break;
         }
         let row = GRANTS.get(ctx.txn, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
-        match shifts.fate(ctx.txn, &key, &row)? {
-            fate @ (Fate::Gone { .. } | Fate::Cut) => grant::remove(ctx, &key, &row, &fate)?,
-            Fate::Moved { to, by } if by == number => {
-                grant::remove(ctx, &key, &row, &Fate::AtHome)?;
+        match shifts.status(ctx.txn, &key, &row)? {
+            status @ (GrantStatus::Gone { .. } | GrantStatus::Cut) => grant::remove(ctx, &key, &row, &status)?,
+            GrantStatus::Moved { to, by } if by == number => {
+                grant::remove(ctx, &key, &row, &GrantStatus::Current)?;
                 placed += grant::place(ctx, &mut shifts, &key.on(&to), row, by)?;
             }
-            Fate::Moved { .. } | Fate::AtHome => {}
+            GrantStatus::Moved { .. } | GrantStatus::Current => {}
         }
         last = Some(key);
     }

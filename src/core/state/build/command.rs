@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::order::{self, OrderCompaction};
-use super::outcome::{self, Made};
+use super::outcome::{self, WorkOutput};
 use super::{queue, starts};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::reply::Reply;
@@ -13,7 +13,7 @@ use crate::state::reply::Reply;
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BuildCommand {
-    Give(GiveWork),
+    Give(AssignWork),
     Finish(FinishWork),
     /// The node reports that the work failed, or the work is no longer needed.
     Fail {
@@ -66,7 +66,7 @@ pub enum BuildReply {
 /// Assigns a work to a node as a new attempt, with its own ids for files. Results of earlier attempts are then
 /// rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GiveWork {
+pub struct AssignWork {
     pub id: i64,
     pub node: i64,
     /// The revision of the key space at which the node registered.
@@ -80,7 +80,7 @@ pub struct GiveWork {
 pub struct FinishWork {
     pub id: i64,
     pub attempt: i64,
-    pub made: Made,
+    pub made: WorkOutput,
 }
 
 impl BuildCommand {
@@ -114,7 +114,7 @@ impl BuildCommand {
 impl fmt::Display for BuildCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BuildCommand::Give(GiveWork { id, node, .. }) => write!(f, "give work {id} to node {node}"),
+            BuildCommand::Give(AssignWork { id, node, .. }) => write!(f, "give work {id} to node {node}"),
             BuildCommand::Finish(FinishWork { id, attempt, .. }) => write!(f, "finish work {id} attempt={attempt}"),
             BuildCommand::Fail { id, attempt, reason } => {
                 write!(f, "fail work {id} attempt={attempt}: {}", reason.escape_debug())

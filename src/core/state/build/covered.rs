@@ -10,8 +10,8 @@ use crate::pb::common::IndexState;
 use crate::pb::store;
 use crate::state::index;
 use crate::state::limits::MIN_INDEXED_ROWS;
-use crate::state::schema::is_vector_field;
 use crate::state::tables::{COLLECTIONS, FLUSHED_TOTALS, INDEX_TOTALS, SEGMENT_INDEXES};
+use crate::state::vector::vector_fields;
 
 /// The indexes that each segment of a collection needs.
 pub struct Covered<'a> {
@@ -29,10 +29,8 @@ impl<'a> Covered<'a> {
         };
         let present = index::of_collection(read, collection_id)?;
         let schema = collection.decoded_schema()?;
-        let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-        let vectors = schema.fields.iter().chain(members).filter(|field| is_vector_field(field));
         let of_field = |id: i64| present.iter().find(|index| index.field_id == id).map(|index| index.id);
-        let indexes: Option<Vec<i64>> = vectors.map(|field| of_field(field.field_id)).collect();
+        let indexes: Option<Vec<i64>> = vector_fields(&schema).map(|field| of_field(field.field_id)).collect();
         let flushed = FLUSHED_TOTALS.get_or_default(read, &collection_id)?.segments;
         let mut is_complete = indexes.is_some() && flushed > 0;
         for index in indexes.iter().flatten() {

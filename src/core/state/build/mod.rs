@@ -27,11 +27,11 @@ mod tests;
 mod totals;
 mod view;
 
-pub use command::{BuildCommand, BuildReply, FinishWork, GiveWork};
+pub use command::{AssignWork, BuildCommand, BuildReply, FinishWork};
 pub use covered::Covered;
 pub(super) use needs::follow;
 pub use order::OrderCompaction;
-pub use outcome::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
+pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 pub use queue::{GIVEN, SORTS, place_of};
 pub(super) use starts::index_created;
 pub(super) use totals::{put as put_index, segment_written};

@@ -9,6 +9,7 @@ use crate::pb::store::{self, WorkKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::MIN_INDEXED_ROWS;
+use crate::state::param_key::{ENABLE_MATCH, INDEX_TYPE, METRIC_TYPE};
 use crate::state::tables::{COLLECTIONS, SEGMENT_FILES, SEGMENT_INDEXES};
 use crate::state::{id, index};
 
@@ -16,8 +17,6 @@ use crate::state::{id, index};
 const NOT_BUILT: &str = "fake finished index success";
 /// The index types without files: searches read every row.
 const WITHOUT_FILES: [&str; 2] = ["FLAT", "BIN_FLAT"];
-/// The parameter of fields with text search.
-const MATCH: &str = "enable_match";
 
 /// Queues the next work of a segment. Must be called whenever a segment is written as flushed, or a flushed one as
 /// sorted. Extra calls do no harm.
@@ -63,7 +62,7 @@ pub(super) fn want_index(
     if SEGMENT_INDEXES.get(ctx.txn, &key)?.is_some() {
         return Ok(());
     }
-    let index_type = index.param("index_type").unwrap_or_default().to_owned();
+    let index_type = index.param(INDEX_TYPE).unwrap_or_default().to_owned();
     let worth_it = indexed_rows(segment, files, index) >= MIN_INDEXED_ROWS
         && !WITHOUT_FILES.iter().any(|known| *known == index_type);
     let (build_id, state, fail_reason) = match worth_it {
@@ -92,7 +91,7 @@ pub(super) fn want_index(
 
 /// Returns the number of rows with a vector, or of all rows for other fields.
 fn indexed_rows(segment: &store::Segment, files: &store::SegmentFiles, index: &store::Index) -> i64 {
-    if index.param("metric_type").is_none() {
+    if index.param(METRIC_TYPE).is_none() {
         return segment.rows;
     }
     let logs = files.binlogs.iter().flat_map(|group| &group.binlogs);
@@ -101,7 +100,7 @@ fn indexed_rows(segment: &store::Segment, files: &store::SegmentFiles, index: &s
 }
 
 fn finds_words(field: &FieldSchema) -> bool {
-    field.type_params.iter().any(|param| param.key == MATCH && param.value.eq_ignore_ascii_case("true"))
+    field.type_params.iter().any(|param| param.key == ENABLE_MATCH && param.value.eq_ignore_ascii_case("true"))
 }
 
 fn is_json(field: &FieldSchema) -> bool {

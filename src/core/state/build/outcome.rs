@@ -17,7 +17,7 @@ use crate::state::{journal, segment};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Made {
+pub enum WorkOutput {
     Sorted(SortedSegment),
     Index(BuiltIndex),
     /// An encoded [`store::SegmentFiles`] that contains only statistics of texts or JSON.
@@ -70,7 +70,7 @@ pub(super) fn finish(
     ctx: &mut CommandContext<'_, '_>,
     id: i64,
     attempt: i64,
-    made: &Made,
+    made: &WorkOutput,
 ) -> Result<BuildReply, Refusal> {
     let is_current = |work: &store::Work| work.attempt == attempt && work.node != 0;
     let Some(work) = WORKS.get(ctx.txn, &id)?.filter(is_current) else { return Ok(BuildReply::Gone) };
@@ -85,13 +85,13 @@ pub(super) fn finish(
     }
     let mut targets = Vec::new();
     match (work.kind(), made) {
-        (WorkKind::Sort, Made::Sorted(sorted)) => replace::sorted(ctx, &work, segments, sorted)?,
-        (WorkKind::Index, Made::Index(index)) => built(ctx, &work, index)?,
-        (WorkKind::Text | WorkKind::Json, Made::Statistics(files)) => add_statistics(ctx, segments, files)?,
-        (WorkKind::Merge | WorkKind::Cluster, Made::Compacted(made)) => {
+        (WorkKind::Sort, WorkOutput::Sorted(sorted)) => replace::sorted(ctx, &work, segments, sorted)?,
+        (WorkKind::Index, WorkOutput::Index(index)) => built(ctx, &work, index)?,
+        (WorkKind::Text | WorkKind::Json, WorkOutput::Statistics(files)) => add_statistics(ctx, segments, files)?,
+        (WorkKind::Merge | WorkKind::Cluster, WorkOutput::Compacted(made)) => {
             targets = replace::merged(ctx, &work, segments, made)?;
         }
-        (WorkKind::Deletes, Made::Deletes(made)) => {
+        (WorkKind::Deletes, WorkOutput::Deletes(made)) => {
             targets = add_deletes(ctx, &work, made)?;
             drop_inputs(ctx, segments, &[])?;
         }

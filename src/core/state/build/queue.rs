@@ -5,7 +5,7 @@ use std::io;
 
 use roost_raft::kv::{Read, Txn};
 
-use super::command::{BuildReply, GiveWork};
+use super::command::{AssignWork, BuildReply};
 use super::{deletes, exclude, outcome, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
@@ -129,7 +129,7 @@ pub(super) fn wanted(read: &dyn Read, work: &store::Work) -> io::Result<Option<V
     Ok(Some(segments))
 }
 
-pub(super) fn give(ctx: &mut CommandContext<'_, '_>, command: &GiveWork) -> Result<BuildReply, Refusal> {
+pub(super) fn give(ctx: &mut CommandContext<'_, '_>, command: &AssignWork) -> Result<BuildReply, Refusal> {
     if command.node <= 0 || command.logs > MAX_LOG_IDS {
         let detail = format!("work {} for node {} with {} ids", command.id, command.node, command.logs);
         return Err(Rejection::invalid(detail).into());

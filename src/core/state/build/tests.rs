@@ -5,7 +5,7 @@ mod compaction;
 use prost::Message;
 use roost_raft::kv::Txn;
 
-use super::{BuildCommand, BuildReply, BuiltIndex, FinishWork, GiveWork, Made, SortedSegment};
+use super::{AssignWork, BuildCommand, BuildReply, BuiltIndex, FinishWork, SortedSegment, WorkOutput};
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::{self, WorkKind};
@@ -32,10 +32,10 @@ impl World {
     }
 
     fn give_work(&mut self, id: i64) -> BuildReply {
-        self.build_command(BuildCommand::Give(GiveWork { id, node: 3, node_revision: 9, logs: 20_000 }))
+        self.build_command(BuildCommand::Give(AssignWork { id, node: 3, node_revision: 9, logs: 20_000 }))
     }
 
-    fn finish_work(&mut self, id: i64, attempt: i64, made: Made) -> BuildReply {
+    fn finish_work(&mut self, id: i64, attempt: i64, made: WorkOutput) -> BuildReply {
         self.build_command(BuildCommand::Finish(FinishWork { id, attempt, made }))
     }
 
@@ -71,13 +71,13 @@ impl World {
     }
 }
 
-fn sorted(rows: i64, files: &store::SegmentFiles) -> Made {
+fn sorted(rows: i64, files: &store::SegmentFiles) -> WorkOutput {
     let files = files.encode_to_vec();
-    Made::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files })
+    WorkOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files })
 }
 
-fn index() -> Made {
-    Made::Index(BuiltIndex {
+fn index() -> WorkOutput {
+    WorkOutput::Index(BuiltIndex {
         files: vec!["part_0".into()],
         disk_bytes: 5,
         memory_bytes: 6,

@@ -10,8 +10,9 @@ use crate::error::Rejection;
 use crate::pb::schema::value_field::Data;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, ValueField};
 use crate::state::context::{CommandContext, Outcome};
+use crate::state::name;
 use crate::state::system_field::{DYNAMIC_FIELD, FIRST_USER_ID, SYSTEM_NAMES};
-use crate::state::{name, schema};
+use crate::state::vector::is_vector_field;
 
 /// Maximum numbers of fields in a schema, as configured on the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,9 +116,9 @@ pub fn check_added_field(
             detail: String::new(),
         });
     }
-    if schema::is_vector_field(field) {
+    if is_vector_field(field) {
         let most = limits.max_vector_fields;
-        let vectors = schema.fields.iter().chain(members()).filter(|field| schema::is_vector_field(field)).count();
+        let vectors = schema.fields.iter().chain(members()).filter(|field| is_vector_field(field)).count();
         if vectors as u64 >= most {
             let detail = format!("maximum vector field's number should be limited to {most}");
             return Err(Rejection::invalid(detail));
@@ -133,7 +134,7 @@ pub fn check_added_field(
         return Err(Rejection::invalid(format!("added field must be nullable, please check it, field name = {name}")));
     }
     let sparse = data_type == DataType::SparseFloatVector;
-    if schema::is_vector_field(field) && !sparse && field.type_params.is_empty() {
+    if is_vector_field(field) && !sparse && field.type_params.is_empty() {
         return Err(Rejection::invalid(format!("vector field must have dimension specified, field name = {name}")));
     }
     check_roles(schema, field, data_type)

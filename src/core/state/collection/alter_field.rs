@@ -12,14 +12,11 @@ use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::limits::MAX_PROPERTY_BYTES;
 use crate::state::name;
+use crate::state::param_key::{MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP};
 use crate::state::property::{Properties, switch};
 
-const MAX_LENGTH: &str = "max_length";
-const MAX_CAPACITY: &str = "max_capacity";
-const MMAP: &str = "mmap.enabled";
 /// The same parameter's name in some clients.
 const MMAP_OLD: &str = "mmap_enabled";
-const WARMUP: &str = "warmup";
 /// Not a parameter: changes the description of the field.
 const DESCRIPTION: &str = "field.description";
 const MAY_CHANGE: [&str; 5] = [MAX_LENGTH, MMAP, MAX_CAPACITY, DESCRIPTION, WARMUP];

@@ -6,13 +6,12 @@ use std::io;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
+use crate::state::param_key::{ISOLATION, MMAP, WARMUP};
 use crate::state::property::{Properties, switch};
 use crate::state::tables::LOADS;
+use crate::state::vector::is_vector_field;
 use crate::state::{index, schema};
 
-const MMAP: &str = "mmap.enabled";
-const WARMUP: &str = "warmup";
-const ISOLATION: &str = "partitionkey.isolation";
 /// Older apply versions accept every change.
 const SINCE: u32 = 5;
 
@@ -65,8 +64,7 @@ fn isolation(
         return Ok(());
     }
     let declared = row.decoded_schema()?;
-    let of_vectors =
-        |index: &store::Index| schema::field(&declared, index.field_id).is_some_and(schema::is_vector_field);
+    let of_vectors = |index: &store::Index| schema::field(&declared, index.field_id).is_some_and(is_vector_field);
     match index::of_collection(ctx.txn, row.id)?.into_iter().find(of_vectors) {
         None => Ok(()),
         Some(index) => {

@@ -9,8 +9,9 @@ use super::discard::{is_channel_unused, is_clean, is_index_unused, is_unused};
 use super::{DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, RUNS, Schedule, pause, run};
 use crate::pb::common::SegmentState;
 use crate::pb::store;
+use crate::state::clock;
 use crate::state::tables::{CHECKPOINTS, COLLECTIONS, INDEXES, LOADS, SEGMENT_INDEXES, SEGMENTS};
-use crate::state::{clock, schema};
+use crate::state::vector::vector_fields;
 
 /// A segment and its index.
 type IndexPlace = (i64, i64);
@@ -141,8 +142,6 @@ impl<'a> GarbageView<'a> {
         let Some(collection) = COLLECTIONS.get(self.read, &collection_id)? else { return Ok(false) };
         let indexes = INDEXES.page(self.read, &collection_id, None, usize::MAX)?;
         let schema = collection.decoded_schema()?;
-        let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-        let mut vectors = schema.fields.iter().chain(members).filter(|field| schema::is_vector_field(field));
-        Ok(vectors.all(|field| indexes.iter().any(|(_, index)| index.field_id == field.field_id)))
+        Ok(vector_fields(&schema).all(|field| indexes.iter().any(|(_, index)| index.field_id == field.field_id)))
     }
 }

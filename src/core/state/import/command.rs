@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::submit::SubmitImport;
-use super::task::{self, GiveImport, WriteImport};
+use super::task::{self, AssignImport, WriteImport};
 use super::{IMPORT_SEGMENTS_AT_ONCE, end};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::reply::Reply;
@@ -18,7 +18,7 @@ pub enum ImportCommand {
         job: i64,
     },
     Submit(Box<SubmitImport>),
-    Give(GiveImport),
+    Give(AssignImport),
     /// A node has counted the rows of a task's files.
     Scan {
         job: i64,
@@ -118,7 +118,7 @@ impl fmt::Display for ImportCommand {
                 let SubmitImport { collection_id, files, .. } = submit.as_ref();
                 write!(f, "import submit collection={collection_id} files={}", files.len())
             }
-            ImportCommand::Give(GiveImport { job, task, node, .. }) => {
+            ImportCommand::Give(AssignImport { job, task, node, .. }) => {
                 write!(f, "import give {job} task={task} to node {node}")
             }
             ImportCommand::Scan { job, task, attempt, .. } => {

@@ -7,7 +7,7 @@ use roost_raft::kv::Read;
 
 use super::MAX_IMPORT_FILES;
 use super::command::ImportReply;
-use super::standing::Standing;
+use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionState, ImportStage};
@@ -53,7 +53,7 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
     if fail_if_dropped(ctx, &job)? {
         return Ok(ImportReply::Gone);
     }
-    let standing = Standing::read(ctx.txn, &job)?;
+    let standing = SegmentCounts::read(ctx.txn, &job)?;
     if standing.lost {
         set_failed(ctx, job, "segments of the import were dropped")?;
         return Ok(ImportReply::Gone);

@@ -7,12 +7,12 @@
 //!
 //! - `command`: all commands; `submit`: the start of a job; `plan`: distributes files to tasks;
 //! - `task`: the tasks of data nodes and their results; `end`: completed, failed and old jobs;
-//! - `standing`: how far the segments of a job are; `view`: queries for services; `tables`: the rows.
+//! - `segment_counts`: how far the segments of a job are; `view`: queries for services; `tables`: the rows.
 
 mod command;
 mod end;
 mod plan;
-mod standing;
+mod segment_counts;
 mod submit;
 pub(super) mod tables;
 mod task;
@@ -21,10 +21,10 @@ mod tests;
 mod view;
 
 pub use command::{ImportCommand, ImportReply};
-pub use standing::Standing;
+pub use segment_counts::SegmentCounts;
 pub use submit::SubmitImport;
 pub(super) use submit::announced;
-pub use task::{GiveImport, WriteImport, WrittenSegment};
+pub use task::{AssignImport, WriteImport, WrittenSegment};
 pub use view::ImportView;
 
 use crate::pb::store::{self, ImportStage};

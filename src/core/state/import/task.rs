@@ -33,7 +33,7 @@ type TaskKey = (i64, i64);
 
 /// Assigns a task to a node as a new attempt, with its own ids for rows and files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GiveImport {
+pub struct AssignImport {
     pub job: i64,
     pub task: i64,
     pub node: i64,
@@ -72,7 +72,7 @@ fn unfinished(
     Ok((job.stage() == stage).then_some((job, task)))
 }
 
-impl GiveImport {
+impl AssignImport {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Answer {
         if self.node <= 0 {
             return Err(Rejection::invalid(format!("import task {} for node {}", self.task, self.node)).into());

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::standing::Standing;
+use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORTS, end};
 use crate::pb::store;
@@ -51,8 +51,8 @@ impl<'a> ImportView<'a> {
     }
 
     /// Returns how far the segments of a job are.
-    pub fn standing(&self, job: &store::ImportJob) -> io::Result<Standing> {
-        Standing::read(self.read, job)
+    pub fn standing(&self, job: &store::ImportJob) -> io::Result<SegmentCounts> {
+        SegmentCounts::read(self.read, job)
     }
 
     /// Returns what was dropped or truncated, so that the job cannot succeed.

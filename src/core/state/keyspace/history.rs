@@ -119,7 +119,7 @@ fn changes_of(read: &dyn Read, from: Revision, last: i64) -> io::Result<Page> {
 }
 
 /// The arguments of [`super::changes`].
-pub(super) struct Wanted<'a> {
+pub(super) struct ChangeQuery<'a> {
     pub span: Span<'a>,
     pub from: i64,
     pub with_prev: bool,
@@ -158,7 +158,7 @@ impl Gatherer<'_> {
 /// Returns the revision from which to continue.
 pub(super) fn changes(
     read: &dyn Read,
-    wanted: &Wanted<'_>,
+    wanted: &ChangeQuery<'_>,
     visit: &mut dyn FnMut(i64, Vec<kv::Event>),
 ) -> Result<i64, QueryError> {
     let revisions = Revisions::of(&key_space(read)?);

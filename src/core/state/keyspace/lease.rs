@@ -98,15 +98,15 @@ fn bounded<T>(named: &[T]) -> Result<(), QueryError> {
 }
 
 /// The keys of a lease that are deleted at once.
-struct Doomed {
+struct KeyBatch {
     keys: Vec<Vec<u8>>,
     /// Whether the lease has no other keys.
     all: bool,
 }
 
 /// Returns up to `limit` keys, and fewer if they are so long that they would fill the memory.
-fn doomed(read: &dyn Read, id: i64, limit: usize) -> io::Result<Doomed> {
-    let mut doomed = Doomed { keys: Vec::new(), all: false };
+fn doomed(read: &dyn Read, id: i64, limit: usize) -> io::Result<KeyBatch> {
+    let mut doomed = KeyBatch { keys: Vec::new(), all: false };
     let mut bytes = 0;
     loop {
         let page = keys(read, id, doomed.keys.last().map(Vec::as_slice), KEYS_PAGE)?;
@@ -119,7 +119,7 @@ fn doomed(read: &dyn Read, id: i64, limit: usize) -> io::Result<Doomed> {
             doomed.keys.push(key);
         }
         if last {
-            return Ok(Doomed { all: true, ..doomed });
+            return Ok(KeyBatch { all: true, ..doomed });
         }
     }
 }

@@ -101,7 +101,7 @@ pub fn changes(
     max_bytes: usize,
     visit: &mut dyn FnMut(i64, Vec<kv::Event>),
 ) -> Result<i64, QueryError> {
-    let wanted = history::Wanted { span: Span::new(key, range_end), from, with_prev, max_bytes };
+    let wanted = history::ChangeQuery { span: Span::new(key, range_end), from, with_prev, max_bytes };
     history::changes(read, &wanted, visit)
 }
 

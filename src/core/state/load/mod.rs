@@ -19,6 +19,7 @@ use super::tables::{LOADS, PARTITIONS, SERVINGS};
 use super::{collection, index, schema, serving};
 use crate::error::Rejection;
 use crate::pb::store::{self, LoadType};
+use crate::state::vector::is_vector_field;
 
 pub(super) use replicas::change_replicas;
 pub use settings::{LoadSettings, SKIP_LOAD, usual_fields};
@@ -116,7 +117,13 @@ impl LoadCollection {
             partitions: Vec::new(),
             ..old.clone().unwrap_or_default()
         };
-        load(ctx, &collection, old.as_ref(), base, &Way { replicas: &self.replicas, fields: &self.fields, ts: self.ts })
+        load(
+            ctx,
+            &collection,
+            old.as_ref(),
+            base,
+            &LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts },
+        )
     }
 }
 
@@ -141,7 +148,13 @@ impl LoadPartitions {
             LoadType::Collection => listed.difference(&wanted).copied().collect(),
             _ => listed.union(&wanted).copied().collect(),
         };
-        load(ctx, &collection, old.as_ref(), base, &Way { replicas: &self.replicas, fields: &self.fields, ts: self.ts })
+        load(
+            ctx,
+            &collection,
+            old.as_ref(),
+            base,
+            &LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts },
+        )
     }
 }
 
@@ -180,7 +193,7 @@ impl ReleasePartitions {
 }
 
 /// The fields and replicas of a load.
-struct Way<'a> {
+struct LoadSpec<'a> {
     replicas: &'a [String],
     fields: &'a [i64],
     ts: u64,
@@ -192,7 +205,7 @@ fn load(
     collection: &store::Collection,
     old: Option<&store::Load>,
     mut row: store::Load,
-    way: &Way<'_>,
+    way: &LoadSpec<'_>,
 ) -> Result<LoadReply, Refusal> {
     if way.replicas.is_empty() || way.replicas.len() > MAX_REPLICAS {
         let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {}", way.replicas.len());
@@ -236,7 +249,7 @@ fn checked_fields(
         let Some(field) = schema::field(&declared, id) else {
             return Err(Rejection::FieldNotFound { field: id.to_string() }.into());
         };
-        if schema::is_vector_field(field) && !indexes.iter().any(|index| index.field_id == id) {
+        if is_vector_field(field) && !indexes.iter().any(|index| index.field_id == id) {
             bare.push(field.name.as_str());
         }
     }

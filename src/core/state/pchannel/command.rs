@@ -35,7 +35,7 @@ pub enum PChannelCommand {
         node: Option<i64>,
     },
     /// Sets how pchannels are named. Proposed once by the first leader that can; existing names stay.
-    Found {
+    SetPrefix {
         /// The part of the name before `_` and the number.
         prefix: String,
     },
@@ -99,14 +99,14 @@ impl PChannelCommand {
             PChannelCommand::MarkUnavailable { .. } => "mark_pchannels_unavailable",
             PChannelCommand::SetPolicy(_) => "set_wal_balance_policy",
             PChannelCommand::Pin { .. } => "pin_pchannel",
-            PChannelCommand::Found { .. } => "name_pchannels",
+            PChannelCommand::SetPrefix { .. } => "name_pchannels",
         }
     }
 
     /// Returns the apply version that all members need before this command may be proposed.
     pub fn min_apply_version(&self) -> u32 {
         match self {
-            PChannelCommand::Found { .. } => 9,
+            PChannelCommand::SetPrefix { .. } => 9,
             _ => 6,
         }
     }
@@ -119,7 +119,7 @@ impl PChannelCommand {
             PChannelCommand::MarkUnavailable { lost } => assign::lost(ctx, lost),
             PChannelCommand::SetPolicy(change) => policy::set(ctx, change),
             PChannelCommand::Pin { name, node } => policy::pin(ctx, name, *node),
-            PChannelCommand::Found { prefix } => assign::set_prefix(ctx, prefix),
+            PChannelCommand::SetPrefix { prefix } => assign::set_prefix(ctx, prefix),
         }
         .map(Reply::PChannel)
     }
@@ -148,7 +148,7 @@ impl fmt::Display for PChannelCommand {
             PChannelCommand::Pin { name, node: Some(node) } => {
                 write!(f, "pin pchannel {} node={node}", name.escape_debug())
             }
-            PChannelCommand::Found { prefix } => write!(f, "name pchannels {}", prefix.escape_debug()),
+            PChannelCommand::SetPrefix { prefix } => write!(f, "name pchannels {}", prefix.escape_debug()),
             PChannelCommand::Pin { name, node: None } => write!(f, "unpin pchannel {}", name.escape_debug()),
         }
     }

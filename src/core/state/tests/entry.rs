@@ -60,7 +60,7 @@ fn long_commands_are_recognised_without_decoding() {
         Command::Collection(CollectionChange::Rename(rename)),
         Command::Access(AccessCommand::DropRole(drop_role(true))),
         Command::Access(AccessCommand::Restore(restore)),
-        Command::Worker(WorkerCommand::Found { root: "r".into() }),
+        Command::Worker(WorkerCommand::SetPrefix { root: "r".into() }),
         Command::Worker(WorkerCommand::Freeze { ids: vec![1], frozen: true }),
         Command::Worker(WorkerCommand::Leave { id: 1 }),
     ] {

@@ -19,7 +19,7 @@ use crate::state::reply::Reply;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerCommand {
     /// Proposed by the leader: sets Milvus' root path, which contains the sessions. Existing keys are applied.
-    Found {
+    SetPrefix {
         root: String,
     },
     Register(RegisterWorker),
@@ -69,7 +69,7 @@ impl WorkerCommand {
     /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
-            WorkerCommand::Found { .. } => "found_workers",
+            WorkerCommand::SetPrefix { .. } => "found_workers",
             WorkerCommand::Register(_) => "register_worker",
             WorkerCommand::Drain { .. } => "drain_worker",
             WorkerCommand::Freeze { .. } => "freeze_workers",
@@ -84,7 +84,7 @@ impl WorkerCommand {
 
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
-            WorkerCommand::Found { root } => set_prefix(ctx, root),
+            WorkerCommand::SetPrefix { root } => set_prefix(ctx, root),
             WorkerCommand::Register(command) => command.apply(ctx),
             WorkerCommand::Drain { id, draining } => {
                 let drain = |worker: &mut store::Worker| {
@@ -147,7 +147,7 @@ fn leave(ctx: &mut CommandContext<'_, '_>, id: i64) -> Outcome {
 impl fmt::Display for WorkerCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WorkerCommand::Found { root } => write!(f, "workers under={}", root.escape_debug()),
+            WorkerCommand::SetPrefix { root } => write!(f, "workers under={}", root.escape_debug()),
             WorkerCommand::Register(command) => {
                 write!(f, "register worker role={} address={}", command.role, command.address.escape_debug())
             }

@@ -2,14 +2,14 @@
 //!
 //! - `deletes`: level 0 segments; `merge`: small segments, and those with many deleted or expired rows;
 //! - `pack`: which segments are merged together; `cluster`: distribution of rows by a key;
-//! - `by_hand`: what a user requests.
+//! - `manual`: what a user requests.
 //!
 //! Deletes have priority. A partition's segments are either merged, or deletes are written into their files, because a
 //! merge would lose deletes that arrive later.
 
-pub(super) mod by_hand;
 mod cluster;
 mod deletes;
+pub(super) mod manual;
 mod merge;
 mod pack;
 #[cfg(test)]

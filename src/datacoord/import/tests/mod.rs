@@ -16,7 +16,7 @@ use roost_core::config::{ObjectStorage, StorageKind};
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::internal::ImportJobState;
 use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
-use roost_core::state::build::{FinishWork, GiveWork, Made, SortedSegment};
+use roost_core::state::build::{AssignWork, FinishWork, SortedSegment, WorkOutput};
 use roost_core::state::import::{ImportView, SubmitImport};
 use roost_core::state::testing::imports::{arrivals, enable_streaming, submit};
 use roost_core::state::testing::{TS, create_collection};
@@ -55,7 +55,7 @@ async fn solo() -> Solo {
     replica.lead(1);
     let (collection, partition) = (store::Collection::default(), 0);
     let mut solo = Solo { replica: replica.clone(), clock, proposer, collection, partition };
-    solo.run(Command::Worker(WorkerCommand::Found { root: "by-dev".into() })).await;
+    solo.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
     let create = CreateCollection { shards: 2, ..create_collection("", "c") };
     let Reply::CollectionCreated { collection_id, .. } = solo.run(Command::CreateCollection(create)).await else {
         panic!("not created");
@@ -163,10 +163,11 @@ impl Solo {
         };
         for (work, rows) in works {
             assert_eq!(work.kind(), WorkKind::Sort);
-            let give = GiveWork { id: work.id, node: 3, node_revision: 9, logs: 10 };
+            let give = AssignWork { id: work.id, node: 3, node_revision: 9, logs: 10 };
             self.run(Command::Build(BuildCommand::Give(give))).await;
             let files = store::SegmentFiles::default().encode_to_vec();
-            let made = Made::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files });
+            let made =
+                WorkOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files });
             self.run(Command::Build(BuildCommand::Finish(FinishWork { id: work.id, attempt: 1, made }))).await;
         }
     }

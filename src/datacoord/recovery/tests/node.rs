@@ -2,13 +2,13 @@
 
 use prost::Message;
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::build::{BuiltIndex, CompactedSegment, Made, SortedSegment, WrittenDeletes};
+use roost_core::state::build::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 
 use super::{Cluster, ROWS, Row, is_deleted};
 
 impl Cluster {
     /// Does the work as a data node.
-    pub(super) fn execute(&mut self, work: &store::Work) -> Made {
+    pub(super) fn execute(&mut self, work: &store::Work) -> WorkOutput {
         let mut logs = work.first_log..work.first_log + work.logs;
         let mut inputs = work.inputs.clone();
         inputs.extend(Some(work.segment_id).filter(|id| *id != 0));
@@ -26,12 +26,12 @@ impl Cluster {
                     made.push(WrittenDeletes { segment_id, files });
                 }
             }
-            return Made::Deletes(made);
+            return WorkOutput::Deletes(made);
         }
         if work.kind() == WorkKind::Index {
             let files = vec!["part_0".to_owned()];
             let (disk_bytes, memory_bytes) = (5, 6);
-            return Made::Index(BuiltIndex {
+            return WorkOutput::Index(BuiltIndex {
                 files,
                 disk_bytes,
                 memory_bytes,
@@ -52,11 +52,13 @@ impl Cluster {
             SortedSegment { rows: count, storage_version: 2, manifest_path: String::new(), files }
         };
         if work.kind() == WorkKind::Sort {
-            return Made::Sorted(content(left));
+            return WorkOutput::Sorted(content(left));
         }
         let second = left.split_off(left.len() / 2);
         let is_sorted = work.kind() == WorkKind::Merge;
         let made = [left, second].into_iter().zip(work.first_segment..);
-        Made::Compacted(made.map(|(rows, id)| CompactedSegment { id, is_sorted, content: content(rows) }).collect())
+        WorkOutput::Compacted(
+            made.map(|(rows, id)| CompactedSegment { id, is_sorted, content: content(rows) }).collect(),
+        )
     }
 }

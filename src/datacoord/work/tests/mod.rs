@@ -40,7 +40,7 @@ async fn solo() -> Solo {
     clock.settled_for(1);
     replica.lead(1);
     let mut solo = Solo { replica: replica.clone(), clock, proposer, collection: store::Collection::default() };
-    solo.run(Command::Worker(WorkerCommand::Found { root: "by-dev".into() })).await;
+    solo.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
     let create = create_collection("", "c");
     let Reply::CollectionCreated { collection_id, .. } = solo.run(Command::CreateCollection(create)).await else {
         panic!("not created");

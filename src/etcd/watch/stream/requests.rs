@@ -7,7 +7,7 @@ use roost_core::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse}
 use tonic::Status;
 
 use super::super::Inbound;
-use super::super::deliver::{Wants, Watcher};
+use super::super::deliver::{EventFilter, Watcher};
 use super::super::selector::Selector;
 use super::{Interest, NO_WATCH_ID, WatchStream};
 
@@ -81,7 +81,7 @@ impl<I: Inbound> WatchStream<I> {
         let current = self.current()?;
         let next = if request.start_revision == 0 { current + 1 } else { request.start_revision };
         let without = |filter: FilterType| !request.filters.contains(&(filter as i32));
-        let wants = Wants {
+        let wants = EventFilter {
             puts: without(FilterType::Noput),
             deletes: without(FilterType::Nodelete),
             prev_kv: request.prev_kv,

@@ -12,9 +12,9 @@ use roost_core::state::{
 };
 
 use super::super::layout::Share;
-use super::super::plan::{Pins, Plan, Scene, plan};
+use super::super::plan::{Pins, Plan, PlanInput, plan};
+use super::super::replica_nodes::{ReplicaNodes, teams};
 use super::super::target::{Change, Target};
-use super::super::team::{Team, teams};
 use super::facts::Facts;
 use super::{CollectionHealth, Ended, LeaderState};
 
@@ -162,12 +162,12 @@ impl LeaderState<'_> {
         target: &Target,
         policy: SegmentPolicy,
         balances: bool,
-    ) -> (Vec<Team>, Plan) {
+    ) -> (Vec<ReplicaNodes>, Plan) {
         let id = facts.load.collection_id;
         let known = self.known.get(&id);
         let pins = known.and_then(|known| known.pins.as_ref()).map(|(pins, _)| pins);
         let teams = teams(&facts.load, &facts.recorded, &self.views, &self.homes);
-        let made = plan(&Scene {
+        let made = plan(&PlanInput {
             target,
             teams: &teams,
             nodes: &self.views,
@@ -227,7 +227,7 @@ impl LeaderState<'_> {
     }
 
     /// Commits the data that proxies and the next leader need. Returns whether anything has changed.
-    fn record(&mut self, facts: &Facts, target: &Target, teams: &[Team], made: &Plan) -> bool {
+    fn record(&mut self, facts: &Facts, target: &Target, teams: &[ReplicaNodes], made: &Plan) -> bool {
         let (id, recorded) = (facts.load.collection_id, &facts.recorded);
         let names: Vec<String> = target.channels.keys().cloned().collect();
         let is_new = (&names, &target.partitions) != (&recorded.channels, &recorded.partitions);

@@ -7,7 +7,7 @@ use roost_core::pb::common::SegmentState;
 use roost_core::pb::store;
 use roost_core::state::View;
 
-use super::super::held::Distribution;
+use super::super::node_data::Distribution;
 use super::super::sources;
 use super::super::target::Target;
 

@@ -30,7 +30,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 
 use super::layout::Share;
-use super::node::{Node, Trouble};
+use super::node::{Node, NodeError};
 use super::order::Order;
 use super::plan::NodeView;
 use super::recovery::{Recoveries, State};
@@ -95,24 +95,24 @@ pub struct LeaderState<'t> {
 
 /// The result of a finished call.
 enum Ended {
-    Report { node: i64, asked: Instant, answer: Result<Option<Report>, Trouble> },
+    Report { node: i64, asked: Instant, answer: Result<Option<Report>, NodeError> },
     Exited { node: i64 },
     Searches { node: i64, open: Option<usize> },
-    Ordered { collection: i64, order: Order, outcome: Result<(), Trouble> },
+    Ordered { collection: i64, order: Order, outcome: Result<(), NodeError> },
     Proposed { collection: i64 },
 }
 
 /// Clears the shared state when the leader's term ends, however it ends.
-struct Closing<'b>(&'b ServingStatus);
+struct CloseOnDrop<'b>(&'b ServingStatus);
 
-impl Drop for Closing<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.clear();
     }
 }
 
 pub(super) async fn run(task: &ServingTask, leading: LeaderTerm) {
-    let _closing = Closing(&task.board);
+    let _closing = CloseOnDrop(&task.board);
     let mut events = task.replica.events();
     let (asking, mut questions) = mpsc::channel(QUESTIONS_MAX);
     *task.questions.lock() = Some(asking);

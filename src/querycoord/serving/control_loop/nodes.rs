@@ -12,8 +12,8 @@ use roost_core::nodes::exit::exited;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::{Command, ServingCommand, View, group_label};
 
-use super::super::held::Held;
-use super::super::node::{HELD_WAIT, Node, Trouble, ask, is_streamer, open_searches};
+use super::super::node::{HELD_WAIT, Node, NodeError, ask, is_streamer, open_searches};
+use super::super::node_data::NodeData;
 use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
 use super::super::report::Report;
@@ -138,7 +138,7 @@ impl LeaderState<'_> {
         self.agenda.changed.extend(self.runs.remove_node(id));
         self.evacuate(id, cause);
         let last = self.nodes.get_mut(&id).map(|node| std::mem::take(&mut node.last)).unwrap_or_default();
-        last.collections.keys().for_each(|collection| self.task.board.update(*collection, id, Held::default()));
+        last.collections.keys().for_each(|collection| self.task.board.update(*collection, id, NodeData::default()));
         self.task.board.notify();
     }
 
@@ -179,7 +179,7 @@ impl LeaderState<'_> {
         next
     }
 
-    pub(super) fn handle_report(&mut self, id: i64, asked: Instant, answer: Result<Option<Report>, Trouble>) {
+    pub(super) fn handle_report(&mut self, id: i64, asked: Instant, answer: Result<Option<Report>, NodeError>) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.asked == Some(asked)) else { return };
         node.asked = None;
         let (now, report) = match answer {
@@ -222,7 +222,7 @@ impl LeaderState<'_> {
     }
 
     /// Handles a missed report. Only the end of its session or of its process makes a node count as dead.
-    fn handle_silence(&mut self, id: i64, error: &Trouble) {
+    fn handle_silence(&mut self, id: i64, error: &NodeError) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.missed = node.missed.saturating_add(1);
         node.due = Instant::now()
@@ -234,7 +234,7 @@ impl LeaderState<'_> {
         if node.is_gone() {
             return;
         }
-        node.absent = if matches!(error, Trouble::Gone(_)) { node.absent + 1 } else { 0 };
+        node.absent = if matches!(error, NodeError::Gone(_)) { node.absent + 1 } else { 0 };
         if node.is_gone() {
             tracing::info!(node = id, "query node is not running; replacing it");
             self.replace_node(id, "its process has ended");

@@ -14,7 +14,7 @@ use roost_core::state::{LoadSettings, View};
 use super::super::explain::explain;
 use super::super::order::Order;
 use super::super::plan::NodeView;
-use super::super::team::{Team, teams};
+use super::super::replica_nodes::{ReplicaNodes, teams};
 use super::LeaderState;
 use super::facts::Facts;
 
@@ -112,7 +112,8 @@ impl LeaderState<'_> {
         let view = View::new(view.as_ref());
         let load = view.load(*collection)?.filter(|_| self.known.contains_key(collection));
         let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
-        let members = |team: Team| (team.replica, if channels.is_empty() { team.workers } else { team.streamers });
+        let members =
+            |team: ReplicaNodes| (team.replica, if channels.is_empty() { team.workers } else { team.streamers });
         let mut all = teams(&load, &view.serving(*collection)?, &self.views, &self.homes).into_iter().map(members);
         let (replica, mut nodes) = all.find(|(_, nodes)| nodes.contains(source)).unwrap_or_default();
         let is_meant = |node: &i64| node != source && (targets.is_empty() || targets.contains(node));

@@ -7,7 +7,7 @@ use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
 use roost_core::limits;
 use roost_core::state::View;
 
-use super::super::node::{self, Node, Trouble};
+use super::super::node::{self, Node, NodeError};
 use super::super::order::Order;
 use super::super::request::{self, Call, Frame, Stamp};
 use super::super::target::Target;
@@ -136,7 +136,7 @@ impl LeaderState<'_> {
             // Query nodes obey any caller. A leader that was paused would undo the work of its successor.
             let outcome = match replica.confirm_leader(term).await {
                 Ok(()) => node::carry_out(channel, call).await,
-                Err(error) => Err(Trouble::Unreachable(error.to_string())),
+                Err(error) => Err(NodeError::Unreachable(error.to_string())),
             };
             Ended::Ordered { collection, order, outcome }
         });
@@ -144,7 +144,7 @@ impl LeaderState<'_> {
     }
 
     /// Handles the result of an order.
-    pub(super) fn ordered(&mut self, collection: i64, order: &Order, outcome: Result<(), Trouble>) {
+    pub(super) fn ordered(&mut self, collection: i64, order: &Order, outcome: Result<(), NodeError>) {
         let said = outcome.clone().map_err(|error| error.to_string());
         self.task.board.set_trouble(collection, said.clone().err());
         self.runs.ended(collection, order, said);
@@ -152,7 +152,7 @@ impl LeaderState<'_> {
         order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(Node::hurry));
         let Err(error) = outcome else { return };
         tracing::warn!(collection, %order, %error, "query node failed an order");
-        if let Trouble::Refused { code, .. } = error {
+        if let NodeError::Refused { code, .. } = error {
             if OUT_OF_RESOURCES.contains(&code)
                 && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
             {

@@ -4,19 +4,19 @@ use std::cmp::Reverse;
 
 use roost_raft::mutation;
 
-use super::super::held::Delegator;
 use super::super::layout::Layout;
-use super::super::order::{Matter, Order};
+use super::super::node_data::Delegator;
+use super::super::order::{Order, OrderKey};
+use super::super::replica_nodes::ReplicaNodes;
 use super::super::target::Channel;
-use super::super::team::Team;
-use super::{Lane, Planner, Reader};
+use super::{Planner, Reader, ReplicaShard};
 
 /// No delegator moves for balance to a node that starts this many already.
 const STARTS_MAX: usize = 8;
 
 impl<'s> Planner<'s> {
     /// Plans all vchannels of one replica, and adds their segments to the layout.
-    pub(super) fn channels(&mut self, team: &'s Team, layout: &mut Layout) -> Vec<Lane<'s>> {
+    pub(super) fn channels(&mut self, team: &'s ReplicaNodes, layout: &mut Layout) -> Vec<ReplicaShard<'s>> {
         let (scene, mut lanes, mut published) = (self.scene, Vec::new(), Vec::new());
         for (at, (name, channel)) in scene.target.channels.iter().enumerate() {
             let mut all: Vec<_> =
@@ -25,7 +25,8 @@ impl<'s> Planner<'s> {
             all.sort_by_key(|one| {
                 Reverse((one.shard.serviceable, self.stays(team, name, one.node), one.shard.version))
             });
-            let lane = Lane { team, at, name, loader: all.iter().copied().find(|one| !self.node(one.node).silent) };
+            let lane =
+                ReplicaShard { team, at, name, loader: all.iter().copied().find(|one| !self.node(one.node).silent) };
             if !all.iter().any(|one| self.stays(team, name, one.node)) {
                 self.watch(lane);
             }
@@ -42,7 +43,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Returns the published delegator if it still answers. Its node may have left the replica.
-    fn predecessor(&self, Lane { team, name, .. }: Lane<'s>) -> Option<&'s Delegator> {
+    fn predecessor(&self, ReplicaShard { team, name, .. }: ReplicaShard<'s>) -> Option<&'s Delegator> {
         let replica = self.scene.recorded.replicas.iter().find(|replica| replica.id == team.replica)?;
         let node = replica.delegators.iter().find(|one| one.channel == name)?.node;
         self.scene
@@ -52,7 +53,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether a node may remain the delegator of a vchannel.
-    pub(super) fn stays(&self, team: &Team, name: &str, node: i64) -> bool {
+    pub(super) fn stays(&self, team: &ReplicaNodes, name: &str, node: i64) -> bool {
         let mut pins = self.scene.pins.channels.iter();
         let pin = pins.find(|((replica, channel), _)| *replica == team.replica && channel == name);
         !self.node(node).leaving && self.permits(pin.map(|(_, nodes)| nodes), &team.streamers, node)
@@ -64,7 +65,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Sends the target to each delegator that has all routes. `is_complete` says that of the loader.
-    fn switch(&mut self, lane: Lane<'s>, channel: &Channel, all: &[&'s Delegator], is_complete: bool) {
+    fn switch(&mut self, lane: ReplicaShard<'s>, channel: &Channel, all: &[&'s Delegator], is_complete: bool) {
         let (Some(loader), replica, mut reading) = (lane.loader, lane.team.replica, Vec::new()) else { return };
         for delegator in all {
             let Delegator { node, shard, .. } = delegator;
@@ -93,8 +94,8 @@ impl<'s> Planner<'s> {
     }
 
     /// Starts a delegator, preferably where the vchannel's log is written.
-    fn watch(&mut self, Lane { team, name, .. }: Lane<'_>) {
-        if team.streamers.iter().any(|node| self.scene.busy.contains_key(&Matter::Shard(name.to_owned(), *node))) {
+    fn watch(&mut self, ReplicaShard { team, name, .. }: ReplicaShard<'_>) {
+        if team.streamers.iter().any(|node| self.scene.busy.contains_key(&OrderKey::Shard(name.to_owned(), *node))) {
             return;
         }
         let cost = |node: &i64| {
@@ -110,9 +111,9 @@ impl<'s> Planner<'s> {
     }
 
     /// Moves delegators to the nodes that write their logs. Returns whether any moves.
-    pub(super) fn follow_logs(&mut self, lanes: &[Lane<'_>]) -> bool {
+    pub(super) fn follow_logs(&mut self, lanes: &[ReplicaShard<'_>]) -> bool {
         let before = self.plan.orders.len();
-        for Lane { team, name, .. } in lanes {
+        for ReplicaShard { team, name, .. } in lanes {
             let Some(&node) = self.scene.owners.get(*name).filter(|node| team.streamers.contains(node)) else {
                 continue;
             };

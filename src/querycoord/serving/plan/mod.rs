@@ -17,11 +17,11 @@ use litemap::LiteMap;
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::store;
 
-use super::held::{Delegator, Distribution};
 use super::layout::{Layout, Share};
-use super::order::{Matter, Order};
+use super::node_data::{Delegator, Distribution};
+use super::order::{Order, OrderKey};
+use super::replica_nodes::ReplicaNodes;
 use super::target::Target;
-use super::team::Team;
 
 /// A live query node as the planner sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,9 +63,9 @@ pub struct Pins {
 }
 
 /// The input of the planner.
-pub struct Scene<'s> {
+pub struct PlanInput<'s> {
     pub target: &'s Target,
-    pub teams: &'s [Team],
+    pub teams: &'s [ReplicaNodes],
     pub nodes: &'s LiteMap<i64, NodeView>,
     pub held: &'s Distribution,
     /// The data of all collections on each worker, and the part of it that the last plan of this one has counted.
@@ -76,7 +76,7 @@ pub struct Scene<'s> {
     /// The committed serving state, which proxies receive.
     pub recorded: &'s store::Serving,
     /// The subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
-    pub busy: &'s BTreeMap<Matter, Option<i64>>,
+    pub busy: &'s BTreeMap<OrderKey, Option<i64>>,
     pub pins: &'s Pins,
     pub policy: SegmentPolicy,
     /// Whether completely served data may be moved for balance.
@@ -137,8 +137,8 @@ struct Reader<'s> {
 
 /// One vchannel of one replica.
 #[derive(Clone, Copy)]
-struct Lane<'s> {
-    team: &'s Team,
+struct ReplicaShard<'s> {
+    team: &'s ReplicaNodes,
     /// The position in the target.
     at: usize,
     name: &'s str,
@@ -147,7 +147,7 @@ struct Lane<'s> {
 }
 
 struct Planner<'s> {
-    scene: &'s Scene<'s>,
+    scene: &'s PlanInput<'s>,
     plan: Plan,
     /// By replica and vchannel.
     readers: BTreeMap<(i64, &'s str), Reader<'s>>,
@@ -159,7 +159,7 @@ struct Planner<'s> {
     wanted: usize,
 }
 
-pub fn plan(scene: &Scene<'_>) -> Plan {
+pub fn plan(scene: &PlanInput<'_>) -> Plan {
     let (used, answering) = (vec![false; scene.held.copies.len()], vec![0; scene.target.channels.len()]);
     let mut planner = Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0 };
     let mut replicas = Vec::with_capacity(scene.teams.len());
@@ -193,7 +193,7 @@ impl Planner<'_> {
 
     /// Whether a node has an open order about a segment, as its delegator or for a direct release.
     fn is_busy(&self, segment: i64, node: i64) -> bool {
-        self.scene.busy.contains_key(&Matter::Segment(segment, node))
+        self.scene.busy.contains_key(&OrderKey::Segment(segment, node))
     }
 
     fn node(&self, id: i64) -> NodeView {
@@ -208,7 +208,7 @@ impl Planner<'_> {
 
     /// Computes the progress.
     fn judge(&mut self) {
-        let Scene { teams, target, recorded, .. } = self.scene;
+        let PlanInput { teams, target, recorded, .. } = self.scene;
         let able = teams.iter().filter(|team| !team.streamers.is_empty()).count();
         let read = |name: &String| {
             teams.iter().filter(|team| self.readers.contains_key(&(team.replica, name.as_str()))).count()

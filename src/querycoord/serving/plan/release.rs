@@ -1,8 +1,8 @@
 //! Releases the delegators and the copies of segments that no search needs.
 
-use super::super::held::{Delegator, SegmentCopy};
+use super::super::node_data::{Delegator, SegmentCopy};
 use super::super::order::Order;
-use super::super::team::Team;
+use super::super::replica_nodes::ReplicaNodes;
 use super::Planner;
 
 impl Planner<'_> {
@@ -33,7 +33,7 @@ impl Planner<'_> {
         if !scene.target.has(segment) || routed.is_some_and(|routed| routed.version >= copy.version) {
             return Order::Release { segment, channel, holder: node, delegator };
         }
-        let may_keep = |team: &&Team| {
+        let may_keep = |team: &&ReplicaNodes| {
             team.workers.contains(&node)
                 && !self.node(node).leaving
                 && self.permits(scene.pins.segments.get(&(team.replica, segment)), &team.workers, node)
@@ -51,7 +51,7 @@ impl Planner<'_> {
     /// Whether proxies have another delegator that searches the target. A planned replacement stays.
     fn is_spare_delegator(&self, delegator: &Delegator) -> bool {
         let (scene, node, name) = (self.scene, delegator.node, &*delegator.channel);
-        let published = |team: &Team| {
+        let published = |team: &ReplicaNodes| {
             let leader =
                 self.readers.get(&(team.replica, name)).map(|one| one.leader.node).filter(|one| *one != node)?;
             let recorded = &scene.recorded.replicas.iter().find(|recorded| recorded.id == team.replica)?.delegators;

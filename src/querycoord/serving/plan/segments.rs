@@ -2,20 +2,20 @@
 
 use roost_raft::mutation;
 
-use super::super::held::Delegator;
 use super::super::layout::{Layout, Placement, Reason, Worker};
-use super::super::order::{Matter, Order, Purpose};
+use super::super::node_data::Delegator;
+use super::super::order::{Order, OrderKey, Purpose};
+use super::super::replica_nodes::ReplicaNodes;
 use super::super::seek::seeker;
 use super::super::target::{Channel, Sealed};
-use super::super::team::Team;
-use super::{Lane, Planner};
+use super::{Planner, ReplicaShard};
 
 /// Maximum number of segments of one replica that move at once (Milvus: collectionBalanceSegmentBatchSize).
 const MOVES_MAX: usize = 5;
 
 impl Planner<'_> {
     /// Returns the workers of a replica, still without its segments.
-    pub(super) fn layout(&self, team: &Team) -> Layout {
+    pub(super) fn layout(&self, team: &ReplicaNodes) -> Layout {
         let scene = self.scene;
         let (mut total, mut view) = (seeker(scene.totals), seeker(scene.nodes));
         let mut counted = seeker(scene.counted.iter().copied());
@@ -31,7 +31,7 @@ impl Planner<'_> {
     }
 
     /// Adds the segments of a vchannel to the layout. Returns whether the loader has a route to each.
-    pub(super) fn survey(&mut self, lane: Lane<'_>, channel: &Channel, layout: &mut Layout) -> bool {
+    pub(super) fn survey(&mut self, lane: ReplicaShard<'_>, channel: &Channel, layout: &mut Layout) -> bool {
         let scene = self.scene;
         let is_serviceable = lane.loader.is_some_and(|loader| loader.shard.serviceable);
         let (mut is_complete, mut answers) = (true, is_serviceable);
@@ -41,7 +41,7 @@ impl Planner<'_> {
             let listed = route_of.as_mut().and_then(|find| find(id)).copied();
             let copy = listed.and_then(|node| copy_of((segment, node))).inspect(|at| self.used[*at] = true);
             let route = listed.filter(|node| copy.is_some() || self.node(*node).unknown);
-            let pending = lane.loader.and_then(|loader| *scene.busy.get(&Matter::Segment(segment, loader.node))?);
+            let pending = lane.loader.and_then(|loader| *scene.busy.get(&OrderKey::Segment(segment, loader.node))?);
             if let Some(loader) = lane.loader.filter(|_| route.is_none() && (listed.is_none() || pending != listed)) {
                 self.check_route(loader, listed);
             }
@@ -86,7 +86,7 @@ impl Planner<'_> {
 
     /// Whether a reported route may be gone, because its partition was released just before it was loaded again.
     fn may_lose(&self, segment: i64, sealed: &Sealed, delegator: &Delegator) -> bool {
-        self.scene.busy.get(&Matter::Segment(segment, delegator.node)) == Some(&None)
+        self.scene.busy.get(&OrderKey::Segment(segment, delegator.node)) == Some(&None)
             && self.scene.recorded.partitions.binary_search(&sealed.partition).is_err()
     }
 
@@ -95,17 +95,17 @@ impl Planner<'_> {
         self.scene.held.find(segment, node).inspect(|at| self.used[*at] = true)
     }
 
-    fn allows(&self, lane: Lane<'_>, segment: i64, node: i64) -> bool {
+    fn allows(&self, lane: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
         self.permits(self.scene.pins.segments.get(&(lane.team.replica, segment)), &lane.team.workers, node)
     }
 
     /// Whether a segment may stay on a worker.
-    fn keeps(&self, lane: Lane<'_>, segment: i64, worker: &Worker) -> bool {
+    fn keeps(&self, lane: ReplicaShard<'_>, segment: i64, worker: &Worker) -> bool {
         !worker.view.leaving && self.allows(lane, segment, worker.id)
     }
 
     /// Loads the indexes that were built after the worker loaded the segment.
-    fn complete_indexes(&mut self, lane: Lane<'_>, sealed: &Sealed, copy: usize) {
+    fn complete_indexes(&mut self, lane: ReplicaShard<'_>, sealed: &Sealed, copy: usize) {
         let (copy, replica) = (&self.scene.held.copies[copy], lane.team.replica);
         if let Some(loader) = lane.loader.filter(|_| sealed.builds.iter().any(|build| !copy.builds.contains(build))) {
             let (segment, worker, delegator) = (copy.segment, copy.node, loader.node);
@@ -114,7 +114,7 @@ impl Planner<'_> {
     }
 
     /// Routes to a copy that a worker already has, and returns that worker. In a hurry, even a leaving one will do.
-    fn reuse(&mut self, lane: Lane<'_>, segment: i64, layout: &Layout, hurry: bool) -> Option<usize> {
+    fn reuse(&mut self, lane: ReplicaShard<'_>, segment: i64, layout: &Layout, hurry: bool) -> Option<usize> {
         let holders = self.scene.held.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
         let keeps = |at: &usize| self.keeps(lane, segment, &layout.workers[*at]);
         let holder = holders.filter(|at| keeps(at) || (hurry && !layout.workers[*at].view.silent)).max_by_key(keeps)?;
@@ -124,7 +124,7 @@ impl Planner<'_> {
         Some(holder)
     }
 
-    fn route(&mut self, lane: Lane<'_>, segment: i64, worker: i64, delegator: i64) {
+    fn route(&mut self, lane: ReplicaShard<'_>, segment: i64, worker: i64, delegator: i64) {
         if self.use_copy(segment, worker).is_some() {
             let (channel, replica) = (lane.name.into(), lane.team.replica);
             self.order(Order::Route { segment, channel, worker, delegator, replica });
@@ -132,7 +132,7 @@ impl Planner<'_> {
     }
 
     /// Gives a further delegator the routes of the loader. Returns whether it has a route to each segment.
-    pub(super) fn copy_routes(&mut self, lane: Lane<'_>, channel: &Channel, delegator: &Delegator) -> bool {
+    pub(super) fn copy_routes(&mut self, lane: ReplicaShard<'_>, channel: &Channel, delegator: &Delegator) -> bool {
         let mut is_complete = true;
         for (segment, sealed) in &channel.sealed {
             is_complete &= !self.may_lose(*segment, sealed, delegator);
@@ -150,7 +150,7 @@ impl Planner<'_> {
     }
 
     /// Chooses workers for the segments that need one. The largest come first, so that small ones even out the rest.
-    pub(super) fn place(&mut self, lanes: &[Lane<'_>], layout: &mut Layout) {
+    pub(super) fn place(&mut self, lanes: &[ReplicaShard<'_>], layout: &mut Layout) {
         layout.divide();
         let needs = |(at, placement): (usize, &Placement)| match placement.reason {
             Reason::Needed(purpose) => Some((std::cmp::Reverse(placement.rows), at, purpose)),
@@ -175,7 +175,7 @@ impl Planner<'_> {
     }
 
     /// Orders a load, unless too many wait for the worker already. Returns whether it was ordered.
-    fn load(&mut self, lane: Lane<'_>, segment: i64, worker: &Worker, purpose: Purpose) -> bool {
+    fn load(&mut self, lane: ReplicaShard<'_>, segment: i64, worker: &Worker, purpose: Purpose) -> bool {
         let has_room = worker.view.loading + worker.planned < purpose.backlog_max();
         self.plan.deferred |= !has_room;
         let Some(loader) = lane.loader.filter(|_| has_room) else { return false };
@@ -185,7 +185,7 @@ impl Planner<'_> {
     }
 
     /// Moves the segments whose moves are worth most.
-    pub(super) fn balance(&mut self, lanes: &[Lane<'_>], layout: &mut Layout) {
+    pub(super) fn balance(&mut self, lanes: &[ReplicaShard<'_>], layout: &mut Layout) {
         for _ in 0..MOVES_MAX {
             let Some((at, worker, reason)) = layout.best_move() else { return };
             let Placement { segment, channel, .. } = layout.placements[at];

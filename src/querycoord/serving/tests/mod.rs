@@ -11,9 +11,9 @@ use proptest::prelude::*;
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::store;
 
-use super::order::{Matter, Order};
+use super::order::{Order, OrderKey};
 use super::plan::NodeView;
-use super::team::teams;
+use super::replica_nodes::teams;
 use model::{Deed, World};
 
 #[test]
@@ -119,11 +119,11 @@ fn a_move_that_another_leader_began_is_completed() {
     assert!(matches!(orders[..], [Order::Release { holder: 3, delegator: None, .. }]), "{orders:?}");
 
     world.pins.segments.clear();
-    world.busy.insert(Matter::Segment(101, 3), None);
+    world.busy.insert(OrderKey::Segment(101, 3), None);
     assert_eq!(world.step(|_| true), [""; 0], "no route to a copy that is being released");
     world.busy.clear();
     assert_eq!(world.step(|_| true), ["route 101 on 3 by 1"]);
-    world.busy.insert(Matter::Segment(101, 3), None);
+    world.busy.insert(OrderKey::Segment(101, 3), None);
     assert_eq!(world.step(|_| true), [""; 0], "the other copy may soon be the last one");
     world.busy.clear();
     assert_eq!(world.step(|_| true), ["release 101 on 2"]);

@@ -12,11 +12,11 @@ use roost_core::config::SegmentPolicy;
 use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
 
-use super::super::held::{Builds, Distribution, Held, Sealed, Shard};
-use super::super::order::{Matter, Order};
-use super::super::plan::{NodeView, Pins, Plan, Scene, plan};
+use super::super::node_data::{Builds, Distribution, NodeData, Sealed, Shard};
+use super::super::order::{Order, OrderKey};
+use super::super::plan::{NodeView, Pins, Plan, PlanInput, plan};
+use super::super::replica_nodes::{ReplicaNodes, teams};
 use super::super::target::{Channel, Sealed as Wanted, Target};
-use super::super::team::{Team, teams};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Deed {
@@ -39,7 +39,7 @@ pub enum Deed {
 #[derive(Default)]
 pub struct Node {
     pub place: NodeView,
-    pub held: Held,
+    pub held: NodeData,
     /// The data that searches use, by vchannel.
     reads: BTreeMap<Arc<str>, Reads>,
 }
@@ -69,7 +69,7 @@ pub struct World {
     pub rows: i64,
     pub policy: SegmentPolicy,
     pub pins: Pins,
-    pub busy: BTreeMap<Matter, Option<i64>>,
+    pub busy: BTreeMap<OrderKey, Option<i64>>,
     pub load: store::Load,
     recorded: store::Serving,
     version: i64,
@@ -213,7 +213,7 @@ impl World {
         let homes = homes.map(|(id, _)| (*id, "g".to_owned())).collect();
         let teams = teams(&self.load, &self.recorded, &nodes, &homes);
         let owners = self.logs.keys().map(|name| (name.clone(), name.parse::<i64>().unwrap() + 1)).collect();
-        let scene = Scene {
+        let scene = PlanInput {
             target: &target,
             teams: &teams,
             nodes: &nodes,
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Returns whether anything has changed.
-    fn record(&mut self, target: &Target, teams: &[Team], made: &Plan) -> bool {
+    fn record(&mut self, target: &Target, teams: &[ReplicaNodes], made: &Plan) -> bool {
         let before = self.recorded.clone();
         if made.ready {
             self.recorded.target_version = target.version;

@@ -66,7 +66,7 @@ impl Bench {
             tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![task as Arc<dyn LeaderTask>]));
         let (nodes, running, collection) = (Arc::default(), BTreeMap::new(), store::Collection::default());
         let mut bench = Bench { replica, clock, term: 1, proposer, nodes, running, collection, leading };
-        bench.run(Command::Worker(WorkerCommand::Found { root: ROOT.into() })).await;
+        bench.run(Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() })).await;
         let created = bench.run(Command::CreateCollection(create_collection("", "books"))).await;
         let Reply::CollectionCreated { collection_id, .. } = created else { panic!("{created:?}") };
         bench.run(Command::Index(IndexCommand::Create(index_of(collection_id, 101, "v")))).await;

@@ -35,7 +35,7 @@ impl Fixture {
     async fn check_id(&self, id: i64) {
         let there = View::new(self.tables.view().unwrap().as_ref()).collection_by_id(id).unwrap();
         let request = DescribeCollectionRequest { collection_id: id, ..Default::default() };
-        let found = self.catalog.describe_collection(&ask(request), Which::Existing).await.ok();
+        let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.ok();
         let seen = found.map(|found| (found.collection_name, found.db_name == "default"));
         assert_eq!(seen, there.map(|row| (row.name, row.database_id == 1)), "{id}");
     }

@@ -21,7 +21,7 @@ use roost_core::testing::SoloReplica;
 use tonic::Request;
 
 use super::*;
-use crate::{Catalog, Which};
+use crate::{Catalog, Lookup};
 
 struct Fixture {
     tables: Arc<SoloReplica>,
@@ -89,7 +89,7 @@ impl Fixture {
 
     async fn describe(&self, name: &str) -> Option<DescribeCollectionResponse> {
         let request = DescribeCollectionRequest { collection_name: name.into(), ..Default::default() };
-        let found = self.catalog.describe_collection(&ask(request), Which::Existing).await.ok();
+        let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.ok();
         // The replies differ in the time of the request.
         found.map(|reply| DescribeCollectionResponse { request_time: 0, ..reply })
     }
@@ -141,7 +141,7 @@ impl Fixture {
         if let Some(truth) = truth {
             let request =
                 DescribeCollectionRequest { collection_id: truth.internal.collection_id, ..Default::default() };
-            let found = self.catalog.describe_collection(&ask(request), Which::Existing).await.unwrap();
+            let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.unwrap();
             assert_eq!(DescribeCollectionResponse { request_time: 0, ..found }, truth.internal);
         }
     }

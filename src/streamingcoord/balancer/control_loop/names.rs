@@ -20,7 +20,7 @@ impl LeaderState<'_> {
             return Ok(true);
         }
         let wanted = self.balancer.channel_prefix.clone();
-        match self.propose(PChannelCommand::Found { prefix: wanted.clone() }).await {
+        match self.propose(PChannelCommand::SetPrefix { prefix: wanted.clone() }).await {
             Ok(_) => self.named = true,
             Err(CallError::Rejected(Rejection::NotSupported { .. })) => {
                 self.retry_at = Some(Instant::now() + CHANNEL_NAMES_RETRY);

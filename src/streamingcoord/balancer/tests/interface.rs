@@ -60,7 +60,7 @@ impl Leader {
             policies: Registry::default(),
         });
         let leader = Leader { replica, proposer, assignments, balancer };
-        leader.propose(Command::Worker(WorkerCommand::Found { root: "by-dev".into() })).await;
+        leader.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
         leader
     }
 

@@ -7,15 +7,15 @@ use roost_core::state::CreateCollection;
 use roost_core::state::testing::{create_collection, create_partition};
 
 use super::*;
-use crate::broadcast::CatalogFollowers;
+use crate::broadcast::CatalogBarrier;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn created_objects_are_confirmed_once_all_logs_have_them() {
     let world = World::new(config::Broadcast::default()).await;
     let node = world.node().await;
     world.assign(&node, &(0..16).collect::<Vec<u16>>()).await;
-    let followers = CatalogFollowers::new(world.replica.clone(), world.service.board.clone(), Arc::default());
-    let metastore = world.service.metastore.clone().followed_by(followers);
+    let barrier = CatalogBarrier::new(world.replica.clone(), world.service.board.clone(), Arc::default());
+    let metastore = world.service.metastore.clone().with_barrier(barrier);
     let create = CreateCollection { shards: 2, ..create_collection("", "c") };
     let created = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
     let id = metastore.propose(&world.call(), Command::CreateCollection(create), created).await.unwrap();

@@ -64,7 +64,7 @@ impl World {
         let mut world =
             World { replica, proposer, clock, service, settings, logs, leading, requests, open: Mutex::default() };
         world.lead(1);
-        world.propose(Command::Worker(WorkerCommand::Found { root: "by-dev".into() })).await;
+        world.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
         world
     }
 

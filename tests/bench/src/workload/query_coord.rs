@@ -88,7 +88,7 @@ pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
 fn register(state: &mut State, nodes: &Nodes) -> Result<Victim> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let (own, victim) = (runtime.handle().clone(), Victim(Some(runtime)));
-    state.apply(Command::Worker(WorkerCommand::Found { root: "by-dev".to_owned() }))?;
+    state.apply(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".to_owned() }))?;
     for id in 1..=WORKERS + STREAMERS + 1 {
         let (nodes, runtime) = (nodes.clone(), if id == 1 { own.clone() } else { Handle::current() });
         let address = stand_in::serve(&runtime, move |method, request| {

@@ -62,9 +62,9 @@ enum Error {
 }
 
 /// Closes the window when the term ends, for whatever reason.
-struct Closing<'a>(&'a Oracle, u64);
+struct CloseOnDrop<'a>(&'a Oracle, u64);
 
-impl Drop for Closing<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close(self.1);
     }
@@ -77,7 +77,7 @@ impl LeaderTask for WindowExtender {
     }
 
     async fn run(&self, leading: LeaderTerm) {
-        let _closing = Closing(&self.oracle, leading.term);
+        let _closing = CloseOnDrop(&self.oracle, leading.term);
         let window = self.open_until_done(leading).await;
         let check_every = Duration::from_millis((self.oracle.window_ms / 8).max(1));
         let mut settled: Option<Instant> = None;

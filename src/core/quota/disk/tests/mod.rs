@@ -16,7 +16,7 @@ use crate::pb::internal::RateType;
 use crate::pb::milvus::QuotaState;
 use crate::pb::proxy::LimiterNode;
 use crate::quota::load::{Collector, Factor, NodeLoads, WriteLimits};
-use crate::quota::tree::{self, Situation};
+use crate::quota::tree::{self, TreeInput};
 use crate::quota::{DISK_QUOTA_USED, Level};
 use crate::state::Event;
 use crate::state::tables::{COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES, DATABASES};
@@ -146,7 +146,7 @@ fn size(collection: i64, partition: i64, mib: i64) -> Change {
 fn build(replica: &SoloReplica, quota: &Quota, factors: &WriteLimits) -> LimiterNode {
     let view = replica.view().unwrap();
     let catalogue = tree::read(&View::new(view.as_ref()), quota).unwrap();
-    tree::build(Situation { quota, disk_full: false, proxies: 1, factors }, &catalogue)
+    tree::build(TreeInput { quota, disk_full: false, proxies: 1, factors }, &catalogue)
 }
 
 /// Returns the paths of the nodes that deny writes, with the text for clients.

@@ -3,7 +3,7 @@
 use prost_types::FieldMask;
 
 use super::{
-    FULL_SINCE, Outgoing, Unbegun, cancel_creation, control_channel, database_name, is_of, supersede, unbegun,
+    FULL_SINCE, Outgoing, PendingTasks, cancel_creation, control_channel, database_name, is_of, supersede, unbegun,
 };
 use crate::pb::common::{ConsistencyLevel, KeyValuePair, MsgBase, MsgType};
 use crate::pb::messages::cache_expiration::Cache;
@@ -100,7 +100,7 @@ pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) 
 /// sent.
 pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
-    let Unbegun { rows, is_all } = unbegun(ctx, row.id)?;
+    let PendingTasks { rows, is_all } = unbegun(ctx, row.id)?;
     let is_creation = |earlier: &store::BroadcastTask| is_of(earlier, &[MessageType::CreateCollection]);
     let created_ms = rows.iter().find(|earlier| is_creation(earlier)).map(|creation| creation.created_ms);
     let never_seen = match created_ms.filter(|_| is_all) {

@@ -180,13 +180,13 @@ impl Outgoing {
 }
 
 /// The tasks about a subject that have not begun, the earliest first.
-struct Unbegun {
+struct PendingTasks {
     rows: Vec<store::BroadcastTask>,
     /// Whether all tasks about the subject were checked.
     is_all: bool,
 }
 
-fn unbegun(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<Unbegun> {
+fn unbegun(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<PendingTasks> {
     let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, MAX_LOOKED_AT_BROADCASTS)?;
     let is_all = page.len() < MAX_LOOKED_AT_BROADCASTS || ctx.apply_version < FULL_SINCE;
     let mut rows = Vec::new();
@@ -196,7 +196,7 @@ fn unbegun(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<Unbegun>
             rows.push(row);
         }
     }
-    Ok(Unbegun { rows, is_all })
+    Ok(PendingTasks { rows, is_all })
 }
 
 fn is_of(row: &store::BroadcastTask, kinds: &[MessageType]) -> bool {

@@ -118,10 +118,11 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
     assert_eq!(world.give_work(works[0]), BuildReply::Given { attempt: 1 });
     let work = world.known_work(works[0]);
     let new = work.first_segment;
-    let foreign = FinishWork { id: work.id, attempt: 1, made: Made::Compacted(vec![merged(5000, 10, &collection)]) };
+    let foreign =
+        FinishWork { id: work.id, attempt: 1, made: WorkOutput::Compacted(vec![merged(5000, 10, &collection)]) };
     assert_eq!(world.rejected(Command::Build(BuildCommand::Finish(foreign))).code(), 1100);
     let made = vec![merged(new, 3500, &collection), merged(new + 1, 0, &collection)];
-    assert_eq!(world.finish_work(work.id, 1, Made::Compacted(made)), BuildReply::Done);
+    assert_eq!(world.finish_work(work.id, 1, WorkOutput::Compacted(made)), BuildReply::Done);
     let (whole, empty) = (world.known_segment(new), world.known_segment(new + 1));
     assert!(whole.sorted && whole.created_by_compaction && !whole.invisible && !whole.created_by_streaming);
     assert_eq!((whole.state(), whole.level(), whole.rows), (SegmentState::Flushed, SegmentLevel::L1, 3500));
@@ -148,7 +149,7 @@ fn a_clustering_makes_segments_that_are_sorted_later() {
     let work = world.order_compactions(vec![order(WorkKind::Cluster, &collection, &[5000])])[0];
     world.give_work(work);
     let new = world.known_work(work).first_segment;
-    world.finish_work(work, 1, Made::Compacted(vec![merged(new, 2000, &collection)]));
+    world.finish_work(work, 1, WorkOutput::Compacted(vec![merged(new, 2000, &collection)]));
     let segment = world.known_segment(new);
     assert!(segment.level() == SegmentLevel::L2 && !segment.sorted);
     let [sort] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
@@ -170,10 +171,10 @@ fn deletes_move_into_the_segments_with_older_rows() {
     let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
     assert_eq!(world.give_work(work), BuildReply::Given { attempt: 1 });
     assert_eq!(world.known_work(work).targets, [5000, 5001]);
-    let made = Made::Deletes(vec![written(5002, 1)]);
+    let made = WorkOutput::Deletes(vec![written(5002, 1)]);
     let foreign = BuildCommand::Finish(FinishWork { id: work, attempt: 1, made });
     assert_eq!(world.rejected(Command::Build(foreign)).code(), 1100);
-    assert_eq!(world.finish_work(work, 1, Made::Deletes(vec![written(5000, 77)])), BuildReply::Done);
+    assert_eq!(world.finish_work(work, 1, WorkOutput::Deletes(vec![written(5000, 77)])), BuildReply::Done);
     assert_eq!((world.known_segment(5000).deleted_rows, world.known_segment(5001).deleted_rows), (3, 0));
     assert_eq!(world.view().segments().files(5000).unwrap().deltalogs, deltalogs(77, 3));
     let old = world.known_segment(6000);
@@ -245,7 +246,7 @@ fn deletes_begin_after_running_sorts_and_before_others() {
     assert_eq!(world.give_work(work), BuildReply::Given { attempt: 1 });
     assert_eq!(world.known_work(work).targets, [first + 1, 5001]);
     assert_eq!(world.give_work(second), BuildReply::Held);
-    world.finish_work(work, 1, Made::Deletes(vec![written(5001, 77)]));
+    world.finish_work(work, 1, WorkOutput::Deletes(vec![written(5001, 77)]));
     assert_eq!(world.give_work(second), BuildReply::Given { attempt: 1 });
 }
 
@@ -273,7 +274,7 @@ fn a_result_that_lacks_later_changes_is_made_again() {
     let new = world.known_work(merge).first_segment;
     let segment = store::Segment { files_revision: world.index + 1, ..world.known_segment(5000) };
     world.put_segment(&segment, &flushed(0, &collection, 2000).1);
-    let late = Made::Compacted(vec![merged(new, 2000, &collection)]);
+    let late = WorkOutput::Compacted(vec![merged(new, 2000, &collection)]);
     assert_eq!(world.finish_work(merge, 1, late.clone()), BuildReply::Outdated);
     assert_eq!(world.finish_work(merge, 1, late.clone()), BuildReply::Gone);
     assert_eq!((world.known_segment(5000).state(), world.known_work(merge).node), (SegmentState::Flushed, 0));
@@ -281,14 +282,14 @@ fn a_result_that_lacks_later_changes_is_made_again() {
     assert_ne!(world.known_work(merge).first_segment, new, "each attempt makes its own segments");
     assert_eq!(world.finish_work(merge, 1, late), BuildReply::Gone);
     let made = merged(world.known_work(merge).first_segment, 1990, &collection);
-    assert_eq!(world.finish_work(merge, attempt, Made::Compacted(vec![made])), BuildReply::Done);
+    assert_eq!(world.finish_work(merge, attempt, WorkOutput::Compacted(vec![made])), BuildReply::Done);
 
     // Rows that the deletes concern were added after the node got them.
     world.add_deletes(6000, &collection, -1, TS + 100);
     let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
     world.give_work(work);
     world.add_sorted(5010, &collection, TS + 50);
-    assert_eq!(world.finish_work(work, 1, Made::Deletes(Vec::new())), BuildReply::Outdated);
+    assert_eq!(world.finish_work(work, 1, WorkOutput::Deletes(Vec::new())), BuildReply::Outdated);
     world.give_work(work);
     assert!(world.known_work(work).targets.contains(&5010));
 }
@@ -307,7 +308,7 @@ fn dropped_segments_end_their_compactions() {
     let drop = SetState { segments: vec![5000], state: SegmentState::Dropped.into() };
     world.run(Command::Segment(SegmentCommand::SetState(drop)));
     let made =
-        |world: &World, work| Made::Compacted(vec![merged(world.known_work(work).first_segment, 9, &collection)]);
+        |world: &World, work| WorkOutput::Compacted(vec![merged(world.known_work(work).first_segment, 9, &collection)]);
     let first = made(&world, works[0]);
     assert_eq!(world.finish_work(works[0], 1, first), BuildReply::Gone);
     assert_eq!(world.plan_state(id, 0), CompactionPlanState::Failed);
@@ -338,7 +339,7 @@ fn rows_from_before_a_truncation_are_not_merged() {
     };
     world.tables.commit(rows);
     let made = merged(world.known_work(work).first_segment, 2000, &collection);
-    assert_eq!(world.finish_work(work, 1, Made::Compacted(vec![made])), BuildReply::Gone);
+    assert_eq!(world.finish_work(work, 1, WorkOutput::Compacted(vec![made])), BuildReply::Gone);
     assert_eq!(world.order_compactions(vec![merge]), [0]);
     assert_eq!(world.known_segment(5000).state(), SegmentState::Flushed);
 }

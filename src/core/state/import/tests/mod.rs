@@ -12,7 +12,7 @@ use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::WorkKind;
-use crate::state::build::{BuiltIndex, FinishWork, GiveWork, Made, SortedSegment};
+use crate::state::build::{AssignWork, BuiltIndex, FinishWork, SortedSegment, WorkOutput};
 use crate::state::testing::imports::{PATHS, arrivals, enable_streaming, submit};
 use crate::state::testing::*;
 use crate::state::*;
@@ -87,7 +87,7 @@ impl Importing {
     }
 
     fn give(&mut self, task: i64) -> ImportReply {
-        self.run(ImportCommand::Give(GiveImport { job: self.job, task, node: 3, node_revision: 9 }))
+        self.run(ImportCommand::Give(AssignImport { job: self.job, task, node: 3, node_revision: 9 }))
     }
 
     /// Returns what a node reports for an attempt of a task.
@@ -133,13 +133,13 @@ impl Importing {
     fn finish_work(&mut self, work: &store::Work) {
         let rows = self.world.view().segments().get(work.segment_id).unwrap().unwrap().rows;
         let made = match work.kind() {
-            WorkKind::Sort => Made::Sorted(SortedSegment {
+            WorkKind::Sort => WorkOutput::Sorted(SortedSegment {
                 rows,
                 storage_version: 2,
                 manifest_path: String::new(),
                 files: files(rows, 1).encode_to_vec(),
             }),
-            WorkKind::Index => Made::Index(BuiltIndex {
+            WorkKind::Index => WorkOutput::Index(BuiltIndex {
                 files: vec!["part_0".into()],
                 disk_bytes: 5,
                 memory_bytes: 6,
@@ -148,7 +148,7 @@ impl Importing {
             }),
             kind => panic!("{kind:?}"),
         };
-        let give = GiveWork { id: work.id, node: 3, node_revision: 9, logs: 10 };
+        let give = AssignWork { id: work.id, node: 3, node_revision: 9, logs: 10 };
         self.world.run(Command::Build(BuildCommand::Give(give)));
         let finish = FinishWork { id: work.id, attempt: work.attempt + 1, made };
         self.world.run(Command::Build(BuildCommand::Finish(finish)));

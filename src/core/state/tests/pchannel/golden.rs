@@ -23,7 +23,7 @@ fn entries() {
         ),
         ("pin", PChannelCommand::Pin { name: "a".into(), node: Some(300) }),
         ("unpin", PChannelCommand::Pin { name: "a".into(), node: None }),
-        ("found", PChannelCommand::Found { prefix: "a".into() }),
+        ("found", PChannelCommand::SetPrefix { prefix: "a".into() }),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, Command::PChannel(command)).encode().unwrap()))

@@ -19,7 +19,7 @@ fn run(world: &mut World, command: PChannelCommand) -> PChannelReply {
 /// Returns a world with a session prefix and the given number of pchannels.
 fn world(channels: u16) -> World {
     let mut world = World::default();
-    world.run(Command::Worker(WorkerCommand::Found { root: "by-dev".into() }));
+    world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
     if channels > 0 {
         add(&mut world, channels);
     }

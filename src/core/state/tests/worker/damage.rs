@@ -25,7 +25,7 @@ fn commands() -> Vec<Command> {
         Command::Worker(WorkerCommand::Drain { id: 1, draining: true }),
         Command::Worker(WorkerCommand::Freeze { ids: vec![1, 2], frozen: false }),
         Command::Worker(WorkerCommand::Leave { id: 1 }),
-        Command::Worker(WorkerCommand::Found { root: "other".into() }),
+        Command::Worker(WorkerCommand::SetPrefix { root: "other".into() }),
         Command::Keyspace(put_command(&put)),
         Command::Keyspace(delete_command(&api::DeleteRangeRequest { key: key.into(), ..Default::default() })),
     ]

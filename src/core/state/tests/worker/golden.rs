@@ -8,7 +8,7 @@ use crate::state::tests::golden::check;
 #[test]
 fn entries() {
     let found: Vec<_> = [
-        ("found", WorkerCommand::Found { root: "r".into() }),
+        ("found", WorkerCommand::SetPrefix { root: "r".into() }),
         ("register", WorkerCommand::Register(registration("a", WorkerRole::QueryNode))),
         ("drain", WorkerCommand::Drain { id: 300, draining: true }),
         ("freeze", WorkerCommand::Freeze { ids: vec![300], frozen: true }),

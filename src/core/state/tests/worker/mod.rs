@@ -15,7 +15,7 @@ use crate::state::*;
 pub const ROOT: &str = "by-dev";
 
 pub fn found(root: &str) -> Command {
-    Command::Worker(WorkerCommand::Found { root: root.into() })
+    Command::Worker(WorkerCommand::SetPrefix { root: root.into() })
 }
 
 pub fn registration(request: &str, role: WorkerRole) -> RegisterWorker {

@@ -22,7 +22,7 @@ enum Op {
     Drain(i64, bool),
     Freeze(i64, bool),
     Leave(i64),
-    Found(&'static str),
+    SetPrefix(&'static str),
 }
 
 fn role() -> impl Strategy<Value = &'static str> {
@@ -42,7 +42,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (id(), any::<bool>()).prop_map(|(id, on)| Op::Drain(id, on)),
         1 => (id(), any::<bool>()).prop_map(|(id, on)| Op::Freeze(id, on)),
         1 => id().prop_map(Op::Leave),
-        1 => proptest::sample::select(vec!["by-dev", "other"]).prop_map(Op::Found),
+        1 => proptest::sample::select(vec!["by-dev", "other"]).prop_map(Op::SetPrefix),
     ]
 }
 
@@ -95,7 +95,7 @@ fn run(world: &mut World, op: &Op) -> Option<Reply> {
         Op::Drain(id, draining) => WorkerCommand::Drain { id: *id, draining: *draining },
         Op::Freeze(id, frozen) => WorkerCommand::Freeze { ids: vec![*id], frozen: *frozen },
         Op::Leave(id) => WorkerCommand::Leave { id: *id },
-        Op::Found(root) => WorkerCommand::Found { root: (*root).to_owned() },
+        Op::SetPrefix(root) => WorkerCommand::SetPrefix { root: (*root).to_owned() },
     };
     Some(world.run(Command::Worker(command)))
 }

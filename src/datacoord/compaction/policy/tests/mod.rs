@@ -1,7 +1,7 @@
 //! The policies, by example and by property.
 
-mod by_hand;
 mod examples;
+mod manual;
 mod properties;
 
 use super::*;

@@ -3,7 +3,7 @@
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
 
-use super::super::by_hand::{Chosen, Wanted, chosen};
+use super::super::manual::{Chosen, ManualRequest, chosen};
 use super::*;
 use WorkKind::{Cluster, Merge};
 
@@ -17,7 +17,7 @@ fn full_collection() -> Collection {
 }
 
 fn ask(collection: &Collection, request: ManualCompactionRequest) -> Result<Chosen, Rejection> {
-    chosen(collection, &Wanted::of(&request))
+    chosen(collection, &ManualRequest::of(&request))
 }
 
 fn done(collection: &Collection, request: ManualCompactionRequest) -> Vec<(WorkKind, i64, Vec<i64>)> {
@@ -89,7 +89,7 @@ fn a_request_waits_for_what_excludes_it() {
 
 #[test]
 fn a_request_does_not_continue_with_its_own_results() {
-    let wanted = Wanted { below: 3, ..Wanted::of(&ManualCompactionRequest::default()) };
+    let wanted = ManualRequest { below: 3, ..ManualRequest::of(&ManualCompactionRequest::default()) };
     assert_eq!(
         outline(&chosen(&full_collection(), &wanted).unwrap().orders),
         [(Merge, 7, vec![1]), (Merge, 7, vec![2])]

@@ -1,6 +1,6 @@
-//! Delays the answer to a change of the catalogue until its followers have processed it, as in Milvus. Followers are
-//! the logs, which carry the change to streaming nodes, and the proxies, which cache the previous state. Otherwise an
-//! insert right after the creation of its partition could be rejected by either of them.
+//! Delays the answer to a change of the catalogue until the logs and the proxies have it, as in Milvus. The logs carry
+//! the change to streaming nodes, and the proxies cache the previous state. Otherwise an insert right after the
+//! creation of its partition could be rejected by either of them.
 //!
 //! The change is committed in any case, so the wait is limited and cannot fail. A log without a node receives the
 //! message later, and the leader retries the invalidations of a proxy until its session ends.
@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::followers::{Change, Followers};
+use roost_core::cluster::change_barrier::{Change, ChangeBarrier};
 use roost_core::cluster::replica::Replica;
 use roost_core::limits;
 use roost_core::pb::store::{self, WorkerRole};
@@ -20,13 +20,13 @@ use roost_core::state::{Reply, View};
 use crate::broadcast::BroadcastProgress;
 
 /// Maximum time that a change waits for the logs. A dead node's channels are without a node for as long.
-const LOGS_HEAR_WAIT: Duration = Duration::from_secs(20);
+const LOGS_CONFIRM_WAIT: Duration = Duration::from_secs(20);
 
 /// Interval between checks of the tables, because broadcasts that ended long ago are no longer in `BroadcastProgress`.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Waits for the logs and the proxies.
-pub struct CatalogFollowers {
+pub struct CatalogBarrier {
     replica: Arc<dyn Replica>,
     broadcasts: Arc<BroadcastProgress>,
     proxies: Arc<ProxyStatuses>,
@@ -46,13 +46,13 @@ fn collection_of(change: &Change, reply: &Reply, view: &View<'_>) -> io::Result<
     })
 }
 
-impl CatalogFollowers {
+impl CatalogBarrier {
     pub fn new(
         replica: Arc<dyn Replica>,
         broadcasts: Arc<BroadcastProgress>,
         proxies: Arc<ProxyStatuses>,
     ) -> Arc<Self> {
-        Arc::new(CatalogFollowers { replica, broadcasts, proxies })
+        Arc::new(CatalogBarrier { replica, broadcasts, proxies })
     }
 
     /// Returns the broadcasts for the collection that go to its own logs and are not in all of them yet.
@@ -110,14 +110,14 @@ impl CatalogFollowers {
 }
 
 #[tonic::async_trait]
-impl Followers for CatalogFollowers {
-    async fn hear(&self, change: &Change, reply: &Reply, deadline: Instant) {
-        let Some(deadline) = deadline.checked_sub(limits::FOLLOWERS_MARGIN) else { return };
+impl ChangeBarrier for CatalogBarrier {
+    async fn wait(&self, change: &Change, reply: &Reply, deadline: Instant) {
+        let Some(deadline) = deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN) else { return };
         match self.awaited(change, reply) {
-            Ok(ids) => self.in_logs(ids, deadline.min(Instant::now() + LOGS_HEAR_WAIT)).await,
+            Ok(ids) => self.in_logs(ids, deadline.min(Instant::now() + LOGS_CONFIRM_WAIT)).await,
             Err(error) => tracing::error!(%error, "cannot read the broadcasts"),
         }
         // After the logs: proxies that read the changed catalogue start to write accordingly.
-        self.proxies.wait_processed(deadline.min(Instant::now() + limits::PROXIES_HEAR_WAIT)).await;
+        self.proxies.wait_processed(deadline.min(Instant::now() + limits::PROXIES_CONFIRM_WAIT)).await;
     }
 }

@@ -10,7 +10,7 @@ use super::seek::seeker;
 
 /// The nodes of a replica, including leaving ones. Each list is in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Team {
+pub struct ReplicaNodes {
     pub replica: i64,
     /// Nodes that hold sealed segments of the replica.
     pub workers: Vec<i64>,
@@ -24,7 +24,12 @@ type Nodes = LiteMap<i64, NodeView>;
 
 /// Assigns the nodes to replicas. A node stays with its replica, unless another replica would have two nodes fewer.
 /// `homes` contains the resource group of each node.
-pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes: &LiteMap<i64, String>) -> Vec<Team> {
+pub fn teams(
+    load: &store::Load,
+    recorded: &store::Serving,
+    nodes: &Nodes,
+    homes: &LiteMap<i64, String>,
+) -> Vec<ReplicaNodes> {
     let of = |kind: fn(&NodeView) -> bool| {
         let mut ids = Vec::with_capacity(nodes.len());
         ids.extend(nodes.iter().filter(|(_, place)| kind(place)).map(|(id, _)| *id));
@@ -45,7 +50,7 @@ pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes
         let mut home = seeker(homes.iter().map(|(id, home)| (*id, home)));
         let workers = workers.into_iter().filter(|id| fits(*id, home(*id), 0)).collect();
         let streamers = streamers.into_iter().filter(|id| answers(*id, 0)).collect();
-        return vec![Team { replica: replica.id, workers, streamers, shares: false }];
+        return vec![ReplicaNodes { replica: replica.id, workers, streamers, shares: false }];
     }
     let known = |id: i64| recorded.replicas.iter().find(|replica| replica.id == id);
     let before = |list: fn(&store::ServingReplica) -> &Vec<i64>| {
@@ -55,7 +60,7 @@ pub fn teams(load: &store::Load, recorded: &store::Serving, nodes: &Nodes, homes
     let mut streamers = shared(&streamers, before(|replica| &replica.streaming_nodes), &answers, nodes);
     pair_up(&workers, &mut streamers, &answers, nodes);
     let lists = workers.into_iter().zip(streamers);
-    let team = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| Team {
+    let team = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| ReplicaNodes {
         replica: replica.id,
         workers,
         streamers,
@@ -118,7 +123,7 @@ fn shared(all: &[i64], before: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) -> bool,
     lists
 }
 
-impl Team {
+impl ReplicaNodes {
     /// Converts the team to its committed form.
     pub fn served(&self, delegators: Vec<(String, i64, bool)>) -> ServedReplica {
         let remembered = |list: &Vec<i64>| if self.shares { list.clone() } else { Vec::new() };

@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 
 /// What a request compacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::compaction) struct Wanted {
+pub(in crate::compaction) struct ManualRequest {
     pub effect: Effect,
     /// 0: all partitions.
     pub partition_id: i64,
@@ -44,7 +44,7 @@ pub(in crate::compaction) struct Chosen {
     pub waits: bool,
 }
 
-impl Wanted {
+impl ManualRequest {
     pub(in crate::compaction) fn of(request: &ManualCompactionRequest) -> Self {
         let effect = match request {
             ManualCompactionRequest { target_size, .. } if *target_size != 0 => Effect::Merge(*target_size),
@@ -52,7 +52,7 @@ impl Wanted {
             ManualCompactionRequest { major_compaction: true, .. } => Effect::Cluster,
             _ => Effect::Rewrite,
         };
-        Wanted {
+        ManualRequest {
             effect,
             partition_id: request.partition_id,
             vchannel: request.channel.clone(),
@@ -73,7 +73,7 @@ impl Wanted {
 }
 
 /// Returns the compactions for a request, or an error if it is invalid for this collection.
-pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &Wanted) -> Result<Chosen, Rejection> {
+pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &ManualRequest) -> Result<Chosen, Rejection> {
     let target = target_bytes(collection, wanted.effect)?;
     if wanted.effect == Effect::Cluster && collection.key == ClusteringKey::Vector {
         let detail = "clustering by a vector field is not served by Roost".into();
@@ -152,7 +152,7 @@ fn of_group(
 }
 
 /// Checks that all segments in the request can be used.
-fn check_all(collection: &Collection, wanted: &Wanted) -> Result<(), Rejection> {
+fn check_all(collection: &Collection, wanted: &ManualRequest) -> Result<(), Rejection> {
     if wanted.effect != Effect::Rewrite || wanted.segments.is_empty() || wanted.below != i64::MAX {
         return Ok(());
     }

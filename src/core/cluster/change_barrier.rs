@@ -4,14 +4,14 @@ use std::time::Instant;
 
 use crate::state::{Command, CreatePartition, DropPartition, Reply};
 
-/// Receives changes of the catalogue.
+/// Delays the answer to a change of the catalogue.
 #[tonic::async_trait]
-pub trait Followers: Send + Sync {
-    /// Handles a change after the leader has applied it. The caller waits until `deadline`.
-    async fn hear(&self, change: &Change, reply: &Reply, deadline: Instant);
+pub trait ChangeBarrier: Send + Sync {
+    /// Waits until WALs and proxies have an applied change, at most until `deadline`.
+    async fn wait(&self, change: &Change, reply: &Reply, deadline: Instant);
 }
 
-/// A change that followers must receive.
+/// A change that WALs and proxies must receive.
 pub enum Change {
     /// The reply names the collection, if the change is about one.
     Named,
@@ -20,7 +20,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns `None` if the caller need not wait for followers. Indexes and loads have followers of their own.
+    /// Returns `None` if the caller need not wait. Calls about indexes and loads wait in their own way.
     pub fn by(command: &Command) -> Option<Change> {
         match command {
             Command::Index(_) | Command::Load(_) => None,

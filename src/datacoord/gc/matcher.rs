@@ -94,7 +94,7 @@ impl Reserved {
 }
 
 /// The records of one view, compared with names of files.
-pub(super) struct Judge<'v> {
+pub(super) struct FileMatcher<'v> {
     view: View<'v>,
     garbage: GarbageView<'v>,
     reserved: Reserved,
@@ -135,10 +135,10 @@ impl From<store::SegmentFiles> for Named {
     }
 }
 
-impl<'v> Judge<'v> {
+impl<'v> FileMatcher<'v> {
     pub(super) fn new(read: &'v dyn Read) -> io::Result<Self> {
         let (view, garbage, reserved) = (View::new(read), GarbageView::new(read), Reserved::read(read)?);
-        Ok(Judge { view, garbage, reserved, last: None })
+        Ok(FileMatcher { view, garbage, reserved, last: None })
     }
 
     /// Returns the collection of a file that no record needs, or 0 if the name does not tell it. Returns `None` if the

@@ -11,7 +11,7 @@ pub type Builds = SmallVec<[i64; 2]>;
 
 /// The data on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct NodeData {
     /// Sealed segments by id.
     pub sealed: BTreeMap<i64, Sealed>,
     /// Vchannels for which the node is a delegator.
@@ -75,7 +75,7 @@ impl Distribution {
     }
 
     /// Replaces the data of one node.
-    pub fn replace(&mut self, node: i64, held: Held) {
+    pub fn replace(&mut self, node: i64, held: NodeData) {
         self.delegators.retain(|delegator| delegator.node != node);
         self.delegators.extend(held.shards.into_iter().map(|(channel, shard)| Delegator { node, channel, shard }));
         self.copies.retain(|copy| copy.node != node);

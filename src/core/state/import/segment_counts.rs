@@ -12,7 +12,7 @@ use crate::state::tables::{SEGMENT_INDEXES, SEGMENTS};
 
 /// The segments of a job.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Standing {
+pub struct SegmentCounts {
     /// Segments to show at the end.
     pub live: Vec<store::Segment>,
     /// Segments that were replaced by sorted ones, or dropped because they have no rows.
@@ -25,10 +25,10 @@ pub struct Standing {
     pub lost: bool,
 }
 
-impl Standing {
+impl SegmentCounts {
     pub(super) fn read(read: &dyn Read, job: &store::ImportJob) -> io::Result<Self> {
         let indexes: Vec<i64> = index::of_collection(read, job.collection_id)?.iter().map(|row| row.id).collect();
-        let mut standing = Standing::default();
+        let mut standing = SegmentCounts::default();
         for (_, task) in IMPORT_TASKS.page(read, &job.id, None, usize::MAX)? {
             let mut open: Vec<i64> = (task.first_segment..).take(task.places.len()).collect();
             while let Some(id) = open.pop() {

@@ -1,0 +1,26 @@
+//! Milvus' keys of parameters and properties that several modules read.
+
+// Parameters of fields.
+pub const DIM: &str = "dim";
+pub const MAX_LENGTH: &str = "max_length";
+pub const MAX_CAPACITY: &str = "max_capacity";
+pub const ENABLE_ANALYZER: &str = "enable_analyzer";
+/// Turns text search on.
+pub const ENABLE_MATCH: &str = "enable_match";
+
+// Parameters of indexes.
+pub const INDEX_TYPE: &str = "index_type";
+/// Only indexes of vectors have it.
+pub const METRIC_TYPE: &str = "metric_type";
+
+// Properties of collections.
+pub const TTL_SECONDS: &str = "collection.ttl.seconds";
+pub const AUTO_COMPACTION: &str = "collection.autocompaction.enabled";
+/// Each search names one value of the partition key, so indexes can separate the rows by it.
+pub const ISOLATION: &str = "partitionkey.isolation";
+/// Databases have it too.
+pub const REPLICATE_ID: &str = "replicate.id";
+
+// Fields, indexes and collections may have these.
+pub const MMAP: &str = "mmap.enabled";
+pub const WARMUP: &str = "warmup";
