@@ -2,11 +2,13 @@
 //! and searched. Whatever node dies meanwhile, an answered search returns each row once and no deleted row.
 //!
 //! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
+//! - `manual`: the examples of its page;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
 mod files;
 mod leader;
 mod life;
+mod manual;
 mod model;
 mod operator;
 

@@ -14,7 +14,7 @@ use crate::support::config::Settings;
 /// Longer than any wait of these tests, so that no session ends.
 const SESSION_S: u32 = 300;
 
-fn items(list: &Value) -> &[Value] {
+pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -25,7 +25,7 @@ fn holders(plan: &Value) -> BTreeSet<i64> {
 }
 
 impl Life {
-    async fn on_two_nodes() -> Self {
+    pub(super) async fn on_two_nodes() -> Self {
         let mut life = Life::begin_with(Settings::new(), SESSION_S).await;
         life.insert(0..3000, 0).await;
         life.flush().await;
@@ -36,7 +36,7 @@ impl Life {
         life
     }
 
-    async fn ctl(&self, line: &str) -> Value {
+    pub(super) async fn ctl(&self, line: &str) -> Value {
         self.cluster.ctl(&format!("-y -o json {line}").split(' ').collect::<Vec<_>>()).await.json()
     }
 

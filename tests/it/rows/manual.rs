@@ -1,0 +1,89 @@
+//! Runs the examples of `docs/roostctl.md` in their order, as an operator would type them.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+
+use super::RECOVERY;
+use super::life::{Life, NAME};
+use super::operator::items;
+use crate::manual::page::{Page, words};
+use crate::support::ctl::PATIENCE;
+use crate::support::{Ran, program};
+
+/// The page's ids of a compaction, an import and a broadcast. This cluster has none of them, and must say so.
+const ABSENT: [&str; 3] = ["462", "463", "449"];
+/// Examples with this host need an etcd. `etcd_copy` runs these commands.
+const OTHER_HOST: &str = "etcd-1";
+
+impl Life {
+    /// Returns the names and ids of the examples, each with its counterpart in this cluster.
+    async fn counterparts(&mut self) -> Vec<(&'static str, String)> {
+        let index = self.ctl(&format!("index list --collection {NAME}")).await["indexes"][0]["name"].clone();
+        let segment = self.ctl(&format!("segment list --collection {NAME}")).await["segments"][0]["id"].clone();
+        let revision = self.ctl(&format!("collection describe {NAME}")).await["revision"].clone();
+        let plan = self.ctl(&format!("load plan {NAME}")).await;
+        let nodes = self.sim.nodes().await.unwrap();
+        let streaming = nodes.iter().find(|node| node.role == "streamingnode").unwrap();
+        vec![
+            ("books", NAME.to_owned()),
+            ("title", index.as_str().unwrap().to_owned()),
+            ("461", segment.to_string()),
+            ("12", revision.to_string()),
+            ("7", items(&plan["segments"])[0]["node"].to_string()),
+            ("8", streaming.server_id.to_string()),
+        ]
+    }
+
+    fn shell(&self, line: &str) -> Command {
+        let mut command = Command::new("bash");
+        command.args(["-c", &line.replacen("roostctl", "exec \"$0\" --yes", 1)]).arg(program("roostctl"));
+        command.env("ROOSTCTL_ENDPOINTS", self.cluster.endpoints().join(",")).env_remove("ROOST_CLUSTER_SECRET");
+        command.current_dir(self.cluster.home()).stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    /// Repeats the command until it has this exit code, because the cluster may still act on earlier ones.
+    async fn exits_with(&self, line: &str, code: i32) {
+        let began = Instant::now();
+        loop {
+            let ran = Ran::new(tokio::time::timeout(PATIENCE, self.shell(line).output()).await.unwrap().unwrap());
+            if ran.code == code {
+                return;
+            }
+            assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    async fn prints_a_line(&self, line: &str) {
+        let mut child = self.shell(line).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let first = tokio::time::timeout(PATIENCE, lines.next_line()).await;
+        assert!(matches!(first, Ok(Ok(Some(_)))), "{line}: {first:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_examples_of_roostctl_work() {
+    let mut life = Life::on_two_nodes().await;
+    std::fs::write(life.cluster.home().join("alice.txt"), "a long password\n").unwrap();
+    let counterparts = life.counterparts().await;
+    let here = |word: &str| counterparts.iter().find(|(example, _)| *example == word).map(|(_, real)| real.as_str());
+    let examples = Page::read(Path::new("docs/roostctl.md")).commands();
+    let examples: Vec<_> = examples.iter().filter(|(whole, line)| *whole && !line.contains(OTHER_HOST)).collect();
+    assert!(examples.len() > 60, "{examples:?}");
+    for (_, example) in examples {
+        let line = example.split(' ').map(|word| here(word).unwrap_or(word)).collect::<Vec<_>>().join(" ");
+        let has = |wanted: &str| words(example).iter().any(|word| word == wanted);
+        if has("--follow") {
+            life.prints_a_line(&line).await;
+        } else {
+            life.exits_with(&line, i32::from(ABSENT.into_iter().any(has))).await;
+        }
+    }
+    life.end().await;
+}
