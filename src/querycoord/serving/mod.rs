@@ -1,7 +1,8 @@
 //! The leader's task for loaded collections. It makes query nodes load and serve the required data, and release
 //! everything else.
 //!
-//! - `report`, `node_data`: the data on the nodes; `target`: the data that they should have; `replica_nodes`: each replica's nodes;
+//! - `report`, `node_data`: the data on the nodes; `target`: the data that they should have;
+//! - `replica_nodes`: each replica's nodes;
 //! - `plan`: derives the next orders from these; `layout`: the balance policies; `explain`: a plan in words;
 //! - `order`, `request`, `inherit`: an order, and its gRPC call; `sources`: reads segments from DataCoord's state;
 //! - `node`: the client of a node; `runs`: open orders; `recovery`: the replacement of nodes;

@@ -1,5 +1,5 @@
-//! The files of a segment, each of which stays encoded. A save adds a few files to many, and would spend most of its time
-//! on decoding and encoding the others.
+//! The files of a segment, each of which stays encoded. A save adds a few files to many, and would spend most of its
+//! time on decoding and encoding the others.
 
 use prost::{DecodeError, Message};
 
