@@ -8,6 +8,9 @@ use roost_core::pb::data::{Binlog, FieldBinlog};
 
 /// Maximum number of rows or bytes of one file: far more than a node can write.
 const MOST: i64 = 1 << 40;
+/// The size of a file that the node did not find. With a local store, a streaming node of Milvus 2.6.20 looks for its
+/// new files below the bucket's name, where they are not.
+const UNKNOWN_SIZE: i64 = -1;
 
 /// The content of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,8 +93,9 @@ pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejecti
 }
 
 fn without_path(log: &Binlog) -> Result<Binlog, Rejection> {
+    let log_size = if log.log_size == UNKNOWN_SIZE { 0 } else { log.log_size };
     // Bounded sizes keep sums over all segments of a cluster from overflowing.
-    let sizes = [log.entries_num, log.log_size, log.memory_size];
+    let sizes = [log.entries_num, log_size, log.memory_size];
     if let Some(size) = sizes.iter().find(|size| !(0..=MOST).contains(*size)) {
         return Err(Rejection::invalid(format!("log {} cannot have {size} rows or bytes", log.log_id)));
     }
@@ -99,7 +103,7 @@ fn without_path(log: &Binlog) -> Result<Binlog, Rejection> {
         "" => log.log_id,
         path => log_id(path).ok_or_else(|| Rejection::invalid(format!("invalid log path: {}", path.escape_debug())))?,
     };
-    Ok(Binlog { log_id, log_path: String::new(), ..log.clone() })
+    Ok(Binlog { log_id, log_size, log_path: String::new(), ..log.clone() })
 }
 
 #[cfg(test)]
@@ -121,5 +125,15 @@ mod tests {
         for wrong in [-1, i64::MAX] {
             assert!(without_paths(&[group(vec![Binlog { entries_num: wrong, ..log(7) }])]).is_err());
         }
+    }
+
+    #[test]
+    fn a_file_of_unknown_size_counts_no_bytes() {
+        let group = |log_size| {
+            let binlogs = vec![Binlog { log_id: 7, entries_num: 5, log_size, ..Binlog::default() }];
+            [FieldBinlog { field_id: 100, binlogs, ..FieldBinlog::default() }]
+        };
+        assert_eq!(without_paths(&group(-1)).unwrap(), group(0));
+        assert!(without_paths(&group(-2)).is_err());
     }
 }
