@@ -27,7 +27,7 @@ pub struct Selection {
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Continue a list with the value that its last page ended with
-    #[arg(long, value_name = "NEXT")]
+    #[arg(long, value_name = "NEXT", allow_hyphen_values = true)]
     after: Option<String>,
 }
 

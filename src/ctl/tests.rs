@@ -94,6 +94,8 @@ fn every_documented_verb_parses() {
         "role give r alice",
         "role take r alice",
         "segment list",
+        // Segments of level 0 have the partition -1.
+        "segment list --after -1.471394010447596686",
         "segment list --collection c --partition p --state flushed --limit 5 --after 6.7 --db d",
         "segment show 7",
         "segment explain 7 -o json",
