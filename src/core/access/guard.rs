@@ -47,7 +47,7 @@ pub struct Guard {
 struct PrivilegeRequest<'a> {
     caller: &'a Caller,
     call: &'a Call,
-    asking: AccessRequest<'a>,
+    access: AccessRequest<'a>,
     need: Need,
     /// The database in which the privilege is needed.
     database: &'a str,
@@ -122,28 +122,28 @@ impl Guard {
     }
 
     /// Returns an error unless the caller may do this.
-    pub async fn authorize(&self, caller: &Caller, call: &Call, asking: AccessRequest<'_>) -> Result<(), Status> {
-        if !asking.rule.reads_state {
+    pub async fn authorize(&self, caller: &Caller, call: &Call, access: AccessRequest<'_>) -> Result<(), Status> {
+        if !access.rule.reads_state {
             return Ok(());
         }
         self.barrier(call).await?;
         let policy = self.policy()?;
         let current = policy.user(&caller.name).filter(|user| user.generation == caller.generation);
         let Some(user) = current else { return Err(credential::wrong()) };
-        let Some(need) = asking.rule.need else { return Ok(()) };
+        let Some(need) = access.rule.need else { return Ok(()) };
         if &*caller.name == ROOT && !self.security.root_should_bind_role {
             return Ok(());
         }
-        let by_id = self.named_by_id(asking, &need)?;
-        let named = by_id.as_ref().map_or(asking.database, |found| &found.database);
-        let connected = asking.connection_database;
+        let by_id = self.named_by_id(access)?;
+        let named = by_id.as_ref().map_or(access.database, |found| &found.database);
+        let connected = access.connection_database;
         let in_connection =
-            asking.rule.in_connection && (!asking.rule.in_default_only || connected == DEFAULT_DATABASE);
+            access.rule.in_connection && (!access.rule.in_default_only || connected == DEFAULT_DATABASE);
         let database = if in_connection { connected } else { named };
         let malformed = |error: Malformed| Status::invalid_argument(error.to_string());
         let objects = match &by_id {
             Some(found) => vec![found.collection.as_str()],
-            None => objects(asking.message, need.object).map_err(malformed)?,
+            None => objects(access.message, need.object).map_err(malformed)?,
         };
         if objects.len() > limits::NAMES_PER_REQUEST_MAX {
             let (count, most) = (objects.len(), limits::NAMES_PER_REQUEST_MAX);
@@ -151,9 +151,9 @@ impl Guard {
                 "{count} names in one request, at most {most} are looked up"
             )));
         }
-        let asked_in = asking.database;
-        let asking = AccessRequest { database: named, ..asking };
-        let question = PrivilegeRequest { caller, call, asking, need, database, objects };
+        let asked_in = access.database;
+        let access = AccessRequest { database: named, ..access };
+        let question = PrivilegeRequest { caller, call, access, need, database, objects };
         // The caller may not be allowed to see the database of a collection that was named by its id.
         let denied_in = if by_id.is_some() { asked_in } else { database };
         match self.allowed(&policy, user, &question) {
@@ -170,13 +170,13 @@ impl Guard {
     }
 
     fn allowed(&self, policy: &Policy, user: &UserPolicy, question: &PrivilegeRequest<'_>) -> Result<bool, Malformed> {
-        let PrivilegeRequest { caller, call, asking, need, database, objects } = question;
+        let PrivilegeRequest { caller, call, access, need, database, objects } = question;
         // Users may always view and change their own account, and view the grants of their own roles.
         if need.object_type == ObjectType::User && *objects == [&*caller.name] {
             return Ok(true);
         }
         if let Some(field) = need.own_roles {
-            let role = own_role(asking.message, field)?;
+            let role = own_role(access.message, field)?;
             if role == PUBLIC || user.has_role(role) {
                 return Ok(true);
             }
@@ -194,7 +194,7 @@ impl Guard {
             let (user_name, at) = (&*caller.name, SystemTime::now());
             let around = ConditionContext {
                 user: user_name,
-                database: asking.database,
+                database: access.database,
                 collection: object,
                 address: &address,
                 at,
@@ -205,14 +205,9 @@ impl Guard {
     }
 
     /// Finds the collection of a request that has an id but no name. Like the handlers, it searches all databases.
-    fn named_by_id(&self, asking: AccessRequest<'_>, need: &Need) -> Result<Option<Named>, Status> {
-        let ObjectField::Text { number, repeated: false } = need.object else { return Ok(None) };
-        let Some(id) = asking.rule.collection_id else { return Ok(None) };
-        let malformed = |error: Malformed| Status::invalid_argument(error.to_string());
-        if !fields::text(asking.message, number).map_err(malformed)?.is_empty() {
-            return Ok(None);
-        }
-        let id = fields::integer(asking.message, id).map_err(malformed)?;
+    fn named_by_id(&self, access: AccessRequest<'_>) -> Result<Option<Named>, Status> {
+        let id = access.collection_id().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let Some(id) = id else { return Ok(None) };
         let found = || {
             let view = self.replica.view()?;
             let view = View::new(view.as_ref());
@@ -246,6 +241,18 @@ impl<'a> AccessRequest<'a> {
         let or = |name: &'a str, other| if name.is_empty() { other } else { name };
         let connection_database = or(connection_database(headers), DEFAULT_DATABASE);
         Ok(AccessRequest { rule, message, database: or(field, connection_database), connection_database })
+    }
+
+    /// Returns the id of the collection, if the request identifies it by id instead of by name.
+    pub fn collection_id(&self) -> Result<Option<i64>, Malformed> {
+        let object = self.rule.need.map(|need| need.object);
+        let (Some(ObjectField::Text { number, repeated: false }), Some(id)) = (object, self.rule.collection_id) else {
+            return Ok(None);
+        };
+        if !fields::text(self.message, number)?.is_empty() {
+            return Ok(None);
+        }
+        fields::integer(self.message, id).map(Some)
     }
 
     /// The name of the request's object, for the audit log.

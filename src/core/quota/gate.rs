@@ -140,13 +140,19 @@ impl Gate {
     fn scopes(&self, counted: &Counted, message: &[u8], headers: &HeaderMap) -> io::Result<Scopes> {
         let mut scopes = Scopes { denial: None, ids: vec![(Level::Cluster, 0)] };
         // The handler will reject a request that cannot be decoded.
-        let Ok(asking) = AccessRequest::new(&counted.rule, message, headers) else { return Ok(scopes) };
+        let Ok(access) = AccessRequest::new(&counted.rule, message, headers) else { return Ok(scopes) };
         if counted.kind == RateType::Ddldb {
             return Ok(scopes);
         }
         let view = self.replica.view()?;
         let view = View::new(view.as_ref());
-        let Some(database) = view.database(asking.database)? else { return Ok(scopes) };
+        // Handlers find a collection by its id in any database.
+        let by_id = access.collection_id().ok().flatten().map(|id| view.collection_by_id(id)).transpose()?.flatten();
+        let database = match by_id {
+            Some(collection) => view.database_by_id(collection.database_id)?,
+            None => view.database(access.database)?,
+        };
+        let Some(database) = database else { return Ok(scopes) };
         scopes.denial =
             deny::in_database(&database.properties).into_iter().find(|denial| denial.what.covers(counted.kind));
         scopes.ids.push((Level::Database, database.id));

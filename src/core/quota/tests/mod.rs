@@ -27,6 +27,7 @@ use crate::pb::proxy::LimiterNode;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 use crate::process::metrics::Metrics;
+use crate::state::testing::create_collection;
 use crate::state::{AlterDatabase, Command, CreateCollection, CreateDatabase, Limits, View};
 use crate::testing::SoloReplica;
 
@@ -207,6 +208,21 @@ async fn compactions_are_counted_by_database() {
         site.call("ManualCompaction", &ManualCompactionRequest { db_name: database.into(), ..Default::default() }).0
     };
     assert_eq!((compact("shelf"), compact("shelf"), compact("default")), (0, 8, 0));
+}
+
+#[tokio::test]
+async fn a_compaction_by_id_is_denied_by_the_database_of_its_collection() {
+    let site = Site::new("{enabled: true}").await;
+    site.propose(Command::CreateCollection(create_collection("shelf", "books"))).await;
+    site.create("other").await;
+    site.deny("compaction", "true").await;
+    let compact = |database: &str, name: &str, connection: &str| {
+        let view = site.replica.view().unwrap();
+        let view = View::new(view.as_ref());
+        let collection_id = view.collection(view.database(database).unwrap().unwrap().id, name).unwrap().unwrap().id;
+        site.call_on("ManualCompaction", &ManualCompactionRequest { collection_id, ..Default::default() }, connection).0
+    };
+    assert_eq!((compact("shelf", "books", "default"), compact("default", "other", "shelf")), (9, 0));
 }
 
 #[tokio::test]
