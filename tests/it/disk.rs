@@ -6,6 +6,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use roost::pb::milvus::DropIndexRequest;
+
+use crate::support::client::{accepted, answered, new_index};
 use crate::support::{Cluster, soon};
 
 const MIB: usize = 1 << 20;
@@ -71,6 +74,9 @@ async fn a_full_disk_refuses_writes_and_recovers() {
     cluster.start_all();
     cluster.ready().await;
     cluster.client(1).create("before").await.unwrap();
+    let mut milvus = cluster.client(1).milvus.clone();
+    accepted(answered(milvus.create_index(new_index("before"))).await.ok()).unwrap();
+    cluster.ctl(&["load", "start", "before"]).await.ok();
     assert!(disk.free_mib() > WATERMARK_MIB * 2, "the empty node leaves free space: {} MiB", disk.free_mib());
 
     disk.fill_until(WATERMARK_MIB / 2);
@@ -89,10 +95,11 @@ async fn a_full_disk_refuses_writes_and_recovers() {
     assert_eq!((&alarms["alarms"][0]["kind"], &alarms["alarms"][0]["node_id"]), (&"NOSPACE".into(), &2.into()));
     let health = cluster.ctl(&["cluster", "health"]).await;
     assert!(health.code == 6 && health.stdout.contains("NOSPACE"), "{health:?}");
-    for arguments in [&["gc", "pause", "--minutes", "1"][..], &["gc", "resume"]] {
-        let ran = cluster.ctl(arguments).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
-    }
+    cluster.ctl(&["gc", "pause", "--minutes", "1"]).await.ok();
+    cluster.ctl(&["gc", "resume"]).await.ok();
+    cluster.ctl(&["--yes", "load", "release", "before"]).await.ok();
+    let index = DropIndexRequest { collection_name: "before".into(), ..Default::default() };
+    accepted(answered(milvus.drop_index(index)).await.ok()).unwrap();
     cluster.client(2).remove("before").await.expect("drops still work");
 
     disk.clear();

@@ -104,7 +104,6 @@ impl Command {
             Command::Load(command) => {
                 matches!(command, LoadCommand::ReleaseCollection(_) | LoadCommand::ReleasePartitions(_))
             }
-            Command::Serving(command) => matches!(command, ServingCommand::DropGroup { .. }),
             Command::Import(command) => matches!(command, ImportCommand::Fail { .. }),
             // Garbage collection goes on while the disks are full, so operators must be able to control it.
             Command::Garbage(_) => true,
@@ -123,7 +122,8 @@ impl Command {
             | Command::AllocId(_)
             | Command::ExtendTso(_)
             | Command::PChannel(_)
-            | Command::Build(_) => false,
+            | Command::Build(_)
+            | Command::Serving(_) => false,
         }
     }
 
