@@ -84,8 +84,9 @@ fn a_snapshot_replaces_everything_on_both_engines() {
         let (applied, _) = block_on(target.state.applied_state()).unwrap();
         assert_eq!(applied, Some(log_id(2, 59)));
         assert!(fs::read_dir(there.path().join("snapshots")).unwrap().next().is_none(), "no file is left");
-        // The log continues from there.
-        block_on(target.apply(vec![entry(2, 60, &Op::put("after", "1"))])).unwrap();
+        // The log continues from there. The hash is wrong if apply still remembers replaced rows.
+        let later = (60..).zip(["after", "stale", "key1"]).map(|(index, key)| entry(2, index, &Op::put(key, "2")));
+        block_on(target.apply(later.collect())).unwrap();
         assert_eq!(full_hash(target.engine.as_ref()), position(target.engine.as_ref()).hash);
     }
 }

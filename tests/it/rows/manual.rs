@@ -46,12 +46,12 @@ impl Life {
         command
     }
 
-    /// Repeats the command until it has this exit code, because the cluster may still act on earlier ones.
-    async fn exits_with(&self, line: &str, code: i32) {
+    /// Repeats the command until it succeeds, or fails with the absent id. The cluster may still act on earlier ones.
+    async fn runs(&self, line: &str, absent: Option<&str>) {
         let began = Instant::now();
         loop {
             let ran = Ran::new(tokio::time::timeout(PATIENCE, self.shell(line).output()).await.unwrap().unwrap());
-            if ran.code == code {
+            if absent.map_or(ran.code == 0, |id| ran.code == 1 && ran.stderr.contains(id)) {
                 return;
             }
             assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
@@ -82,7 +82,7 @@ async fn the_examples_of_roostctl_work() {
         if has("--follow") {
             life.prints_a_line(&line).await;
         } else {
-            life.exits_with(&line, i32::from(ABSENT.into_iter().any(has))).await;
+            life.runs(&line, ABSENT.into_iter().find(|id| has(id))).await;
         }
     }
     life.end().await;
