@@ -16,7 +16,7 @@ pub const METRIC_TYPE: &str = "metric_type";
 // Properties of collections.
 pub const TTL_SECONDS: &str = "collection.ttl.seconds";
 pub const AUTO_COMPACTION: &str = "collection.autocompaction.enabled";
-/// Each search names one value of the partition key, so indexes can separate the rows by it.
+/// Limits each search to one value of the partition key. Allowed only with such a key.
 pub const ISOLATION: &str = "partitionkey.isolation";
 /// Databases have it too.
 pub const REPLICATE_ID: &str = "replicate.id";

@@ -15,7 +15,7 @@ const SEGMENT_BYTES: i64 = 1 << 30;
 
 pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &ObjectStorage) -> CompactionPlan {
     let segment = &subject.segment;
-    // Without a TTL_SECONDS, or with a negative one, rows never expire.
+    // Without a TTL, or with a negative one, rows never expire.
     let ttl_s = subject.property(TTL_SECONDS).and_then(|seconds| seconds.parse::<i64>().ok()).unwrap_or(-1);
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {

@@ -124,7 +124,7 @@ fn shared(all: &[i64], before: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) -> bool,
 }
 
 impl ReplicaNodes {
-    /// Converts the team to its committed form.
+    /// Converts the replica to its committed form.
     pub fn served(&self, delegators: Vec<(String, i64, bool)>) -> ServedReplica {
         let remembered = |list: &Vec<i64>| if self.shares { list.clone() } else { Vec::new() };
         ServedReplica {

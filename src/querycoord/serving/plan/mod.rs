@@ -100,9 +100,9 @@ pub struct Plan {
     pub answering: usize,
     /// What cannot be done for lack of nodes.
     pub stuck: Option<String>,
-    /// For each team the delegator of each vchannel, and whether it is serviceable.
+    /// For each replica the delegator of each vchannel, and whether it is serviceable.
     pub delegators: Vec<Vec<(String, i64, bool)>>,
-    /// For each team the worker of each segment.
+    /// For each replica the worker of each segment.
     pub layouts: Vec<Layout>,
     /// The progress of partitions that were not searchable before, in percent and in finished steps.
     pub percent: u32,
