@@ -27,6 +27,7 @@ setup_missing_packages() {
     # A real etcd, with which Roost's etcd API is compared, and etcdctl.
     command -v etcd >/dev/null || echo etcd-server
     command -v etcdctl >/dev/null || echo etcd-client
+    command -v shellcheck >/dev/null || echo shellcheck
     # For Azurite.
     command -v node >/dev/null || echo nodejs
     command -v npm >/dev/null || echo npm
