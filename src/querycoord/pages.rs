@@ -136,7 +136,9 @@ fn task((collection, order, sent): &(i64, Order, bool)) -> Value {
     let kind = match order {
         Order::Watch { .. } | Order::Load { .. } => "Grow",
         Order::Sync { .. } | Order::Route { .. } | Order::Index { .. } => "Update",
-        Order::Unwatch { .. } | Order::Release { .. } | Order::ReleaseGrowing { .. } => "Reduce",
+        Order::Unwatch { .. } | Order::Unroute { .. } | Order::Release { .. } | Order::ReleaseGrowing { .. } => {
+            "Reduce"
+        }
     };
     json!({
         "task_name": order.to_string(),

@@ -194,7 +194,7 @@ pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), NodeError>
         Call::Sync(request) => {
             within(limits::QUERY_NODE_CALL_WAIT, client.sync_distribution(Request::new(*request))).await?
         }
-        // The nodes read the segment's deletes and bloom filters.
+        // The nodes read the segment's deletes and bloom filters, or wait for searches that use the old route.
         Call::Route(request) => {
             within(limits::QUERY_NODE_LOAD_WAIT, client.sync_distribution(Request::new(*request))).await?
         }

@@ -41,6 +41,8 @@ pub enum Order {
     Load { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64, purpose: Purpose },
     /// Tells the delegator about a segment that a worker already has.
     Route { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64 },
+    /// Removes the delegator's route to a segment that is neither searched nor on that worker any more.
+    Unroute { segment: i64, channel: String, delegator: i64 },
     /// Makes a worker load the indexes that were built after it loaded the segment.
     Index { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64 },
     /// Removes a segment from a node. `delegator` is `None` if no search uses the segment.
@@ -66,6 +68,7 @@ impl Order {
             | Order::Sync { channel, node, .. } => OrderKey::Shard(channel.clone(), *node),
             Order::Load { segment, delegator, .. }
             | Order::Route { segment, delegator, .. }
+            | Order::Unroute { segment, delegator, .. }
             | Order::Index { segment, delegator, .. }
             | Order::ReleaseGrowing { segment, delegator, .. } => OrderKey::Segment(*segment, *delegator),
             Order::Release { segment, holder, delegator, .. } => {
@@ -80,6 +83,7 @@ impl Order {
             Order::Watch { node, .. } | Order::Unwatch { node, .. } | Order::Sync { node, .. } => *node,
             Order::Load { delegator, .. }
             | Order::Route { delegator, .. }
+            | Order::Unroute { delegator, .. }
             | Order::Index { delegator, .. }
             | Order::ReleaseGrowing { delegator, .. } => *delegator,
             Order::Release { holder, delegator, .. } => delegator.unwrap_or(*holder),
@@ -127,6 +131,7 @@ impl fmt::Display for Order {
             Order::Sync { channel, .. } => write!(f, "switch the target of {channel}"),
             Order::Load { segment, .. } => write!(f, "load segment {segment}"),
             Order::Route { segment, delegator, .. } => write!(f, "route node {delegator} to segment {segment}"),
+            Order::Unroute { segment, .. } => write!(f, "remove the route to segment {segment}"),
             Order::Index { segment, .. } => write!(f, "load indexes of segment {segment}"),
             Order::Release { segment, .. } => write!(f, "release segment {segment}"),
             Order::ReleaseGrowing { segment, .. } => write!(f, "release growing segment {segment}"),

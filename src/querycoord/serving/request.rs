@@ -162,6 +162,17 @@ impl<'t> Frame<'t> {
                     }))
                 })
             }
+            // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left.
+            Order::Unroute { segment, channel, delegator } => {
+                let action = SyncAction { r#type: SyncType::Remove.into(), segment_id: *segment, ..Default::default() };
+                Some(Call::Route(Box::new(SyncDistributionRequest {
+                    base: base(MsgType::SyncDistribution, *delegator, stamp),
+                    collection_id: self.collection_id,
+                    channel: channel.clone(),
+                    actions: vec![action],
+                    ..Default::default()
+                })))
+            }
             Order::Unwatch { .. } | Order::Release { .. } | Order::ReleaseGrowing { .. } => {
                 let checkpoint = |channel: &String| self.target.channels.get(channel)?.info.seek_position.clone();
                 release(self.collection_id, order, checkpoint, stamp)

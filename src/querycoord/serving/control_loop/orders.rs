@@ -24,7 +24,7 @@ impl LeaderState<'_> {
         let mut direct = Vec::new();
         for order in orders {
             // These orders may not change the nodes' reports, for example while a worker is missing.
-            let is_repeatable = matches!(order, Order::Sync { .. } | Order::Index { .. });
+            let is_repeatable = matches!(order, Order::Sync { .. } | Order::Index { .. } | Order::Unroute { .. });
             if is_repeatable && self.runs.is_repeated((id, order.matter()), version) {
                 continue;
             }

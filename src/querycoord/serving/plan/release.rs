@@ -1,4 +1,4 @@
-//! Releases the delegators and the copies of segments that no search needs.
+//! Releases the delegators, the routes and the copies of segments that no search needs.
 
 use super::super::node_data::{Delegator, SegmentCopy};
 use super::super::order::Order;
@@ -11,6 +11,8 @@ impl Planner<'_> {
         for delegator in &held.delegators {
             if self.is_spare_delegator(delegator) {
                 self.order(Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node });
+            } else {
+                self.remove_dead_routes(delegator);
             }
         }
         for (at, copy) in held.copies.iter().enumerate() {
@@ -18,6 +20,22 @@ impl Planner<'_> {
                 && let Some(delegator) = self.is_spare(copy)
             {
                 self.order(self.dispose(copy, delegator));
+            }
+        }
+    }
+
+    /// Removes routes outside the target that lead to no copy, as when a worker died before it released a segment. No
+    /// release would ever remove them, and garbage collection keeps the files of every routed segment.
+    fn remove_dead_routes(&mut self, delegator: &Delegator) {
+        let (scene, routes) = (self.scene, &delegator.shard.routes);
+        let Some(channel) = scene.target.channels.get(&*delegator.channel) else { return };
+        if !self.reads(delegator) || routes.len() <= channel.sealed.len() {
+            return;
+        }
+        for (&segment, &worker) in routes.iter().filter(|(segment, _)| !channel.sealed.contains_key(segment)) {
+            if scene.held.find(segment, worker).is_none() && !self.node(worker).unknown {
+                let channel = delegator.channel.to_string();
+                self.order(Order::Unroute { segment, channel, delegator: delegator.node });
             }
         }
     }

@@ -99,6 +99,23 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
     assert_eq!(world.count(0), Some(world.rows));
 }
 
+#[test]
+fn routes_to_a_worker_that_died_with_replaced_segments_are_removed() {
+    let mut world = World::new(1, 1, 1);
+    for deed in [Deed::Insert, Deed::Flush, Deed::Insert, Deed::Flush] {
+        world.happen(deed);
+    }
+    world.settle();
+    for deed in [Deed::Compact, Deed::Kill(1), Deed::AddWorker] {
+        world.happen(deed);
+    }
+    assert_eq!(world.step(|_| true), ["load 104 on 3 by 1"]);
+    assert_eq!(world.step(|_| true), ["sync 0 on 1"]);
+    assert_eq!(world.step(|_| true), ["unroute 101 on 1", "unroute 103 on 1"]);
+    assert_eq!(world.count(0), Some(world.rows));
+    world.check_nothing_is_left();
+}
+
 /// The worker reports the copy before the delegator reports its new route.
 #[test]
 fn a_move_that_another_leader_began_is_completed() {

@@ -327,6 +327,11 @@ impl World {
                 at.held.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
                 format!("{} {segment} on {worker} by {delegator}", if loads { "load" } else { "route" })
             }
+            Order::Unroute { segment, channel, delegator } => {
+                let at = self.nodes.get_mut(delegator).unwrap();
+                at.held.shards.get_mut(channel.as_str()).expect("500").routes.remove(segment);
+                format!("unroute {segment} on {delegator}")
+            }
             Order::Index { segment, worker, .. } => format!("index {segment} on {worker}"),
             Order::Release { segment, channel, holder, delegator } => {
                 let at = delegator.and_then(|at| self.nodes.get_mut(&at));
@@ -381,6 +386,7 @@ impl World {
             for shard in node.held.shards.values() {
                 let over = self.logs.values().flat_map(|log| &log.over);
                 assert!(over.clone().all(|id| !shard.growing.contains(id)), "rows of the log that are in files");
+                assert!(shard.routes.keys().all(|id| wanted.contains(id)), "routes that keep files: {shard:?}");
             }
         }
         assert_eq!(copies.keys().copied().collect::<BTreeSet<_>>(), wanted);

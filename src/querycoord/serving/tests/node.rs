@@ -299,6 +299,8 @@ impl QueryNode for Node {
                 if action.r#type == i32::from(SyncType::Set) {
                     let place = SegmentDist { node_id: action.node_id, version: action.version };
                     shard.routes.insert(action.segment_id, place);
+                } else if action.r#type == i32::from(SyncType::Remove) {
+                    shard.routes.remove(&action.segment_id);
                 } else if action.sealed_segment_row_count.len() == action.sealed_in_target.len() {
                     (shard.target, shard.is_synced) = (action.target_version, true);
                     shard.partitions = request.load_meta.clone().unwrap_or_default().partition_i_ds;

@@ -68,12 +68,8 @@ impl Delegator {
         for action in &request.actions {
             match action.r#type() {
                 SyncType::UpdateVersion => self.update_version(request, action),
-                SyncType::Remove => {
-                    let mut state = self.state();
-                    if state.routes.get(&action.segment_id).is_some_and(|route| route.node == action.node_id) {
-                        state.routes.remove(&action.segment_id);
-                    }
-                }
+                // Milvus ignores the action's node here.
+                SyncType::Remove => _ = self.state().routes.remove(&action.segment_id),
                 SyncType::Set => {
                     let info = action.info.as_ref();
                     let info =
