@@ -63,7 +63,9 @@ impl Shared {
         let Some(work) = self.work(id)? else { return Ok(()) };
         if given {
             let node = self.nodes.find(work.node, work.node_revision)?.ok_or(Stopped::NodeGone)?;
-            return self.follow(&work, &node).await;
+            // A node also reports a compaction as failed that it never got, because the previous leader died first.
+            let may_be_unknown = matches!(work.kind(), WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster);
+            return self.follow(&work, &node, may_be_unknown).await;
         }
         let Some(subject) = self.subject(&work)? else { return self.fail(&work, "it is no longer needed").await };
         let room = subject.room(&work);
@@ -76,11 +78,11 @@ impl Shared {
         let Some(work) = self.work(id)? else { return Ok(()) };
         let Some(subject) = self.subject(&work)? else { return self.fail(&work, "it is no longer needed").await };
         node.create(&subject.order(&work, room, &self.cluster, &self.storage), &name(&work)).await?;
-        self.follow(&work, &node).await
+        self.follow(&work, &node, false).await
     }
 
-    /// Polls a node until it has finished the task.
-    async fn follow(&self, work: &store::Work, node: &DataNode) -> Result<(), Stopped> {
+    /// Polls a node until it has finished the task. If the task may be unknown there, a failure is not final.
+    async fn follow(&self, work: &store::Work, node: &DataNode, may_be_unknown: bool) -> Result<(), Stopped> {
         let mut poll = Poll::new(&self.nodes, node, name(work));
         loop {
             match answer(work, poll.next().await?) {
@@ -94,7 +96,7 @@ impl Shared {
                     node.drop_task(&name(work)).await;
                     return Ok(());
                 }
-                Answer::Failed(reason) => {
+                Answer::Failed(reason) if !may_be_unknown => {
                     node.drop_task(&name(work)).await;
                     tracing::warn!(id = work.id, node = node.id, reason, "data node failed a task");
                     self.fail(work, &reason).await?;
@@ -104,7 +106,7 @@ impl Shared {
                         None => Ok(()),
                     };
                 }
-                Answer::Retry(reason) => {
+                Answer::Failed(reason) | Answer::Retry(reason) => {
                     node.drop_task(&name(work)).await;
                     return Err(Stopped::Retry(reason));
                 }

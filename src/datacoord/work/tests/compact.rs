@@ -5,7 +5,7 @@ use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::build::{AssignWork, OrderCompaction};
 use roost_core::state::{BuildCommand, BuildReply};
 
 use super::super::compact;
@@ -175,6 +175,30 @@ async fn nodes_merge_segments_and_write_deletes_into_them() {
     assert_eq!(solo.segments()[0].0.deleted_rows, 5);
     solo.until("nothing is left on the node", |_| node.left() == 0).await;
     assert_eq!(node.count("Compaction"), 4);
+    working.abort();
+}
+
+#[tokio::test]
+async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
+    let solo = solo().await;
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.flush(5000, 2000);
+    solo.flush(5001, 3000);
+    solo.done(2).await;
+    working.abort();
+    assert!(working.await.unwrap_err().is_cancelled());
+    let inputs = solo.segments().iter().map(|(segment, _)| segment.id).collect();
+    let id = solo.compact(WorkKind::Merge, 7, inputs).await;
+    let workers = View::new(solo.replica.view().unwrap().as_ref()).workers().unwrap();
+    let give = AssignWork { id, node: workers[0].id, node_revision: workers[0].created_revision, logs: 100 };
+    let given = solo.run(Command::Build(BuildCommand::Give(give))).await;
+    assert_eq!(given, Reply::Build(BuildReply::Given { attempt: 1 }));
+
+    solo.lead(2);
+    let working = solo.work();
+    solo.done(1).await;
+    assert_eq!((solo.segments()[0].0.rows, node.count("Compaction")), (5000, 3));
     working.abort();
 }
 
