@@ -132,6 +132,9 @@ impl RocksEngine {
             // Most rows that apply looks up are new. With this filter, the buffers are not searched for them.
             family.set_memtable_prefix_bloom_ratio(0.05);
             family.set_memtable_whole_key_filtering(true);
+            if space == Space::STATE {
+                shrink_upper_levels(&mut family, budget.write_buffer_bytes / WRITE_BUFFERS);
+            }
             ColumnFamilyDescriptor::new(space.name(), family)
         });
         let db = Db::open_cf_descriptors(&options, dir, spaces).map_err(storage)?;
@@ -148,6 +151,14 @@ impl RocksEngine {
     fn family(&self, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
         family(&self.db, space)
     }
+}
+
+/// Every flushed buffer has rows of many tables, so it is merged with the whole first level. RocksDB's default lets
+/// that level grow to 256 MiB, which would be rewritten for every few megabytes. Lower levels keep large files.
+fn shrink_upper_levels(family: &mut Options, buffer_bytes: usize) {
+    family.set_max_bytes_for_level_base(2 * buffer_bytes as u64);
+    family.set_target_file_size_base(buffer_bytes as u64 / 2);
+    family.set_target_file_size_multiplier(4);
 }
 
 fn family(db: &Db, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
