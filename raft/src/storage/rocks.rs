@@ -133,7 +133,7 @@ impl RocksEngine {
             family.set_memtable_prefix_bloom_ratio(0.05);
             family.set_memtable_whole_key_filtering(true);
             if space == Space::STATE {
-                shrink_upper_levels(&mut family, budget.write_buffer_bytes / WRITE_BUFFERS);
+                shrink_upper_levels(&mut family);
             }
             ColumnFamilyDescriptor::new(space.name(), family)
         });
@@ -153,11 +153,12 @@ impl RocksEngine {
     }
 }
 
-/// Every flushed buffer has rows of many tables, so it is merged with the whole first level. RocksDB's default lets
-/// that level grow to 256 MiB, which would be rewritten for every few megabytes. Lower levels keep large files.
-fn shrink_upper_levels(family: &mut Options, buffer_bytes: usize) {
-    family.set_max_bytes_for_level_base(2 * buffer_bytes as u64);
-    family.set_target_file_size_base(buffer_bytes as u64 / 2);
+/// The keys of every flushed buffer span the whole space, so it is merged with the whole first level. By default that
+/// level has up to 256 MiB, which would be rewritten for every few megabytes. Files grow from level to level, so that a
+/// large state has few.
+fn shrink_upper_levels(family: &mut Options) {
+    family.set_max_bytes_for_level_base(16 << 20);
+    family.set_target_file_size_base(4 << 20);
     family.set_target_file_size_multiplier(4);
 }
 
