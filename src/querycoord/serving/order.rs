@@ -41,7 +41,7 @@ pub enum Order {
     Load { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64, purpose: Purpose },
     /// Tells the delegator about a segment that a worker already has.
     Route { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64 },
-    /// Removes the delegator's route to a segment that is neither searched nor on that worker any more.
+    /// Removes the delegator's route to a segment that is no longer searched, if the route leads to no copy.
     Unroute { segment: i64, channel: String, delegator: i64 },
     /// Makes a worker load the indexes that were built after it loaded the segment.
     Index { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64 },

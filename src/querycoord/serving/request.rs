@@ -26,6 +26,7 @@ pub enum Call {
     Watch(Box<WatchDmChannelsRequest>),
     Unwatch(UnsubDmChannelRequest),
     Sync(Box<SyncDistributionRequest>),
+    /// Sets or removes a route.
     Route(Box<SyncDistributionRequest>),
     Load(Box<LoadSegmentsRequest>),
     Release(ReleaseSegmentsRequest),
@@ -162,7 +163,8 @@ impl<'t> Frame<'t> {
                     }))
                 })
             }
-            // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left.
+            // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This
+            // call removes the route to any worker, so a delayed one has the effect of a late release.
             Order::Unroute { segment, channel, delegator } => {
                 let action = SyncAction { r#type: SyncType::Remove.into(), segment_id: *segment, ..Default::default() };
                 Some(Call::Route(Box::new(SyncDistributionRequest {
