@@ -64,7 +64,7 @@ pub(super) fn of_index(row: &store::DiscardedIndex) -> Files {
     Files { named: Vec::new(), folders: row.index.iter().filter_map(folder_of_index).collect() }
 }
 
-/// Returns the folder of all attempts to build an index, or `None` if no node had to build it.
+/// Returns the folder of an index, or `None` if no node had to build it. A scan finds the files of other attempts.
 fn folder_of_index(built: &store::SegmentIndex) -> Option<String> {
     let needs_no_files = built.state() == IndexState::Finished && built.version == 0;
     (!needs_no_files && built.build_id != 0).then(|| format!("{INDEXES}/{}", built.build_id))

@@ -11,8 +11,6 @@ use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryT
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::state::build::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 
-use super::sort::task_id;
-
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]
 pub(super) enum Answer {
@@ -43,7 +41,8 @@ pub(super) fn answer(work: &store::Work, response: QueryTaskResponse) -> Answer 
 fn made(work: &store::Work, payload: &[u8]) -> Result<Answer, String> {
     if matches!(work.kind(), WorkKind::Sort | WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster) {
         let results = CompactionStateResponse::decode(payload).map_err(|error| error.to_string())?.results;
-        let result = results.into_iter().find(|result| result.plan_id == task_id(work)).ok_or("is not of this plan")?;
+        let result =
+            results.into_iter().find(|result| result.plan_id == work.task_id()).ok_or("is not of this plan")?;
         return match result.state() {
             CompactionTaskState::Completed => compacted(work, &result).map(Answer::Finished),
             state => Ok(Answer::Retry(format!("the plan is {}", state.as_str_name()))),
@@ -51,13 +50,16 @@ fn made(work: &store::Work, payload: &[u8]) -> Result<Answer, String> {
     }
     let result = QueryJobsV2Response::decode(payload).map_err(|error| error.to_string())?.result;
     match result {
-        Some(Jobs::IndexJobResults(all)) if work.kind() == WorkKind::Index => {
-            all.results.into_iter().find(|result| result.build_id == work.id).map(index).ok_or("is not there".into())
-        }
+        Some(Jobs::IndexJobResults(all)) if work.kind() == WorkKind::Index => all
+            .results
+            .into_iter()
+            .find(|result| result.build_id == work.task_id())
+            .map(index)
+            .ok_or("is not there".into()),
         Some(Jobs::StatsJobResults(all)) => all
             .results
             .into_iter()
-            .find(|result| result.task_id == work.id)
+            .find(|result| result.task_id == work.task_id())
             .map(statistics)
             .ok_or("is not there".into()),
         _ => Err("is of another kind".into()),

@@ -47,7 +47,7 @@ pub(super) fn request(
     CreateJobRequest {
         cluster_id: cluster.to_owned(),
         index_file_prefix: format!("{}/{FOLDER}", storage.root()),
-        build_id: work.id,
+        build_id: work.task_id(),
         index_version: work.attempt,
         storage_config: Some(storage.to_wire()),
         index_params,

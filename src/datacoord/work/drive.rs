@@ -19,7 +19,6 @@ use super::answer::{Answer, answer};
 use super::node::{DataNode, TaskName};
 use super::nodes::DataNodes;
 use super::poll::{Poll, Stopped};
-use super::sort::task_id;
 use super::subject::Subject;
 
 /// Pause before a failed task is given to a node again; doubles from the first to the second.
@@ -63,7 +62,7 @@ impl Shared {
         let Some(work) = self.work(id)? else { return Ok(()) };
         if given {
             let node = self.nodes.find(work.node, work.node_revision)?.ok_or(Stopped::NodeGone)?;
-            // A node also reports a compaction as failed that it never got, because the previous leader died first.
+            // A node reports an unknown compaction as failed. The previous leader may have died before it sent it.
             let may_be_unknown = matches!(work.kind(), WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster);
             return self.follow(&work, &node, may_be_unknown).await;
         }
@@ -71,11 +70,10 @@ impl Shared {
         let room = subject.room(&work);
         let node = self.nodes.take((place_of(work.kind()).into(), id), room).await;
         let give = AssignWork { id, node: node.id, node_revision: node.revision, logs: subject.logs(&work) };
-        if !matches!(self.propose(BuildCommand::Give(give)).await?, BuildReply::Given { .. }) {
-            return Ok(());
-        }
-        // Read again, because the segment may have changed while the task waited for a node.
-        let Some(work) = self.work(id)? else { return Ok(()) };
+        let BuildReply::Given { attempt } = self.propose(BuildCommand::Give(give)).await? else { return Ok(()) };
+        // Read again, because the segment may have changed while the task waited for a node. A later attempt is that of
+        // the next leader.
+        let Some(work) = self.work(id)?.filter(|work| work.attempt == attempt) else { return Ok(()) };
         let Some(subject) = self.subject(&work)? else { return self.fail(&work, "it is no longer needed").await };
         node.create(&subject.order(&work, room, &self.cluster, &self.storage), &name(&work)).await?;
         self.follow(&work, &node, false).await
@@ -165,5 +163,5 @@ fn name(work: &store::Work) -> TaskName {
         WorkKind::Index => "Index",
         WorkKind::Text | WorkKind::Json | WorkKind::Unspecified => "Stats",
     };
-    TaskName { id: task_id(work), kind }
+    TaskName { id: work.task_id(), kind }
 }

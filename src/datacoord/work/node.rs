@@ -72,12 +72,8 @@ impl DataNode {
         let request = CreateTaskRequest { payload: order.payload.clone(), properties };
         let status = self.answered(self.tasks().create_task(timed(request))).await?;
         match status.code {
-            // An earlier attempt whose answer was lost. Its files are as good.
-            HAS_PLAN => Ok(()),
-            HAS_TASK => {
-                self.drop_task(task).await;
-                self.accepted(Some(&status))
-            }
+            // Each attempt has its own id, so the node has got this very request before.
+            HAS_PLAN | HAS_TASK => Ok(()),
             _ => self.accepted(Some(&status)),
         }
     }

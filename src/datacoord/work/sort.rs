@@ -19,7 +19,7 @@ pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &O
     let ttl_s = subject.property(TTL_SECONDS).and_then(|seconds| seconds.parse::<i64>().ok()).unwrap_or(-1);
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
-        plan_id: task_id(work),
+        plan_id: work.task_id(),
         segment_binlogs: vec![input(segment, &subject.files)],
         start_time: i64::try_from(subject.now_ms / 1000).unwrap_or(i64::MAX),
         r#type: CompactionType::SortCompaction.into(),
@@ -37,11 +37,6 @@ pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &O
         current_scalar_index_version: subject.versions.scalar,
         ..CompactionPlan::default()
     }
-}
-
-/// Returns the id of the work's current attempt on its node.
-pub(super) fn task_id(work: &store::Work) -> i64 {
-    if work.plan_id == 0 { work.id } else { work.plan_id }
 }
 
 /// Returns a segment of a plan with all its files.

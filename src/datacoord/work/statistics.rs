@@ -20,7 +20,7 @@ pub(super) fn request(
     let of_texts = work.kind() == WorkKind::Text;
     CreateStatsRequest {
         cluster_id: cluster.to_owned(),
-        task_id: work.id,
+        task_id: work.task_id(),
         collection_id: segment.collection_id,
         partition_id: segment.partition_id,
         insert_channel: segment.vchannel.clone(),

@@ -188,6 +188,7 @@ fn built(ctx: &mut CommandContext<'_, '_>, work: &store::Work, made: &BuiltIndex
     let row = store::SegmentIndex {
         state: IndexState::Finished.into(),
         fail_reason: String::new(),
+        build_id: work.task_id(),
         version: work.attempt,
         files: made.files.clone(),
         disk_bytes: made.disk_bytes,

@@ -25,6 +25,13 @@ const INDEXING: u8 = 2;
 /// The number of ids for the new segments of a compaction.
 const NEW_SEGMENTS: u32 = 10_000;
 
+impl store::Work {
+    /// Returns the id of the current attempt on its node. A node's answers do not say which attempt they belong to.
+    pub fn task_id(&self) -> i64 {
+        if self.plan_id == 0 { self.id } else { self.plan_id }
+    }
+}
+
 /// Returns the kind as encoded in keys. The numbers are small.
 pub(super) fn kind_key(kind: WorkKind) -> u8 {
     u8::try_from(i32::from(kind)).unwrap_or(u8::MAX)
@@ -163,7 +170,7 @@ pub(super) fn give(ctx: &mut CommandContext<'_, '_>, command: &AssignWork) -> Re
     (work.given_index, work.given_ms) = (ctx.index, ctx.now_ms);
     work.logs = command.logs.into();
     work.first_log = if command.logs == 0 { 0 } else { id::take(ctx, command.logs)? };
-    if is_compaction(work.kind()) || work.kind() == WorkKind::Sort {
+    if is_compaction(work.kind()) || work.kind() == WorkKind::Sort || work.attempt > 1 {
         work.plan_id = id::take(ctx, 1)?;
     }
     if matches!(work.kind(), WorkKind::Merge | WorkKind::Cluster) {

@@ -5,8 +5,7 @@ use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::{AssignWork, OrderCompaction};
-use roost_core::state::{BuildCommand, BuildReply};
+use roost_core::state::build::OrderCompaction;
 
 use super::super::compact;
 use super::super::subject::{Content, Subject};
@@ -186,14 +185,10 @@ async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
     solo.flush(5000, 2000);
     solo.flush(5001, 3000);
     solo.done(2).await;
-    working.abort();
-    assert!(working.await.unwrap_err().is_cancelled());
+    stop(working).await;
     let inputs = solo.segments().iter().map(|(segment, _)| segment.id).collect();
     let id = solo.compact(WorkKind::Merge, 7, inputs).await;
-    let workers = View::new(solo.replica.view().unwrap().as_ref()).workers().unwrap();
-    let give = AssignWork { id, node: workers[0].id, node_revision: workers[0].created_revision, logs: 100 };
-    let given = solo.run(Command::Build(BuildCommand::Give(give))).await;
-    assert_eq!(given, Reply::Build(BuildReply::Given { attempt: 1 }));
+    assert_eq!(solo.give_without_call(id).await, 1);
 
     solo.lead(2);
     let working = solo.work();

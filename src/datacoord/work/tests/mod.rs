@@ -13,9 +13,12 @@ use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::config::StorageKind;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::build::AssignWork;
 use roost_core::state::testing::create_collection;
 use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::{Command, CreateIndex, IndexCommand, RegisterWorker, Reply, WorkerCommand, WorkerReply};
+use roost_core::state::{
+    BuildCommand, BuildReply, Command, CreateIndex, IndexCommand, RegisterWorker, Reply, WorkerCommand, WorkerReply,
+};
 use roost_core::testing::SoloReplica;
 
 use super::*;
@@ -62,6 +65,11 @@ async fn solo() -> Solo {
     solo
 }
 
+async fn stop(working: tokio::task::JoinHandle<()>) {
+    working.abort();
+    assert!(working.await.unwrap_err().is_cancelled());
+}
+
 impl Solo {
     async fn run(&self, command: Command) -> Reply {
         let term = self.replica.leadership().borrow().term;
@@ -104,6 +112,16 @@ impl Solo {
             reply => panic!("{reply:?}"),
         }
         node
+    }
+
+    /// Gives a work to the only node, like a leader that dies before it calls the node. Returns the attempt.
+    async fn give_without_call(&self, id: i64) -> i64 {
+        let worker = View::new(self.replica.view().unwrap().as_ref()).workers().unwrap().remove(0);
+        let give = AssignWork { id, node: worker.id, node_revision: worker.created_revision, logs: 100 };
+        match self.run(Command::Build(BuildCommand::Give(give))).await {
+            Reply::Build(BuildReply::Given { attempt }) => attempt,
+            reply => panic!("{reply:?}"),
+        }
     }
 
     async fn leave(&self, node: &FakeNode) {
@@ -203,6 +221,29 @@ async fn lost_and_rejected_tasks_are_retried() {
     node.slow.store(false, Ordering::Relaxed);
     solo.done(1).await;
     assert_eq!(node.count("Compaction"), 2);
+    working.abort();
+}
+
+#[tokio::test]
+async fn the_next_leader_does_not_take_an_abandoned_attempt_for_the_last_one() {
+    let solo = solo().await;
+    let working = solo.work();
+    let node = solo.node().await;
+    node.slow.store(true, Ordering::Relaxed);
+    let (segment, files) = flushed(5000, &solo.collection, 2000);
+    solo.replica.write(|txn| write(txn, &store::Segment { sorted: true, invisible: false, ..segment }, &files));
+    solo.until("the node builds the index", |_| node.left() == 1).await;
+    let first = solo.segments().remove(0).1.unwrap().build_id;
+    stop(working).await;
+    assert_eq!(solo.give_without_call(first).await, 2);
+
+    node.slow.store(false, Ordering::Relaxed);
+    solo.lead(2);
+    let working = solo.work();
+    solo.done(1).await;
+    let built = solo.segments().remove(0).1.unwrap();
+    assert_eq!(node.builds(), [(first, 1), (built.build_id, built.version)], "the record names files that exist");
+    assert_ne!(built.build_id, first);
     working.abort();
 }
 

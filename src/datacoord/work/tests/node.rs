@@ -36,6 +36,7 @@ pub(super) struct FakeNode {
     tasks: Mutex<BTreeMap<i64, Task>>,
     /// The types of all accepted requests.
     ordered: Mutex<Vec<String>>,
+    builds: Mutex<Vec<(i64, i64)>>,
 }
 
 enum Task {
@@ -56,6 +57,7 @@ impl FakeNode {
             refusals: AtomicU64::new(0),
             tasks: Mutex::default(),
             ordered: Mutex::default(),
+            builds: Mutex::default(),
         });
         let (one, other) = (Called(node.clone()), Called(node.clone()));
         let server = Server::builder().add_service(DataNodeServer::new(one)).add_service(IndexNodeServer::new(other));
@@ -66,6 +68,11 @@ impl FakeNode {
     /// Returns how many requests of this type were accepted.
     pub(super) fn count(&self, task_type: &str) -> usize {
         self.ordered.lock().iter().filter(|ordered| *ordered == task_type).count()
+    }
+
+    /// Returns the id and version of each index that the node was asked to build. They name its files.
+    pub(super) fn builds(&self) -> Vec<(i64, i64)> {
+        self.builds.lock().clone()
     }
 
     /// Returns the number of tasks on the node.
@@ -148,6 +155,7 @@ impl IndexNode for Called {
                 let job = CreateJobRequest::decode(payload.as_slice()).unwrap();
                 assert!(job.build_id == id && !job.data_ids.is_empty());
                 assert_eq!(properties["task_version"], job.index_version.to_string());
+                self.0.builds.lock().push((job.build_id, job.index_version));
                 Task::Index(Box::new(job))
             }
             other => panic!("{other}"),
