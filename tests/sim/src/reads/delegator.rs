@@ -19,6 +19,9 @@ use roost::pb::messages::{InsertMessageHeader, MessageType};
 use roost::pb::msg::MsgPosition;
 use roost::pb::query::WatchDmChannelsRequest;
 
+/// The node of a route whose worker could not be reached.
+const OFFLINE: i64 = -1;
+
 /// The shard leader of one virtual channel.
 pub struct Delegator {
     pub collection_id: i64,
@@ -186,9 +189,11 @@ impl Delegator {
                 for growing in state.growing.values_mut() {
                     deletes.iter().for_each(|deleted| segments::delete(&mut growing.rows, *deleted));
                 }
-                for (id, route) in &state.routes {
-                    if let Some(node) = self.world.node(route.node) {
-                        node.reads().segments.delete(*id, &deletes);
+                for (id, route) in &mut state.routes {
+                    match self.world.node(route.node) {
+                        Some(node) => node.reads().segments.delete(*id, &deletes),
+                        // A copy that has missed a delete is not searched until the coordinator routes to it again.
+                        None => (route.node, route.version) = (OFFLINE, 0),
                     }
                 }
                 state.deletes.extend(deletes);

@@ -54,10 +54,13 @@ impl Segments {
         Ok(())
     }
 
-    pub fn raise_version(&self, segment_id: i64, version: i64) {
-        if let Some(loaded) = self.by_id.lock().get_mut(&segment_id) {
+    /// Applies the deletes in a segment's files, if it is here. It has missed some while no delegator had a route to it.
+    pub fn load_deletes(&self, store: &Store, info: &SegmentLoadInfo, version: i64) -> Result<(), Refusal> {
+        if let Some(loaded) = self.by_id.lock().get_mut(&info.segment_id) {
+            read(store, &info.deltalogs)?.into_iter().for_each(|deleted| delete(&mut loaded.rows, deleted));
             loaded.version = loaded.version.max(version);
         }
+        Ok(())
     }
 
     /// Whether it was here.

@@ -76,7 +76,7 @@ impl Delegator {
                         info.ok_or_else(|| Refusal(code::OTHER, "a segment without a description".to_owned()))?;
                     let worker = self.world().node(action.node_id).ok_or_else(|| no_node(action.node_id))?;
                     // Milvus also accepts a route to a worker without the segment.
-                    worker.reads().segments.raise_version(action.segment_id, action.version);
+                    worker.reads().segments.load_deletes(&self.world().store, info, action.version)?;
                     worker.reads().touch();
                     let since = info.start_position.as_ref().map_or(0, |start| start.timestamp);
                     self.route(action.segment_id, (action.node_id, action.version, action.partition_id), since);
