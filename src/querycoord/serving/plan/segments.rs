@@ -169,8 +169,22 @@ impl Planner<'_> {
                 self.plan.stuck = Some(format!("replica {replica} has no query node for segment {segment}"));
                 return;
             };
-            self.load(lane, segment, &layout.workers[worker], purpose);
+            if listed == Some(layout.workers[worker].id) {
+                self.replace_loader(lane, segment);
+            } else {
+                self.load(lane, segment, &layout.workers[worker], purpose);
+            }
             layout.assign(at, worker, reason);
+        }
+    }
+
+    /// Stops a delegator whose only worker has lost a segment. Its successor loads the segment with all deletes. If
+    /// only the route were removed, searches would silently miss the segment between its load and the next switch.
+    fn replace_loader(&mut self, lane: ReplicaShard<'_>, segment: i64) {
+        let Some(loader) = lane.loader.filter(|loader| !self.is_busy(segment, loader.node)) else { return };
+        let order = Order::Unwatch { channel: lane.name.into(), node: loader.node };
+        if !self.plan.orders.contains(&order) {
+            self.order(order);
         }
     }
 

@@ -100,6 +100,25 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
 }
 
 #[test]
+fn a_delegator_is_replaced_if_its_only_worker_lost_segments() {
+    let mut world = World::new(1, 1, 1);
+    for deed in [Deed::Insert, Deed::Flush, Deed::Insert, Deed::Flush] {
+        world.happen(deed);
+    }
+    world.settle();
+    world.nodes.get_mut(&2).unwrap().held.sealed.clear();
+    world.busy.extend([101, 103].map(|segment| (OrderKey::Segment(segment, 1), None)));
+    assert_eq!(world.step(|_| true), [""; 0], "open releases may still remove the routes");
+    world.busy.clear();
+    assert_eq!(world.step(|_| true), ["unwatch 0 on 1"], "a load through it would lack the deletes");
+    for _ in 0..10 {
+        world.step(|_| true);
+        assert!(world.count(0).is_none_or(|found| found == world.rows));
+    }
+    assert_eq!(world.count(0), Some(world.rows));
+}
+
+#[test]
 fn routes_to_a_worker_that_died_with_replaced_segments_are_removed() {
     let mut world = World::new(1, 1, 1);
     for deed in [Deed::Insert, Deed::Flush, Deed::Insert, Deed::Flush] {
