@@ -54,7 +54,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Applies the deletes in a segment's files, if it is here. It has missed some while no delegator had a route to it.
+    /// Applies the deletes in a loaded segment's files. It has missed some while no delegator had a route to it.
     pub fn load_deletes(&self, store: &Store, info: &SegmentLoadInfo, version: i64) -> Result<(), Refusal> {
         if let Some(loaded) = self.by_id.lock().get_mut(&info.segment_id) {
             read(store, &info.deltalogs)?.into_iter().for_each(|deleted| delete(&mut loaded.rows, deleted));
