@@ -72,7 +72,7 @@ impl DataNode {
         let request = CreateTaskRequest { payload: order.payload.clone(), properties };
         let status = self.answered(self.tasks().create_task(timed(request))).await?;
         match status.code {
-            // Each attempt has its own id, so the node has got this very request before.
+            // Imports never get these codes. Other tasks have an id for each attempt, so this one is running.
             HAS_PLAN | HAS_TASK => Ok(()),
             _ => self.accepted(Some(&status)),
         }

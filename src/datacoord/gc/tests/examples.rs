@@ -2,6 +2,8 @@
 
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store::{GarbageRunState, WorkKind};
+use roost_core::state::BuildCommand;
+use roost_core::state::build::{AssignWork, BuiltIndex, FinishWork, WorkOutput};
 use roost_core::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_WORKS, WORK_QUEUE, WORKS};
 
 use super::*;
@@ -73,6 +75,32 @@ async fn a_dropped_index_leaves_with_all_its_attempts() {
     assert!(!all.contains(&file(1)) && !all.contains(&file(2)));
     assert!(site.has(OLD, &site.names(OLD)).await);
     assert!(site.view(|view| view.builds().indexes(OLD).unwrap()).is_empty());
+}
+
+#[tokio::test]
+async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
+    let site = Site::new().await;
+    site.add_with_rows(OLD, &[], 5000).await;
+    let id = site.view(|view| view.builds().indexes(OLD).unwrap()).remove(0).build_id;
+    let mut files = Vec::new();
+    for attempt in 1..=2 {
+        // The ids of logs separate the attempt's id from the work's, whose successor is reserved anyway.
+        site.run(Command::Build(BuildCommand::Give(AssignWork { id, node: 1, node_revision: 1, logs: 9 }))).await;
+        let task = site.view(|view| view.builds().work(id).unwrap()).unwrap().task_id();
+        let file = format!("index_files/{task}/{attempt}/7/{OLD}/part_0");
+        site.put(&file).await;
+        files.push(file);
+    }
+    site.collect().await.unwrap();
+    assert!(site.all().await.contains(&files[1]), "a node is building it");
+
+    let (disk_bytes, memory_bytes, engine_version, scalar_engine_version) = Default::default();
+    let index =
+        BuiltIndex { files: vec!["part_0".into()], disk_bytes, memory_bytes, engine_version, scalar_engine_version };
+    site.run(Command::Build(BuildCommand::Finish(FinishWork { id, attempt: 2, made: WorkOutput::Index(index) }))).await;
+    site.collect().await.unwrap();
+    let all = site.all().await;
+    assert!(!all.contains(&files[0]) && all.contains(&files[1]), "{all:?}");
 }
 
 #[tokio::test]
