@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::segments::{self, read};
+use super::segments::{Rows, read};
 use super::{Refusal, code};
 use crate::message;
 use crate::store::Row;
@@ -58,7 +58,7 @@ pub(super) struct State {
 pub(super) struct Growing {
     pub partition_id: i64,
     pub start: Option<MsgPosition>,
-    pub rows: BTreeSet<Row>,
+    pub rows: Rows,
     /// Rows up to here came from files.
     pub saved_up_to: u64,
 }
@@ -99,14 +99,12 @@ impl Delegator {
                 let rows = read(&world.store, segment.binlogs.get(..1).unwrap_or_default())?;
                 let saved_up_to = segment.dml_position.as_ref().map_or(0, |position| position.timestamp);
                 let (partition_id, start) = (segment.partition_id, segment.start_position.clone());
-                let rows = rows.into_iter().collect();
+                let rows = Rows::of(rows);
                 state.growing.insert(*id, Growing { partition_id, start, rows, saved_up_to });
             }
         }
         let (growing, deletes) = (&mut state.growing, &state.deletes);
-        for rows in growing.values_mut().map(|growing| &mut growing.rows) {
-            deletes.iter().for_each(|deleted| segments::delete(rows, *deleted));
-        }
+        growing.values_mut().for_each(|growing| growing.rows.delete(deletes));
         let delegator = Arc::new(Delegator {
             collection_id: request.collection_id,
             version: request.version,
@@ -180,15 +178,13 @@ impl Delegator {
                     if record.time_tick > growing.saved_up_to {
                         let place = || message::position(&self.vchannel, record.offset, record.time_tick);
                         growing.start.get_or_insert_with(place);
-                        growing.rows.extend(message::rows(record));
+                        growing.rows.insert(message::rows(record));
                     }
                 }
             }
             Some(MessageType::Delete) => {
                 let deletes = message::rows(record);
-                for growing in state.growing.values_mut() {
-                    deletes.iter().for_each(|deleted| segments::delete(&mut growing.rows, *deleted));
-                }
+                state.growing.values_mut().for_each(|growing| growing.rows.delete(&deletes));
                 for (id, route) in &mut state.routes {
                     match self.world.node(route.node) {
                         Some(node) => node.reads().segments.delete(*id, &deletes),
@@ -226,7 +222,7 @@ impl Delegator {
         let searched = if partitions.is_empty() { &state.partitions } else { &partitions.iter().copied().collect() };
         let mut rows = Vec::new();
         for growing in state.growing.values().filter(|growing| searched.contains(&growing.partition_id)) {
-            rows.extend(growing.rows.iter().copied());
+            rows.extend(growing.rows.iter());
         }
         let read = |route: &Route| route.readable && searched.contains(&route.partition_id);
         for (id, route) in state.routes.iter().filter(|(_, route)| read(route)) {

@@ -18,7 +18,7 @@ pub struct Segments {
 struct Loaded {
     info: SegmentLoadInfo,
     version: i64,
-    rows: BTreeSet<Row>,
+    rows: Rows,
 }
 
 impl Segments {
@@ -46,10 +46,8 @@ impl Segments {
                 return Err(Refusal(code::OTHER, format!("there is no index file {index}")));
             }
         }
-        let mut rows: BTreeSet<Row> = rows.into_iter().collect();
-        for deleted in read(store, &info.deltalogs)? {
-            delete(&mut rows, deleted);
-        }
+        let mut rows = Rows::of(rows);
+        rows.delete(&read(store, &info.deltalogs)?);
         by_id.insert(info.segment_id, Loaded { info: info.clone(), version: request.version, rows });
         Ok(())
     }
@@ -57,7 +55,7 @@ impl Segments {
     /// Applies the deletes in a loaded segment's files. It has missed some while no delegator had a route to it.
     pub fn load_deletes(&self, store: &Store, info: &SegmentLoadInfo, version: i64) -> Result<(), Refusal> {
         if let Some(loaded) = self.by_id.lock().get_mut(&info.segment_id) {
-            read(store, &info.deltalogs)?.into_iter().for_each(|deleted| delete(&mut loaded.rows, deleted));
+            loaded.rows.delete(&read(store, &info.deltalogs)?);
             loaded.version = loaded.version.max(version);
         }
         Ok(())
@@ -70,12 +68,12 @@ impl Segments {
 
     pub fn delete(&self, segment_id: i64, deletes: &[Row]) {
         if let Some(loaded) = self.by_id.lock().get_mut(&segment_id) {
-            deletes.iter().for_each(|deleted| super::segments::delete(&mut loaded.rows, *deleted));
+            loaded.rows.delete(deletes);
         }
     }
 
     pub fn rows(&self, segment_id: i64) -> Option<Vec<Row>> {
-        self.by_id.lock().get(&segment_id).map(|loaded| loaded.rows.iter().copied().collect())
+        self.by_id.lock().get(&segment_id).map(|loaded| loaded.rows.iter().collect())
     }
 
     pub fn clear(&self) {
@@ -100,9 +98,31 @@ impl Segments {
     }
 }
 
-/// Takes out a key that was written before it was deleted.
-pub fn delete(rows: &mut BTreeSet<Row>, deleted: Row) {
-    rows.retain(|row| row.key != deleted.key || row.time_tick >= deleted.time_tick);
+/// The rows of a segment by key, so that a delete does not pass over all of them.
+#[derive(Default)]
+pub struct Rows(BTreeMap<i64, BTreeSet<Row>>);
+
+impl Rows {
+    pub fn of(rows: Vec<Row>) -> Self {
+        let mut all = Rows::default();
+        all.insert(rows);
+        all
+    }
+
+    pub fn insert(&mut self, rows: Vec<Row>) {
+        rows.into_iter().for_each(|row| _ = self.0.entry(row.key).or_default().insert(row));
+    }
+
+    /// Removes the rows that were written before their key was deleted.
+    pub fn delete(&mut self, deletes: &[Row]) {
+        for deleted in deletes {
+            self.0.entry(deleted.key).and_modify(|rows| rows.retain(|row| row.time_tick >= deleted.time_tick));
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Row> {
+        self.0.values().flatten().copied()
+    }
 }
 
 fn rows(store: &Store, info: &SegmentLoadInfo) -> Result<Vec<Row>, Refusal> {

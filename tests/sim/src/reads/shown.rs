@@ -38,7 +38,7 @@ impl Delegator {
         let state = self.state();
         let dist = |route: &super::delegator::Route| SegmentDist { node_id: route.node, version: route.version };
         let growing = state.growing.iter().map(|(id, growing)| (*id, growing.start.clone().unwrap_or_default()));
-        let rows: usize = state.growing.values().map(|growing| growing.rows.len()).sum();
+        let rows: usize = state.growing.values().map(|growing| growing.rows.iter().count()).sum();
         LeaderView {
             collection: self.collection_id,
             channel: self.vchannel().to_owned(),
