@@ -8,7 +8,8 @@ use roost::pb::query::{
 };
 
 impl Delegator {
-    /// Has a worker load a segment, makes up for the deletes that its files lack, and sends searches there.
+    /// Has a worker load a segment, makes up for the deletes that its files lack, and sends searches there. Milvus
+    /// keeps its deletes once a load has arrived. This delegator does not, so a switch overtakes more loads.
     pub fn load(&self, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
         let worker = self.world().node(request.dst_node_id).ok_or_else(|| no_node(request.dst_node_id))?;
         let said = request.load_meta.as_ref().map_or(0, |meta| meta.schema_version);
@@ -16,6 +17,8 @@ impl Delegator {
             return Err(Refusal(code::OTHER, "schema version changed".to_owned()));
         }
         let reads = worker.reads();
+        let (segment, delete_files) = (info.segment_id, info.deltalogs.iter().flat_map(|group| &group.binlogs).count());
+        tracing::debug!(segment, worker = request.dst_node_id, delete_files, "loading");
         reads.segments.load(&self.world().store, request, info)?;
         reads.touch();
         let route = (request.dst_node_id, request.version, info.partition_id);
@@ -32,6 +35,7 @@ impl Delegator {
             return;
         }
         let deletes: Vec<_> = state.deletes.iter().filter(|deleted| deleted.time_tick >= since).copied().collect();
+        tracing::debug!(segment = segment_id, worker = node, deletes = deletes.len(), "routed");
         if let Some(worker) = self.world().node(node) {
             worker.reads().segments.delete(segment_id, &deletes);
         }
@@ -109,6 +113,7 @@ impl Delegator {
         state.target = target;
         let older = action.delete_cp.as_ref().map_or(0, |place| place.timestamp);
         state.deletes.retain(|deleted| deleted.time_tick >= older);
+        tracing::debug!(vchannel = self.vchannel(), deletes = state.deletes.len(), "switched the target");
         state.synced = true;
     }
 }
