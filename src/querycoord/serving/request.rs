@@ -2,7 +2,7 @@
 //!
 //! A query node crashes on a call without `base` or with empty `infos`. All calls here must contain both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgBase, MsgType};
@@ -98,8 +98,15 @@ impl<'t> Frame<'t> {
         })
     }
 
-    /// Returns `None` if the subject of the order no longer exists.
-    pub fn call(&self, view: &View<'_>, order: &Order, stamp: Stamp) -> Result<Option<Call>, CallError> {
+    /// Returns `None` if the subject of the order no longer exists. `loading` has the nodes through which a segment of
+    /// the collection is being loaded.
+    pub fn call(
+        &self,
+        view: &View<'_>,
+        order: &Order,
+        loading: &BTreeSet<i64>,
+        stamp: Stamp,
+    ) -> Result<Option<Call>, CallError> {
         Ok(match order {
             Order::Watch { channel, node, replica } => {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
@@ -107,7 +114,7 @@ impl<'t> Frame<'t> {
             }
             Order::Sync { channel, node, replica } => {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
-                Some(Call::Sync(Box::new(self.sync(channel, *node, *replica, stamp))))
+                Some(Call::Sync(Box::new(self.sync(channel, *node, *replica, loading.contains(node), stamp))))
             }
             Order::Load { segment, channel, worker, delegator, replica, .. }
             | Order::Index { segment, channel, worker, delegator, replica } => {
@@ -219,7 +226,14 @@ impl<'t> Frame<'t> {
 
     /// The number of row counts must equal the number of segments. Otherwise the node ignores the call without an
     /// error.
-    fn sync(&self, channel: &Channel, node: i64, replica: i64, stamp: Stamp) -> SyncDistributionRequest {
+    fn sync(
+        &self,
+        channel: &Channel,
+        node: i64,
+        replica: i64,
+        is_loading: bool,
+        stamp: Stamp,
+    ) -> SyncDistributionRequest {
         let info = &channel.info;
         let action = SyncAction {
             r#type: SyncType::UpdateVersion.into(),
@@ -228,7 +242,7 @@ impl<'t> Frame<'t> {
             target_version: self.target.version,
             dropped_in_target: info.dropped_segment_ids.clone(),
             checkpoint: info.seek_position.clone(),
-            delete_cp: info.delete_checkpoint.clone().or_else(|| info.seek_position.clone()),
+            delete_cp: deletes_kept_from(info, is_loading),
             sealed_segment_row_count: channel.rows(),
             ..Default::default()
         };
@@ -324,6 +338,14 @@ pub fn release(
         }
         _ => None,
     }
+}
+
+/// Returns the position before which a delegator forgets deletes. It needs each one that the files of a load may lack.
+fn deletes_kept_from(info: &data::VchannelInfo, is_loading: bool) -> Option<MsgPosition> {
+    // Partitions save their deletes separately, so unsaved ones may be older than the level 0 segments.
+    let oldest = info.delete_checkpoint.iter().chain(&info.seek_position).min_by_key(|position| position.timestamp)?;
+    // The files of a running load may be older than this target, and the switch may overtake it.
+    Some(MsgPosition { timestamp: if is_loading { 0 } else { oldest.timestamp }, ..oldest.clone() })
 }
 
 fn base(msg_type: MsgType, node: i64, stamp: Stamp) -> Option<MsgBase> {

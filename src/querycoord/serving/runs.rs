@@ -86,6 +86,12 @@ impl Runs {
         of(&self.open, collection).any(|(_, run)| matches!(run.stage, Stage::Waiting(_)))
     }
 
+    /// Returns the delegators that were sent the files of a segment, and have not answered yet.
+    pub fn loading_through(&self, collection: i64) -> BTreeSet<i64> {
+        let running = of(&self.open, collection).filter(|(_, run)| matches!(run.stage, Stage::Running(_)));
+        running.filter_map(|(_, run)| run.order.loads().map(|_| run.order.callee())).collect()
+    }
+
     /// Whether an order of the collection has failed lately.
     pub fn has_failed(&self, collection: i64) -> bool {
         of(&self.failed, collection).next().is_some()

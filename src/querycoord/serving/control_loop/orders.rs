@@ -1,5 +1,6 @@
 //! Sends orders to query nodes, and handles their results.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
@@ -69,8 +70,10 @@ impl LeaderState<'_> {
             return Ok(Vec::new());
         };
         let frame = Frame::read(&view, &row, &load, &target, orders, &task.files)?;
+        let switches = orders.iter().any(|order| matches!(order, Order::Sync { .. }));
+        let loading = if switches { self.runs.loading_through(id) } else { BTreeSet::new() };
         let call = |order| match self.is_current(id, &target, order) {
-            true => frame.call(&view, order, self.stamp()),
+            true => frame.call(&view, order, &loading, self.stamp()),
             false => Ok(None),
         };
         orders.iter().map(call).collect()

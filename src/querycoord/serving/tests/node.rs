@@ -24,6 +24,10 @@ pub struct Nodes {
     held: Mutex<BTreeMap<i64, Held>>,
     /// The received calls, as text.
     pub asked: Mutex<Vec<String>>,
+    /// Loads wait while this is locked.
+    pub loads: tokio::sync::Mutex<()>,
+    /// For each switch, the timestamp before which the delegator may forget deletes.
+    pub deletes_kept_from: Mutex<Vec<u64>>,
 }
 
 #[derive(Default)]
@@ -247,6 +251,7 @@ impl QueryNode for Node {
         self.check(&request, format!("{} load on {target}", self.id))?;
         let request = request.into_inner();
         assert!(request.base.is_some() && request.infos.len() == 1, "the node dies");
+        drop(self.nodes.loads.lock().await);
         let info = &request.infos[0];
         let answer = self.nodes.change(self.id, |held| {
             if !held.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
@@ -303,6 +308,7 @@ impl QueryNode for Node {
                     shard.routes.remove(&action.segment_id);
                 } else if action.sealed_segment_row_count.len() == action.sealed_in_target.len() {
                     (shard.target, shard.is_synced) = (action.target_version, true);
+                    self.nodes.deletes_kept_from.lock().push(action.delete_cp.unwrap().timestamp);
                     shard.partitions = request.load_meta.clone().unwrap_or_default().partition_i_ds;
                     shard.wants = action.sealed_in_target.iter().copied().collect();
                     shard.reads = action.sealed_segment_row_count;

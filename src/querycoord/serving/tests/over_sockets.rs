@@ -151,6 +151,10 @@ impl Bench {
     }
 
     fn flush(&self, id: i64, rows: i64) {
+        self.flush_at(SegmentLevel::L1, id, rows);
+    }
+
+    fn flush_at(&self, level: SegmentLevel, id: i64, rows: i64) {
         let vchannel = self.vchannel();
         let partition_id = self.view(|view| view.partitions(self.collection.id).unwrap()[0].id);
         let at = MsgPosition { channel_name: vchannel.clone(), timestamp: 2 << 18, ..Default::default() };
@@ -160,7 +164,7 @@ impl Bench {
             partition_id,
             vchannel: vchannel.clone(),
             state: SegmentState::Flushed.into(),
-            level: SegmentLevel::L1.into(),
+            level: level.into(),
             rows,
             start_position: Some(at.clone()),
             dml_position: Some(at),
@@ -233,6 +237,29 @@ async fn a_search_finds_everything_again_soon_after_a_node_died() {
     bench.flush(1003, 5);
     until("new rows", || bench.search() == Some(35)).await;
     assert!(bench.asked().iter().all(|call| call == "4 load on 2" || call == "4 sync"));
+}
+
+/// Regression: a switch after a compaction of deletes overtook a move, whose files were from before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delegator_keeps_the_deletes_that_a_load_may_lack() {
+    let mut bench = Bench::new().await;
+    (1001..=1004).for_each(|id| bench.flush(id, 10));
+    bench.load().await;
+    let nodes = bench.nodes.clone();
+    until("each worker has a part", || bench.is_loaded() && (nodes.has(2), nodes.has(3)) == (2, 2)).await;
+    let kept_from = async |bench: &Bench, id| {
+        nodes.deletes_kept_from.lock().clear();
+        bench.flush_at(SegmentLevel::L0, id, 0);
+        until("a switch", || !nodes.deletes_kept_from.lock().is_empty()).await;
+        nodes.deletes_kept_from.lock()[0]
+    };
+    let held = nodes.loads.lock().await;
+    bench.start(4, false).await;
+    until("a move", || bench.asked().contains(&"1 load on 4".to_owned())).await;
+    assert_eq!(kept_from(&bench, 2001).await, 0);
+    drop(held);
+    until("the move is over", || nodes.has(4) == 1 && nodes.has(2) + nodes.has(3) == 3).await;
+    assert_eq!(kept_from(&bench, 2002).await, 1 << 18, "the checkpoint is older than the deletes in files");
 }
 
 #[tokio::test(flavor = "multi_thread")]
