@@ -162,17 +162,20 @@ impl Planner<'_> {
             let Placement { segment, channel, reason, .. } = layout.placements[at];
             let lane = lanes[channel];
             // Milvus' delegator sends no earlier deletes to a worker to which it has a route already.
-            let listed = lane.loader.and_then(|loader| loader.shard.routes.get(&segment)).copied();
-            let best_but = |other| layout.best(channel, |node| Some(node) != other && self.allows(lane, segment, node));
-            let Some(worker) = best_but(listed).or_else(|| best_but(None)) else {
+            let delegators = self.scene.held.delegators_of(lane.name);
+            let routes: Vec<_> = delegators.filter_map(|one| Some((*one.shard.routes.get(&segment)?, one))).collect();
+            let allowed = |node| self.allows(lane, segment, node);
+            let unrouted = layout.best(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
+            let Some(worker) = unrouted.or_else(|| layout.best(channel, allowed)) else {
                 let replica = lane.team.replica;
                 self.plan.stuck = Some(format!("replica {replica} has no query node for segment {segment}"));
                 return;
             };
-            if listed == Some(layout.workers[worker].id) {
-                self.replace_loader(lane, segment);
-            } else {
+            if unrouted.is_some() {
                 self.load(lane, segment, &layout.workers[worker], purpose);
+            } else {
+                let stale = routes.iter().filter(|(to, _)| *to == layout.workers[worker].id);
+                stale.for_each(|(_, delegator)| self.replace(delegator, segment));
             }
             layout.assign(at, worker, reason);
         }
@@ -180,10 +183,9 @@ impl Planner<'_> {
 
     /// Stops a delegator whose only worker has lost a segment. Its successor loads the segment with all deletes. If
     /// only the route were removed, searches would silently miss the segment between its load and the next switch.
-    fn replace_loader(&mut self, lane: ReplicaShard<'_>, segment: i64) {
-        let Some(loader) = lane.loader.filter(|loader| !self.is_busy(segment, loader.node)) else { return };
-        let order = Order::Unwatch { channel: lane.name.into(), node: loader.node };
-        if !self.plan.orders.contains(&order) {
+    fn replace(&mut self, delegator: &Delegator, segment: i64) {
+        let order = Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node };
+        if !self.is_busy(segment, delegator.node) && !self.plan.orders.contains(&order) {
             self.order(order);
         }
     }

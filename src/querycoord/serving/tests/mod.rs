@@ -100,6 +100,19 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
 }
 
 #[test]
+fn a_lost_segment_avoids_the_worker_to_which_a_silent_delegator_has_a_route() {
+    let mut world = World::new(1, 1, 2);
+    world.happen(Deed::Insert);
+    world.happen(Deed::Flush);
+    world.settle();
+    world.nodes.get_mut(&2).unwrap().held.sealed.remove(&101).unwrap();
+    world.happen(Deed::AddStreamer);
+    world.happen(Deed::Hang(0));
+    assert_eq!(world.step(|_| true), ["watch 0 on 4"]);
+    assert_eq!(world.step(|_| true), ["load 101 on 3 by 4"], "delegator 1 would search it without its deletes");
+}
+
+#[test]
 fn a_delegator_is_replaced_if_its_only_worker_lost_segments() {
     let mut world = World::new(1, 1, 1);
     for deed in [Deed::Insert, Deed::Flush, Deed::Insert, Deed::Flush] {
