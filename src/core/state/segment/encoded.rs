@@ -3,7 +3,6 @@
 
 use prost::{DecodeError, Message};
 
-use crate::pb::data::FieldBinlog;
 use crate::pb::store;
 
 /// Has the same bytes as `store::SegmentFiles`.
@@ -55,13 +54,6 @@ pub(super) struct Totals {
     pub memory_bytes: u64,
 }
 
-impl From<&FieldBinlog> for EncodedGroup {
-    fn from(group: &FieldBinlog) -> Self {
-        let binlogs = group.binlogs.iter().map(Message::encode_to_vec).collect();
-        EncodedGroup { field_id: group.field_id, binlogs, child_fields: group.child_fields.clone() }
-    }
-}
-
 impl EncodedFiles {
     pub fn of(files: &store::SegmentFiles) -> Result<Self, DecodeError> {
         Self::decode(files.encode_to_vec().as_slice())
@@ -105,7 +97,7 @@ mod tests {
 
     use super::*;
     use crate::pb::FILE_DESCRIPTOR_SET;
-    use crate::pb::data::{Binlog, JsonKeyStats, TextIndexStats};
+    use crate::pb::data::{Binlog, FieldBinlog, JsonKeyStats, TextIndexStats};
 
     #[test]
     fn encoded_files_have_the_bytes_and_sums_of_decoded_ones() {
@@ -134,7 +126,6 @@ mod tests {
         };
         let encoded = EncodedFiles::of(&files).unwrap();
         assert_eq!(encoded.encode_to_vec(), files.encode_to_vec());
-        assert_eq!(encoded.binlogs[0], EncodedGroup::from(&files.binlogs[0]));
         assert_eq!(encoded.totals(), Ok(Totals { rows: 11, deleted_rows: 3, disk_bytes: 70, memory_bytes: 700 }));
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encoded::{EncodedFiles, EncodedGroup};
 use crate::error::Rejection;
-use crate::pb::data::FieldBinlog;
+use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store;
 
 /// The difference between the old and the new files of a segment.
@@ -69,8 +69,9 @@ fn changed(old: Vec<EncodedGroup>, changes: &[GroupChange]) -> Result<Vec<Encode
     let mut old: BTreeMap<i64, EncodedGroup> = old.into_iter().map(|group| (group.field_id, group)).collect();
     let change = |change: &GroupChange| {
         let unreadable = |error| Rejection::invalid(format!("a group of files cannot be read: {error}"));
+        let mut group = EncodedGroup::decode(change.added.as_slice()).map_err(unreadable)?;
         // New files are decoded completely, so that the stored row can always be read.
-        let mut group = EncodedGroup::from(&FieldBinlog::decode(change.added.as_slice()).map_err(unreadable)?);
+        group.binlogs.iter().try_for_each(|log| Binlog::decode(log.as_slice()).map(drop)).map_err(unreadable)?;
         let mut binlogs = old.remove(&group.field_id).map(|old| old.binlogs).unwrap_or_default();
         binlogs.truncate(change.kept as usize);
         binlogs.append(&mut group.binlogs);
