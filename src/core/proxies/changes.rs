@@ -71,6 +71,8 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::BroadcastChanged { .. }
         | Event::ReplicationChanged
         | Event::SegmentsChanged { .. }
+        | Event::UnsortedSegmentsChanged { .. }
+        | Event::SortQueued
         | Event::CheckpointsChanged { .. }
         | Event::BuildsChanged { .. }
         | Event::ImportsChanged { .. }
@@ -92,6 +94,8 @@ pub fn is_irrelevant(event: &Event) -> bool {
             | Event::AssignmentsChanged { .. }
             | Event::BroadcastChanged { .. }
             | Event::SegmentsChanged { .. }
+            | Event::UnsortedSegmentsChanged { .. }
+            | Event::SortQueued
             | Event::CheckpointsChanged { .. }
             | Event::BuildsChanged { .. }
             | Event::ImportsChanged { .. }

@@ -132,6 +132,13 @@ pub enum Event {
     SegmentsChanged {
         collection_id: i64,
     },
+    /// Replaces `SegmentsChanged` for segments that grow or wait for their sort. They change with every save of a
+    /// streaming node, and cannot be compacted.
+    UnsortedSegmentsChanged {
+        collection_id: i64,
+    },
+    /// A flushed segment waits for a data node that sorts it.
+    SortQueued,
     /// A checkpoint of the collection's vchannels advanced.
     CheckpointsChanged {
         collection_id: i64,

@@ -16,6 +16,24 @@ pub(super) struct Changed {
     /// A snapshot has replaced the state, or events were missed.
     pub everything: bool,
     pub collections: BTreeSet<i64>,
+    /// Collections whose unsorted segments have changed. Only compactions of level 0 depend on those.
+    pub streamed: BTreeSet<i64>,
+}
+
+impl Changed {
+    fn record(&mut self, event: &Event) {
+        match event {
+            Event::SegmentsChanged { collection_id }
+            | Event::BuildsChanged { collection_id }
+            | Event::CollectionAltered { collection_id, .. }
+            | Event::CollectionTruncated { collection_id, .. }
+            | Event::CollectionDropped { collection_id, .. }
+            | Event::IndexCreated { collection_id, .. }
+            | Event::IndexDropped { collection_id, .. } => _ = self.collections.insert(*collection_id),
+            Event::UnsortedSegmentsChanged { collection_id } => _ = self.streamed.insert(*collection_id),
+            _ => {}
+        }
+    }
 }
 
 impl Changes {
@@ -24,8 +42,8 @@ impl Changes {
         loop {
             match events.recv().await {
                 Ok(batch) if !batch.events.is_empty() => {
-                    let changed = batch.events.iter().filter_map(concerned).collect::<Vec<_>>();
-                    self.0.lock().collections.extend(changed);
+                    let mut changed = self.0.lock();
+                    batch.events.iter().for_each(|event| changed.record(event));
                 }
                 Ok(_) | Err(RecvError::Lagged(_)) => self.0.lock().everything = true,
                 Err(RecvError::Closed) => return,
@@ -35,19 +53,5 @@ impl Changes {
 
     pub(super) fn take(&self) -> Changed {
         std::mem::take(&mut self.0.lock())
-    }
-}
-
-/// Returns the collection whose compactions may depend on the event.
-fn concerned(event: &Event) -> Option<i64> {
-    match event {
-        Event::SegmentsChanged { collection_id }
-        | Event::BuildsChanged { collection_id }
-        | Event::CollectionAltered { collection_id, .. }
-        | Event::CollectionTruncated { collection_id, .. }
-        | Event::CollectionDropped { collection_id, .. }
-        | Event::IndexCreated { collection_id, .. }
-        | Event::IndexDropped { collection_id, .. } => Some(*collection_id),
-        _ => None,
     }
 }

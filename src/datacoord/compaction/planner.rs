@@ -100,6 +100,8 @@ impl Planner {
     }
 
     async fn look(&mut self, changed: Changed) -> Result<(), CallError> {
+        let has_deletes = |id: &i64| self.known.get(id).is_some_and(|known| known.collection.has_deletes());
+        self.unread.extend(changed.streamed.into_iter().filter(has_deletes));
         self.unread.extend(changed.collections);
         self.knows_nothing |= changed.everything;
         if self.knows_nothing {

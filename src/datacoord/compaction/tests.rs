@@ -13,7 +13,7 @@ use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_of};
-use roost_core::state::{Command, IndexCommand, LOGICAL_BITS, Reply, View};
+use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply, View};
 use roost_core::testing::SoloReplica;
 
 use super::picture::{ClusteringKey, Collection, NEVER};
@@ -60,7 +60,7 @@ impl Solo {
         change(&mut segment, &mut files);
         self.replica.write(|txn| {
             let mut events = write(txn, &segment, &files);
-            events.push(roost_core::state::Event::SegmentsChanged { collection_id: segment.collection_id });
+            events.push(Event::SegmentsChanged { collection_id: segment.collection_id });
             events
         });
     }
@@ -140,6 +140,26 @@ async fn the_leader_compacts_idle_deletes() {
     solo.write(5001, |segment, _| segment.start_position = Some(position(TS - 5)));
     solo.write_deletes(6001);
     let leading = solo.lead();
+    solo.until(&[(WorkKind::Deletes, vec![6001])]).await;
+    leading.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_sees_the_flush_that_deletes_wait_for() {
+    let solo = solo().await;
+    let (mut segment, files) = flushed(5001, &solo.collection, 10);
+    let mut save = |state| {
+        segment.set_state(state);
+        let event = Event::UnsortedSegmentsChanged { collection_id: segment.collection_id };
+        solo.replica.write(|txn| [write(txn, &segment, &files), vec![event]].concat());
+    };
+    save(SegmentState::Growing);
+    solo.write_deletes(6001);
+    let leading = solo.lead();
+    // The clock is paused, so this time passes only once the planner has nothing left to do.
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(solo.compactions(), []);
+    save(SegmentState::Flushed);
     solo.until(&[(WorkKind::Deletes, vec![6001])]).await;
     leading.abort();
 }

@@ -204,5 +204,5 @@ async fn changed(events: &mut Events) -> bool {
 }
 
 fn concerns(event: &Event) -> bool {
-    matches!(event, Event::BuildsChanged { .. })
+    matches!(event, Event::BuildsChanged { .. } | Event::SortQueued)
 }

@@ -314,6 +314,8 @@ impl Invalidation {
             | Event::BroadcastChanged { .. }
             | Event::ReplicationChanged
             | Event::SegmentsChanged { .. }
+            | Event::UnsortedSegmentsChanged { .. }
+            | Event::SortQueued
             | Event::CheckpointsChanged { .. }
             | Event::BuildsChanged { .. }
             | Event::ImportsChanged { .. }

@@ -34,7 +34,8 @@ impl Stale {
             | Event::CollectionAltered { collection_id, .. }
             | Event::CollectionRenamed { collection_id, .. }
             | Event::CollectionDropped { collection_id, .. }
-            | Event::SegmentsChanged { collection_id } => {
+            | Event::SegmentsChanged { collection_id }
+            | Event::UnsortedSegmentsChanged { collection_id } => {
                 self.collections.insert(*collection_id);
             }
             _ => {}

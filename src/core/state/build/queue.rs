@@ -83,7 +83,10 @@ pub(super) fn order(
         ..store::Work::default()
     };
     add(ctx.txn, &work);
-    ctx.events.push(Event::BuildsChanged { collection_id: segment.collection_id });
+    ctx.events.push(match kind {
+        WorkKind::Sort => Event::SortQueued,
+        _ => Event::BuildsChanged { collection_id: segment.collection_id },
+    });
     Ok(id)
 }
 

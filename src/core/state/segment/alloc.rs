@@ -43,7 +43,7 @@ impl AllocSegment {
             rows::mark_dropped(&mut row, ctx.now_ms);
         }
         rows::write(ctx.txn, &row)?;
-        rows::changed(ctx, row.collection_id);
+        rows::changed(ctx, &row);
         rows::announce(ctx, &row)?;
         Ok(SegmentReply::Done)
     }

@@ -86,7 +86,7 @@ pub(super) fn save_encoded(
     row.files_revision = ctx.index;
     ENCODED_FILES.put(ctx.txn, &row.id, files);
     write(ctx.txn, &row)?;
-    changed(ctx, row.collection_id);
+    changed(ctx, &row);
     Ok(row)
 }
 
@@ -112,7 +112,7 @@ pub(in crate::state) fn drop_one(ctx: &mut CommandContext<'_, '_>, mut row: stor
     if row.state() != SegmentState::Dropped {
         mark_dropped(&mut row, ctx.now_ms);
         write(ctx.txn, &row)?;
-        changed(ctx, row.collection_id);
+        changed(ctx, &row);
         announce(ctx, &row)?;
     }
     Ok(())
@@ -148,9 +148,18 @@ pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -
     journal::event(journal::SEGMENT, action, row.id).of(row.collection_id).detail(detail).write(ctx)
 }
 
+/// Emits the event of a segment that was written.
+pub(super) fn changed(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) {
+    let collection_id = row.collection_id;
+    let is_unsorted = row.level() == SegmentLevel::L1 && !row.sorted && !row.importing;
+    match is_unsorted && row.state() != SegmentState::Dropped {
+        true => emit_once(ctx, Event::UnsortedSegmentsChanged { collection_id }),
+        false => emit_once(ctx, Event::SegmentsChanged { collection_id }),
+    }
+}
+
 /// Emits one event per collection, however many of its segments a command changes.
-pub(super) fn changed(ctx: &mut CommandContext<'_, '_>, collection_id: i64) {
-    let event = Event::SegmentsChanged { collection_id };
+pub(super) fn emit_once(ctx: &mut CommandContext<'_, '_>, event: Event) {
     if !ctx.events.contains(&event) {
         ctx.events.push(event);
     }

@@ -125,7 +125,7 @@ impl SaveSegment {
             }
             row.start_position = Some(position.on(&row.vchannel));
             rows::write(ctx.txn, &row)?;
-            rows::changed(ctx, row.collection_id);
+            rows::changed(ctx, &row);
         }
         Ok(())
     }

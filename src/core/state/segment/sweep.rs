@@ -10,6 +10,7 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
+use crate::state::event::Event;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENTS, TRUNCATIONS};
 
@@ -42,7 +43,7 @@ impl SetState {
                 _ => {
                     row.set_state(state);
                     rows::write(ctx.txn, &row)?;
-                    rows::changed(ctx, row.collection_id);
+                    rows::changed(ctx, &row);
                 }
             }
         }
@@ -148,7 +149,7 @@ pub(super) fn channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Re
     }
     TRUNCATIONS.delete(ctx.txn, vchannel);
     // Compactions of the vchannel were held back until now.
-    rows::changed(ctx, collection_of(vchannel).unwrap_or_default());
+    rows::emit_once(ctx, Event::SegmentsChanged { collection_id: collection_of(vchannel).unwrap_or_default() });
     Ok(SegmentReply::Done)
 }
 

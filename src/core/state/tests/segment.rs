@@ -133,6 +133,23 @@ fn files(saves: i64, merged: bool) -> store::SegmentFiles {
 }
 
 #[test]
+fn events_tell_segments_that_can_be_compacted_from_others() {
+    let mut cluster = Cluster::new();
+    cluster.alloc(SEGMENT);
+    let collection_id = cluster.collection.id;
+    let mut events = |id, saves, change: fn(&mut SaveSegment)| {
+        let mut save = cluster.save(id, &files(saves, false), 10);
+        change(&mut save);
+        cluster.world.apply(&entry(START_MS, None, Command::Segment(SegmentCommand::Save(Box::new(save))))).1
+    };
+    let unsorted = || Event::UnsortedSegmentsChanged { collection_id };
+    assert_eq!(events(SEGMENT, 1, |_| {}), [unsorted()]);
+    assert_eq!(events(SEGMENT, 2, |save| save.flushed = true), [unsorted(), Event::SortQueued]);
+    let of_deletes = events(SEGMENT + 1, 1, |save| save.level = SegmentLevel::L0.into());
+    assert_eq!(of_deletes, [Event::SegmentsChanged { collection_id }]);
+}
+
+#[test]
 fn a_segment_is_created_saved_and_flushed() {
     let mut cluster = Cluster::new();
     cluster.alloc(SEGMENT);

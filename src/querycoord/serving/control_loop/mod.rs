@@ -286,7 +286,9 @@ impl<'t> LeaderState<'t> {
                 | Event::PartitionDropped { collection_id, .. }
                 | Event::CollectionDropped { collection_id, .. } => self.renew(*collection_id),
                 // Every save of a streaming node has such an event, also for collections without a target.
-                Event::SegmentsChanged { collection_id } | Event::BuildsChanged { collection_id }
+                Event::SegmentsChanged { collection_id }
+                | Event::UnsortedSegmentsChanged { collection_id }
+                | Event::BuildsChanged { collection_id }
                     if self.known.contains_key(collection_id) =>
                 {
                     self.renew(*collection_id);
