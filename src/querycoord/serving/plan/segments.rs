@@ -3,7 +3,7 @@
 use roost_raft::mutation;
 
 use super::super::layout::{Layout, Placement, Reason, Worker};
-use super::super::node_data::Delegator;
+use super::super::node_data::{Delegator, Distribution};
 use super::super::order::{Order, OrderKey, Purpose};
 use super::super::replica_nodes::ReplicaNodes;
 use super::super::seek::seeker;
@@ -161,9 +161,7 @@ impl Planner<'_> {
         for (_, at, purpose) in open {
             let Placement { segment, channel, reason, .. } = layout.placements[at];
             let lane = lanes[channel];
-            // Milvus' delegator sends no earlier deletes to a worker to which it has a route already.
-            let delegators = self.scene.held.delegators_of(lane.name);
-            let routes: Vec<_> = delegators.filter_map(|one| Some((*one.shard.routes.get(&segment)?, one))).collect();
+            let routes = routes(self.scene.held, lane.name, segment);
             let allowed = |node| self.allows(lane, segment, node);
             let unrouted = layout.best(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
             let Some(worker) = unrouted.or_else(|| layout.best(channel, allowed)) else {
@@ -184,6 +182,10 @@ impl Planner<'_> {
     /// Stops a delegator whose only worker has lost a segment. Its successor loads the segment with all deletes. If
     /// only the route were removed, searches would silently miss the segment between its load and the next switch.
     fn replace(&mut self, delegator: &Delegator, segment: i64) {
+        if self.node(delegator.node).silent {
+            let node = delegator.node;
+            self.plan.stuck = Some(format!("node {node} does not answer, and has an old route to segment {segment}"));
+        }
         let order = Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node };
         if !self.is_busy(segment, delegator.node) && !self.plan.orders.contains(&order) {
             self.order(order);
@@ -205,10 +207,18 @@ impl Planner<'_> {
         for _ in 0..MOVES_MAX {
             let Some((at, worker, reason)) = layout.best_move() else { return };
             let Placement { segment, channel, .. } = layout.placements[at];
-            if !self.load(lanes[channel], segment, &layout.workers[worker], Purpose::Balance) {
+            let (lane, to) = (lanes[channel], &layout.workers[worker]);
+            let is_routed = routes(self.scene.held, lane.name, segment).iter().any(|(node, _)| *node == to.id);
+            if is_routed || !self.load(lane, segment, to, Purpose::Balance) {
                 return;
             }
             layout.assign(at, worker, reason);
         }
     }
+}
+
+/// Returns the workers to which delegators route a segment. It must not be loaded on these: Milvus' delegator sends no
+/// earlier deletes to a worker to which it has a route already.
+fn routes<'d>(held: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d Delegator)> {
+    held.delegators_of(channel).filter_map(|one| Some((*one.shard.routes.get(&segment)?, one))).collect()
 }

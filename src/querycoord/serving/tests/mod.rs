@@ -101,15 +101,21 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
 
 #[test]
 fn a_lost_segment_avoids_the_worker_to_which_a_silent_delegator_has_a_route() {
-    let mut world = World::new(1, 1, 2);
-    world.happen(Deed::Insert);
-    world.happen(Deed::Flush);
+    let mut world = World::new(1, 1, 1);
+    for deed in [Deed::Insert, Deed::Flush, Deed::Insert, Deed::Flush] {
+        world.happen(deed);
+    }
     world.settle();
-    world.nodes.get_mut(&2).unwrap().held.sealed.remove(&101).unwrap();
+    world.nodes.get_mut(&2).unwrap().held.sealed.clear();
     world.happen(Deed::AddStreamer);
     world.happen(Deed::Hang(0));
-    assert_eq!(world.step(|_| true), ["watch 0 on 4"]);
-    assert_eq!(world.step(|_| true), ["load 101 on 3 by 4"], "delegator 1 would search it without its deletes");
+    assert_eq!(world.step(|_| true), ["watch 0 on 3"]);
+    assert_eq!(world.step(|_| true), [""; 0], "delegator 1 would search the segments without their deletes");
+    assert!(world.last.stuck.as_ref().is_some_and(|why| why.starts_with("node 1 does not answer")));
+    world.happen(Deed::AddWorker);
+    let orders: Vec<String> = (0..10).flat_map(|_| world.step(|_| true)).collect();
+    assert_eq!(orders, ["load 103 on 4 by 3", "load 101 on 4 by 3", "sync 0 on 3"], "balance avoids worker 2 too");
+    assert_eq!(world.count(0), Some(world.rows));
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub struct World {
     next_segment: i64,
     loads: i64,
     turn: usize,
-    last: Plan,
+    pub last: Plan,
 }
 
 impl World {
