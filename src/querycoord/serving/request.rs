@@ -2,7 +2,7 @@
 //!
 //! A query node crashes on a call without `base` or with empty `infos`. All calls here must contain both.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgBase, MsgType};
@@ -98,13 +98,13 @@ impl<'t> Frame<'t> {
         })
     }
 
-    /// Returns `None` if the subject of the order no longer exists. `loading` has the nodes through which a segment of
-    /// the collection is being loaded.
+    /// Returns `None` if the subject of the order no longer exists. `is_loading` says whether a segment is being loaded
+    /// through the delegator that the order is about.
     pub fn call(
         &self,
         view: &View<'_>,
         order: &Order,
-        loading: &BTreeSet<i64>,
+        is_loading: bool,
         stamp: Stamp,
     ) -> Result<Option<Call>, CallError> {
         Ok(match order {
@@ -114,7 +114,7 @@ impl<'t> Frame<'t> {
             }
             Order::Sync { channel, node, replica } => {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
-                Some(Call::Sync(Box::new(self.sync(channel, *node, *replica, loading.contains(node), stamp))))
+                Some(Call::Sync(Box::new(self.sync(channel, *node, *replica, is_loading, stamp))))
             }
             Order::Load { segment, channel, worker, delegator, replica, .. }
             | Order::Index { segment, channel, worker, delegator, replica } => {

@@ -86,10 +86,16 @@ impl Runs {
         of(&self.open, collection).any(|(_, run)| matches!(run.stage, Stage::Waiting(_)))
     }
 
-    /// Returns the delegators that were sent the files of a segment, and have not answered yet.
-    pub fn loading_through(&self, collection: i64) -> BTreeSet<i64> {
+    /// Returns the delegators that were sent a segment's files and have not answered yet, as subjects of their orders.
+    pub fn loading_through(&self, collection: i64) -> BTreeSet<OrderKey> {
         let running = of(&self.open, collection).filter(|(_, run)| matches!(run.stage, Stage::Running(_)));
-        running.filter_map(|(_, run)| run.order.loads().map(|_| run.order.callee())).collect()
+        let shard = |order: &Order| match order {
+            Order::Load { channel, delegator, .. } | Order::Route { channel, delegator, .. } => {
+                Some(OrderKey::Shard(channel.clone(), *delegator))
+            }
+            _ => None,
+        };
+        running.filter_map(|(_, run)| shard(&run.order)).collect()
     }
 
     /// Whether an order of the collection has failed lately.

@@ -72,8 +72,8 @@ impl LeaderState<'_> {
         let frame = Frame::read(&view, &row, &load, &target, orders, &task.files)?;
         let switches = orders.iter().any(|order| matches!(order, Order::Sync { .. }));
         let loading = if switches { self.runs.loading_through(id) } else { BTreeSet::new() };
-        let call = |order| match self.is_current(id, &target, order) {
-            true => frame.call(&view, order, &loading, self.stamp()),
+        let call = |order: &Order| match self.is_current(id, &target, order) {
+            true => frame.call(&view, order, loading.contains(&order.matter()), self.stamp()),
             false => Ok(None),
         };
         orders.iter().map(call).collect()
