@@ -133,7 +133,7 @@ pub enum Event {
         collection_id: i64,
     },
     /// Replaces `SegmentsChanged` for segments that grow or wait for their sort. They change with every save of a
-    /// streaming node, and cannot be compacted.
+    /// streaming node, and cannot be compacted. Dropped ones and those of imports are not meant.
     UnsortedSegmentsChanged {
         collection_id: i64,
     },
