@@ -5,8 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use futures::stream;
+use futures::{StreamExt, TryFutureExt, stream};
 use prost::Message as _;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::proposer::Proposer;
@@ -212,14 +211,13 @@ impl Shared {
         if task.begun || task.own || !(too_often || too_long) {
             return false;
         }
-        match self.propose(BroadcastCommand::Abandon { id }).await {
-            Ok(BroadcastReply::Abandoned { changed: true }) => {
-                self.board.abandoned(id, &stopped.to_string());
-                tracing::warn!(id, attempts, ?waited, why = %stopped, "broadcast abandoned before it began");
-                true
-            }
-            _ => false,
+        let proposal = self.propose(BroadcastCommand::Abandon { id });
+        let proposal = proposal.map_ok(|reply| matches!(reply, BroadcastReply::Abandoned { changed: true }));
+        let abandoned = self.board.abandon(id, &stopped.to_string(), proposal).await.unwrap_or(false);
+        if abandoned {
+            tracing::warn!(id, attempts, ?waited, why = %stopped, "broadcast abandoned before it began");
         }
+        abandoned
     }
 
     pub(super) async fn propose(&self, command: BroadcastCommand) -> Result<BroadcastReply, CallError> {

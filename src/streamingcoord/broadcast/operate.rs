@@ -89,10 +89,7 @@ pub async fn abandon(
     let id = request.id;
     let command = Command::Broadcast(BroadcastCommand::Abandon { id });
     let done = reply!(Reply::Broadcast(BroadcastReply::Abandoned { changed }) => changed);
-    let changed = metastore.propose(call, command, done).await?;
-    if changed {
-        board.abandoned(id, "an operator requested it");
-    }
+    let changed = board.abandon(id, "an operator requested it", metastore.propose(call, command, done)).await?;
     Ok(AbandonBroadcastResponse { changed })
 }
 

@@ -25,6 +25,14 @@ struct Tasks {
     by_id: BTreeMap<i64, Progress>,
     /// In the order in which they finished; the oldest are dropped first.
     ended: VecDeque<i64>,
+    /// One id for each attempt to abandon a broadcast whose outcome is not recorded yet.
+    abandoning: Vec<i64>,
+}
+
+/// Ends an attempt to abandon a broadcast, also if its future is dropped.
+struct Abandoning<'b> {
+    board: &'b BroadcastProgress,
+    id: i64,
 }
 
 /// The progress of one broadcast under this leader.
@@ -35,7 +43,8 @@ struct Progress {
     error: Option<String>,
     attempts: u32,
     over: bool,
-    abandoned: bool,
+    /// Why the broadcast was abandoned. An attempt that fails afterwards must not replace this.
+    abandoned: Option<String>,
 }
 
 /// The state of a broadcast as a caller sees it.
@@ -47,6 +56,8 @@ pub(super) enum Visibility {
     Going(Option<String>),
     /// This leader has finished its work on the broadcast.
     Over(Option<String>),
+    /// An attempt to abandon it is in flight; with the last error, if any.
+    Abandoning(Option<String>),
     /// No vchannel has the message or will get it, for this reason.
     Abandoned(String),
 }
@@ -61,12 +72,14 @@ impl BroadcastProgress {
     /// `channels` is the number of the broadcast's vchannels.
     pub(super) fn look(&self, id: i64, channels: usize) -> Visibility {
         let tasks = self.tasks.lock();
-        match tasks.by_id.get(&id) {
-            None => Visibility::Going(None),
+        let progress = tasks.by_id.get(&id);
+        let error = progress.and_then(|progress| progress.error.clone());
+        match progress {
             Some(progress) if progress.appended.len() == channels => Visibility::Complete(progress.appended.clone()),
-            Some(progress) if progress.abandoned => Visibility::Abandoned(progress.error.clone().unwrap_or_default()),
-            Some(progress) if progress.over => Visibility::Over(progress.error.clone()),
-            Some(progress) => Visibility::Going(progress.error.clone()),
+            Some(Progress { abandoned: Some(why), .. }) => Visibility::Abandoned(why.clone()),
+            _ if tasks.abandoning.contains(&id) => Visibility::Abandoning(error),
+            Some(progress) if progress.over => Visibility::Over(error),
+            _ => Visibility::Going(error),
         }
     }
 
@@ -95,13 +108,22 @@ impl BroadcastProgress {
         })
     }
 
-    /// Records that the broadcast was abandoned: no vchannel has the message or will get it.
-    pub(super) fn abandoned(&self, id: i64, why: &str) {
-        self.with(id, |progress| {
-            progress.abandoned = true;
-            progress.error = Some(why.to_owned());
-        });
-        self.ended(id);
+    /// Awaits a proposal to abandon the broadcast, and records the reason if it returns true. The broadcast is deleted
+    /// before the proposal returns, so until then its caller waits for the reason.
+    pub(super) async fn abandon<E>(
+        &self,
+        id: i64,
+        why: &str,
+        proposal: impl Future<Output = Result<bool, E>>,
+    ) -> Result<bool, E> {
+        self.tasks.lock().abandoning.push(id);
+        let _attempt = Abandoning { board: self, id };
+        let abandoned = proposal.await?;
+        if abandoned {
+            self.with(id, |progress| progress.abandoned = Some(why.to_owned()));
+            self.ended(id);
+        }
+        Ok(abandoned)
     }
 
     /// Records that the broadcast is finished. Its result remains readable for a while.
@@ -120,8 +142,12 @@ impl BroadcastProgress {
 
     fn with<T>(&self, id: i64, change: impl FnOnce(&mut Progress) -> T) -> T {
         let value = change(self.tasks.lock().by_id.entry(id).or_default());
-        self.changes.send_modify(|count| *count = count.wrapping_add(1));
+        self.notify();
         value
+    }
+
+    fn notify(&self) {
+        self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
 
     /// Clears everything when the leader's term ends: the results are not valid in the next one.
@@ -139,12 +165,23 @@ impl BroadcastProgress {
     }
 }
 
+impl Drop for Abandoning<'_> {
+    fn drop(&mut self) {
+        let mut tasks = self.board.tasks.lock();
+        if let Some(at) = tasks.abandoning.iter().position(|id| *id == self.id) {
+            tasks.abandoning.swap_remove(at);
+        }
+        drop(tasks);
+        self.board.notify();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn old_results_are_dropped() {
+    #[tokio::test]
+    async fn old_results_are_dropped() {
         let board = BroadcastProgress::default();
         board.appended(0, "a", ProduceMessageResponseResult::default());
         assert!(board.has(0, "a") && !board.has(0, "b"));
@@ -155,7 +192,13 @@ mod tests {
         board.ended(1);
         assert_eq!(board.look(0, 2), Visibility::Over(None));
         assert_eq!(board.look(1, 1), Visibility::Over(Some("no".into())));
-        board.abandoned(1, "never");
+        let proposal = async {
+            assert_eq!(board.abandon(1, "twice", async { Err(()) }).await, Err(()));
+            assert_eq!(board.look(1, 1), Visibility::Abandoning(Some("no".into())));
+            Ok::<_, ()>(true)
+        };
+        assert_eq!(board.abandon(1, "never", proposal).await, Ok(true));
+        board.failed(1, "late".into());
         assert_eq!(board.look(1, 1), Visibility::Abandoned("never".into()));
         (2..=BROADCASTS_REMEMBERED as i64).for_each(|id| board.ended(id));
         assert_eq!(board.look(0, 1), Visibility::Going(None));

@@ -54,7 +54,7 @@ impl BroadcastService {
     pub(super) async fn results(&self, id: i64, channels: usize, deadline: Instant) -> Result<Results, CallError> {
         let (mut changes, mut leadership) = (self.board.changes(), self.replica.leadership());
         // An earlier copy of this call may have finished the task already.
-        let mut look_at_facts = true;
+        let (mut look_at_facts, mut is_deleted) = (true, false);
         loop {
             changes.borrow_and_update();
             if !leadership.borrow_and_update().is_self {
@@ -63,24 +63,29 @@ impl BroadcastService {
             }
             let error = match self.board.look(id, channels) {
                 Visibility::Complete(results) => return Ok(results),
-                Visibility::Going(error) => error,
-                Visibility::Over(error) => {
-                    look_at_facts = true;
-                    error
-                }
                 Visibility::Abandoned(why) => {
                     let detail = format!("broadcast {id} was cancelled: {why}");
                     return Err(CallError::Committed(Rejection::Unavailable { detail }));
                 }
+                // The broadcast was delivered and deleted, or abandoned by an earlier leader or an interrupted call.
+                Visibility::Going(_) | Visibility::Over(_) if is_deleted => {
+                    let detail = format!("broadcast {id} is not remembered any more");
+                    return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
+                }
+                Visibility::Going(error) | Visibility::Abandoning(error) => error,
+                Visibility::Over(error) => {
+                    look_at_facts = true;
+                    error
+                }
             };
-            if std::mem::take(&mut look_at_facts) {
+            if std::mem::take(&mut look_at_facts) && !is_deleted {
                 match View::new(self.replica.view()?.as_ref()).broadcasts().task(id)? {
                     Some(task) if task.left() == 0 => return Ok(stored(&task)),
                     Some(_) => {}
-                    // The broadcast was delivered and deleted, or an earlier leader or an operator abandoned it.
+                    // The reason may have been recorded since the look above.
                     None => {
-                        let detail = format!("broadcast {id} is not remembered any more");
-                        return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
+                        is_deleted = true;
+                        continue;
                     }
                 }
             }

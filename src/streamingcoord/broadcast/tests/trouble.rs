@@ -122,6 +122,27 @@ async fn a_node_without_its_pchannel_is_reported_once_per_term() {
     asked.await.unwrap().unwrap();
 }
 
+/// The deletion of an abandoned broadcast is visible before its proposer has the reply.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_that_finds_its_broadcast_deleted_waits_for_the_reason() {
+    let world = World::new(config::Broadcast::default()).await;
+    for (is_answered, expected) in [(true, "was cancelled: asked"), (false, "not remembered any more")] {
+        let asked = world.asked(message(&[0], "c"));
+        soon("it is pending", || !world.tasks().is_empty()).await;
+        let id = world.tasks()[0].id;
+        asked.abort();
+        let mut waiting = std::pin::pin!(world.service.results(id, 1, call().deadline));
+        let proposal = async {
+            world.propose(Command::Broadcast(BroadcastCommand::Abandon { id })).await;
+            assert!(futures::poll!(&mut waiting).is_pending());
+            is_answered.then_some(true).ok_or("no reply")
+        };
+        assert_eq!(world.service.board.abandon(id, "asked", proposal).await.is_ok(), is_answered);
+        let error = waiting.await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_abandons_only_broadcasts_that_have_not_begun() {
     let settings = config::Broadcast { max_retries: 2, ..Default::default() };
