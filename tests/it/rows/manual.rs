@@ -19,6 +19,14 @@ const ABSENT: [&str; 3] = ["462", "463", "449"];
 /// Examples with this host need an etcd. `etcd_copy` runs these commands.
 const OTHER_HOST: &str = "etcd-1";
 
+/// Whether a check of health found nothing but slow syncs. All tests share the disk, and an idle cluster remembers one
+/// slow sync for long.
+fn blames_only_the_disk(ran: &Ran) -> bool {
+    let is_complaint = |line: &&str| line.starts_with("- ") || line.contains("Degraded") || line.contains("Unhealthy");
+    let complaints: Vec<&str> = ran.stdout.lines().filter(is_complaint).collect();
+    ran.code == 6 && !complaints.is_empty() && complaints.iter().all(|line| line.contains("syncs its log in"))
+}
+
 impl Life {
     /// Returns the names and ids of the examples, each with its counterpart in this cluster.
     async fn counterparts(&mut self) -> Vec<(&'static str, String)> {
@@ -51,7 +59,8 @@ impl Life {
         let began = Instant::now();
         loop {
             let ran = Ran::new(tokio::time::timeout(PATIENCE, self.shell(line).output()).await.unwrap().unwrap());
-            if absent.map_or(ran.code == 0, |id| ran.code == 1 && ran.stderr.contains(id)) {
+            if absent.map_or(ran.code == 0 || blames_only_the_disk(&ran), |id| ran.code == 1 && ran.stderr.contains(id))
+            {
                 return;
             }
             assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
