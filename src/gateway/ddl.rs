@@ -67,31 +67,36 @@ impl Gateway {
     pub(super) async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<(), CallError> {
         let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         let names = (asked.database(db_name), collection_name.as_str(), partition_name.as_str());
-        self.catalog.judged(&asked.call, self.may_change_partition(asked, names, "create").await).await?;
-        self.catalog.create_partition(asked).await
+        let checked = self.may_change_partition(asked, names, "create").await;
+        self.catalog.judged(&asked.call, checked.clone().map(drop)).await?;
+        let partition_id = self.catalog.create_partition(asked).await?;
+        // An earlier copy of this call succeeded, and the name of its collection is gone since.
+        let Ok(collection_id) = checked else { return Ok(()) };
+        self.querycoord.wait_for_partition(&asked.call, collection_id, partition_id).await
     }
 
     pub(super) async fn drop_partition(&self, asked: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
         let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         let names = (asked.database(db_name), collection_name.as_str(), partition_name.as_str());
-        self.catalog.judged(&asked.call, self.may_change_partition(asked, names, "drop").await).await?;
+        self.catalog.judged(&asked.call, self.may_change_partition(asked, names, "drop").await.map(drop)).await?;
         self.catalog.drop_partition(asked).await
     }
 
-    /// The partitions of a partition key are fixed.
+    /// Returns the collection's id. The partitions of a partition key are fixed.
     async fn may_change_partition<T>(
         &self,
         asked: &CallContext<T>,
         (database, collection, partition): (&str, &str, &str),
         what: &str,
-    ) -> Result<(), CallError> {
+    ) -> Result<i64, CallError> {
         schema::collection_name(collection)?;
         let row = self.catalog.find(&asked.call, database, collection).await?;
         if row.decoded_schema()?.fields.iter().any(|field| field.is_partition_key) {
             let detail = format!("disable {what} partition if partition key mode is used");
             return Err(Rejection::invalid(detail).into());
         }
-        Ok(schema::partition_name(partition.trim())?)
+        schema::partition_name(partition.trim())?;
+        Ok(row.id)
     }
 
     pub(super) async fn has_partition(&self, asked: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {

@@ -21,7 +21,7 @@ const ALL: i64 = 100;
 
 /// The progress of a collection that is being loaded.
 pub struct Progress {
-    load: store::Load,
+    pub(super) load: store::Load,
     /// `None` if there are no nodes that could load anything.
     pub(super) reached: Option<store::Serving>,
 }

@@ -19,8 +19,8 @@ use super::catalog::Catalog;
 use super::{Lookup, describe};
 
 impl Catalog {
-    /// Must run on the leader. Creating an existing partition is a success.
-    pub async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<(), CallError> {
+    /// Must run on the leader. Returns the partition's id. Creating an existing partition is a success.
+    pub async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<i64, CallError> {
         let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         state::name::padded_partition_name(partition_name)?;
         let command = CreatePartition {
@@ -30,7 +30,7 @@ impl Catalog {
             ts: self.metastore.timestamp(&asked.call).await?,
             limits: state::Limits::from(self.metastore.limits.as_ref()),
         };
-        let done = reply!(Reply::PartitionCreated { .. } => ());
+        let done = reply!(Reply::PartitionCreated { partition_id, .. } => partition_id);
         self.metastore.propose(&asked.call, Command::CreatePartition(command), done).await
     }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::TryFutureExt;
 use roost_core::access::{Accounts, PolicyCache, Visibility};
 use roost_core::admin::operations::Operations;
 use roost_core::admin::pages::PageRequest;
@@ -212,7 +213,7 @@ impl RootCoord for RootCoordService {
 
         // Partitions.
         create_partition(CreatePartitionRequest) -> common::Status =
-            |this, asked| this.catalog.create_partition(asked);
+            |this, asked| this.catalog.create_partition(asked).map_ok(drop);
         drop_partition(DropPartitionRequest) -> common::Status = |this, asked| this.catalog.drop_partition(asked);
         has_partition(HasPartitionRequest) -> BoolResponse = |this, asked| this.catalog.has_partition(asked);
         show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse =

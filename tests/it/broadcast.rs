@@ -125,15 +125,6 @@ async fn read(address: &str, info: PChannelInfo, vchannel: &str, least: usize) -
     }
 }
 
-/// Waits until no broadcast is in flight.
-async fn quiet(cluster: &Cluster) {
-    soon("every broadcast has finished", async || {
-        let listed = cluster.ctl(&["-o", "json", "broadcast", "list"]).await.json();
-        (listed["pending"] == 0).then_some(())
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broadcast_reaches_every_log_through_any_node_and_so_does_ddl() {
     let (cluster, sim) = streaming().await;
@@ -148,7 +139,7 @@ async fn a_broadcast_reaches_every_log_through_any_node_and_so_does_ddl() {
     }
     cluster.client(1).create("books").await.unwrap();
     cluster.client(2).remove("books").await.unwrap();
-    quiet(&cluster).await;
+    cluster.broadcasts_finished().await;
     let over = cluster.ctl(&["-o", "json", "broadcast", "list", "--finished"]).await.json();
     let rows = over["broadcasts"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["type"].as_str().unwrap()).collect();
@@ -184,7 +175,7 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     for node in 1..=3 {
         sim.power(node, Power::Running).await.unwrap();
     }
-    quiet(&cluster).await;
+    cluster.broadcasts_finished().await;
     let over = cluster.ctl(&["-o", "json", "broadcast", "list", "--finished"]).await.json();
     let rows = over["broadcasts"].as_array().unwrap();
     let count = |kind: &str| rows.iter().filter(|row| row["type"] == kind).count();
@@ -245,7 +236,7 @@ async fn leaders_and_nodes_that_die_mid_broadcast_leave_one_order_in_every_log()
         }
         cluster.ready().await;
     }
-    quiet(&cluster).await;
+    cluster.broadcasts_finished().await;
     assert!(!acknowledged.is_empty());
     let first = log(&sim, numbers[0], &acknowledged).await;
     for number in &numbers[1..] {

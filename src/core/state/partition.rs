@@ -20,6 +20,8 @@ use crate::pb::store;
 const AS_THERE_ARE_SINCE: u32 = 8;
 /// The first apply version in which a name may have surrounding blanks, as in Milvus.
 const PADDED_SINCE: u32 = 9;
+/// The first apply version in which a new partition is loaded also if only some partitions are, as in Milvus.
+const LOADED_SINCE: u32 = 9;
 
 /// Idempotent: creating an existing partition succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,9 @@ impl CreatePartition {
         }
         totals::add_capacity(ctx.txn, 1, row.shards, &self.limits)?;
         let partition_id = insert(ctx, row.id, &self.name, self.ts)?;
+        if ctx.apply_version >= LOADED_SINCE {
+            load::add_partition(ctx.txn, row.id, partition_id)?;
+        }
         collection::revision::save(ctx, &mut row);
         ctx.events.push(Event::PartitionCreated { collection_id: row.id, partition_id, name: self.name.clone() });
         Ok(Reply::PartitionCreated { partition_id, existed: false })

@@ -161,6 +161,10 @@ impl<'a> View<'a> {
         partition::lookup(self.read, collection_id, name)
     }
 
+    pub fn has_partition(&self, collection_id: i64, partition_id: i64) -> io::Result<bool> {
+        Ok(PARTITIONS.get(self.read, &(collection_id, partition_id))?.is_some())
+    }
+
     /// Returns all partitions of a collection by id, as many as its row counts.
     pub fn partitions(&self, collection_id: i64) -> io::Result<Vec<store::Partition>> {
         match self.collection_by_id(collection_id)? {

@@ -98,6 +98,10 @@ impl ServingTask {
         })
     }
 
+    pub(super) fn leads(&self) -> bool {
+        self.replica.leadership().borrow().is_self
+    }
+
     /// Returns the policy in use, and whether moves for balance are suspended.
     pub(super) fn balance(&self, view: &View<'_>) -> io::Result<(SegmentPolicy, bool)> {
         let chosen = view.balance()?;

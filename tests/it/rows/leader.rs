@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use roost::client::data::data_client::DataClient;
 use roost::pb::data::data_coord_client::DataCoordClient;
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost::pb::query::query_coord_client::QueryCoordClient;
+use roost::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost::pb::{common, data, index, milvus};
 use tonic::transport::Channel;
 
@@ -18,6 +20,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct Leader {
     pub milvus: MilvusServiceClient<Channel>,
+    pub rootcoord: RootCoordClient<Channel>,
+    pub querycoord: QueryCoordClient<Channel>,
     pub datacoord: DataCoordClient<Channel>,
     pub operator: DataClient<Channel>,
 }
@@ -28,6 +32,8 @@ impl Leader {
         let (client, internal) = (channel(&cluster.at(id).client), channel(&cluster.at(id).internal));
         Leader {
             milvus: MilvusServiceClient::new(client),
+            rootcoord: RootCoordClient::new(internal.clone()),
+            querycoord: QueryCoordClient::new(internal.clone()),
             datacoord: DataCoordClient::new(internal.clone()),
             operator: DataClient::new(internal),
         }

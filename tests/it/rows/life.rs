@@ -111,6 +111,10 @@ impl Life {
         let request =
             CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
         ask!(self, milvus.create_partition(request));
+        self.partition_id(name).await
+    }
+
+    pub async fn partition_id(&mut self, name: &str) -> i64 {
         let request = ShowPartitionsRequest { collection_name: NAME.into(), ..Default::default() };
         let shown = ask!(self, milvus.show_partitions(request));
         shown.partition_i_ds[shown.partition_names.iter().position(|shown| shown == name).unwrap()]
@@ -146,9 +150,13 @@ impl Life {
     }
 
     pub async fn load(&mut self) {
-        let client = self.client();
         let request = LoadCollectionRequest { collection_name: NAME.into(), ..LoadCollectionRequest::default() };
         ask!(self, milvus.load_collection(request));
+        self.loaded().await;
+    }
+
+    pub async fn loaded(&mut self) {
+        let client = self.client();
         eventually("the collection is loaded", RECOVERY, async || {
             let request = GetLoadStateRequest { collection_name: NAME.into(), ..GetLoadStateRequest::default() };
             let answer = answered(client.milvus.clone().get_load_state(request)).await.ok()?;

@@ -2,7 +2,7 @@
 //! and searched. Whatever node dies meanwhile, an answered search returns each row once and no deleted row.
 //!
 //! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
-//! - `manual`: the examples of its page;
+//! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
 mod files;
@@ -11,6 +11,7 @@ mod life;
 mod manual;
 mod model;
 mod operator;
+mod partitions;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -12,7 +12,7 @@ use super::life::{Life, NAME};
 use crate::support::config::Settings;
 
 /// Longer than any wait of these tests, so that no session ends.
-const SESSION_S: u32 = 300;
+pub(super) const SESSION_S: u32 = 300;
 
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)

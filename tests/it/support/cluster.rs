@@ -174,6 +174,15 @@ impl Cluster {
         ctl::run(&self.endpoints(), args).await
     }
 
+    /// Waits until no broadcast is in flight.
+    pub async fn broadcasts_finished(&self) {
+        soon("every broadcast has finished", async || {
+            let listed = self.ctl(&["-o", "json", "broadcast", "list"]).await.json();
+            (listed["pending"] == 0).then_some(())
+        })
+        .await;
+    }
+
     /// Returns the state hash of all members at one index, which must be equal.
     pub async fn hash(&self) -> String {
         let hashes = self.ctl(&["-o", "json", "--timeout", "30s", "state", "hash", "--all"]).await.json();

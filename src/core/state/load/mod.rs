@@ -296,6 +296,16 @@ fn save(ctx: &mut CommandContext<'_, '_>, row: &store::Load, count: u32) -> io::
     Ok(())
 }
 
+/// Adds a new partition to a load that lists its partitions. A load of the whole collection has it already.
+pub(super) fn add_partition(txn: &mut Txn<'_>, collection_id: i64, partition_id: i64) -> io::Result<()> {
+    let Some(mut row) = LOADS.get(txn, &collection_id)? else { return Ok(()) };
+    if !row.holds(partition_id) && row.partitions.len() < MAX_LOADED_PARTITIONS {
+        row.partitions.insert(row.partitions.partition_point(|id| *id < partition_id), partition_id);
+        LOADS.put(txn, &collection_id, &row);
+    }
+    Ok(())
+}
+
 /// Removes a dropped partition, which was not loaded, from the load. The collection's row no longer counts it.
 pub(super) fn remove_partition(
     ctx: &mut CommandContext<'_, '_>,
@@ -327,7 +337,7 @@ impl store::Load {
     }
 
     /// Returns how many of the collection's `all` partitions are loaded.
-    pub(super) fn held(&self, all: u32) -> u32 {
+    pub fn held(&self, all: u32) -> u32 {
         let listed = u32::try_from(self.partitions.len()).unwrap_or(u32::MAX);
         match self.r#type() {
             LoadType::Collection => all.saturating_sub(listed),

@@ -147,7 +147,7 @@ impl Fixture {
                 let partition_name = "p".to_owned();
                 if kind == "create partition" {
                     let request = CreatePartitionRequest { collection_name, partition_name, ..Default::default() };
-                    catalog.create_partition(&ask(request)).await
+                    catalog.create_partition(&ask(request)).await.map(drop)
                 } else {
                     let request = DropPartitionRequest { collection_name, partition_name, ..Default::default() };
                     catalog.drop_partition(&ask(request)).await

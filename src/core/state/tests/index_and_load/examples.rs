@@ -194,7 +194,9 @@ fn new_partitions_of_a_loaded_collection_are_loaded_and_others_are_not() {
     world.run(load_partitions(books, &[p], 1));
     assert!(holds(&world, p) && !holds(&world, default));
     let q = partition(&mut world, "q");
-    assert!(!holds(&world, q));
+    assert!(holds(&world, p) && holds(&world, q) && !holds(&world, default));
+    world.run(create_partition("books", "_default"));
+    assert!(!holds(&world, default), "it is not new");
 
     world.run(load(load_of(books)));
     world.run(release_partitions(books, &[q]));
@@ -202,6 +204,17 @@ fn new_partitions_of_a_loaded_collection_are_loaded_and_others_are_not() {
     assert!(holds(&world, p) && !holds(&world, q) && holds(&world, r));
     world.run(load_partitions(books, &[q], 1));
     assert!(holds(&world, q));
+}
+
+#[test]
+fn before_version_9_a_load_of_partitions_gets_no_new_ones() {
+    let (mut world, books) = world();
+    world.apply_version = 8;
+    world.run(create(index_of(books, 101, "")));
+    let default = default_partition(&world, books);
+    world.run(load_partitions(books, &[default], 1));
+    partition(&mut world, "p");
+    assert_eq!(world.view().load(books).unwrap().unwrap().partitions, [default]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub struct Collection {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Load {
-    /// Whether new partitions are loaded too.
+    /// Whether the collection was loaded as a whole, which is stored in another form.
     pub whole: bool,
     pub partitions: BTreeSet<i64>,
     pub replicas: usize,
@@ -109,9 +109,7 @@ impl Collection {
 
     pub fn create_partition(&mut self, name: &str, id: i64) {
         self.partitions.insert(name.to_owned(), id);
-        if let Some(load) = &mut self.load
-            && load.whole
-        {
+        if let Some(load) = &mut self.load {
             load.partitions.insert(id);
         }
     }
