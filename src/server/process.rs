@@ -125,7 +125,8 @@ async fn serve(config: &Config) -> Result<(), Error> {
     about_membership.spawn(log_when_removed(host.clone()));
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
     about_membership.spawn(check_own_addresses(config.listen.clone(), address.clone()));
-    about_membership.spawn(moved::tell_cluster(operated, node.peers.clone(), address));
+    let configured = config.cluster.initial_members.iter().map(|listed| member(listed).peer).collect();
+    about_membership.spawn(moved::tell_cluster(operated, node.peers.clone(), address, configured));
     let raft = RaftServices { calls: Routes::new(host.peer_service()), appends: host.append_service() };
     let raft_runtime = host.runtime().clone();
     Ok(super::run(node, listeners, raft, &raft_runtime, &shutdown).await?)

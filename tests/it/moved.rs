@@ -62,8 +62,13 @@ async fn a_cluster_whose_members_all_moved_finds_itself() {
     for (id, _) in moved {
         readdress(&mut cluster, id, &moved);
     }
-    cluster.start_all();
+    cluster.node(1).start();
+    cluster.node(2).start();
     let expected: Vec<String> = (4..=6).map(|unused| cluster.at(unused).client).collect();
+    // The leader no longer looks for the last node, which knows only the old addresses of the others.
+    let first = cluster.at(4).internal;
+    soon("two have moved", async || clients(&first).await.starts_with(&expected[..2]).then_some(())).await;
+    cluster.node(3).start();
     for (_, unused) in moved {
         let at = cluster.at(unused);
         soon("it is ready", async || (get(&at.http, "/readyz").await.0 == 200).then_some(())).await;

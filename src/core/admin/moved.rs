@@ -23,7 +23,8 @@ const REMINDER: Duration = Duration::from_secs(600);
 const OWN_ADDRESS_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns once the membership contains this node with the addresses `own`. Waits while this node is not a member.
-pub async fn tell_cluster(node: Arc<dyn Node>, peers: Arc<Peers>, own: Address) {
+/// `configured` has the peer addresses in this node's configuration.
+pub async fn tell_cluster(node: Arc<dyn Node>, peers: Arc<Peers>, own: Address, configured: Vec<String>) {
     let mut logged: Option<(String, Instant)> = None;
     loop {
         let status = node.status().ok().filter(|status| status.removed.is_empty());
@@ -42,7 +43,7 @@ pub async fn tell_cluster(node: Arc<dyn Node>, peers: Arc<Peers>, own: Address) 
                 );
                 logged = Some((String::new(), Instant::now()));
             }
-            if let Err(why) = report(&status, &peers, &own).await
+            if let Err(why) = report(&status, &peers, &own, &configured).await
                 && logged.as_ref().is_none_or(|(last, at)| *last != why || at.elapsed() > REMINDER)
             {
                 tracing::error!(
@@ -61,14 +62,16 @@ fn shown(address: &Address) -> String {
     format!("client {}, internal {}, peer {}", address.client, address.internal, address.peer)
 }
 
-/// Reports the addresses to each member in turn, because a node with a new peer address does not know the leader. This
-/// node comes last: the leader does not find it, so it can only wait.
+/// Reports the addresses to each member in turn, because a node with a new peer address does not know the leader. The
+/// configured addresses follow, because the others may have moved while this node was down. This node comes last: the
+/// leader does not find it, so it can only wait.
 /// Returns the reason if the leader rejects them. Without a leader the next attempt may succeed.
-async fn report(status: &NodeStatus, peers: &Peers, own: &Address) -> Result<(), String> {
-    let (itself, others): (Vec<_>, Vec<_>) = status.members.iter().partition(|member| member.id == status.node_id);
-    for member in others.into_iter().chain(itself) {
-        let known = member.address.as_ref().map_or("", |address| address.peer.as_str());
-        let address = if member.id == status.node_id { own.peer.as_str() } else { known };
+async fn report(status: &NodeStatus, peers: &Peers, own: &Address, configured: &[String]) -> Result<(), String> {
+    let others = status.members.iter().filter(|member| member.id != status.node_id);
+    let known: Vec<&String> = others.filter_map(|member| Some(&member.address.as_ref()?.peer)).collect();
+    let configured = configured.iter().filter(|address| **address != own.peer && !known.contains(address));
+    let addresses: Vec<&String> = known.iter().copied().chain(configured).chain([&own.peer]).collect();
+    for address in addresses {
         let Ok(channel) = peers.channel(address) else { continue };
         let mut client = AdminClient::new(peers.authenticated(channel));
         let request = MemberMoveRequest { id: status.node_id, address: Some(own.clone()) };
@@ -77,8 +80,8 @@ async fn report(status: &NodeStatus, peers: &Peers, own: &Address) -> Result<(),
             Ok(Err(rejection)) if rejection.code() == Code::InvalidArgument => {
                 return Err(rejection.message().to_owned());
             }
-            Ok(Err(error)) => tracing::debug!(member = member.id, %error, "cannot report this node's new addresses"),
-            Err(_) => tracing::debug!(member = member.id, "no answer to the report of this node's new addresses"),
+            Ok(Err(error)) => tracing::debug!(address, %error, "cannot report this node's new addresses"),
+            Err(_) => tracing::debug!(address, "no answer to the report of this node's new addresses"),
         }
     }
     Ok(())
