@@ -3,8 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use roost::pb::admin::admin_client::AdminClient;
+use roost::pb::admin::snapshot_save_chunk::Part;
+use roost::pb::admin::{SnapshotSaveRequest, StatusRequest};
 use serde_json::Value;
 
+use crate::support::client::channel;
 use crate::support::config::Settings;
 use crate::support::{Cluster, Ran, ctl, soon};
 
@@ -85,6 +89,31 @@ async fn a_backup_becomes_a_new_cluster() {
     new.restart(leader);
     new.ready().await;
     new.hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let follower = leader % 3 + 1;
+    let mut admin = AdminClient::new(channel(&cluster.at(follower).internal));
+    admin.status(StatusRequest {}).await.unwrap();
+    cluster.node(follower).pause();
+    for number in 0..30 {
+        cluster.client(leader).create(&format!("kept_{number}")).await.unwrap();
+    }
+    let mut other = AdminClient::new(channel(&cluster.at(leader).internal));
+    let applied = other.status(StatusRequest {}).await.unwrap().into_inner().applied_index;
+    let resume = async { cluster.node(follower).resume() };
+    let (chunks, ()) = tokio::join!(admin.snapshot_save(SnapshotSaveRequest {}), resume);
+    let first = chunks.unwrap().into_inner().message().await.unwrap().unwrap().part;
+    assert!(matches!(&first, Some(Part::Begin(begin)) if begin.index >= applied), "{first:?} lacks {applied}");
+
+    for id in (1..=3).filter(|id| *id != follower) {
+        cluster.node(id).kill();
+    }
+    let (_, saved) = save(&cluster).await;
+    assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(applied), "{saved}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

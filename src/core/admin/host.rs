@@ -16,6 +16,7 @@ use super::Error;
 use super::node::{Node, SnapshotSource};
 use crate::cluster::leader::tso::{self, Oracle};
 use crate::cluster::replica::removal_text;
+use crate::limits;
 use crate::pb::admin;
 
 /// This process's node.
@@ -81,6 +82,10 @@ impl<M: Machine> Node for HostNode<M> {
     }
 
     async fn pin_snapshot(&self) -> Result<SnapshotSource, Error> {
+        // A node without a quorum may hold the last copy of the state, so it is saved in any case.
+        if let Err(error) = self.host.read_barrier((Instant::now() + limits::SNAPSHOT_BARRIER_WAIT).into()).await {
+            tracing::warn!(%error, "saving a snapshot that may lack the latest writes");
+        }
         let (header, data) = self.host.pin_snapshot().await.map_err(unreadable)?;
         let begin = admin::SnapshotBegin {
             node_id: header.node_id,

@@ -48,7 +48,7 @@ pub trait Node: Send + Sync + 'static {
     /// Requests that a voter take over, the best one if none is named. Only `status` shows whether it succeeded.
     async fn start_transfer(&self, to: Option<u64>) -> Result<(), Error>;
 
-    /// Pins the current state.
+    /// Pins the current state. With a quorum, it has every write that was acknowledged before the call.
     async fn pin_snapshot(&self) -> Result<SnapshotSource, Error>;
 
     /// Builds a snapshot, which allows the log to be truncated, and returns the last index in it.

@@ -35,5 +35,8 @@ pub const ADMIN_POLL: Duration = Duration::from_millis(20);
 /// Snapshots that are streamed at once. Each one pins a view of the database and reads all of it.
 pub const SNAPSHOT_SAVES_MAX: usize = 2;
 
+/// Maximum time that a node waits for the latest writes before it saves a snapshot.
+pub const SNAPSHOT_BARRIER_WAIT: Duration = Duration::from_secs(3);
+
 /// Replies of a stream that wait for a slow reader.
 pub const ADMIN_STREAM_BUFFER: usize = 4;
