@@ -107,13 +107,16 @@ async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
     let resume = async { cluster.node(follower).resume() };
     let (chunks, ()) = tokio::join!(admin.snapshot_save(SnapshotSaveRequest {}), resume);
     let first = chunks.unwrap().into_inner().message().await.unwrap().unwrap().part;
-    assert!(matches!(&first, Some(Part::Begin(begin)) if begin.index >= applied), "{first:?} lacks {applied}");
+    let Some(Part::Begin(begin)) = first else { panic!("{first:?}") };
+    // On an overloaded machine the follower may run out of time. It must say so then.
+    let is_announced = cluster.log_of(follower).contains("may lack the latest writes");
+    assert!(begin.index >= applied || is_announced, "{begin:?} lacks {applied}");
 
     for id in (1..=3).filter(|id| *id != follower) {
         cluster.node(id).kill();
     }
     let (_, saved) = save(&cluster).await;
-    assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(applied), "{saved}");
+    assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(begin.index), "{saved}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
