@@ -91,32 +91,46 @@ async fn a_backup_becomes_a_new_cluster() {
     new.hash().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let follower = leader % 3 + 1;
-    let mut admin = AdminClient::new(channel(&cluster.at(follower).internal));
+/// Saves a node that has just missed some writes. Returns the index of its backup, and that of those writes.
+async fn save_behind(cluster: &mut Cluster, behind: u64, round: usize) -> (u64, u64) {
+    let other = behind % 3 + 1;
+    let [mut admin, mut ahead] = [behind, other].map(|id| AdminClient::new(channel(&cluster.at(id).internal)));
     admin.status(StatusRequest {}).await.unwrap();
-    cluster.node(follower).pause();
+    cluster.node(behind).pause();
     for number in 0..30 {
-        cluster.client(leader).create(&format!("kept_{number}")).await.unwrap();
+        cluster.client(other).create(&format!("kept_{round}_{number}")).await.unwrap();
     }
-    let mut other = AdminClient::new(channel(&cluster.at(leader).internal));
-    let applied = other.status(StatusRequest {}).await.unwrap().into_inner().applied_index;
-    let resume = async { cluster.node(follower).resume() };
+    let applied = ahead.status(StatusRequest {}).await.unwrap().into_inner().applied_index;
+    let resume = async { cluster.node(behind).resume() };
     let (chunks, ()) = tokio::join!(admin.snapshot_save(SnapshotSaveRequest {}), resume);
     let first = chunks.unwrap().into_inner().message().await.unwrap().unwrap().part;
     let Some(Part::Begin(begin)) = first else { panic!("{first:?}") };
-    // On an overloaded machine the follower may run out of time. It must say so then.
-    let is_announced = cluster.log_of(follower).contains("may lack the latest writes");
-    assert!(begin.index >= applied || is_announced, "{begin:?} lacks {applied}");
+    (begin.index, applied)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
+    let mut cluster = Cluster::start(3).await;
+    let follower = cluster.followers().await[0];
+    let warnings = |cluster: &mut Cluster| cluster.log_of(follower).matches("may lack the latest writes").count();
+    // On an overloaded machine the follower may run out of time, which it must log. That round is repeated.
+    let mut late = 0;
+    let (index, applied) = loop {
+        let indexes = save_behind(&mut cluster, follower, late).await;
+        if warnings(&mut cluster) == late {
+            break indexes;
+        }
+        late += 1;
+        assert!(late < 5, "the follower never catches up in time");
+    };
+    assert!(index >= applied, "the backup at {index} lacks {applied}");
 
     for id in (1..=3).filter(|id| *id != follower) {
         cluster.node(id).kill();
     }
     let (_, saved) = save(&cluster).await;
-    assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(begin.index), "{saved}");
+    assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(applied), "{saved}");
+    assert!(warnings(&mut cluster) > late, "a backup without a quorum is logged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,20 +12,13 @@ use super::life::{Life, NAME};
 use super::operator::items;
 use crate::manual::page::{Page, words};
 use crate::support::ctl::PATIENCE;
+use crate::support::etcd::EtcdClient;
 use crate::support::{Ran, program};
 
 /// The page's ids of a compaction, an import and a broadcast. This cluster has none of them, and must say so.
 const ABSENT: [&str; 3] = ["462", "463", "449"];
 /// Examples with this host need an etcd. `etcd_copy` runs these commands.
 const OTHER_HOST: &str = "etcd-1";
-
-/// Whether a check of health found nothing but slow syncs. All tests share the disk, and an idle cluster remembers one
-/// slow sync for long.
-fn blames_only_the_disk(ran: &Ran) -> bool {
-    let is_complaint = |line: &&str| line.starts_with("- ") || line.contains("Degraded") || line.contains("Unhealthy");
-    let complaints: Vec<&str> = ran.stdout.lines().filter(is_complaint).collect();
-    ran.code == 6 && !complaints.is_empty() && complaints.iter().all(|line| line.contains("syncs its log in"))
-}
 
 impl Life {
     /// Returns the names and ids of the examples, each with its counterpart in this cluster.
@@ -59,12 +52,24 @@ impl Life {
         let began = Instant::now();
         loop {
             let ran = Ran::new(tokio::time::timeout(PATIENCE, self.shell(line).output()).await.unwrap().unwrap());
-            if absent.map_or(ran.code == 0 || blames_only_the_disk(&ran), |id| ran.code == 1 && ran.stderr.contains(id))
-            {
+            if absent.map_or(ran.code == 0, |id| ran.code == 1 && ran.stderr.contains(id)) {
                 return;
             }
             assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
+            if ran.stdout.contains("syncs its log in") {
+                self.sync_more().await;
+            }
             tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Health judges the latest syncs, so an idle cluster stays degraded after a slow one on the tests' shared disk.
+    async fn sync_more(&self) {
+        let client = EtcdClient::new(&self.cluster.at(1).client);
+        for _ in 0..100 {
+            if client.put("sync", "", 0).await.is_err() {
+                return;
+            }
         }
     }
 
