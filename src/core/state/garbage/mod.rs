@@ -28,17 +28,18 @@ pub use discard::{Discard, Forget, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
 pub use run::{Progress, RESTORED, Schedule, Step, hold_back};
 pub use view::GarbageView;
 
-const GARBAGE: Table<(), store::Garbage> = Table::new(0xf0, "garbage");
+pub(super) const GARBAGE: Table<(), store::Garbage> = Table::new(0xf0, "garbage");
 /// Keyed by number. Contains only the latest runs.
-const RUNS: Table<i64, store::GarbageRun> = Table::new(0xf1, "garbage run");
+pub(super) const RUNS: Table<i64, store::GarbageRun> = Table::new(0xf1, "garbage run");
 /// Keyed by collection or 0 for all, ticket.
-const PAUSES: Table<(i64, String), store::GarbagePause> = Table::new(0xf2, "garbage pause");
+pub(super) const PAUSES: Table<(i64, String), store::GarbagePause> = Table::new(0xf2, "garbage pause");
 /// Keyed by segment.
-const DISCARDED_SEGMENTS: Table<i64, store::DiscardedSegment> = Table::new(0xf3, "discarded segment");
+pub(super) const DISCARDED_SEGMENTS: Table<i64, store::DiscardedSegment> = Table::new(0xf3, "discarded segment");
 /// Keyed by collection, partition, segment.
-const COLLECTION_DISCARDED: Table<(i64, i64, i64), store::Present> = Table::new(0xf4, "collection's discarded segment");
+pub(super) const COLLECTION_DISCARDED: Table<(i64, i64, i64), store::Present> =
+    Table::new(0xf4, "collection's discarded segment");
 /// Keyed by segment, index. Contains only indexes whose segments have their own records.
-const DISCARDED_INDEXES: Table<(i64, i64), store::DiscardedIndex> = Table::new(0xf5, "discarded index");
+pub(super) const DISCARDED_INDEXES: Table<(i64, i64), store::DiscardedIndex> = Table::new(0xf5, "discarded index");
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,142 @@
+//! An example of each command, in the order of the variants. Of two flags, each is set alone in some example.
+
+use crate::state::build::*;
+use crate::state::garbage::*;
+use crate::state::import::*;
+use crate::state::segment::*;
+
+fn position() -> Position {
+    Position { message_id: vec![21], group: "g".into(), timestamp: 22, wal: 23 }
+}
+
+fn save(flags: [bool; 3]) -> SegmentCommand {
+    let [flushed, dropped, unsorted] = flags;
+    let change = |kept| vec![GroupChange { kept, added: vec![20] }];
+    let files =
+        FilesChange { base: 7, binlogs: change(8), statslogs: change(9), deltalogs: change(10), bm25_logs: change(11) };
+    SegmentCommand::Save(Box::new(SaveSegment {
+        segment_id: 1,
+        collection_id: 2,
+        partition_id: 3,
+        vchannel: "v".into(),
+        node: 4,
+        level: 5,
+        storage_version: 6,
+        flushed,
+        dropped,
+        unsorted,
+        files,
+        saved: Some(position()),
+        begins: vec![(12, position())],
+        manifest_path: "m".into(),
+    }))
+}
+
+pub fn of_segments() -> Vec<SegmentCommand> {
+    vec![
+        SegmentCommand::Alloc(AllocSegment {
+            segment_id: 1,
+            collection_id: 2,
+            partition_id: 3,
+            vchannel: "v".into(),
+            storage_version: 4,
+            created_by_streaming: true,
+        }),
+        save([true, false, false]),
+        save([false, true, false]),
+        SegmentCommand::Checkpoints(SaveCheckpoints { node: 1, positions: vec![("v".into(), position())] }),
+        SegmentCommand::DropChannel { vchannel: "v".into() },
+        SegmentCommand::SetState(SetState { segments: vec![1], state: 2 }),
+        SegmentCommand::SweepPartition { collection_id: 1, partition_id: 2 },
+        SegmentCommand::SweepChannel { vchannel: "v".into() },
+    ]
+}
+
+fn sorted() -> SortedSegment {
+    SortedSegment { rows: 11, storage_version: 12, manifest_path: "m".into(), files: vec![13] }
+}
+
+pub fn outputs() -> Vec<WorkOutput> {
+    vec![
+        WorkOutput::Sorted(sorted()),
+        WorkOutput::Index(BuiltIndex {
+            files: vec!["f".into()],
+            disk_bytes: 1,
+            memory_bytes: 2,
+            engine_version: 3,
+            scalar_engine_version: 4,
+        }),
+        WorkOutput::Statistics(vec![1]),
+        WorkOutput::Compacted(vec![CompactedSegment { id: 1, is_sorted: true, content: sorted() }]),
+        WorkOutput::Deletes(vec![WrittenDeletes { segment_id: 1, files: vec![2] }]),
+    ]
+}
+
+pub fn of_tasks() -> Vec<BuildCommand> {
+    let order = OrderCompaction {
+        kind: 2,
+        collection_id: 3,
+        partition_id: 4,
+        vchannel: "v".into(),
+        inputs: vec![5],
+        max_bytes: 6,
+        request: 7,
+    };
+    vec![
+        BuildCommand::Give(AssignWork { id: 1, node: 2, node_revision: 3, logs: 4 }),
+        BuildCommand::Finish(FinishWork { id: 1, attempt: 2, made: WorkOutput::Sorted(sorted()) }),
+        BuildCommand::Fail { id: 1, attempt: 2, reason: "r".into() },
+        BuildCommand::Start { collection_id: 1, index_id: 2 },
+        BuildCommand::Compact(vec![order.clone()]),
+        BuildCommand::BeginCompaction { collection_id: 1, orders: vec![order] },
+        BuildCommand::GiveUp { id: 1, attempt: 2 },
+    ]
+}
+
+pub fn of_imports() -> Vec<ImportCommand> {
+    let written = WrittenSegment { id: 4, rows: 5, manifest_path: "m".into(), files: vec![6] };
+    vec![
+        ImportCommand::Forget { job: 1 },
+        ImportCommand::Submit(Box::new(SubmitImport {
+            collection_id: 1,
+            partitions: vec![2],
+            schema: vec![3],
+            files: vec![vec!["f".into()]],
+            options: vec![("k".into(), "v".into())],
+            of_deletes: true,
+            timeout_ms: 5,
+        })),
+        ImportCommand::Give(AssignImport { job: 1, task: 2, node: 3, node_revision: 4 }),
+        ImportCommand::Scan { job: 1, task: 2, attempt: 3, files: vec![4] },
+        ImportCommand::Advance { job: 1, task: 2, attempt: 3, rows: 4 },
+        ImportCommand::Write(WriteImport { job: 1, task: 2, attempt: 3, segments: vec![written], is_last: true }),
+        ImportCommand::Release { job: 1, task: 2 },
+        ImportCommand::Complete { job: 1 },
+        ImportCommand::Fail { job: 1, reason: "r".into() },
+        ImportCommand::Drop { job: 1 },
+    ]
+}
+
+pub fn of_garbage() -> Vec<GarbageCommand> {
+    let progress = Progress {
+        files: 11,
+        bytes: 12,
+        failed_files: 13,
+        segments: 14,
+        indexes: 15,
+        errors: vec!["e".into()],
+        examples: vec!["x".into()],
+    };
+    vec![
+        GarbageCommand::Resume { collection_id: 1, ticket: "t".into() },
+        GarbageCommand::Pause { collection_id: 1, ticket: "t".into(), for_ms: 3 },
+        GarbageCommand::Ask { dry: true },
+        GarbageCommand::Hold { reason: "r".into() },
+        GarbageCommand::Release,
+        GarbageCommand::Begin(Schedule { interval_ms: 1, scan_interval_ms: 2 }),
+        GarbageCommand::Step(Step { run: 1, progress: progress.clone(), collections: vec![2] }),
+        GarbageCommand::End { run: 1, progress },
+        GarbageCommand::Discard(Discard { segments: vec![1], indexes: vec![(2, 3)], drop_tolerance_ms: 5 }),
+        GarbageCommand::Forget(Forget { segments: vec![1], indexes: vec![(2, 3)], vchannels: vec!["v".into()] }),
+    ]
+}

@@ -1,0 +1,142 @@
+//! The stored bytes of segments, tasks, imports and garbage collection: entries, replies and keys. All numbers of an
+//! example differ, so that swapped fields change its bytes. `row_layout` pins the rows.
+
+mod bytes;
+mod commands;
+
+use serde::de::DeserializeOwned;
+
+use crate::state::import::tables as imports;
+use crate::state::testing::entry;
+use crate::state::tests::golden::check;
+use crate::state::*;
+
+/// Checks that the examples are all variants of their enum, in order. So a new variant fails until it has an example.
+#[track_caller]
+fn complete<T: serde::Serialize + DeserializeOwned>(examples: Vec<T>) -> Vec<T> {
+    let mut variants: Vec<u8> = examples.iter().map(|example| codec::encode(example).unwrap()[1]).collect();
+    variants.dedup();
+    let count = u8::try_from(variants.len()).unwrap();
+    assert_eq!(variants, Vec::from_iter(0..count), "the examples skip a variant");
+    let further = codec::decode::<T>(&[codec::VERSION, count]).err().map(|error| error.to_string());
+    let is_unknown = further.is_some_and(|error| error.contains("variant index"));
+    assert!(is_unknown, "variant {count} of {} has no example", std::any::type_name::<T>());
+    examples
+}
+
+fn check_entries(commands: impl IntoIterator<Item = Command>, golden: &[(&str, &str)]) {
+    let mut found = Vec::new();
+    for command in commands {
+        let entry = entry(1, None, command);
+        let bytes = entry.encode().unwrap();
+        assert_eq!(Entry::decode(&bytes).unwrap(), entry);
+        // The fields before the command are pinned in `golden`.
+        found.push((entry.command.name(), codec::encode(&entry.command).unwrap()));
+    }
+    check(&found, golden);
+}
+
+#[test]
+fn segment_entries() {
+    check_entries(complete(commands::of_segments()).into_iter().map(Command::Segment), bytes::SEGMENT_ENTRIES);
+}
+
+#[test]
+fn task_entries() {
+    check_entries(complete(commands::of_tasks()).into_iter().map(Command::Build), bytes::TASK_ENTRIES);
+}
+
+#[test]
+fn task_outputs() {
+    let outputs = complete(commands::outputs());
+    let found: Vec<_> = outputs.iter().map(|output| ("output", codec::encode(output).unwrap())).collect();
+    check(&found, bytes::TASK_OUTPUTS);
+}
+
+#[test]
+fn import_entries() {
+    check_entries(complete(commands::of_imports()).into_iter().map(Command::Import), bytes::IMPORT_ENTRIES);
+}
+
+#[test]
+fn garbage_entries() {
+    check_entries(complete(commands::of_garbage()).into_iter().map(Command::Garbage), bytes::GARBAGE_ENTRIES);
+}
+
+#[test]
+fn replies() {
+    let segments = complete(vec![SegmentReply::Done, SegmentReply::Moved, SegmentReply::More]);
+    let tasks = complete(vec![
+        BuildReply::Given { attempt: 1 },
+        BuildReply::Gone,
+        BuildReply::Done,
+        BuildReply::Started { more: true },
+        BuildReply::Ordered { works: vec![1] },
+        BuildReply::Begun { id: 1, works: vec![2] },
+        BuildReply::Held,
+        BuildReply::Outdated,
+    ]);
+    let imports = complete(vec![
+        ImportReply::Done,
+        ImportReply::Submitted { job: 1 },
+        ImportReply::Given { attempt: 1 },
+        ImportReply::Gone,
+        ImportReply::More,
+        ImportReply::NotReady,
+    ]);
+    let garbage = complete(vec![
+        GarbageReply::Done,
+        GarbageReply::Asked { run: 1 },
+        GarbageReply::Begun { run: Some(1) },
+        GarbageReply::Go,
+        GarbageReply::Paused,
+        GarbageReply::Over,
+        GarbageReply::Discarded { segments: 1, indexes: 2 },
+    ]);
+    let mut replies = Vec::new();
+    replies.extend(segments.into_iter().map(|reply| ("segment", Reply::Segment(reply))));
+    replies.extend(tasks.into_iter().map(|reply| ("task", Reply::Build(reply))));
+    replies.extend(imports.into_iter().map(|reply| ("import", Reply::Import(reply))));
+    replies.extend(garbage.into_iter().map(|reply| ("garbage", Reply::Garbage(reply))));
+    replies.push(("serving", Reply::Serving(ServingReply::Recorded { changed: true })));
+    let found: Vec<_> = replies.into_iter().map(|(name, reply)| (name, reply.encode().unwrap())).collect();
+    check(&found, bytes::REPLIES);
+}
+
+#[test]
+fn keys() {
+    let name = || "v".to_owned();
+    let found = [
+        ("serving", tables::SERVINGS.key(&1)),
+        ("resource group", tables::RESOURCE_GROUPS.key(&name())),
+        ("balance", tables::BALANCE.key(&())),
+        ("segment", tables::SEGMENTS.key(&1)),
+        ("segment's files", tables::SEGMENT_FILES.key(&1)),
+        ("collection's segment", tables::COLLECTION_SEGMENTS.key(&(1, 2, 3))),
+        ("vchannel's segment", tables::CHANNEL_SEGMENTS.key(&(name().into(), (1, 2)))),
+        ("checkpoint", tables::CHECKPOINTS.key(&name())),
+        ("segment totals", tables::SEGMENT_TOTALS.key(&(1, 2))),
+        ("segment sweep", tables::SEGMENT_SWEEPS.key(&(1, 2))),
+        ("truncation", tables::TRUNCATIONS.key(&name())),
+        ("work", tables::WORKS.key(&1)),
+        ("work queue", tables::WORK_QUEUE.key(&(1, 2))),
+        ("segment's work", tables::SEGMENT_WORKS.key(&(1, 2, 3))),
+        ("segment's index", tables::SEGMENT_INDEXES.key(&(1, 2))),
+        ("index start", tables::INDEX_STARTS.key(&(1, 2))),
+        ("index totals", tables::INDEX_TOTALS.key(&(1, 2))),
+        ("flushed totals", tables::FLUSHED_TOTALS.key(&1)),
+        ("vchannel's compaction", tables::CHANNEL_COMPACTIONS.key(&(name().into(), (1, 2)))),
+        ("compaction", tables::COMPACTIONS.key(&1)),
+        ("import job", imports::IMPORT_JOBS.key(&1)),
+        ("import input", imports::IMPORT_INPUTS.key(&1)),
+        ("import task", imports::IMPORT_TASKS.key(&(1, 2))),
+        ("open import", imports::OPEN_IMPORTS.key(&1)),
+        ("garbage", garbage::GARBAGE.key(&())),
+        ("garbage run", garbage::RUNS.key(&1)),
+        ("garbage pause", garbage::PAUSES.key(&(1, name()))),
+        ("discarded segment", garbage::DISCARDED_SEGMENTS.key(&1)),
+        ("collection's discarded segment", garbage::COLLECTION_DISCARDED.key(&(1, 2, 3))),
+        ("discarded index", garbage::DISCARDED_INDEXES.key(&(1, 2))),
+    ];
+    check(&found, bytes::KEYS);
+}
