@@ -111,7 +111,7 @@ async fn workers_appear_when_the_last_node_is_upgraded_and_nothing_is_lost() {
 }
 
 /// The latest apply version of the previous release.
-const BEFORE: u64 = 8;
+const BEFORE: u64 = 9;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_can_be_downgraded_while_one_node_holds_the_version() {
@@ -144,24 +144,27 @@ async fn every_node_can_be_downgraded_while_one_node_holds_the_version() {
     soon("the version rises when no node holds it", risen).await;
 }
 
-/// A directory with the binaries of a released build. They are not in the repository, so the test is skipped without
-/// them.
+/// A directory with the binaries of a released build, which are not in the repository.
 const RELEASED: &str = "ROOST_RELEASED_PROGRAMS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs released binaries: scripts/test --long builds them"]
 async fn released_nodes_are_upgraded_and_downgraded_under_load() {
-    let Some(released) = std::env::var_os(RELEASED).map(PathBuf::from) else {
-        return println!("skipped: {RELEASED} is not set to a directory with a released roostd");
-    };
+    let released = PathBuf::from(std::env::var_os(RELEASED).expect("a directory with a released roostd"));
     let mut cluster = Cluster::prepare(3, enabled());
     let (ids, old) = (cluster.ids(), released.join("roostd"));
     let today = cluster.node(1).program.clone();
-    let held = ("ROOST_RAFT_APPLY_VERSION_MAX", BEFORE.to_string());
     for id in &ids {
         cluster.node(*id).program = old.clone();
     }
     cluster.start_all();
     cluster.ready().await;
+    let before = soon("the released version is in force", async || {
+        let (inforce, supported) = versions(&cluster).await?;
+        supported.iter().all(|version| *version == inforce).then_some(inforce)
+    })
+    .await;
+    let held = ("ROOST_RAFT_APPLY_VERSION_MAX", before.to_string());
     let writers = Writers::start(&cluster, &ids, 2);
     // All nodes run the new binary in the middle, and can still be downgraded, because node 1 holds the version until
     // the last step.
@@ -183,7 +186,7 @@ async fn released_nodes_are_upgraded_and_downgraded_under_load() {
     let acknowledged = writers.finish().await;
     soon("the new version is in force", async || {
         let (inforce, supported) = versions(&cluster).await?;
-        supported.iter().all(|version| *version == inforce).then_some(())
+        (inforce > before && supported.iter().all(|version| *version == inforce)).then_some(())
     })
     .await;
     for id in ids {

@@ -2,18 +2,21 @@
 
 import asyncio
 import json
+import re
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import aetcd
+import grpc
 import pytest
 from local_cluster import CALL_SECONDS, NODES, LocalCluster
 from pymilvus import MilvusClient
+from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
 RELEASED = Path(__file__).resolve().parents[1] / "released"
-MADE_IN = "/tmp/rel"  # where the recorded nodes had their files
+MADE_IN = ("/tmp/rel", "/var/lib/roost")  # where the recorded nodes had their files
 LISTS = ("alias", "collection", "db", "quota", "role", "user")
 
 
@@ -25,7 +28,7 @@ def released(request, tmp_path_factory):
         data.extractall(home, filter="data")
     for node in NODES:
         config = home / f"node{node}/roost.yaml"
-        config.write_text(config.read_text().replace(MADE_IN, str(home)))
+        config.write_text(re.sub("|".join(MADE_IN), str(home), config.read_text()))
     cluster = LocalCluster(home)
     # Members are known by their addresses.
     cluster.offset = int((home / "port_offset").read_text())
@@ -41,7 +44,7 @@ def test_collections(released):
     cluster, expected = released
     for node in NODES:
         databases = cluster.client(node).list_databases()
-        assert sorted(databases) == sorted(name for name, value in expected.items() if "database" in value)
+        assert sorted(databases) == sorted(name for name, value in expected.items() if is_database(value))
         for name in databases:
             assert list(differences(plain(database(cluster.uri(node), name)), expected[name], name)) == []
 
@@ -64,6 +67,32 @@ def test_roostctl(released):
     cluster, expected = released
     for what in LISTS:
         assert json.loads(cluster.command("ctl", "-o", "json", what, "list")) == expected[f"roostctl {what} list"]
+
+
+def test_segments_groups_and_limits(released):
+    """0.1.0 had none of them."""
+    cluster, expected = released
+    if "resource groups" not in expected:
+        pytest.skip("not in this version")
+    client = cluster.client(2)
+    assert sorted(client.list_resource_groups()) == expected["resource groups"]
+    for name in ("rows1", "rows2"):
+        assert client.get_collection_stats(name)["row_count"] == expected[f"rows of {name}"]
+        assert segments(cluster.uri(2), name) == expected[f"segments of {name}"]
+    for what, command in [("grants of role2", "grant list --role role2"), ("limit of user1", "user limit user1")]:
+        assert json.loads(cluster.command("ctl", "-o", "json", *command.split())) == expected[what]
+
+
+def is_database(value: Any) -> bool:
+    return isinstance(value, dict) and "database" in value
+
+
+def segments(uri: str, collection: str) -> list[list[Any]]:
+    with grpc.insecure_channel(uri.removeprefix("http://")) as channel:
+        request = milvus_pb2.GetPersistentSegmentInfoRequest(collectionName=collection)
+        found = milvus_pb2_grpc.MilvusServiceStub(channel).GetPersistentSegmentInfo(request, timeout=CALL_SECONDS)
+    fields = ("segmentID", "partitionID", "num_rows", "state", "level", "is_sorted")
+    return sorted([getattr(segment, field) for field in fields] for segment in found.infos)
 
 
 def plain(value: Any) -> Any:
