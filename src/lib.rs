@@ -21,3 +21,6 @@ pub mod dataplane;
 pub mod gateway;
 
 pub mod server;
+
+/// What `--version` prints: Roost's version, and the commit that was built.
+pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("ROOST_BUILT_COMMIT"), ")");

@@ -61,7 +61,7 @@ use output::{Format, Output};
 
 /// Operates a Roost cluster through any of its nodes
 #[derive(Debug, Parser)]
-#[command(name = "roostctl", version, after_help = exit::EXIT_CODES, disable_help_subcommand = true)]
+#[command(name = "roostctl", version = roost::BUILD, after_help = exit::EXIT_CODES, disable_help_subcommand = true)]
 struct Cli {
     #[command(flatten)]
     connect: ConnectArgs,

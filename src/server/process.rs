@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::leader::tso::OracleGauges;
@@ -49,7 +49,7 @@ enum Error {
 
 /// Runs `roostd`.
 pub fn main() -> ExitCode {
-    let config = match Config::load(&Args::parse()) {
+    let config = match Config::load(&arguments()) {
         Ok(config) => config,
         Err(error) => return complain(&error, EXIT_CONFIG),
     };
@@ -73,6 +73,11 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => complain(&error, 1),
     }
+}
+
+fn arguments() -> Args {
+    let matches = Args::command().version(crate::BUILD).get_matches();
+    Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
 /// Aborts the process if one of Raft's own threads panics. Otherwise the node would seem to run, while its peers can
@@ -113,6 +118,7 @@ async fn serve(config: &Config) -> Result<(), Error> {
     tracing::info!(
         node = config.node.id,
         version = VERSION,
+        build = crate::BUILD,
         boot,
         client = %config.listen.client,
         internal = %config.listen.internal,

@@ -1,0 +1,31 @@
+//! Finds the commit that is built, for `--version`. A build from an archive can name it in `ROOST_COMMIT`.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo:rerun-if-env-changed=ROOST_COMMIT");
+    let commit = std::env::var("ROOST_COMMIT").ok().or_else(checked_out);
+    println!("cargo:rustc-env=ROOST_BUILT_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+}
+
+fn checked_out() -> Option<String> {
+    // An unpacked archive may lie inside another project's repository.
+    if !Path::new(".git").exists() {
+        return None;
+    }
+    // Git adds a line to the log whenever HEAD moves. Cargo would build again each time for a file that is missing.
+    for name in ["HEAD", "logs/HEAD"] {
+        let file = git(&["rev-parse", "--git-path", name])?;
+        if Path::new(&file).exists() {
+            println!("cargo:rerun-if-changed={file}");
+        }
+    }
+    git(&["rev-parse", "--short=7", "HEAD"])
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}
