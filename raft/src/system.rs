@@ -105,7 +105,10 @@ pub enum SystemReply {
 
 /// The apply version of a cluster before it is raised for the first time.
 pub const FIRST_APPLY_VERSION: u32 = 1;
+/// The first apply version that records whether a cluster began with it.
+const FOUNDING_SINCE: u32 = 10;
 const VERSION: &[u8] = b"apply-version";
+const FOUNDING_VERSION: &[u8] = b"founding-version";
 const NODE: &[u8] = b"node/";
 const ALARM: &[u8] = b"alarm/";
 
@@ -122,6 +125,15 @@ pub fn apply_version(read: &dyn Read) -> io::Result<u32> {
     match read.get(Space::SYSTEM, VERSION)? {
         Some(bytes) => codec::decode(&bytes),
         None => Ok(FIRST_APPLY_VERSION),
+    }
+}
+
+/// Whether the cluster began with this apply version or a later one, and was not upgraded to it. A cluster that has not
+/// raised its version yet is just beginning.
+pub fn is_founded_since(read: &dyn Read, version: u32) -> io::Result<bool> {
+    match read.get(Space::SYSTEM, FOUNDING_VERSION)? {
+        Some(bytes) => Ok(codec::decode::<u32>(&bytes)? >= version),
+        None => Ok(apply_version(read)? == FIRST_APPLY_VERSION),
     }
 }
 
@@ -160,8 +172,11 @@ pub fn apply(command: &SystemCommand, txn: &mut Txn<'_>) -> io::Result<SystemRep
             announce(txn, *node, *incarnation, *apply_version)
         }
         SystemCommand::RaiseApplyVersion { version } => {
-            let version = (*version).max(apply_version(txn)?);
-            txn.put(Space::SYSTEM, VERSION, codec::encode(&version)?);
+            let before = apply_version(txn)?;
+            if before == FIRST_APPLY_VERSION && *version >= FOUNDING_SINCE {
+                txn.put(Space::SYSTEM, FOUNDING_VERSION, codec::encode(version)?);
+            }
+            txn.put(Space::SYSTEM, VERSION, codec::encode(&before.max(*version))?);
             Ok(SystemReply::Done)
         }
         SystemCommand::Retire { node } => {
@@ -228,6 +243,19 @@ mod tests {
         assert!(matches!(run(&mut tables, announce(1, 8)), SystemReply::Refused(_)));
         run(&mut tables, SystemCommand::Retire { node: 1 });
         assert!(matches!(run(&mut tables, announce(1, 7)), SystemReply::Refused(_)));
+    }
+
+    #[test]
+    fn a_cluster_knows_whether_it_began_with_a_version_or_was_upgraded_to_it() {
+        for (raises, is_founded) in
+            [(&[][..], true), (&[10], true), (&[10, 11], true), (&[9], false), (&[9, 10], false)]
+        {
+            let mut tables = MemTables::default();
+            for version in raises {
+                run(&mut tables, SystemCommand::RaiseApplyVersion { version: *version });
+            }
+            assert_eq!(is_founded_since(&tables, 10).unwrap(), is_founded, "{raises:?}");
+        }
     }
 
     #[test]

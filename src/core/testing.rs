@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_raft::kv::{MemTables, Read, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
+use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::Leadership;
 use tokio::sync::{broadcast, watch};
 
@@ -106,6 +107,16 @@ impl SoloReplica {
         };
         tables.rows.commit(rows);
         tables.publish(events);
+    }
+
+    /// Makes the tables those of a cluster that began with an older apply version.
+    pub fn upgrade_from(&self, older: u32) {
+        self.write(|txn| {
+            for version in [older, Roost::APPLY_VERSION] {
+                system::apply(&SystemCommand::RaiseApplyVersion { version }, txn).unwrap();
+            }
+            Vec::new()
+        });
     }
 
     /// Publishes the event for an installed snapshot, which replaces all rows.

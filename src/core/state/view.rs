@@ -291,8 +291,14 @@ impl<'a> View<'a> {
     }
 
     /// Returns the encoded reply to this request, as long as it is kept for copies of the request.
-    pub fn answered(&self, request: RequestId) -> io::Result<Option<Vec<u8>>> {
-        dedup::stored(self.read, request)
+    pub fn answered(&self, request: Option<RequestId>) -> io::Result<Option<Vec<u8>>> {
+        request.map_or(Ok(None), |request| dedup::stored(self.read, request))
+    }
+
+    /// Whether the cluster was made by Roost 0.2 or older. Stricter defaults must not lock its users out.
+    pub fn has_old_defaults(&self) -> io::Result<bool> {
+        const STRICT_DEFAULTS_SINCE: u32 = 10;
+        Ok(!roost_raft::system::is_founded_since(self.read, STRICT_DEFAULTS_SINCE)?)
     }
 
     /// Returns 0 until the first leader has set the bound.
