@@ -12,7 +12,7 @@ use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::Leadership;
 use tokio::sync::{broadcast, watch};
 
-use crate::cluster::call::{Call, RequestId};
+use crate::cluster::call::Call;
 use crate::cluster::replica::{Applied, AppliedEvents, Error, Events, Peer, Proposal, Replica};
 use crate::state::{Event, Roost};
 
@@ -227,5 +227,5 @@ impl Replica for SoloReplica {
 /// A call without a request id.
 pub fn call() -> Call {
     let deadline = Instant::now() + Duration::from_secs(20);
-    Call { request: RequestId::default(), principal: String::new(), source: "test".into(), deadline }
+    Call { request: None, principal: String::new(), source: "test".into(), deadline }
 }

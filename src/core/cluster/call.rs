@@ -30,7 +30,8 @@ const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The stamp of one call.
 #[derive(Clone, Debug)]
 pub struct Call {
-    pub request: RequestId,
+    /// `None` unless the method is routed to the log. Such a call cannot propose a command that needs an id.
+    pub request: Option<RequestId>,
     /// The user name that the client sent, or empty if it sent none. It is verified if authorization is on.
     pub principal: String,
     /// `ip:port` of the client, or the name of the caller inside this process.
@@ -41,7 +42,7 @@ pub struct Call {
 impl Call {
     /// Writes the stamp and the remaining time into `headers`, replacing existing values.
     pub fn write(&self, headers: &mut HeaderMap) {
-        let RequestId { node, boot, sequence, acked_below } = self.request;
+        let RequestId { node, boot, sequence, acked_below } = self.request.unwrap_or_default();
         put(headers, REQUEST, &format!("{node:x}.{boot:x}.{sequence:x}.{acked_below:x}"));
         put(headers, PRINCIPAL, &BASE64_STANDARD.encode(&self.principal));
         put(headers, SOURCE, &self.source);
@@ -54,7 +55,7 @@ impl Call {
         let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let mut numbers = text(&REQUEST)?.split('.').map(|part| u64::from_str_radix(part, 16).ok());
         let mut next = || numbers.next().flatten();
-        let request = RequestId { node: next()?, boot: next()?, sequence: next()?, acked_below: next()? };
+        let request = RequestId { node: next()?, boot: next()?, sequence: next()?, acked_below: next()? }.given();
         let principal = String::from_utf8(BASE64_STANDARD.decode(text(&PRINCIPAL)?).ok()?).ok()?;
         let source = text(&SOURCE)?.to_owned();
         Some(Call { request, principal, source, deadline: Instant::now() + time_allowed(headers) })
@@ -175,7 +176,7 @@ mod tests {
     #[test]
     fn a_stamp_survives_a_round_trip_and_is_stripped_from_outside_calls() {
         let call = Call {
-            request: RequestId { node: 3, boot: 0xfeed, sequence: 17, acked_below: 16 },
+            request: Some(RequestId { node: 3, boot: 0xfeed, sequence: 17, acked_below: 16 }),
             principal: "größe:x".into(),
             source: "10.0.0.1:5555".into(),
             deadline: Instant::now() + Duration::from_secs(5),
@@ -196,13 +197,8 @@ mod tests {
     fn malformed_stamps_and_timeouts_are_rejected() {
         for text in ["", "1", "1.2.3", "x.1.2.3", "1.2.3.fffffffffffffffff"] {
             let mut headers = HeaderMap::new();
-            Call {
-                request: RequestId::default(),
-                principal: String::new(),
-                source: String::new(),
-                deadline: Instant::now(),
-            }
-            .write(&mut headers);
+            Call { request: None, principal: String::new(), source: String::new(), deadline: Instant::now() }
+                .write(&mut headers);
             headers.insert(REQUEST, HeaderValue::from_str(text).unwrap());
             assert!(Call::read(&headers).is_none(), "{text}");
         }

@@ -11,7 +11,7 @@ use crate::cluster::leader::clock::GuardedClock;
 use crate::cluster::replica::{self, Proposal, Replica};
 use crate::error::Rejection;
 use crate::limits;
-use crate::state::{Command, Entry, Reply, codec};
+use crate::state::{Command, Entry, Reply, RequestId, codec};
 
 /// Builds log entries on behalf of callers and of this node's own tasks.
 pub struct Proposer {
@@ -32,10 +32,11 @@ impl Proposer {
 
     /// Like [`Proposer::propose`], but returns the log's encoded reply, for [`read_reply`].
     pub async fn execute(&self, call: &Call, command: Command) -> Result<Vec<u8>, CallError> {
+        let request = request_of(call, &command)?;
         let term = self.settled_term().await?;
         let entry = Entry {
             at_ms: self.clock.now_ms(),
-            request: (!command.is_repeatable()).then_some(call.request),
+            request,
             principal: call.principal.clone(),
             source: call.source.clone(),
             command,
@@ -89,6 +90,15 @@ impl Proposer {
         let entry = Entry { at_ms, request: None, principal: String::new(), source, command };
         proposal(&entry, true, Some(term))
     }
+}
+
+/// Returns the id by which the log recognises copies of the call. Without one, a retry could execute the command twice.
+fn request_of(call: &Call, command: &Command) -> Result<Option<RequestId>, Rejection> {
+    if command.is_repeatable() {
+        return Ok(None);
+    }
+    let detail = || format!("{} came without a request id; nothing was done", command.name());
+    call.request.map(Some).ok_or_else(|| Rejection::Internal { detail: detail() })
 }
 
 async fn in_time<T>(sent: impl Future<Output = Result<T, replica::Error>>) -> Result<T, CallError> {

@@ -21,6 +21,13 @@ pub struct RequestId {
     pub acked_below: u64,
 }
 
+impl RequestId {
+    /// Returns `None` for the id of zeros, which nodes send each other for a call that has none.
+    pub fn given(self) -> Option<Self> {
+        (self != RequestId::default()).then_some(self)
+    }
+}
+
 /// One entry of the log, as [`super::Roost`] applies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {

@@ -167,7 +167,7 @@ mod tests {
     fn asked<T>(sequence: u64, message: T) -> CallContext<T> {
         let mut request = Request::new(message);
         request.extensions_mut().insert(Call {
-            request: RequestId { node: 9, boot: 1, sequence, acked_below: 0 },
+            request: Some(RequestId { node: 9, boot: 1, sequence, acked_below: 0 }),
             principal: String::new(),
             source: "test".into(),
             deadline: Instant::now() + Duration::from_secs(20),

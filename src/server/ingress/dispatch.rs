@@ -11,7 +11,7 @@ use http_body_util::Limited;
 use parking_lot::RwLock;
 use roost_core::access::{Guard, Rules};
 use roost_core::admin::readiness::Health;
-use roost_core::cluster::call::{self, Call, OpenRequest, RequestId, Requests};
+use roost_core::cluster::call::{self, Call, OpenRequest, Requests};
 use roost_core::cluster::peers::{CLUSTER, LEADER_KEY, Peers, SECRET};
 use roost_core::cluster::replica::Replica;
 use roost_core::cluster::retry;
@@ -241,9 +241,12 @@ impl Ingress {
     pub(super) fn stamp(&self, request: &Request<Body>, method: Method) -> Stamped {
         let open = (method.route == Route::Log).then(|| self.requests.begin());
         let source = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
-        let allowed = call::time_allowed(request.headers());
+        let allowed = match call::time_asked(request.headers()) {
+            None if method.patient => limits::CALL_TIME_MAX,
+            _ => call::time_allowed(request.headers()),
+        };
         let call = Call {
-            request: open.as_ref().map_or_else(RequestId::default, |open| open.id),
+            request: open.as_ref().map(|open| open.id),
             principal: call::principal(request.headers()),
             source: source.map(|address| address.to_string()).unwrap_or_default(),
             deadline: Instant::now() + allowed.saturating_sub((allowed / 10).min(ANSWER_MARGIN_MAX)),

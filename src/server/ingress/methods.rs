@@ -14,7 +14,7 @@ use roost_core::rpc::fields::FRAME_HEADER;
 use tonic::body::Body;
 
 use super::routes::{
-    DATA_COORD, ETCD, ETCD_TRANSFERS, ETCD_WAITS, LISTINGS, MILVUS, ON_THE_LEADER, PROXIED, REPEATABLE, ROUTES,
+    DATA_COORD, ETCD, ETCD_TRANSFERS, ETCD_WAITS, LISTINGS, MILVUS, ON_THE_LEADER, PATIENT, PROXIED, REPEATABLE, ROUTES,
 };
 
 /// Which node executes a method.
@@ -61,6 +61,8 @@ pub struct Method {
     pub client_streaming: bool,
     pub server_streaming: bool,
     pub listing: bool,
+    /// Whether a call without a deadline gets the longest time.
+    pub patient: bool,
     /// Whether a proxy answers the method, if there is one.
     pub proxied: bool,
     /// Whether the call may be repeated, whatever the outcome of the first attempt.
@@ -114,6 +116,7 @@ fn methods_of(file: &FileDescriptorProto, messages: &HashMap<String, &Descriptor
                 client_streaming: method.client_streaming(),
                 server_streaming: method.server_streaming(),
                 listing: LISTINGS.iter().any(|(name, names)| *name == full_name && names.contains(&method.name())),
+                patient: PATIENT.contains(&method.name()),
                 proxied: proxied.is_some(),
                 repeatable: proxied.is_some_and(|(_, repeatable)| *repeatable)
                     || full_name == DATA_COORD && REPEATABLE.contains(&method.name()),

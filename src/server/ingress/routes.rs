@@ -57,7 +57,8 @@ pub(super) const ROUTES: &[(&str, Route, &[&str])] = &[
     (MILVUS, Route::Leader, &["Connect", "AllocTimestamp"]),
     (MILVUS, Route::Log, COLLECTION_WRITES),
     // A flush returns a timestamp.
-    (MILVUS, Route::Leader, &["Flush", "FlushAll"]),
+    (MILVUS, Route::Leader, &["Flush"]),
+    (MILVUS, Route::Log, &["FlushAll"]),
     // The leader knows what query nodes hold.
     (MILVUS, Route::Leader, &["GetLoadingProgress", "GetQuerySegmentInfo", "LoadBalance"]),
     (MILVUS, Route::Log, &["CreateIndex", "AlterIndex", "DropIndex", "ManualCompaction"]),
@@ -97,6 +98,9 @@ pub(super) const ROUTES: &[(&str, Route, &[&str])] = &[
     ),
     (ADMIN, Route::Leader, &["TsoNow"]),
 ];
+
+/// Methods that wait while a channel changes its node. Without a deadline they get the longest time, not the usual one.
+pub(super) const PATIENT: &[&str] = &["Flush", "FlushAll"];
 
 /// Methods that only proxies serve, and whether each may be repeated if its outcome is unknown.
 pub(super) const PROXIED: &[(&str, bool)] = &[

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::cluster::call::{Call, RequestId};
+use roost_core::cluster::call::Call;
 use roost_core::limits;
 use roost_core::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
 use roost_core::process::backoff::Backoff;
@@ -81,7 +81,7 @@ impl Reports {
             self.wake.notified().await;
             while let Some(lost) = self.next() {
                 let call = Call {
-                    request: RequestId::default(),
+                    request: None,
                     principal: String::new(),
                     source: "assignment listeners".to_owned(),
                     deadline: Instant::now() + limits::CALL_TIME_DEFAULT,

@@ -86,7 +86,7 @@ impl Handler {
         match question {
             Question::Propose { request, command } => {
                 let (principal, source) = (String::new(), "simulation".to_owned());
-                let call = Call { request, principal, source, deadline };
+                let call = Call { request: Some(request), principal, source, deadline };
                 self.replied(self.proposer.execute(&call, command).await)
             }
             Question::Timestamps { count } => match self.oracle.allocate(count, deadline).await {

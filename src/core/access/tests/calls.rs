@@ -527,7 +527,7 @@ async fn a_condition_that_is_set_is_in_the_audit_log() {
         };
         let mut request = Request::new(crate::pb::access::SetConditionRequest { grant: Some(grant) });
         let id = crate::cluster::call::RequestId { node: 8, boot: 1, sequence, acked_below: 0 };
-        request.extensions_mut().insert(Call { request: id, ..call("operator") });
+        request.extensions_mut().insert(Call { request: Some(id), ..call("operator") });
         service.set_condition(request).await
     };
     assert!(set(1, "books").await.is_ok() && set(2, "none").await.is_err());

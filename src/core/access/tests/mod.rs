@@ -69,7 +69,7 @@ pub fn secured() -> Security {
 
 pub fn call(principal: &str) -> Call {
     Call {
-        request: crate::cluster::call::RequestId::default(),
+        request: None,
         principal: principal.into(),
         source: "10.0.0.1:5555".into(),
         deadline: Instant::now() + Duration::from_secs(20),
@@ -82,7 +82,7 @@ pub fn asked_by<T>(principal: &str, message: T) -> CallContext<T> {
     static SEQUENCE: AtomicU64 = AtomicU64::new(1);
     let sequence = SEQUENCE.fetch_add(1, Ordering::Relaxed);
     let request_id = crate::cluster::call::RequestId { node: 9, boot: 1, sequence, acked_below: 0 };
-    request.extensions_mut().insert(Call { request: request_id, ..call(principal) });
+    request.extensions_mut().insert(Call { request: Some(request_id), ..call(principal) });
     CallContext::of(request).unwrap()
 }
 

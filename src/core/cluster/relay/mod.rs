@@ -94,7 +94,7 @@ impl Relay {
     /// the time is up and some attempt may have reached the log.
     pub async fn submit(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         let open = self.requests.begin();
-        let call = Call { request: open.id, ..call.clone() };
+        let call = Call { request: Some(open.id), ..call.clone() };
         match self.ask(&call, RelayRequest::Propose(command, None)).await? {
             RelayResponse::Reply(reply) => Ok(reply),
             RelayResponse::Lease(_) => Err(unexpected_reply()),

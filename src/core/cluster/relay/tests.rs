@@ -78,7 +78,7 @@ impl Drop for TestNode {
 
 fn call(within: Duration) -> Call {
     let deadline = Instant::now() + within;
-    Call { request: RequestId::default(), principal: "root".into(), source: "10.0.0.1:5".into(), deadline }
+    Call { request: None, principal: "root".into(), source: "10.0.0.1:5".into(), deadline }
 }
 
 const LONG: Duration = Duration::from_secs(20);

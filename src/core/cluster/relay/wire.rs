@@ -29,7 +29,7 @@ pub(super) fn question(deadline: Instant, ask: question::Ask) -> Question {
 }
 
 pub(super) fn propose(call: &Call, command: Bytes) -> question::Ask {
-    let RequestId { node, boot, sequence, acked_below } = call.request;
+    let RequestId { node, boot, sequence, acked_below } = call.request.unwrap_or_default();
     let (principal, source) = (call.principal.clone(), call.source.clone());
     question::Ask::Propose(Propose { node, boot, sequence, acked_below, principal, source, command })
 }
@@ -44,7 +44,7 @@ pub(super) fn proposed(proposed: Propose, deadline: Instant) -> Result<(Call, Co
     let Propose { node, boot, sequence, acked_below, principal, source, command } = proposed;
     let unreadable = |error| Rejection::Internal { detail: format!("cannot read a relayed command: {error}") };
     let command = codec::decode(&command).map_err(unreadable)?;
-    let request = RequestId { node, boot, sequence, acked_below };
+    let request = RequestId { node, boot, sequence, acked_below }.given();
     Ok((Call { request, principal, source, deadline }, command))
 }
 

@@ -55,7 +55,7 @@ fn ask<T>(message: T) -> CallContext<T> {
     let sequence = SEQUENCE.fetch_add(1, Ordering::Relaxed);
     let mut request = Request::new(message);
     request.extensions_mut().insert(Call {
-        request: RequestId { node: 9, boot: 1, sequence, acked_below: 0 },
+        request: Some(RequestId { node: 9, boot: 1, sequence, acked_below: 0 }),
         principal: String::new(),
         source: String::new(),
         deadline: Instant::now() + Duration::from_secs(20),

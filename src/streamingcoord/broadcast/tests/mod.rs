@@ -135,7 +135,7 @@ impl World {
 
     fn call(&self) -> Call {
         let open = self.requests.begin();
-        let request = open.id;
+        let request = Some(open.id);
         self.open.lock().push(open);
         Call { request, ..call() }
     }

@@ -288,7 +288,7 @@ async fn a_wrong_clock_does_not_take_the_oracle_into_the_future() {
 impl Node {
     /// Executes a command that takes no timestamp from the oracle.
     async fn allocate_id(&self, sequence: u64, count: u32) -> Result<Reply, CallError> {
-        let request = RequestId { node: self.replica.id, boot: 1, sequence, acked_below: 0 };
+        let request = Some(RequestId { node: self.replica.id, boot: 1, sequence, acked_below: 0 });
         let call = Call { request, principal: String::new(), source: String::new(), deadline: soon() };
         self.proposer.propose(&call, Command::AllocId(AllocId { count })).await
     }
