@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -53,6 +53,7 @@ const OF_CONNECTIONS: [HeaderName; 7] = [
 /// A call that needs no privileges, and an empty message for it.
 const PROBE: &str = "/milvus.proto.milvus.MilvusService/GetVersion";
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
+const PROBE_ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub(super) type Client = legacy::Client<HttpConnector, Body>;
 
@@ -200,16 +201,24 @@ pub(super) async fn probe(client: &Client, address: &str) -> Result<Answers, Str
         .header(RELAYED, "probe")
         .body(Body::new(Full::new(Bytes::from_static(EMPTY_MESSAGE))))
         .map_err(|error| error.to_string())?;
-    let answer = tokio::time::timeout(PROXY_CONNECT_WAIT, client.request(request)).await;
-    let answer = answer.map_err(|_| "no answer in time".to_owned())?.map_err(|error| causes(&error))?;
-    if answer.status() != StatusCode::OK {
-        return Err(format!("HTTP status {}", answer.status()));
+    let status = tokio::time::timeout(PROXY_CONNECT_WAIT, status_of(client, request)).await;
+    let status = status.map_err(|_| "no answer in time".to_owned())??;
+    match status.code() {
+        tonic::Code::Ok => Ok(Answers::EveryCaller),
+        tonic::Code::Unauthenticated => Ok(Answers::Users),
+        code => Err(format!("{code:?}: {}", status.message())),
     }
-    match tonic::Status::from_header_map(answer.headers()) {
-        Some(status) if status.code() == tonic::Code::Unauthenticated => Ok(Answers::Users),
-        Some(status) if status.code() != tonic::Code::Ok => Err(status.message().to_owned()),
-        _ => Ok(Answers::EveryCaller),
+}
+
+/// Returns gRPC's status of a call. A proxy that shares its port with the REST API sends even an error in trailers.
+async fn status_of(client: &Client, request: Request<Body>) -> Result<tonic::Status, String> {
+    let (parts, body) = client.request(request).await.map_err(|error| causes(&error))?.into_parts();
+    if parts.status != StatusCode::OK {
+        return Err(format!("HTTP status {}", parts.status));
     }
+    let body = Limited::new(body, PROBE_ANSWER_BYTES_MAX).collect().await.map_err(|error| causes(error.as_ref()))?;
+    let status = body.trailers().into_iter().chain([&parts.headers]).find_map(tonic::Status::from_header_map);
+    status.ok_or_else(|| "the answer has no status of gRPC".to_owned())
 }
 
 fn passed_on(protocol: Protocol, headers: &HeaderMap) -> HeaderMap {

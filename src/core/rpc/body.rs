@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use http::{Response, response};
 use http_body_util::{BodyExt, Collected, Full, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use crate::cluster::retry;
 use crate::limits;
@@ -56,8 +56,7 @@ pub async fn begin(
     let mut bytes = BytesMut::new();
     let mut room = share(budget, 0)?;
     while let Some(frame) = body.frame().await {
-        let frame =
-            frame.map_err(|_| BodyError::Refused(Status::invalid_argument("cannot read the request's body")))?;
+        let frame = frame.map_err(unreadable)?;
         // gRPC does not use trailers in requests.
         let Ok(data) = frame.into_data() else { continue };
         room.merge(share(budget, data.len())?);
@@ -68,6 +67,14 @@ pub async fn begin(
         }
     }
     Ok((BufferedBody { bytes: bytes.freeze(), _room: room }, None))
+}
+
+/// Keeps the verdict of a layer that has looked into the body. Other errors come from the connection.
+fn unreadable(status: Status) -> BodyError {
+    match status.code() {
+        Code::InvalidArgument | Code::ResourceExhausted => BodyError::Refused(status),
+        _ => BodyError::Refused(Status::invalid_argument("cannot read the request's body")),
+    }
 }
 
 fn share(budget: &Semaphore, bytes: usize) -> Result<SemaphorePermit<'_>, BodyError> {

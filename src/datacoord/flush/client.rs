@@ -10,6 +10,8 @@ use roost_core::error::Rejection;
 use roost_core::limits::COLLECTIONS_PER_FLUSH;
 use roost_core::pb::common::{self, SegmentState};
 use roost_core::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
+use roost_core::pb::milvus::flush_all_response::MessageEntry;
+use roost_core::pb::milvus::flush_response::{CheckpointEntry, SegmentsEntry};
 use roost_core::pb::milvus::{
     FlushAllRequest, FlushAllResponse, FlushRequest, FlushResponse, GetFlushAllStateRequest, GetFlushAllStateResponse,
     GetFlushStateRequest, GetFlushStateResponse, GetPersistentSegmentInfoRequest, GetPersistentSegmentInfoResponse,
@@ -57,10 +59,11 @@ impl DataCoord {
         for (name, row) in rows {
             let sealed = if has_logs { self.write_flush(&row, ts).await? } else { Vec::new() };
             let standing = self.metastore.list(&asked.call, move |view| Ok(standing(view, &row)?)).await?;
-            response.coll_seg_i_ds.insert(name.clone(), LongArray { data: sealed });
-            response.flush_coll_seg_i_ds.insert(name, LongArray { data: standing.flushed });
+            response.coll_seg_i_ds.push(segments_entry(&name, sealed));
+            response.flush_coll_seg_i_ds.push(segments_entry(&name, standing.flushed));
             // Milvus returns those of the last collection only.
-            response.channel_cps = standing.checkpoints;
+            let checkpoints = standing.checkpoints.into_iter();
+            response.channel_cps = checkpoints.map(|(key, at)| CheckpointEntry { key, value: Some(at) }).collect();
         }
         Ok(response)
     }
@@ -110,7 +113,8 @@ impl DataCoord {
         if self.has_logs(asked).await? {
             let written = self.write_flush_all(asked).await?;
             let (flush_all_ts, cluster_info) = (written.ts, Some(written.cluster()));
-            return Ok(FlushAllResponse { status, flush_all_ts, flush_all_msgs: written.messages, cluster_info });
+            let entries = written.messages.into_iter().map(|(key, sent)| MessageEntry { key, value: Some(sent) });
+            return Ok(FlushAllResponse { status, flush_all_ts, flush_all_msgs: entries.collect(), cluster_info });
         }
         let flush_all_ts = self.metastore.timestamp(&asked.call).await?;
         Ok(FlushAllResponse { status, flush_all_ts, ..FlushAllResponse::default() })
@@ -149,6 +153,10 @@ impl DataCoord {
         let infos = self.metastore.list(&asked.call, read).await?;
         Ok(GetPersistentSegmentInfoResponse { status: Some(common::Status::default()), infos })
     }
+}
+
+fn segments_entry(collection: &str, segments: Vec<i64>) -> SegmentsEntry {
+    SegmentsEntry { key: collection.to_owned(), value: Some(LongArray { data: segments }) }
 }
 
 fn persistent(row: store::Segment) -> PersistentSegmentInfo {

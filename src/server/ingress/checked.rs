@@ -78,7 +78,10 @@ impl AuthorizedCall<'_> {
             status.into_http()
         };
         let Some(message) = roost_core::rpc::fields::message(self.body) else {
-            return Err(refused(None, Status::unimplemented("a call has one request, which is not compressed")));
+            return Err(refused(
+                None,
+                Status::unimplemented("a call has one request; a compressed one needs grpc-encoding"),
+            ));
         };
         let asking = match AccessRequest::new(checks.rule, message, &self.parts.headers) {
             Ok(asking) => asking,

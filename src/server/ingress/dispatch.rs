@@ -31,7 +31,7 @@ use tower::{Service, ServiceExt};
 use super::checked::{self, Checks, QuotaCheck};
 use super::methods::{Method, Methods, Route};
 use super::until_shutdown::UntilShutdown;
-use super::{etcd, proxied, unary};
+use super::{etcd, inflate, proxied, unary};
 use crate::dataplane::{DataPlane, RELAYED};
 
 /// Maximum number of unary calls in progress on one node, including waiting ones. Further calls fail at once with code
@@ -42,6 +42,9 @@ const FORWARDED_STREAMS_MAX: usize = 1024;
 
 /// Maximum time by which we shorten the caller's deadline, so that our answer arrives before the caller stops waiting.
 const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
+
+/// How long replies repeat the leader's address without looking it up. A leader may move within its term.
+const LEADER_ADDRESS_KEPT: Duration = Duration::from_secs(1);
 
 /// The state that all listeners of a node share.
 pub struct Ingress {
@@ -54,6 +57,7 @@ pub struct Ingress {
     others: Semaphore,
     pub(super) listings: Semaphore,
     pub(super) bytes: Arc<Semaphore>,
+    inflating: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     pub(super) etcd_calls: Semaphore,
     pub(super) etcd_streams: Arc<Semaphore>,
@@ -63,8 +67,8 @@ pub struct Ingress {
     pub(super) stop: Shutdown,
     clients: ForClients,
     rules: Rules,
-    /// The leader's address in replies, by listener. Each entry is valid while that leader leads.
-    named: RwLock<HashMap<Side, (Leadership, HeaderValue)>>,
+    /// The leader's address in replies, by listener, and when it was looked up.
+    named: RwLock<HashMap<Side, (Leadership, Instant, HeaderValue)>>,
 }
 
 /// The parts that only the client listener uses.
@@ -104,6 +108,7 @@ impl Ingress {
             others: Semaphore::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
             bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
+            inflating: Arc::new(Semaphore::new(inflate::BYTES_IN_FLIGHT_MAX)),
             streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
             etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
             etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
@@ -143,6 +148,11 @@ impl Ingress {
         if request.version() < Version::HTTP_2 {
             return plain(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
         }
+        let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
+        let request = match inflate::plain(request, most, &self.inflating) {
+            Ok(request) => request,
+            Err(status) => return status.into_http(),
+        };
         let uri = request.uri().clone();
         if let Some(kind) = method.etcd {
             let response = etcd::serve(&self, inner, request, method, kind).await;
@@ -222,15 +232,19 @@ impl Ingress {
             return tonic::Status::resource_exhausted("too many calls are in progress on this node").into_http();
         };
         let http1 = request.version() < Version::HTTP_2;
+        let path = request.uri().path().to_owned();
         let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
         let answer = tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small)).await;
         let late = |_| tonic::Status::deadline_exceeded("the request did not come in time").into_http();
         let answer = answer.unwrap_or_else(late).map(|body| self.lasting(body));
-        match http1 && grpc_code(answer.headers()) == tonic::Code::Unimplemented as i32 {
-            // The answer is a gRPC error, which an HTTP/1 client would take for a success.
-            true => plain(StatusCode::NOT_FOUND),
-            false => answer,
+        if grpc_code(answer.headers()) != tonic::Code::Unimplemented as i32 {
+            return answer;
         }
+        if http1 {
+            // An HTTP/1 client would take a gRPC error for a success.
+            return plain(StatusCode::NOT_FOUND);
+        }
+        tonic::Status::unimplemented(format!("Roost {} does not serve {path} on this port", crate::BUILD)).into_http()
     }
 
     /// Ends a reply on shutdown, because it may have no end of its own.
@@ -333,7 +347,10 @@ impl Ingress {
         headers.remove(LEADER_KEY);
         let seen = *self.replica.leadership().borrow();
         let Some(id) = seen.leader else { return };
-        if let Some((_, value)) = self.named.read().get(&side).filter(|(of, _)| *of == seen) {
+        if let Some((of, looked_up, value)) = self.named.read().get(&side)
+            && *of == seen
+            && looked_up.elapsed() < LEADER_ADDRESS_KEPT
+        {
             headers.insert(LEADER_KEY, value.clone());
             return;
         }
@@ -343,7 +360,7 @@ impl Ingress {
             Side::Internal => member.internal,
         });
         if let Some(value) = address.and_then(|address| HeaderValue::try_from(address).ok()) {
-            self.named.write().insert(side, (seen, value.clone()));
+            self.named.write().insert(side, (seen, Instant::now(), value.clone()));
             headers.insert(LEADER_KEY, value);
         }
     }

@@ -9,7 +9,7 @@ use http::{Request, Response};
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use super::dispatch::{Ingress, Side};
+use super::dispatch::{Ingress, Side, grpc_code};
 
 /// The layer of the client and internal listeners.
 #[derive(Clone)]
@@ -48,6 +48,12 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (IngressLayer { ingress, side }, inner) = (self.layer.clone(), self.inner.clone());
-        Box::pin(async move { Ok(ingress.serve(side, inner, request).await) })
+        Box::pin(async move { Ok(ended_by_status(ingress.serve(side, inner, request).await)) })
     }
+}
+
+/// A reply with gRPC's status in its headers must end with them, or clients lose the status. A buffered or
+/// wrapped body does not tell that it is empty, and would be sent as a further frame.
+fn ended_by_status(response: Response<Body>) -> Response<Body> {
+    if grpc_code(response.headers()) == 0 { response } else { response.map(|_| Body::empty()) }
 }

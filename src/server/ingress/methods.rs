@@ -262,6 +262,25 @@ mod tests {
         }
     }
 
+    /// prost leaves out a map's value that is an empty message, and the Node SDK then cannot decode the reply.
+    #[test]
+    fn no_reply_to_a_client_has_a_map_of_messages() {
+        let pool = prost_reflect::DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
+        let service = pool.get_service_by_name(MILVUS).unwrap();
+        let mut open: Vec<_> = service.methods().map(|method| method.output()).collect();
+        let mut seen = std::collections::BTreeSet::new();
+        while let Some(message) = open.pop() {
+            if !seen.insert(message.full_name().to_owned()) {
+                continue;
+            }
+            for inner in message.fields().filter_map(|field| field.kind().as_message().cloned()) {
+                assert!(!message.is_map_entry(), "declare {} as a repeated entry", message.full_name());
+                open.push(inner);
+            }
+        }
+        assert!(seen.contains("milvus.proto.schema.LongArray"));
+    }
+
     /// A method that has no rule, or that streams its requests, would not be checked.
     #[test]
     fn every_method_of_milvus_clients_can_be_checked() {

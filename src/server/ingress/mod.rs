@@ -14,6 +14,7 @@
 mod checked;
 mod dispatch;
 mod etcd;
+mod inflate;
 mod json;
 mod layer;
 mod metered;

@@ -15,7 +15,7 @@ use crate::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, Protocol};
 
 /// Maximum size of a request about rows that is read whole, because its user's privileges depend on it. This is four
 /// times the default limit of Milvus' proxies (proxy.grpc.serverMaxRecvSize).
-const ROWS_BYTES_MAX: usize = 256 << 20;
+pub(super) const ROWS_BYTES_MAX: usize = 256 << 20;
 /// Bytes of a request that are buffered, so that another proxy can receive it. Searches are far smaller, and larger
 /// requests are passed on as they arrive.
 const REPLAYED_BYTES_MAX: usize = 1 << 20;

@@ -1,0 +1,229 @@
+//! Inflates compressed requests where they enter the cluster, so that checks, handlers and proxies see plain
+//! messages. Clients send gzip, and Milvus' processes zstd. Replies are not compressed, which gRPC always allows.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::{HeaderName, Request, header};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use roost_core::rpc::fields::FRAME_HEADER;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+use tonic::body::Body;
+
+/// Maximum number of bytes, compressed and plain, of the messages that one node is inflating.
+pub(super) const BYTES_IN_FLIGHT_MAX: usize = 768 << 20;
+/// Plain bytes that are produced between two looks at the limits.
+const STEP_BYTES: u64 = 64 << 10;
+/// A zstd message chooses the memory of its decoder. Milvus asks for 8 MiB at most.
+const ZSTD_WINDOW_BITS_MAX: u32 = 24;
+
+const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Gzip,
+    Zstd,
+}
+
+/// Returns the request with plain messages of at most `most` bytes. Nothing is inflated before the body is read.
+pub(super) fn plain(mut request: Request<Body>, most: usize, budget: &Arc<Semaphore>) -> Result<Request<Body>, Status> {
+    let encoding = match request.headers().get(ENCODING).map(|name| name.as_bytes()) {
+        None | Some(b"identity") => return Ok(request),
+        Some(b"gzip") => Encoding::Gzip,
+        Some(b"zstd") => Encoding::Zstd,
+        Some(other) => {
+            let name = other.escape_ascii();
+            return Err(Status::unimplemented(format!("the compression {name} is not supported; use gzip or zstd")));
+        }
+    };
+    request.headers_mut().remove(ENCODING);
+    request.headers_mut().remove(header::CONTENT_LENGTH);
+    Ok(request.map(|body| {
+        let messages = Messages { body, arrived: Bytes::new(), encoding, most, budget: budget.clone() };
+        Body::new(StreamBody::new(futures::stream::try_unfold(messages, Messages::next)))
+    }))
+}
+
+/// The messages of one request.
+struct Messages {
+    body: Body,
+    /// The part of the body that was read, and belongs to no message yet.
+    arrived: Bytes,
+    encoding: Encoding,
+    most: usize,
+    budget: Arc<Semaphore>,
+}
+
+impl Messages {
+    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, Status> {
+        if !self.has_more().await? {
+            return Ok(None);
+        }
+        let mut room = Room { budget: self.budget.clone(), taken: None };
+        let mut header = self.read(FRAME_HEADER, &mut room).await?;
+        let is_compressed = header.get_u8() != 0;
+        let length = header.get_u32() as usize;
+        if length > self.most {
+            return Err(too_large(self.most));
+        }
+        let message = self.read(length, &mut room).await?;
+        let encoding = is_compressed.then_some(self.encoding);
+        let most = self.most;
+        let inflating = tokio::task::spawn_blocking(move || framed(&message, encoding, most, room));
+        let frame = inflating.await.map_err(|_| Status::cancelled("this node is shutting down"))??;
+        Ok(Some((Frame::data(frame), self)))
+    }
+
+    /// Waits for further bytes or for the end of the body.
+    async fn has_more(&mut self) -> Result<bool, Status> {
+        while self.arrived.is_empty() {
+            let Some(frame) = self.body.frame().await else { return Ok(false) };
+            self.arrived = frame?.into_data().unwrap_or_default();
+        }
+        Ok(true)
+    }
+
+    async fn read(&mut self, length: usize, room: &mut Room) -> Result<Bytes, Status> {
+        let mut bytes = BytesMut::new();
+        while bytes.len() < length {
+            if !self.has_more().await? {
+                return Err(Status::invalid_argument("the request ends inside a message"));
+            }
+            let piece = self.arrived.split_to(self.arrived.len().min(length - bytes.len()));
+            room.take(piece.len())?;
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes.freeze())
+    }
+}
+
+/// One message's share of the budget.
+struct Room {
+    budget: Arc<Semaphore>,
+    taken: Option<OwnedSemaphorePermit>,
+}
+
+impl Room {
+    fn take(&mut self, bytes: usize) -> Result<(), Status> {
+        let more = self.budget.clone().try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let more =
+            more.map_err(|_| Status::resource_exhausted("too many compressed bytes in progress on this node"))?;
+        match &mut self.taken {
+            Some(taken) => taken.merge(more),
+            None => self.taken = Some(more),
+        }
+        Ok(())
+    }
+}
+
+/// Returns the plain message behind gRPC's header.
+fn framed(message: &[u8], encoding: Option<Encoding>, most: usize, mut room: Room) -> Result<Bytes, Status> {
+    let damaged = |error: io::Error| Status::invalid_argument(format!("cannot inflate the request: {error}"));
+    let mut reader = reader(message, encoding).map_err(damaged)?;
+    let mut frame = vec![0; FRAME_HEADER];
+    loop {
+        let read = reader.by_ref().take(STEP_BYTES).read_to_end(&mut frame).map_err(damaged)?;
+        if read == 0 {
+            break;
+        }
+        if frame.len() - FRAME_HEADER > most {
+            return Err(too_large(most));
+        }
+        room.take(read)?;
+    }
+    let length = u32::try_from(frame.len() - FRAME_HEADER).map_err(|_| too_large(most))?;
+    frame.splice(1..FRAME_HEADER, length.to_be_bytes());
+    Ok(frame.into())
+}
+
+fn reader(message: &[u8], encoding: Option<Encoding>) -> io::Result<Box<dyn Read + '_>> {
+    // Milvus' zstd writes nothing for an empty message.
+    Ok(match encoding.filter(|_| !message.is_empty()) {
+        None => Box::new(message),
+        Some(Encoding::Gzip) => Box::new(flate2::bufread::MultiGzDecoder::new(message)),
+        Some(Encoding::Zstd) => {
+            let mut decoder = zstd::Decoder::with_buffer(message)?;
+            decoder.window_log_max(ZSTD_WINDOW_BITS_MAX)?;
+            Box::new(decoder)
+        }
+    })
+}
+
+fn too_large(most: usize) -> Status {
+    Status::resource_exhausted(format!("the request is larger than {most} bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use proptest::prelude::*;
+    use tonic::Code;
+
+    use super::*;
+
+    fn frame(flag: u8, message: &[u8]) -> Vec<u8> {
+        [&[flag][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
+    }
+
+    fn compressed(name: &str, message: &[u8]) -> Vec<u8> {
+        if name == "zstd" {
+            return frame(1, &zstd::encode_all(message, 1).unwrap());
+        }
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(message).unwrap();
+        frame(1, &encoder.finish().unwrap())
+    }
+
+    /// Sends the body in pieces, with a limit of 100,000 bytes a message.
+    fn inflate(name: &str, body: &[u8], piece: usize, budget: usize) -> Result<Bytes, Status> {
+        let pieces: Vec<_> =
+            body.chunks(piece).map(|piece| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(piece)))).collect();
+        let body = Body::new(StreamBody::new(futures::stream::iter(pieces)));
+        let request = Request::builder().header(ENCODING, name).body(body).unwrap();
+        let semaphore = Arc::new(Semaphore::new(budget));
+        let reading = plain(request, 100_000, &semaphore)?.into_body().collect();
+        let read = tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(reading);
+        assert_eq!(semaphore.available_permits(), budget, "the budget is given back");
+        Ok(read?.to_bytes())
+    }
+
+    proptest! {
+        #[test]
+        fn every_message_of_a_stream_arrives_plain(
+            messages in prop::collection::vec((any::<bool>(), prop::collection::vec(0..4_u8, 0..300)), 0..5),
+            name in prop::sample::select(vec!["gzip", "zstd"]),
+            piece in 1..400_usize,
+        ) {
+            let (mut sent, mut expected) = (Vec::new(), Vec::new());
+            for (is_compressed, message) in &messages {
+                sent.extend(if *is_compressed { compressed(name, message) } else { frame(0, message) });
+                expected.extend(frame(0, message));
+            }
+            prop_assert_eq!(inflate(name, &sent, piece, 1 << 20).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_inflated_is_refused_with_its_cause() {
+        for name in ["gzip", "zstd"] {
+            let fits = compressed(name, &[7; 100_000]);
+            assert_eq!(inflate(name, &fits, 64, 1 << 20).unwrap().len(), 100_005);
+            for (body, budget, code, cause) in [
+                (compressed(name, &[7; 100_001]), 1 << 20, Code::ResourceExhausted, "larger than 100000"),
+                (fits.clone(), 50_000, Code::ResourceExhausted, "in progress"),
+                (fits[..fits.len() - 1].to_vec(), 1 << 20, Code::InvalidArgument, "ends inside"),
+                (frame(1, &fits[5..fits.len() - 3]), 1 << 20, Code::InvalidArgument, "cannot inflate"),
+                (frame(1, b"no such format"), 1 << 20, Code::InvalidArgument, "cannot inflate"),
+            ] {
+                let refused = inflate(name, &body, 64, budget).unwrap_err();
+                assert!(refused.code() == code && refused.message().contains(cause), "{name}: {refused}");
+            }
+        }
+        let refused = inflate("snappy", &[], 1, 1).unwrap_err();
+        assert!(refused.code() == Code::Unimplemented && refused.message().contains("snappy"), "{refused}");
+    }
+}
