@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::named_collection;
 use roost_core::error::Rejection;
@@ -57,7 +58,7 @@ impl DataCoord {
             ..FlushResponse::default()
         };
         for (name, row) in rows {
-            let sealed = if has_logs { self.write_flush(&row, ts).await? } else { Vec::new() };
+            let sealed = if has_logs { self.write_flush(&asked.call, &row, ts).await? } else { Vec::new() };
             let standing = self.metastore.list(&asked.call, move |view| Ok(standing(view, &row)?)).await?;
             response.coll_seg_i_ds.push(segments_entry(&name, sealed));
             response.flush_coll_seg_i_ds.push(segments_entry(&name, standing.flushed));
@@ -69,7 +70,7 @@ impl DataCoord {
     }
 
     /// Writes the flush message to all vchannels. Returns the segments that the streaming nodes have sealed.
-    async fn write_flush(&self, row: &store::Collection, ts: u64) -> Result<Vec<i64>, CallError> {
+    async fn write_flush(&self, call: &Call, row: &store::Collection, ts: u64) -> Result<Vec<i64>, CallError> {
         let header = ManualFlushMessageHeader { collection_id: row.id, flush_ts: ts, ..Default::default() };
         let mut properties: BTreeMap<String, String> =
             message::properties(MessageType::ManualFlush, &header).into_iter().collect();
@@ -78,7 +79,7 @@ impl DataCoord {
         let append = |vchannel: &String| {
             let (vchannel, mut properties) = (vchannel.clone(), properties.clone());
             properties.insert(message::VCHANNEL.to_owned(), vchannel.clone());
-            async move { self.logs.append(&vchannel, Message { payload: Vec::new(), properties }).await }
+            async move { self.logs.append(call, &vchannel, Message { payload: Vec::new(), properties }).await }
         };
         let results = try_join_all(row.vchannels.iter().map(append)).await?;
         let sealed = |extra: prost_types::Any| {

@@ -59,6 +59,18 @@ pub(super) enum Error {
 }
 
 impl Error {
+    /// Whether every node would refuse the message again. Milvus' proxies give up on the same codes.
+    pub(super) fn is_final(&self) -> bool {
+        let Error::Refused { error, .. } = self else { return false };
+        matches!(
+            error.code(),
+            StreamingCode::Unrecoverable
+                | StreamingCode::InvaildArgument
+                | StreamingCode::ReplicateViolation
+                | StreamingCode::IgnoredOperation
+        )
+    }
+
     /// Whether the node answered that it does not have the pchannel under this term.
     pub(super) fn is_not_owner(&self) -> bool {
         let Error::Refused { error, .. } = self else { return false };

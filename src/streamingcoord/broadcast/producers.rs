@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_core::cluster::proposer::Proposer;
@@ -15,6 +16,9 @@ use roost_core::state::broadcast::message::pchannel_of;
 use roost_core::state::{Command, PChannelCommand, View};
 
 use super::producer::{Error, Owner, Producer};
+
+/// How often an unanswered append looks whether its node still has the channel.
+const OWNER_LOOK: Duration = Duration::from_millis(100);
 
 /// The stream of one pchannel. It is locked while it is opened, so that other callers wait for it.
 #[derive(Default)]
@@ -76,6 +80,18 @@ impl Producers {
             producer.end();
         }
         outcome
+    }
+
+    /// Returns when the vchannel's present owner has lost it, or at once if it has none.
+    pub(super) async fn moved(&self, vchannel: &str) -> Error {
+        let owner = match self.owner(pchannel_of(vchannel)) {
+            Ok(owner) => owner,
+            Err(error) => return error,
+        };
+        while self.owner(&owner.pchannel).is_ok_and(|now| now == owner) {
+            tokio::time::sleep(OWNER_LOOK).await;
+        }
+        owner.broken("the node has lost the channel")
     }
 
     /// Closes the streams to nodes that no longer own their pchannel, so that no caller waits for their answers.
