@@ -98,7 +98,12 @@ impl Admin for AdminService {
     }
 
     async fn member_list(&self, _: Request<MemberListRequest>) -> Answer<MemberListResponse> {
-        answer(self.node.status().map(member::list))
+        let status = self.node.status();
+        // The members that a removed node knows are those from before its removal.
+        if let Some(status) = status.as_ref().ok().filter(|status| !status.removed.is_empty()) {
+            return Err(Status::failed_precondition(status.removed.clone()));
+        }
+        answer(status.map(member::list))
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Answer<MemberChangeResponse> {

@@ -1,4 +1,5 @@
 //! The configuration of replication between clusters. It serves two calls of Milvus and one of StreamingCoord.
+//! Roost replicates no data. It accepts the configurations by which a cluster leaves a topology, and no others.
 
 use std::time::Instant;
 
@@ -37,6 +38,7 @@ impl Replication {
         let nothing = ReplicateConfiguration::default();
         let asked = configuration.or(force_promote.then_some(&nothing));
         let asked = asked.ok_or_else(|| Rejection::invalid("config cannot be nil"))?;
+        self.refuse_topology(call, asked).await?;
         if !force_promote && self.comes_from_elsewhere(call, asked).await? {
             return Ok(());
         }
@@ -44,6 +46,17 @@ impl Replication {
         let command = BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote });
         let done = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
         self.metastore.propose(call, Command::Broadcast(command), done).await
+    }
+
+    /// An operator who gets a success believes in a standby, but Milvus' CDC would never be given its work.
+    async fn refuse_topology(&self, call: &Call, asked: &ReplicateConfiguration) -> Result<(), CallError> {
+        if asked.cross_cluster_topology.is_empty() {
+            return Ok(());
+        }
+        let view = self.metastore.view(call).await?;
+        let objection = View::new(view.as_ref()).broadcasts().objection(asked, &self.cluster)?;
+        let detail = "Roost does not support replication between clusters (CDC), as primary or as secondary".to_owned();
+        Err(objection.unwrap_or(Rejection::Unimplemented { detail }).into())
     }
 
     /// Returns false if this cluster is not a secondary, so that its configuration is set here.
