@@ -48,6 +48,7 @@ use roost_core::pb::milvus::{
     UpdateCredentialRequest, UpdateReplicateConfigurationRequest, UpdateResourceGroupsRequest, UpsertRequest,
 };
 use roost_core::pb::{feder, store};
+use roost_core::quota::Gate;
 use roost_core::rpc::handler::{CallContext, handlers};
 use roost_core::{MILVUS_VERSION, VERSION};
 use roost_datacoord::DataCoord;
@@ -70,9 +71,19 @@ pub struct Gateway {
     pub health: Arc<Health>,
     pub operations: Arc<Operations>,
     pub replication: Replication,
+    /// `None` if quotas are off.
+    pub gate: Option<Arc<Gate>>,
 }
 
 impl Gateway {
+    /// Must run on the leader, which counts all flushes.
+    async fn counted_flush(&self, asked: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
+        if let Some(gate) = &self.gate {
+            gate.admit_flush(asked).await?;
+        }
+        self.datacoord.flush(asked).await
+    }
+
     /// Returns the client's identifier. It is a timestamp, so it is unique forever, on whichever node the client
     /// connects.
     async fn identify(&self, asked: &CallContext<ConnectRequest>) -> Result<ConnectResponse, CallError> {
@@ -286,7 +297,7 @@ impl MilvusService for Gateway {
             |this, asked| this.querycoord.loading_progress(asked);
         get_load_state(GetLoadStateRequest) -> GetLoadStateResponse = |this, asked| this.querycoord.load_state(asked);
         get_replicas(GetReplicasRequest) -> GetReplicasResponse = |this, asked| this.querycoord.replicas_named(asked);
-        flush(FlushRequest) -> FlushResponse = |this, asked| this.datacoord.flush(asked);
+        flush(FlushRequest) -> FlushResponse = |this, asked| this.counted_flush(asked);
         get_flush_state(GetFlushStateRequest) -> GetFlushStateResponse =
             |this, asked| this.datacoord.flush_state(asked);
         flush_all(FlushAllRequest) -> FlushAllResponse = |this, asked| this.datacoord.flush_all(asked);

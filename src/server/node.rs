@@ -25,8 +25,8 @@ use roost_core::pb::admin::admin_server::AdminServer;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::shutdown::{self, Shutdown, Trigger};
 use roost_core::proxies::{self, DroppedNames, ProxyStatuses, ProxyTask, QuotaReports};
-use roost_core::quota::Gate;
 use roost_core::quota::load::{Collector, NodeLoads};
+use roost_core::quota::{Gate, IgnoredQuotas};
 use roost_core::rpc::component::Component;
 use roost_datacoord::{DataCoord, WorkTask};
 use roost_querycoord::{QueryCoord, ServingTask};
@@ -166,7 +166,7 @@ impl Node {
             true => Some(Guard::new(replica.clone(), policy.clone(), hasher, access.security.clone())),
             false => None,
         };
-        let gate = match access.quota.enabled {
+        let gate = match access.quota.is_on() {
             true => Some(Gate::new(replica.clone(), Arc::new(SystemClock::default()), access.quota.clone(), &metrics)?),
             false => None,
         };
@@ -220,7 +220,12 @@ impl Node {
         // Proxies register through the etcd API.
         let place = etcd.guard.is_some().then(|| SessionFolder::under(&etcd.root_path));
         let data_plane = DataPlane::new(Proxies::new(replica.clone(), place, etcd.proxies.clone()));
-        let clients = ForClients { guard, gate, data_plane: Some(data_plane.clone()), health: Some(health.clone()) };
+        let clients = ForClients {
+            guard,
+            gate: gate.clone(),
+            data_plane: Some(data_plane.clone()),
+            health: Some(health.clone()),
+        };
         let ingress =
             Ingress::new(replica.clone(), peers.clone(), requests, metrics.clone(), calls_stop.clone(), clients)?;
         let proxies = etcd.guard.is_some().then(|| {
@@ -272,6 +277,7 @@ impl Node {
                 health: health.clone(),
                 operations,
                 replication,
+                gate,
             },
             changes: CatalogService { catalog },
             rootcoord,
@@ -342,6 +348,7 @@ impl Node {
         tasks.extend(self.components.iter().flat_map(|component| component.leader_tasks()));
         tasks.extend(self.proxies.iter().map(|task| task.clone() as Arc<dyn LeaderTask>));
         tasks.push(self.collector.clone());
+        tasks.push(Arc::new(IgnoredQuotas { replica: self.replica.clone(), quota: self.access.quota.clone() }));
         tasks
     }
 }

@@ -15,6 +15,7 @@ use crate::pb::common::{self, StateCode};
 use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, ComponentInfo, ComponentStates};
 use crate::pb::rootcoord::root_coord_client::RootCoordClient;
 use crate::quota::{self, load::NodeLoads};
+use crate::state::View;
 use crate::state::access::{AccessView, ROOT};
 use std::time::Duration;
 
@@ -151,7 +152,9 @@ impl Health {
         let mut reasons = self.reasons();
         let is_healthy = reasons.is_empty();
         // As in Milvus, a cluster that denies some requests on purpose is healthy.
-        let mut denials = quota::in_cluster(&self.quota, self.replica.disk_full());
+        // A node that cannot read its tables stops.
+        let in_force = self.replica.view().and_then(|view| self.quota.in_force(&View::new(view.as_ref())));
+        let mut denials = quota::in_cluster(in_force.as_deref().unwrap_or(&self.quota), self.replica.disk_full());
         denials.extend(self.loads.denials());
         reasons.extend(denials.iter().map(|denial| denial.reason().to_owned()));
         CheckHealthResponse {

@@ -1,10 +1,15 @@
 //! The section `quota`: rate limits for clients, and the conditions that lower them or deny requests. Comments name the
-//! corresponding settings of Milvus' quotaAndLimits in parentheses. The defaults are those of Milvus 2.6: everything is
-//! off, and only flushes have a rate.
+//! corresponding settings of Milvus' quotaAndLimits in parentheses. The defaults are those of its shipped milvus.yaml:
+//! memory and disk space are protected, and only flushes have a rate.
 
 mod protections;
 
+use std::borrow::Cow;
+use std::io;
+
 use serde::{Deserialize, Serialize};
+
+use crate::state::View;
 
 pub use protections::{BufferProtection, Protections};
 
@@ -56,8 +61,12 @@ impl Default for Rate {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Quota {
-    /// The main switch: if it is off, the other settings have no effect (enabled).
-    pub enabled: bool,
+    /// The main switch: if it is off, the other settings have no effect (enabled). Unset, it is on, but a cluster with
+    /// old defaults then has only the protections and the denials of properties.
+    pub enabled: Option<bool>,
+    /// Whether collections' properties set no rates. Only [`Quota::in_force`] sets it.
+    #[serde(skip)]
+    pub ignores_rate_properties: bool,
     /// Interval between updates of the proxies' rates (quotaCenterCollectInterval).
     pub collect_interval_ms: u64,
     /// Denies all DDL calls (forceDenyAllDDL).
@@ -89,7 +98,8 @@ pub struct Quota {
 impl Default for Quota {
     fn default() -> Self {
         Self {
-            enabled: false,
+            enabled: None,
+            ignores_rate_properties: false,
             collect_interval_ms: 3000,
             force_deny_ddl: false,
             force_deny_writing: false,
@@ -108,9 +118,28 @@ impl Default for Quota {
 }
 
 impl Quota {
+    pub fn is_on(&self) -> bool {
+        self.enabled != Some(false)
+    }
+
     /// Whether the load of nodes or the size of segments can lower any rate.
     pub fn lowers_rates(&self) -> bool {
-        self.enabled && self.protections.is_any_enabled()
+        self.is_on() && self.protections.is_any_enabled()
+    }
+
+    /// Returns the settings that apply to this cluster. One with old defaults gets no limit that it did not have.
+    pub fn in_force(&self, view: &View<'_>) -> io::Result<Cow<'_, Quota>> {
+        if self.enabled.is_some() || !view.has_old_defaults()? {
+            return Ok(Cow::Borrowed(self));
+        }
+        Ok(Cow::Owned(Quota {
+            ignores_rate_properties: true,
+            collect_interval_ms: self.collect_interval_ms,
+            flush: Flush { enabled: false, ..Flush::default() },
+            protections: self.protections.clone(),
+            factor_change_threshold: self.factor_change_threshold,
+            ..Quota::default()
+        }))
     }
 }
 
@@ -142,8 +171,7 @@ pub struct DatabaseRates {
     pub database: Rate,
 }
 
-/// Rates of flushes (max, db.max, collection.max). With quotas enabled, the default allows one flush of a collection in
-/// ten seconds.
+/// Rates of flushes (max, db.max, collection.max). The default allows one flush of a collection in ten seconds.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Flush {

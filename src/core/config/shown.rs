@@ -70,6 +70,7 @@ impl Config {
                 shown.insert(milvus, value);
             }
         }
+        shown.insert("quotaAndLimits.enabled".to_owned(), self.quota.is_on().to_string());
         shown.insert("msgChannel.chanNamePrefix.cluster".to_owned(), self.names().cluster);
         shown.insert("proxy.maxNameLength".to_owned(), MAX_NAME_BYTES.to_string());
         shown
@@ -116,7 +117,7 @@ mod tests {
             ("log.format", "text"),
             ("quota.flush.collection", "0.1"),
             ("quota.ddl.collection.cluster", "-1.0"),
-            ("quotaAndLimits.enabled", "false"),
+            ("quotaAndLimits.enabled", "true"),
         ] {
             assert_eq!(shown.get(key).map(String::as_str), Some(value), "{key}");
         }

@@ -15,7 +15,7 @@ use crate::pb::internal::{GetQuotaMetricsRequest, GetQuotaMetricsResponse};
 use crate::proxies::{ProxyLine, ProxyStatuses};
 use crate::quota::DISK_QUOTA_USED;
 use crate::quota::deny::{self, Denial};
-use crate::quota::limits::{KINDS, Level, limit};
+use crate::quota::limits::{KINDS, Level, limit, share};
 use crate::quota::load::{Factor, NodeLine, NodeLoads};
 use crate::rpc::handler::CallContext;
 use crate::state::{self, View};
@@ -120,7 +120,7 @@ impl QuotaReports {
     ) -> Result<GetQuotaMetricsResponse, CallError> {
         let limits = state::Limits::from(self.metastore.limits.as_ref());
         let (most_users, most_roles) = (self.metastore.limits.max_users, self.metastore.limits.max_roles);
-        let mut report = self.without_tables();
+        let mut report = self.without_tables(&*self.quota.in_force(&View::new(self.metastore.now()?.as_ref()))?);
         let full = self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
         let tables = self.metastore.list(&asked.call, move |view| {
             let mut counts = counts_of_cluster(view, &limits, most_users, most_roles)?;
@@ -154,14 +154,15 @@ impl QuotaReports {
     }
 
     /// The part of the report that comes from the configuration and the disks.
-    fn without_tables(&self) -> Report {
+    fn without_tables(&self, quota: &Quota) -> Report {
         let nodes = self.replica.members().len().max(1);
         let rate = |(kind, level)| {
-            let limit = limit(&self.quota, kind, level)?;
-            Some(RateLine { rate_type: kind.as_str_name().to_owned(), level, limit, share: limit / nodes as f64 })
+            let limit = limit(quota, kind, level)?;
+            let share = share(limit, kind, nodes);
+            Some(RateLine { rate_type: kind.as_str_name().to_owned(), level, limit, share })
         };
         let pairs = KINDS.into_iter().flat_map(|kind| Level::ALL.map(|level| (kind, level)));
-        let mut denials = deny::in_cluster(&self.quota, self.replica.disk_full());
+        let mut denials = deny::in_cluster(quota, self.replica.disk_full());
         let snapshot = self.loads.latest().unwrap_or_default();
         denials.extend(snapshot.factors.full.cluster.then_some(DISK_QUOTA_USED));
         let factor = |(id, factor): (&i64, &Factor)| FactorLine {
@@ -170,7 +171,7 @@ impl QuotaReports {
             code: factor.why.as_str_name().to_owned(),
         };
         Report {
-            enabled: self.quota.enabled,
+            enabled: quota.is_on(),
             collect_interval_ms: self.quota.collect_interval_ms,
             nodes,
             denials: denials.iter().map(|denial| DenialLine::of(denial, "")).collect(),

@@ -84,7 +84,7 @@ impl LeaderTask for ProxyTask {
                     // The caller may have stopped waiting.
                     let _ = question.send(state.links.values().map(|(link, _)| link.awaited()).collect());
                 }
-                _ = due.tick(), if has_proxies && self.quota.enabled => state.update_rates().await,
+                _ = due.tick(), if has_proxies && self.quota.is_on() => state.update_rates().await,
             }
         }
     }
@@ -208,9 +208,12 @@ impl<'t> LeaderState<'t> {
             (self.task.shared.replica.clone(), self.task.quota.clone(), self.catalogue.clone());
         let (proxies, loads) = (self.links.len(), self.task.loads.latest());
         let building = tokio::task::spawn_blocking(move || {
+            let view = replica.view()?;
+            let view = View::new(view.as_ref());
+            let quota = quota.in_force(&view)?;
             let catalogue = match known {
                 Some(known) => known,
-                None => Arc::new(tree::read(&View::new(replica.view()?.as_ref()), &quota)?),
+                None => Arc::new(tree::read(&view, &quota)?),
             };
             let snapshot = loads.unwrap_or_default();
             let (disk_full, factors) = (replica.disk_full(), &snapshot.factors);

@@ -104,7 +104,7 @@ pub fn by_settings(quota: &Quota) -> Vec<Denial> {
         (quota.force_deny_reading, Denied::Reading),
         (quota.force_deny_ddl, Denied::Ddl),
     ];
-    let on = switches.into_iter().filter(|(on, _)| *on && quota.enabled);
+    let on = switches.into_iter().filter(|(on, _)| *on && quota.is_on());
     on.map(|(_, what)| Denial::forced(what)).collect()
 }
 

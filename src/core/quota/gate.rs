@@ -1,5 +1,5 @@
 //! Checks clients' calls against the rates, on the node that received the call and before the call is executed or
-//! forwarded. Each node enforces its share of the cluster's rates.
+//! forwarded. Each node enforces its share of the cluster's rates. The leader alone counts flushes.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prost::Message;
 
 use super::bucket::{Buckets, Claim, Key};
-use super::limits::{Level, limit};
+use super::limits::{Level, is_counted_by_leader, limit, share};
 use super::{deny, kind};
 use crate::access::{AccessRequest, ObjectField, Rules};
 use crate::cluster::call::Call;
@@ -22,8 +23,10 @@ use crate::config::Quota;
 use crate::error::Rejection;
 use crate::limits::COLLECTIONS_PER_FLUSH;
 use crate::pb::internal::RateType;
+use crate::pb::milvus::FlushRequest;
 use crate::process::metrics::Metrics;
 use crate::rpc::fields::texts;
+use crate::rpc::handler::CallContext;
 use crate::state::View;
 
 /// A method with a rate, and the fields of its request that determine the buckets.
@@ -33,6 +36,13 @@ pub struct Counted {
     rule: crate::access::Rule,
     /// The field with the names of collections, for rates that apply to single collections.
     collections: Option<u32>,
+}
+
+impl Counted {
+    /// Whether the handler counts the call on the leader, in place of the node that receives it.
+    pub fn is_for_leader(&self) -> bool {
+        is_counted_by_leader(self.kind)
+    }
 }
 
 /// The labels of the metric: the kind of call and the result of the check.
@@ -92,6 +102,15 @@ impl Gate {
         passed.map(|_| ()).map_err(|error| Rejection::Unavailable { detail: format!("{error}; nothing was done") })
     }
 
+    /// Counts a client's flush. Must run on the leader.
+    pub async fn admit_flush(&self, asked: &CallContext<FlushRequest>) -> Result<(), Rejection> {
+        let Some(counted) = self.counted(&kind::path("Flush")) else { return Ok(()) };
+        self.catch_up(&asked.call).await?;
+        let db_name = asked.database(&asked.message.db_name).to_owned();
+        let request = FlushRequest { db_name, ..asked.message.clone() };
+        self.admit(counted, &request.encode_to_vec(), &HeaderMap::new())
+    }
+
     /// Counts the call, unless it is rejected: with code 9 if it is denied, or with code 8 (retriable) if a rate is
     /// exceeded.
     ///
@@ -110,24 +129,24 @@ impl Gate {
 
     fn check(&self, counted: &Counted, message: &[u8], headers: &HeaderMap) -> Result<(), Rejection> {
         let kind = counted.kind;
-        if let Some(denial) = deny::by_settings(&self.quota).into_iter().find(|denial| denial.what.covers(kind)) {
+        let view = self.replica.view().map_err(unreadable)?;
+        let view = View::new(view.as_ref());
+        let quota = self.quota.in_force(&view).map_err(unreadable)?;
+        if let Some(denial) = deny::by_settings(&quota).into_iter().find(|denial| denial.what.covers(kind)) {
             return Err(denial.rejection());
         }
-        let scopes = self.scopes(counted, message, headers).map_err(|error| {
-            tracing::error!(%error, "cannot read the tables");
-            Rejection::Internal { detail: format!("cannot read the tables: {error}") }
-        })?;
+        let scopes = self.scopes(&view, counted, message, headers).map_err(unreadable)?;
         if let Some(denial) = scopes.denial {
             return Err(denial.rejection());
         }
-        let nodes = self.replica.members().len().max(1) as f64;
+        let nodes = self.replica.members().len();
         let mut claims = Vec::new();
         for (level, id) in scopes.ids {
-            let Some(rate) = limit(&self.quota, kind, level) else { continue };
+            let Some(rate) = limit(&quota, kind, level) else { continue };
             if rate == 0.0 {
                 return Err(Rejection::Denied { reason: format!("rate type: {}", kind.as_str_name()) });
             }
-            claims.push((rate, Claim { key: Key { kind, level, id }, per_second: rate / nodes }));
+            claims.push((rate, Claim { key: Key { kind, level, id }, per_second: share(rate, kind, nodes) }));
         }
         let wanted: Vec<Claim> = claims.iter().map(|(_, claim)| *claim).collect();
         self.buckets.lock().take(&wanted, self.clock.monotonic_ms()).map_err(|short| {
@@ -137,15 +156,13 @@ impl Gate {
     }
 
     /// Returns the levels at which the call counts.
-    fn scopes(&self, counted: &Counted, message: &[u8], headers: &HeaderMap) -> io::Result<Scopes> {
+    fn scopes(&self, view: &View<'_>, counted: &Counted, message: &[u8], headers: &HeaderMap) -> io::Result<Scopes> {
         let mut scopes = Scopes { denial: None, ids: vec![(Level::Cluster, 0)] };
         // The handler will reject a request that cannot be decoded.
         let Ok(access) = AccessRequest::new(&counted.rule, message, headers) else { return Ok(scopes) };
         if counted.kind == RateType::Ddldb {
             return Ok(scopes);
         }
-        let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
         // Handlers find a collection by its id in any database.
         let by_id = access.collection_id().ok().flatten().map(|id| view.collection_by_id(id)).transpose()?.flatten();
         let database = match by_id {
@@ -175,6 +192,11 @@ impl Gate {
     fn is_limited(&self, kind: RateType, level: Level) -> bool {
         limit(&self.quota, kind, level).is_some()
     }
+}
+
+fn unreadable(error: io::Error) -> Rejection {
+    tracing::error!(%error, "cannot read the tables");
+    Rejection::Internal { detail: format!("cannot read the tables: {error}") }
 }
 
 struct Scopes {

@@ -31,11 +31,15 @@ const METHODS: &[(RateType, &[&str])] = &[
     (RateType::Ddldb, &["CreateDatabase", "DropDatabase", "AlterDatabase"]),
 ];
 
+pub(super) fn path(method: &str) -> String {
+    format!("{SERVICE}{method}")
+}
+
 /// Returns every method that has a rate, by path.
 pub fn counted() -> impl Iterator<Item = (String, RateType)> {
     let paths = |(kind, methods): &(RateType, &'static [&'static str])| {
         let kind = *kind;
-        methods.iter().map(move |method| (format!("{SERVICE}{method}"), kind))
+        methods.iter().map(move |method| (path(method), kind))
     };
     METHODS.iter().flat_map(paths)
 }

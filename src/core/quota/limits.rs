@@ -66,6 +66,16 @@ pub fn limit(quota: &Quota, kind: RateType, level: Level) -> Option<f64> {
     finite(rate.per_second())
 }
 
+/// Whether the leader counts all calls of this kind. A share of the low rate of flushes would be a long wait.
+pub fn is_counted_by_leader(kind: RateType) -> bool {
+    kind == RateType::DdlFlush
+}
+
+/// Returns the part of a cluster-wide rate that one of these nodes admits.
+pub fn share(rate: f64, kind: RateType, nodes: usize) -> f64 {
+    if is_counted_by_leader(kind) { rate } else { rate / nodes.max(1) as f64 }
+}
+
 fn calls(enabled: bool, rates: CallRates, level: Level) -> Rate {
     match level {
         Level::Cluster if enabled => rates.cluster,

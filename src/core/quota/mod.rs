@@ -5,6 +5,7 @@
 //! - `bucket`, `gate`: the token buckets, and the check of clients' calls on the node that receives them
 //! - `deny`: requests that are denied completely
 //! - `disk`: quotas of disk space, and the sizes of segments
+//! - `ignored`: warnings about quotas that are set and have no effect
 //! - `load`: the load of Milvus' nodes, which lowers the rates of writes, and what the leader lowers and denies
 //! - `tree`: all limits in the form that proxies receive
 //!
@@ -15,6 +16,7 @@ mod bucket;
 pub mod deny;
 pub mod disk;
 mod gate;
+mod ignored;
 mod kind;
 pub mod limits;
 pub mod load;
@@ -25,5 +27,6 @@ pub mod tree;
 pub use deny::{DISK_QUOTA_USED, Denial, Denied, in_cluster};
 pub use disk::disk_left;
 pub use gate::{Counted, Gate};
+pub use ignored::IgnoredQuotas;
 pub use kind::{COLLECTION_WRITES, counted};
 pub use limits::Level;

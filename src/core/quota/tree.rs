@@ -100,7 +100,9 @@ pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &Quota) -> io::Res
                         break;
                     }
                     let partitions = partitions.into_iter().map(|partition| partition.id).collect();
-                    let (rates, least) = (overrides(&row.properties), least(&row.properties));
+                    let rates =
+                        if quota.ignores_rate_properties { BTreeMap::new() } else { overrides(&row.properties) };
+                    let least = least(&row.properties);
                     found.collections.insert(*id, CollectionLimits { rates, least, partitions });
                 }
                 if ids.len() < LIST_PAGE {

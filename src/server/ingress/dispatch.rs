@@ -219,7 +219,7 @@ impl Ingress {
     /// not counted.
     fn quota(&self, side: Side, path: &str) -> Option<QuotaCheck<'_>> {
         let gate = self.clients.gate.as_deref().filter(|_| side == Side::Client)?;
-        Some(QuotaCheck { gate, counted: gate.counted(path)? })
+        Some(QuotaCheck { gate, counted: gate.counted(path).filter(|counted| !counted.is_for_leader())? })
     }
 
     /// Serves health and reflection, and returns UNIMPLEMENTED for unknown methods. The requests are small and are read

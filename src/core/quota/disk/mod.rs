@@ -82,7 +82,7 @@ fn sum<'t>(totals: impl IntoIterator<Item = &'t store::SegmentTotals>) -> i128 {
 /// read.
 pub fn disk_left(read: &dyn Read, quota: &Quota, collection_id: i64, partitions: &[i64]) -> io::Result<Option<u64>> {
     let (protections, view) = (&quota.protections, View::new(read));
-    if !quota.enabled || !protections.disk.enabled {
+    if !quota.is_on() || !protections.disk.enabled {
         return Ok(None);
     }
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(None) };

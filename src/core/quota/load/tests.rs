@@ -95,7 +95,7 @@ fn full_buffers_of_deletions_lower_rates() {
 /// A rate never falls below its minimum.
 #[test]
 fn rates_do_not_fall_below_their_minimum() {
-    let mut quota = Quota { enabled: true, ..Quota::default() };
+    let mut quota = Quota::default();
     quota.dml.enabled = true;
     quota.dml.insert.collection = Rate::from(8.0);
     quota.dml.insert_min = Rate::from(2.0);
@@ -163,7 +163,7 @@ fn reports_are_read_as_milvus_writes_them() {
 
 #[test]
 fn proxies_receive_lower_rates_and_denials() {
-    let mut quota = Quota { enabled: true, ..Quota::default() };
+    let mut quota = Quota::default();
     quota.flush.enabled = false;
     quota.dml.enabled = true;
     quota.dml.insert.collection = Rate::from(2.0);

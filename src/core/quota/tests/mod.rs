@@ -91,7 +91,7 @@ fn denials_cover_their_kinds() {
     let quota = settings("{enabled: true, force_deny_writing: true}");
     let codes: Vec<_> = deny::in_cluster(&quota, true).iter().map(|denial| (denial.what, denial.code)).collect();
     assert_eq!(codes, [(Denied::Writing, ErrorCode::ForceDeny), (Denied::Ddl, ErrorCode::DiskQuotaExhausted)]);
-    let off = Quota { enabled: false, ..quota };
+    let off = Quota { enabled: Some(false), ..quota };
     assert!(deny::in_cluster(&off, false).is_empty());
 }
 
@@ -226,6 +226,28 @@ async fn a_compaction_by_id_is_denied_by_the_database_of_its_collection() {
 }
 
 #[tokio::test]
+async fn an_upgraded_cluster_gets_the_denials_but_no_rate_until_its_operator_switches() {
+    for (yaml, is_upgraded, second_flush) in [("{}", false, 8), ("{}", true, 0), ("{enabled: true}", true, 8)] {
+        let site = Site::new(yaml).await;
+        if is_upgraded {
+            site.replica.upgrade_from(9);
+        }
+        site.create("a").await;
+        let flush = FlushRequest { collection_names: vec!["a".into()], ..Default::default() };
+        assert_eq!((site.call("Flush", &flush).0, site.call("Flush", &flush).0), (0, second_flush), "{yaml}");
+        site.deny("flush", "true").await;
+        assert_eq!(site.call("Flush", &FlushRequest { db_name: "shelf".into(), ..flush }).0, 9, "{yaml}");
+
+        site.propose(crate::state::testing::alter("a", &[("collection.insertRate.max.mb", "1")], &[])).await;
+        let view = site.replica.view().unwrap();
+        let view = View::new(view.as_ref());
+        let catalogue = tree::read(&view, &settings(yaml).in_force(&view).unwrap()).unwrap();
+        let mut collections = catalogue.values().flat_map(|database| database.collections.values());
+        assert_eq!(collections.any(|collection| !collection.rates.is_empty()), second_flush == 8, "{yaml}");
+    }
+}
+
+#[tokio::test]
 async fn flushes_are_counted_by_collection() {
     let site = Site::new("{enabled: true}").await;
     for name in ["a", "b"] {
@@ -237,8 +259,8 @@ async fn flushes_are_counted_by_collection() {
     };
     assert_eq!((flush(&["a"]), flush(&["a", "b"]), flush(&["b", "b"]), flush(&["b"])), (0, 8, 0, 8));
     assert_eq!((flush(&["missing"]), flush(&["missing"])), (0, 0));
-    // A third of 0.1 per second.
-    site.clock.pass(29_000);
+    // The leader has the whole rate of 0.1 per second.
+    site.clock.pass(9_000);
     assert_eq!(flush(&["a"]), 8);
     site.clock.pass(1_000);
     assert_eq!(flush(&["a", "b"]), 0);

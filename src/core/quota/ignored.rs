@@ -1,0 +1,130 @@
+//! Warns about quotas that are set, in the configuration or as properties, while `quota.enabled` turns them off.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::sync::broadcast::error::RecvError;
+
+use crate::cluster::leader::{LeaderTask, LeaderTerm};
+use crate::cluster::replica::Replica;
+use crate::config::Quota;
+use crate::state::{Event, View};
+
+const WARNING: &str = "a quota has no effect until quota.enabled is true";
+
+/// The leader's task that logs the warnings.
+pub struct IgnoredQuotas {
+    pub replica: Arc<dyn Replica>,
+    pub quota: Arc<Quota>,
+}
+
+impl IgnoredQuotas {
+    fn check_settings(&self) -> io::Result<()> {
+        let in_force = self.quota.in_force(&View::new(self.replica.view()?.as_ref()))?;
+        if has_ignored_settings(&self.quota, &in_force) {
+            tracing::warn!(section = "quota", "{WARNING}");
+        }
+        Ok(())
+    }
+
+    fn check_properties(&self, event: &Event) -> io::Result<()> {
+        let (name, properties) = match event {
+            Event::DatabaseCreated { database_id, name } | Event::DatabaseAltered { database_id, name } => {
+                let row = View::new(self.replica.view()?.as_ref()).database_by_id(*database_id)?;
+                (name, row.map(|row| row.properties))
+            }
+            Event::CollectionCreated { collection_id, name, .. }
+            | Event::CollectionAltered { collection_id, name, .. } => {
+                let row = View::new(self.replica.view()?.as_ref()).collection_by_id(*collection_id)?;
+                (name, row.map(|row| row.properties))
+            }
+            _ => return Ok(()),
+        };
+        let in_force = self.quota.in_force(&View::new(self.replica.view()?.as_ref()))?;
+        for property in properties.iter().flatten().filter(|property| is_ignored(&property.key, &in_force)) {
+            tracing::warn!(of = name, property = property.key, "{WARNING}");
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl LeaderTask for IgnoredQuotas {
+    fn name(&self) -> &'static str {
+        "ignored quotas"
+    }
+
+    async fn run(&self, _term: LeaderTerm) {
+        let mut events = self.replica.events();
+        // A node that cannot read its tables stops, and a missed event costs only a warning.
+        let _ = self.check_settings();
+        let has_old_defaults = self.replica.view().and_then(|view| View::new(view.as_ref()).has_old_defaults());
+        if self.quota.enabled.unwrap_or_else(|| has_old_defaults.is_ok_and(|old| !old)) {
+            drop(events);
+            return std::future::pending().await;
+        }
+        loop {
+            match events.recv().await {
+                Ok(batch) => _ = batch.events.iter().try_for_each(|event| self.check_properties(event)),
+                Err(RecvError::Lagged(_)) => {}
+                Err(RecvError::Closed) => return std::future::pending().await,
+            }
+        }
+    }
+}
+
+/// Whether the configuration differs from the defaults in a part that does not apply.
+fn has_ignored_settings(set: &Quota, in_force: &Quota) -> bool {
+    let mut usual = Quota { enabled: set.enabled, ..Quota::default() };
+    if in_force.is_on() {
+        if !in_force.ignores_rate_properties {
+            return false;
+        }
+        usual.protections = set.protections.clone();
+        usual.collect_interval_ms = set.collect_interval_ms;
+        usual.factor_change_threshold = set.factor_change_threshold;
+    }
+    serde_json::to_value(set).ok() != serde_json::to_value(usual).ok()
+}
+
+fn is_ignored(key: &str, in_force: &Quota) -> bool {
+    let is_rate = key.starts_with("collection.") && key.contains("Rate.");
+    if in_force.is_on() {
+        return is_rate && in_force.ignores_rate_properties;
+    }
+    is_rate || key.starts_with("database.force.deny.") || key.contains(".diskQuota.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::SoloReplica;
+
+    #[test]
+    fn only_what_has_no_effect_is_reported() {
+        const KEYS: [&str; 4] = [
+            "collection.insertRate.max.mb",
+            "database.force.deny.writing",
+            "collection.diskProtection.diskQuota.mb",
+            "collection.ttl.seconds",
+        ];
+        for (yaml, is_upgraded, settings, keys) in [
+            ("{dml: {enabled: true}}", false, false, 0),
+            ("{dml: {enabled: true}}", true, true, 1),
+            ("{protections: {disk: {cluster: 5}}}", true, false, 1),
+            ("{enabled: true, dml: {enabled: true}}", true, false, 0),
+            ("{enabled: false}", false, false, 3),
+            ("{enabled: false, protections: {disk: {cluster: 5}}}", false, true, 3),
+        ] {
+            let replica = SoloReplica::new();
+            if is_upgraded {
+                replica.upgrade_from(9);
+            }
+            let set: Quota = serde_yaml_ng::from_str(yaml).unwrap();
+            let in_force = set.in_force(&View::new(replica.view().unwrap().as_ref())).unwrap();
+            assert_eq!(has_ignored_settings(&set, &in_force), settings, "{yaml}");
+            let ignored: Vec<&str> = KEYS.into_iter().filter(|key| is_ignored(key, &in_force)).collect();
+            assert_eq!(ignored, KEYS[..keys], "{yaml}");
+        }
+    }
+}
