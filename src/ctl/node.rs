@@ -22,8 +22,8 @@ use roost::state::worker::role_name;
 const LIST_JSON: &str = "\
 JSON: {\"revision\", \"nodes\": [{\"id\", \"role\", \"address\", \"version\", \"hostname\", \"labels\": {name: value}, \
 \"capacity\": {\"cpu_millis\", \"memory_bytes\", \"disk_bytes\", \"network_bytes_per_s\"} or null, \"lease\", \
-\"draining\", \"frozen\", \"registered_ms\", \"revision\", \"load\": 0 to 1 or null, \"used\": as capacity, \
-\"load_age_ms\" or null}]}";
+\"draining\", \"frozen\", \"unsupported\": why, or null, \"registered_ms\", \"revision\", \
+\"load\": 0 to 1 or null, \"used\": as capacity, \"load_age_ms\" or null}]}";
 const RECOVERIES_JSON: &str = "\
 JSON: {\"recoveries\": [{\"node\", \"state\", \"cause\", \"segments\", \"channels\", \"collections_left\",
   \"detected_ms\", \"planned_ms\", \"completed_ms\", \"failures\"}]}";
@@ -158,6 +158,7 @@ struct Node {
     lease: i64,
     draining: bool,
     frozen: bool,
+    unsupported: Option<String>,
     registered_ms: u64,
     revision: u64,
     load: Option<f64>,
@@ -193,6 +194,7 @@ impl From<Worker> for Node {
             lease: worker.lease_id,
             draining: worker.draining,
             frozen: worker.frozen,
+            unsupported: Some(worker.unsupported).filter(|complaint| !complaint.is_empty()),
             registered_ms: worker.registered_ms,
             revision: worker.revision,
             load: worker.load.and_then(|report: LoadReport| report.load),
@@ -204,6 +206,9 @@ impl From<Worker> for Node {
 
 impl Node {
     fn state(&self) -> &'static str {
+        if self.unsupported.is_some() {
+            return "unsupported version";
+        }
         match (self.draining, self.frozen) {
             (true, _) => "draining",
             (false, true) => "frozen",
@@ -256,7 +261,7 @@ impl Report for Described {
                 ("role", node.role.to_owned()),
                 ("state", node.state().to_owned()),
                 ("address", one_line(&node.address)),
-                ("version", one_line(&node.version)),
+                ("version", one_line(node.unsupported.as_ref().unwrap_or(&node.version))),
                 ("hostname", one_line(&node.hostname)),
                 ("labels", node.shown_labels()),
                 ("capacity", shown(&node.capacity)),

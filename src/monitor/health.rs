@@ -5,6 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
 use roost_core::cluster::call_error::CallError;
+use roost_core::nodes::proxy::SessionFolder;
+use roost_core::nodes::wal_kind;
 use roost_core::pb::admin::admin_server::Admin;
 use roost_core::pb::admin::{HealthRequest, Verdict};
 use roost_core::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
@@ -70,7 +72,7 @@ impl Monitor {
             members,
             of_nodes,
             timed("coordinator", "rootcoord", self.catalogue(asked)).await,
-            timed("coordinator", "streamingcoord", self.metastore.list(&asked.call, channels)).await,
+            timed("coordinator", "streamingcoord", self.streaming(asked)).await,
             timed("coordinator", "datacoord", self.data(asked, &workers)).await,
             querycoord,
         ];
@@ -95,6 +97,28 @@ impl Monitor {
         let found = self.rootcoord.health.check(&Request::new(Default::default())).await;
         let state = if found.is_healthy { State::Degraded } else { State::Unhealthy };
         Ok(unless(&found.reasons, state, "it gives timestamps, and no quota denies requests"))
+    }
+
+    async fn streaming<T>(&self, asked: &CallContext<T>) -> Result<Finding, CallError> {
+        let (state, message) = self.metastore.list(&asked.call, channels).await?;
+        let view = self.metastore.now()?;
+        let mut problems = Vec::from_iter(wal_kind::disagreement(view.as_ref(), &self.root)?);
+        let replication = View::new(view.as_ref()).broadcasts().replication()?.map(|row| row.decoded()).transpose()?;
+        if replication.is_some_and(|stored| !stored.cross_cluster_topology.is_empty()) {
+            problems.push("replication between clusters is configured, but Roost replicates no data".to_owned());
+        }
+        if problems.is_empty() {
+            return Ok((state, message));
+        }
+        Ok((state.max(State::Degraded), format!("{message}; {}", problems.join("; "))))
+    }
+
+    /// Returns what is wrong with the node's version. A Milvus that uses this cluster only as its etcd may have any.
+    fn unsupported(&self, worker: &Worker) -> Option<String> {
+        let complaint = self.versions.complaint(worker)?;
+        let view = self.replica.view().ok()?;
+        let foreign = SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &self.replica.members());
+        (!foreign.ok()?).then_some(complaint)
     }
 
     async fn data<T>(&self, asked: &CallContext<T>, workers: &[Worker]) -> Result<Finding, CallError> {
@@ -125,6 +149,8 @@ impl Monitor {
         let memory = amount("memory_usage") / amount("memory").max(1.0);
         let finding = if report["has_error"] == true {
             (State::Unhealthy, report["error_reason"].as_str().unwrap_or_default().to_owned())
+        } else if let Some(complaint) = self.unsupported(named) {
+            (State::Degraded, complaint)
         } else if asked.draining || asked.frozen {
             (State::Degraded, if asked.draining { "it is draining" } else { "it is frozen" }.to_owned())
         } else {

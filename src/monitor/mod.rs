@@ -11,6 +11,7 @@ use roost_core::admin::AdminService;
 use roost_core::cluster::call_error::grpc;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::replica::Replica;
+use roost_core::nodes::VersionGate;
 use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
 use roost_core::pb::monitor::{CheckHealthRequest, CheckHealthResponse, ReadEventsRequest, ReadEventsResponse};
 use roost_core::rpc::component::{Component, limited};
@@ -33,16 +34,25 @@ pub struct Monitor {
     rootcoord: RootCoordService,
     datacoord: DataCoord,
     querycoord: QueryCoord,
+    versions: VersionGate,
+    /// Milvus' etcd.rootPath.
+    root: String,
     /// Asks the members. It is set when the node's operator API exists.
     pub admin: Arc<OnceLock<AdminService>>,
     waiting: Arc<Semaphore>,
 }
 
 impl Monitor {
-    pub fn new(replica: Arc<dyn Replica>, metastore: Metastore, rootcoord: RootCoordService) -> Self {
+    pub fn new(
+        replica: Arc<dyn Replica>,
+        metastore: Metastore,
+        rootcoord: RootCoordService,
+        versions: VersionGate,
+        root: String,
+    ) -> Self {
         let (datacoord, querycoord) = (rootcoord.datacoord.clone(), rootcoord.querycoord.clone());
         let waiting = Arc::new(Semaphore::new(WAITING_MAX));
-        Monitor { replica, metastore, rootcoord, datacoord, querycoord, admin: Arc::default(), waiting }
+        Monitor { replica, metastore, rootcoord, datacoord, querycoord, versions, root, admin: Arc::default(), waiting }
     }
 }
 

@@ -20,7 +20,7 @@ use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::{Config, Network, Quota, Security};
 use roost_core::nodes::proxy::SessionFolder;
-use roost_core::nodes::{AddresseeLayer, SessionService, SessionTask, WorkerGauges, WorkerHub};
+use roost_core::nodes::{AddresseeLayer, SessionService, SessionTask, VersionGate, WorkerGauges, WorkerHub};
 use roost_core::pb::admin::admin_server::AdminServer;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::shutdown::{self, Shutdown, Trigger};
@@ -207,10 +207,24 @@ impl Node {
         let (stop_calls, calls_stop) = shutdown::channel();
         let workers = WorkerHub::new(replica.clone());
         let (under, publish) = (etcd.root_path.as_str(), etcd.publish);
-        let session_task =
-            SessionTask::new(replica.clone(), proposer.clone(), lessor.clone(), loads.clone(), under, publish);
-        let sessions =
-            SessionService::new(metastore.clone(), relay.clone(), loads.clone(), workers.clone(), calls_stop.clone());
+        let versions = VersionGate::of(&config.milvus);
+        let session_task = SessionTask::new(
+            replica.clone(),
+            proposer.clone(),
+            lessor.clone(),
+            loads.clone(),
+            under,
+            publish,
+            versions,
+        );
+        let sessions = SessionService::new(
+            metastore.clone(),
+            relay.clone(),
+            loads.clone(),
+            workers.clone(),
+            versions,
+            calls_stop.clone(),
+        );
         metrics.register(|registry| {
             sessions.counts().register(registry);
             let (replica, hub) = (replica.clone(), workers.clone());
@@ -239,6 +253,7 @@ impl Node {
             Collector::new(replica.clone(), clock, quota, &etcd.root_path, &etcd.names.cluster, node_loads)
         };
         let addressee = AddresseeLayer::new(replica.clone(), etcd.names.cluster.clone(), &etcd.root_path);
+        let root_path = etcd.root_path.clone();
         let etcd = etcd.guard.map(|guard| EtcdServices::new(replica.clone(), relay.clone(), guard));
         if let Some(etcd) = &etcd {
             etcd.register(&metrics, lessor.clone());
@@ -257,7 +272,7 @@ impl Node {
             datacoord: datacoord.clone(),
             querycoord: querycoord.clone(),
         };
-        let monitor = Monitor::new(replica.clone(), metastore, rootcoord.clone());
+        let monitor = Monitor::new(replica.clone(), metastore, rootcoord.clone(), versions, root_path);
         let components: Vec<Arc<dyn Component>> = vec![
             Arc::new(streaming),
             Arc::new(broadcast),

@@ -7,9 +7,14 @@ use super::Config;
 use super::address::HostPort;
 use super::validate::Problems;
 use crate::limits::PROXIES_MAX;
+use crate::state::worker::{VersionRange, parse_version};
 
 /// Milvus' default.
 const CLUSTER: &str = "by-dev";
+/// Older nodes start imports in another way, and do not know all messages that Roost writes to their logs.
+const OLDEST_SUPPORTED: [u32; 3] = [2, 6, 14];
+/// With the `v`, YAML takes it for text and not for a number.
+const NEWEST_TESTED: &str = "v2.6";
 
 /// Settings shared with Milvus' processes. They must be the same on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -25,6 +30,10 @@ pub struct Milvus {
     pub proxy_addresses: Vec<HostPort>,
     /// `proxy.port` of the registered proxies.
     pub proxy_client_port: u16,
+    /// Whether nodes of unsupported versions get no work. Unset: true, except in a cluster with old defaults.
+    pub refuse_unsupported_versions: Option<bool>,
+    /// The newest minor version that counts as supported, such as `v3.0`.
+    pub newest_version: String,
 }
 
 impl Default for Milvus {
@@ -34,13 +43,23 @@ impl Default for Milvus {
             dml_channel_prefix: "rootcoord-dml".to_owned(),
             proxy_addresses: Vec::new(),
             proxy_client_port: 19530,
+            refuse_unsupported_versions: None,
+            newest_version: NEWEST_TESTED.to_owned(),
         }
     }
 }
 
 impl Milvus {
+    pub fn supported_versions(&self) -> VersionRange {
+        // The check of the settings rejects a version that cannot be read.
+        let [major, minor, _] = parse_version(&self.newest_version).unwrap_or(OLDEST_SUPPORTED);
+        VersionRange { oldest: OLDEST_SUPPORTED, newest_minor: [major, minor] }
+    }
+
     pub(super) fn check(&self, found: &mut Problems) {
-        let Milvus { cluster_name, dml_channel_prefix, proxy_addresses, proxy_client_port } = self;
+        let Milvus { cluster_name, dml_channel_prefix, proxy_addresses, proxy_client_port, newest_version, .. } = self;
+        let is_version = parse_version(newest_version).is_some_and(|version| version >= OLDEST_SUPPORTED);
+        found.check(is_version, "milvus.newest_version", || format!("must be {NEWEST_TESTED} or a later version"));
         let named =
             [("milvus.cluster_name", cluster_name.as_ref()), ("milvus.dml_channel_prefix", Some(dml_channel_prefix))];
         for (key, name) in named {

@@ -5,7 +5,7 @@
 //! - `service`: the calls; `watch`: the changes since a revision; `wire`: rows in the form of the API;
 //! - `task`: the leader's work. It commits the session prefix and, if so configured, publishes the coordinator's
 //!   address (`publish`), so that Milvus' processes find it;
-//! - `metrics`;
+//! - `version_gate`: nodes of unsupported versions; `wal_kind`: nodes with different logs; `metrics`;
 //! - `milvus_channel`: connections to Milvus' processes; `streaming`: calls to streaming nodes, with their errors in
 //!   `streaming_error`;
 //! - `addressee`: rejects calls that are meant for another coordinator; `proxy`: the registered proxies.
@@ -24,6 +24,8 @@ pub mod streaming_error;
 mod task;
 #[cfg(test)]
 mod tests;
+mod version_gate;
+pub mod wal_kind;
 mod watch;
 mod wire;
 
@@ -32,4 +34,5 @@ pub use metrics::WorkerGauges;
 pub use publish::Publish;
 pub use service::SessionService;
 pub use task::SessionTask;
+pub use version_gate::VersionGate;
 pub use watch::WorkerHub;

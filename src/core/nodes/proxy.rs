@@ -6,6 +6,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
+use super::publish::{is_own, session_in};
 use crate::cluster::replica::Peer;
 use crate::limits;
 use crate::pb::etcd::api::RangeRequest;
@@ -55,14 +56,13 @@ impl SessionFolder {
         changes.events.as_ref().is_none_or(|events| events.iter().any(concerned))
     }
 
-    /// Returns whether a coordinator that is not one of `members` is registered. The other sessions then belong to it,
+    /// Returns whether a coordinator other than Roost is registered. The other sessions then belong to it,
     /// because a stock Milvus may use this cluster as its etcd.
     pub fn has_another_coordinator(&self, read: &dyn Read, members: &[Peer]) -> io::Result<bool> {
         for coordinator in ["rootcoord", "mixcoord"] {
             let key = format!("{}{coordinator}", self.folder).into_bytes();
             let rows = range(read, RangeRequest { key, limit: 1, ..RangeRequest::default() })?;
-            let foreign = |session: &Session| members.iter().all(|member| member.internal != session.address);
-            if rows.iter().filter_map(parse).any(|session| foreign(&session)) {
+            if rows.iter().any(|row| parse(row).is_some() && !is_own(&session_in(row), members)) {
                 return Ok(true);
             }
         }

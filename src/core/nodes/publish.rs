@@ -12,13 +12,13 @@ use crate::cluster::call_error::CallError;
 use crate::cluster::leader::LeaderTerm;
 use crate::cluster::lessor::Lessor;
 use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{Peer, Replica};
 use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcd::api::request_op::Request as Op;
 use crate::pb::etcd::api::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use crate::pb::etcd::kv::KeyValue;
 use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply};
-use crate::state::worker::{SessionValue, counted, counter_key, folder};
+use crate::state::worker::{SessionValue, counted, counter_key, folder, parse_version};
 use crate::state::{Command, Reply, View};
 
 /// How long the published sessions outlive their leader, in seconds. Milvus' own sessions use 30.
@@ -26,6 +26,9 @@ const PUBLISHED_TTL_S: i64 = 30;
 
 /// The roles that Milvus' processes look up. Those of Milvus 2.6 look up `mixcoord`.
 const COORDINATORS: [&str; 5] = ["rootcoord", "datacoord", "querycoord", "mixcoord", "streamingcoord"];
+
+/// The label that marks a session as Roost's own, also after the node at its address has moved.
+const PUBLISHED_BY: &str = "ROOST_CLUSTER";
 
 /// Whether the coordinator's sessions are published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,8 +43,8 @@ pub enum Publish {
 
 /// The folder below Milvus' etcd.rootPath where its RootCoord keeps the catalogue. Roost writes nothing there.
 const FOREIGN_CATALOGUE: &str = "meta/root-coord/";
-/// The oldest Milvus version whose nodes Roost coordinates.
-const OLDEST: (u32, u32) = (2, 6);
+/// The oldest Milvus version whose nodes look for `mixcoord`.
+const OLDEST: [u32; 3] = [2, 6, 0];
 
 /// Why nothing was published.
 #[derive(Debug, thiserror::Error)]
@@ -147,18 +150,25 @@ impl Publisher {
         }
     }
 
-    /// Renews the published sessions and returns whether all of them still exist.
+    /// Renews the published sessions and returns whether all of them still exist and name this node's address.
     async fn stands(&self, lease: i64) -> Result<bool, Error> {
         if self.lessor.renew(lease).await?.is_none() {
             return Ok(false);
         }
+        let address = self.own_address()?;
         let view = self.replica.view()?;
         for role in COORDINATORS {
-            if keyspace::get(view.as_ref(), &self.key(role))?.is_none_or(|row| row.lease != lease) {
+            let row = keyspace::get(view.as_ref(), &self.key(role))?;
+            if row.is_none_or(|row| row.lease != lease || session_in(&row).address != address) {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    fn own_address(&self) -> Result<String, Error> {
+        let own = self.replica.members().into_iter().find(|member| member.id == self.replica.node_id());
+        own.map(|own| own.internal).filter(|address| !address.is_empty()).ok_or(Error::NoAddress)
     }
 
     fn key(&self, role: &str) -> Vec<u8> {
@@ -168,9 +178,7 @@ impl Publisher {
     /// Writes all sessions in one transaction, which does nothing if any of them changed since it was read.
     async fn publish(&self, leading: LeaderTerm) -> Result<i64, Error> {
         let members = self.replica.members();
-        let own = members.iter().find(|member| member.id == self.replica.node_id());
-        let address = own.map(|own| own.internal.clone()).filter(|address| !address.is_empty());
-        let address = address.ok_or(Error::NoAddress)?;
+        let address = self.own_address()?;
         let (mut compare, mut known_id) = (Vec::new(), None);
         let counter = counter_key(&self.folder);
         let next = {
@@ -178,10 +186,8 @@ impl Publisher {
             for role in COORDINATORS {
                 let row = keyspace::get(view.as_ref(), &self.key(role))?;
                 if let Some(row) = &row {
-                    let published: SessionValue = serde_json::from_slice(&row.value).unwrap_or_default();
-                    // An unreadable session has an empty address, which must not match a member without an address.
-                    if published.address.is_empty() || members.iter().all(|member| member.internal != published.address)
-                    {
+                    let published = session_in(row);
+                    if !is_own(&published, &members) {
                         return Err(Error::Foreign(role, published.address));
                     }
                     known_id = Some(published.server_id).filter(|id| *id > 0);
@@ -228,6 +234,7 @@ impl Publisher {
             version: MILVUS_VERSION.to_owned(),
             lease_id,
             host_name: address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned(),
+            server_labels: [(PUBLISHED_BY.to_owned(), self.replica.cluster_id().to_string())].into(),
             ..SessionValue::default()
         }
     }
@@ -241,13 +248,24 @@ impl Publisher {
     }
 }
 
-/// Returns whether Roost coordinates nodes of this version. A node that reports no version counts too.
+/// An unreadable session has an empty address.
+pub(super) fn session_in(row: &KeyValue) -> SessionValue {
+    serde_json::from_slice(&row.value).unwrap_or_default()
+}
+
+/// Whether a coordinator's session was published by Roost. Those of Roost 0.2 have no label.
+pub(super) fn is_own(session: &SessionValue, members: &[Peer]) -> bool {
+    let names_member = !session.address.is_empty() && members.iter().any(|member| member.internal == session.address);
+    names_member || session.server_labels.contains_key(PUBLISHED_BY)
+}
+
+/// Returns whether nodes of this version would wait for Roost. A node that reports no version counts too.
 fn is_coordinated(version: &str) -> bool {
-    let mut parts = version.split('.').map(str::parse);
-    match (parts.next(), parts.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => (major, minor) >= OLDEST,
-        _ => true,
-    }
+    parse_version(version).is_none_or(|version| version >= OLDEST)
+}
+
+pub(super) fn put_if_missing(request: PutRequest) -> TxnRequest {
+    TxnRequest { compare: vec![unchanged(request.key.clone(), None)], success: vec![put(request)], failure: Vec::new() }
 }
 
 fn put(request: PutRequest) -> RequestOp {

@@ -8,6 +8,7 @@ use futures::stream::BoxStream;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::VersionGate;
 use super::metrics::Counts;
 use super::watch::WorkerHub;
 use super::wire;
@@ -44,6 +45,7 @@ pub struct SessionService {
     relay: Arc<Relay>,
     loads: Arc<Loads>,
     hub: Arc<WorkerHub>,
+    versions: VersionGate,
     counts: Counts,
     streams: Arc<Semaphore>,
     /// Ends watches on shutdown.
@@ -56,10 +58,11 @@ impl SessionService {
         relay: Arc<Relay>,
         loads: Arc<Loads>,
         hub: Arc<WorkerHub>,
+        versions: VersionGate,
         stop: Shutdown,
     ) -> Self {
         let streams = Arc::new(Semaphore::new(WORKER_STREAMS_MAX));
-        SessionService { metastore, relay, loads, hub, counts: Counts::default(), streams, stop }
+        SessionService { metastore, relay, loads, hub, versions, counts: Counts::default(), streams, stop }
     }
 
     pub fn counts(&self) -> &Counts {
@@ -114,12 +117,13 @@ impl SessionService {
     async fn list(&self, call: &Call, request: ListRequest) -> Result<ListResponse, CallError> {
         let ListRequest { role, server_id } = request;
         let loads = self.loads.clone();
+        let versions = self.versions;
         let read = move |view: &View<'_>| {
             let revision = view.worker_book()?.revision;
             let wanted =
                 |row: &store::Worker| (role == 0 || row.role == role) && (server_id == 0 || row.id == server_id);
             let rows = view.workers()?.into_iter().filter(wanted);
-            let workers = rows.map(|row| wire::loaded_worker(row, &loads)).collect();
+            let workers = rows.map(|row| wire::listed_worker(row, &loads, versions)).collect();
             Ok(ListResponse { revision, workers })
         };
         self.metastore.list(call, read).await

@@ -1,13 +1,17 @@
-//! The leader's work for worker nodes. It commits the session prefix, removes the loads of workers that are gone, and
-//! publishes its own sessions if so configured.
+//! The leader's work for worker nodes. It keeps the session prefix and the served versions as they are configured,
+//! removes the loads of workers that are gone, and publishes its own sessions if so configured.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::proxy::SessionFolder;
 use super::publish::{Publish, Publisher};
+use super::{VersionGate, wal_kind};
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::{LeaderTask, LeaderTerm};
 use crate::cluster::lessor::Lessor;
@@ -15,7 +19,6 @@ use crate::cluster::loads::Loads;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::Replica;
 use crate::state::{Command, Event, View, WorkerCommand, worker};
-use std::time::Duration;
 
 /// Interval at which the leader renews its published sessions and cleans up the loads of workers.
 const SESSIONS_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,6 +32,7 @@ pub struct SessionTask {
     loads: Arc<Loads>,
     /// Milvus' etcd.rootPath.
     root: String,
+    versions: VersionGate,
     publisher: Option<Publisher>,
 }
 
@@ -49,6 +53,7 @@ impl SessionTask {
         loads: Arc<Loads>,
         root: &str,
         publish: Publish,
+        versions: VersionGate,
     ) -> Arc<Self> {
         let publisher = match publish {
             Publish::Never => None,
@@ -56,18 +61,71 @@ impl SessionTask {
                 Some(Publisher::new(replica.clone(), proposer.clone(), lessor, root, publish))
             }
         };
-        Arc::new(SessionTask { replica, proposer, loads, root: root.to_owned(), publisher })
+        Arc::new(SessionTask { replica, proposer, loads, root: root.to_owned(), versions, publisher })
     }
 
-    /// Commits the session prefix, unless the tables already hold it.
-    async fn set_session_prefix(&self, leading: LeaderTerm) -> Result<(), CallError> {
-        let known = View::new(self.replica.view()?.as_ref()).worker_book()?.session_prefix;
-        if known == worker::folder(&self.root) {
+    /// Commits the session prefix and the served versions, unless the tables already hold them.
+    async fn configure(&self, leading: LeaderTerm) -> Result<(), CallError> {
+        let (book, served, is_upgraded) = {
+            let view = self.replica.view()?;
+            let view = View::new(view.as_ref());
+            (view.worker_book()?, self.versions.served(&view)?, view.has_old_defaults()?)
+        };
+        let root = self.root.clone();
+        if book.served() != served {
+            let command = Command::Worker(WorkerCommand::Configure { root: root.clone(), served });
+            match self.proposer.propose_internal(leading.term, command).await {
+                // Workers must go on registering while the cluster has not reached this command's version.
+                Err(_) if is_upgraded => {}
+                outcome => return outcome.map(drop),
+            }
+        }
+        if book.session_prefix != worker::folder(&root) {
+            self.proposer.propose_internal(leading.term, Command::Worker(WorkerCommand::SetPrefix { root })).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the processes that start from now on use the log that the streaming nodes use.
+    async fn pin_wal_kind(&self, leading: LeaderTerm) -> Result<(), CallError> {
+        let command = wal_kind::pin(self.replica.view()?.as_ref(), &self.root)?;
+        if let Some(command) = command {
+            self.proposer.propose_internal(leading.term, command).await?;
+        }
+        Ok(())
+    }
+
+    /// Logs each node of an unsupported version once. `named` holds those that were logged and still exist.
+    fn name_unsupported(&self, named: &mut BTreeSet<i64>) -> io::Result<()> {
+        let view = self.replica.view()?;
+        if SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &self.replica.members())? {
             return Ok(());
         }
-        let command = Command::Worker(WorkerCommand::SetPrefix { root: self.root.clone() });
-        self.proposer.propose_internal(leading.term, command).await?;
+        let before = std::mem::take(named);
+        for worker in View::new(view.as_ref()).workers()? {
+            let Some(complaint) = self.versions.complaint(&worker) else { continue };
+            if named.insert(worker.id) && !before.contains(&worker.id) {
+                let role = worker::role_name(worker.role());
+                tracing::warn!(server = worker.id, role, address = worker.address, "{complaint}");
+            }
+        }
         Ok(())
+    }
+
+    /// Compares everything that this task has committed with what is true now. The next round repeats what fails.
+    async fn keep_up(&self, leading: LeaderTerm, published: &mut Option<i64>) {
+        self.sweep();
+        if let Err(error) = self.configure(leading).await {
+            tracing::debug!(term = leading.term, %error, "settings of workers not committed");
+        }
+        if let Some(publisher) = &self.publisher {
+            publisher.keep(leading, published).await;
+        }
+        if published.is_some()
+            && let Err(error) = self.pin_wal_kind(leading).await
+        {
+            tracing::debug!(term = leading.term, %error, "mq.type not stored");
+        }
     }
 
     /// Removes the loads of workers whose end was missed, or that reported once more after their end.
@@ -104,12 +162,13 @@ impl LeaderTask for SessionTask {
         self.loads.clear();
         let mut events = self.replica.events();
         self.proposer.clock_settled(leading.term).await;
-        while let Err(error) = self.set_session_prefix(leading).await {
+        while let Err(error) = self.configure(leading).await {
             // A cluster that is being upgraded rejects the command until its last member is replaced.
             tracing::debug!(term = leading.term, %error, "session prefix not committed yet; retrying");
             tokio::time::sleep(SESSION_RETRY_DELAY).await;
         }
         let mut published = None;
+        let mut named = BTreeSet::new();
         let mut due = interval(SESSIONS_INTERVAL);
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -127,10 +186,9 @@ impl LeaderTask for SessionTask {
                     Err(RecvError::Closed) => return std::future::pending().await,
                 },
                 _ = due.tick() => {
-                    self.sweep();
-                    if let Some(publisher) = &self.publisher {
-                        publisher.keep(leading, &mut published).await;
-                    }
+                    // If the tables cannot be read, the node stops.
+                    let _ = self.name_unsupported(&mut named);
+                    self.keep_up(leading, &mut published).await;
                 }
             }
         }

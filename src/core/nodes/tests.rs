@@ -16,6 +16,8 @@ use crate::cluster::peers::Peers;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::{Relay, Renewal};
 use crate::cluster::replica::{Peer, Replica};
+use crate::config::Milvus;
+use crate::pb::common::{MessageId, WalName};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::etcd::kv::KeyValue;
 use crate::pb::relay::KeepAlive;
@@ -24,7 +26,7 @@ use crate::pb::store::WorkerRole;
 use crate::process::metrics::Metrics;
 use crate::state::keyspace::{self, KeyspaceCommand};
 use crate::state::worker::{Capacity, SessionValue};
-use crate::state::{Command, RegisterWorker, Reply, View, WorkerCommand, WorkerReply};
+use crate::state::{Command, PChannelCommand, RegisterWorker, Reply, View, WorkerCommand, WorkerReply};
 use crate::testing::{SoloReplica, call};
 
 struct Solo {
@@ -36,7 +38,10 @@ struct Solo {
 
 /// Starts a node that leads term 1 and has committed the session prefix.
 async fn solo(publish: Publish) -> Solo {
-    let replica = SoloReplica::new();
+    solo_on(SoloReplica::new(), publish, Milvus::default()).await
+}
+
+async fn solo_on(replica: Arc<SoloReplica>, publish: Publish, settings: Milvus) -> Solo {
     let own = Peer { id: 1, voter: true, internal: "10.0.0.9:22125".into(), ..Peer::default() };
     let other = Peer { id: 2, voter: true, internal: "10.0.0.8:22125".into(), ..Peer::default() };
     *replica.members.lock() = vec![own, other];
@@ -47,7 +52,8 @@ async fn solo(publish: Publish) -> Solo {
     let (peers, requests) = (Arc::new(Peers::new(None)), Requests::new(1, 1));
     let metrics = Arc::new(Metrics::new());
     let relay = Relay::new(replica.clone(), proposer.clone(), lessor.clone(), loads.clone(), peers, requests, metrics);
-    let task = SessionTask::new(replica.clone(), proposer, lessor.clone(), loads.clone(), "by-dev", publish);
+    let versions = VersionGate::of(&settings);
+    let task = SessionTask::new(replica.clone(), proposer, lessor.clone(), loads.clone(), "by-dev", publish, versions);
     clock.settled_for(1);
     replica.lead(1);
     tokio::spawn(leader::run(replica.clone(), vec![lessor, task]));
@@ -94,7 +100,11 @@ impl Solo {
     }
 
     async fn keyspace(&self, command: KeyspaceCommand) {
-        self.relay.submit(&call(), Command::Keyspace(command)).await.unwrap();
+        self.submit(Command::Keyspace(command)).await;
+    }
+
+    async fn submit(&self, command: Command) {
+        self.relay.submit(&call(), command).await.unwrap();
     }
 
     async fn put(&self, key: &str, value: &str) {
@@ -266,4 +276,76 @@ async fn a_hub_sees_changes_made_before_its_task_runs() {
     let told = tokio::time::timeout(Duration::from_secs(30), watch.next()).await.expect("it is woken");
     let told = told.unwrap().unwrap();
     assert_eq!((told.changed[0].server_id, told.revision > first.revision), (id, true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_published_address_follows_a_leader_that_has_moved() {
+    let solo = solo(Publish::Always).await;
+    solo.until("the sessions are published", |_| solo.session("mixcoord").is_some()).await;
+    let before = solo.session("mixcoord").unwrap();
+    solo.replica.members.lock()[0].internal = "10.0.0.7:22125".into();
+    let members = solo.replica.members();
+    let folder = proxy::SessionFolder::under("by-dev");
+    assert!(!folder.has_another_coordinator(solo.replica.view().unwrap().as_ref(), &members).unwrap());
+    solo.until("they name the new address", |_| solo.session("mixcoord").unwrap().address == "10.0.0.7:22125").await;
+    assert_eq!(solo.session("mixcoord").unwrap().server_id, before.server_id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_of_unsupported_versions_are_named_and_drained_unless_the_cluster_was_upgraded() {
+    const VERSIONS: [&str; 4] = ["2.6.10", "2.6.20", "3.0.0", "3.1.0"];
+    for (yaml, is_upgraded, named, drained) in [
+        ("{}", false, [true, false, true, true], true),
+        ("{newest_version: v3.0}", false, [true, false, false, true], true),
+        ("{refuse_unsupported_versions: false}", false, [true, false, true, true], false),
+        ("{}", true, [true, false, true, true], false),
+        ("{refuse_unsupported_versions: true}", true, [true, false, true, true], true),
+    ] {
+        let replica = SoloReplica::new();
+        if is_upgraded {
+            replica.upgrade_from(9);
+        }
+        let settings: Milvus = serde_yaml_ng::from_str(yaml).unwrap();
+        let gate = VersionGate::of(&settings);
+        let solo = solo_on(replica, Publish::Never, settings).await;
+        for (version, is_named) in VERSIONS.into_iter().zip(named) {
+            let (id, _) = solo.register_version(version, 60, version).await;
+            // An operator cannot undo it by mistake.
+            solo.submit(Command::Worker(WorkerCommand::Drain { id, draining: false })).await;
+            let worker = View::new(solo.replica.view().unwrap().as_ref()).worker(id).unwrap().unwrap();
+            assert_eq!(worker.draining, is_named && drained, "{yaml}, {version}");
+            let complaint = gate.complaint(&worker);
+            assert_eq!(complaint.is_some(), is_named, "{yaml}, {version}");
+            assert!(complaint.is_none_or(|text| text.contains(version) && text.contains("2.6.14 to")));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_served_versions_apply_to_nodes_that_are_already_there() {
+    let solo = solo_on(SoloReplica::new(), Publish::Never, Milvus::default()).await;
+    let (id, _) = solo.register_version("new", 60, "3.0.0").await;
+    let is_draining = |view: &View<'_>| view.worker(id).unwrap().unwrap().draining;
+    let mut events = solo.replica.events();
+    solo.submit(Command::Worker(WorkerCommand::Configure { root: "by-dev".into(), served: None })).await;
+    assert!(events.recv().await.unwrap().events.contains(&crate::state::Event::WorkerChanged { id }));
+    solo.until("the leader's settings count again", is_draining).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_of_the_first_streaming_nodes_becomes_the_setting_of_all() {
+    let solo = solo(Publish::Always).await;
+    solo.submit(Command::PChannel(PChannelCommand::Add { names: vec!["dml_0".into(), "dml_1".into()] })).await;
+    let open = async |pchannel: &str, kind: WalName| {
+        let mut value = Vec::new();
+        prost::encoding::message::encode(1, &MessageId { id: "1".into(), wal_name: kind.into() }, &mut value);
+        let key = format!("by-dev/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint").into_bytes();
+        solo.keyspace(KeyspaceCommand::Put(PutRequest { key, value, ..PutRequest::default() }.encode_to_vec())).await;
+        wal_kind::disagreement(solo.replica.view().unwrap().as_ref(), "by-dev").unwrap()
+    };
+    assert_eq!(open("dml_0", WalName::WoodPecker).await, None);
+    solo.until("mq.type is stored", |_| solo.key("by-dev/config/mqtype").is_some()).await;
+    let complaint = open("dml_1", WalName::Kafka).await.unwrap();
+    assert!(complaint.ends_with("dml_1 is in kafka, dml_0 is in woodpecker"), "{complaint}");
+    assert_eq!(solo.key("by-dev/config/mqtype").unwrap().value, b"woodpecker");
 }

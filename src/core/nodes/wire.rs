@@ -1,5 +1,6 @@
 //! Converts rows of workers to the form of the API.
 
+use super::VersionGate;
 use crate::cluster::loads::Loads;
 use crate::pb::session::{self, LoadReport, Resources};
 use crate::pb::store;
@@ -25,15 +26,17 @@ pub(super) fn worker(row: store::Worker) -> session::Worker {
         revision: row.revision,
         load: None,
         load_age_ms: 0,
+        unsupported: String::new(),
     }
 }
 
-/// Adds the worker's last report, and its load as a share of its capacity.
-pub(super) fn loaded_worker(row: store::Worker, loads: &Loads) -> session::Worker {
+/// Adds the worker's last report, its load as a share of its capacity, and the verdict on its version.
+pub(super) fn listed_worker(row: store::Worker, loads: &Loads, versions: VersionGate) -> session::Worker {
     let (reported, load) = (loads.reported(row.id), loads.load(&row));
     session::Worker {
         load: reported.map(|reported| LoadReport { load, ..reported.load }),
         load_age_ms: reported.map_or(0, |reported| u64::try_from(reported.age.as_millis()).unwrap_or(u64::MAX)),
+        unsupported: versions.complaint(&row).unwrap_or_default(),
         ..worker(row)
     }
 }

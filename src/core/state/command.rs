@@ -77,6 +77,7 @@ impl Command {
             Command::Access(AccessCommand::Sweep) => 7,
             Command::Access(AccessCommand::LimitCollections { .. }) => 9,
             Command::Access(_) => 4,
+            Command::Worker(WorkerCommand::Configure { .. }) => 10,
             Command::Worker(_) | Command::Conditional(_) => 6,
             Command::PChannel(command) => command.min_apply_version(),
             Command::Broadcast(command) => command.min_apply_version(),

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::of_server;
 use super::register::{RegisterWorker, refused};
-use super::rows::Rows;
+use super::rows::{Rows, must_drain};
+use super::version::VersionRange;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Outcome, Refusal};
@@ -36,6 +37,12 @@ pub enum WorkerCommand {
     /// Ends the sessions of a server id. Succeeds if there are no sessions.
     Leave {
         id: i64,
+    },
+    /// Proposed by the leader: like `SetPrefix`, and drains all workers whose versions are not served, now and later.
+    Configure {
+        root: String,
+        /// `None`: all versions get work.
+        served: Option<VersionRange>,
     },
 }
 
@@ -74,6 +81,7 @@ impl WorkerCommand {
             WorkerCommand::Drain { .. } => "drain_worker",
             WorkerCommand::Freeze { .. } => "freeze_workers",
             WorkerCommand::Leave { .. } => "leave_worker",
+            WorkerCommand::Configure { .. } => "configure_workers",
         }
     }
 
@@ -89,13 +97,17 @@ impl WorkerCommand {
             WorkerCommand::Drain { id, draining } => {
                 let drain = |worker: &mut store::Worker| {
                     worker.drain_ordered = *draining;
-                    // If the worker is stopping by itself, it stays draining.
-                    worker.draining = *draining || worker.stopping;
+                    worker.draining = must_drain(worker);
                 };
                 alter(ctx, &[*id], drain)
             }
             WorkerCommand::Freeze { ids, frozen } => alter(ctx, ids, |worker| worker.frozen = *frozen),
             WorkerCommand::Leave { id } => leave(ctx, *id),
+            WorkerCommand::Configure { root, served } => {
+                let reply = set_prefix(ctx, root)?;
+                Rows::set_served(ctx.txn, ctx.events, ctx.now_ms, *served)?;
+                Ok(reply)
+            }
         }
     }
 }
@@ -154,6 +166,10 @@ impl fmt::Display for WorkerCommand {
             WorkerCommand::Drain { id, draining } => write!(f, "drain worker={id} draining={draining}"),
             WorkerCommand::Freeze { ids, frozen } => write!(f, "freeze workers={ids:?} frozen={frozen}"),
             WorkerCommand::Leave { id } => write!(f, "worker leaves id={id}"),
+            WorkerCommand::Configure { root, served } => {
+                let versions = served.map_or("all".to_owned(), |served| served.to_string());
+                write!(f, "workers under={} versions={versions}", root.escape_debug())
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ mod command;
 mod register;
 mod rows;
 mod session;
+mod version;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,6 +27,7 @@ pub(super) use rows::follow;
 pub use rows::{forget_all, skip_revisions};
 pub use session::{SessionValue, folder, role_name, role_named};
 pub(super) use session::{is_below_sessions, may_be_session};
+pub use version::{VersionRange, parse_version};
 
 /// The changes of workers since a revision.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use roost_raft::kv::{Read, Space, Txn};
 
 use super::session::{SessionKey, SessionValue, folder, role_name};
+use super::version::VersionRange;
 use super::{all, find, number};
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
@@ -35,6 +36,12 @@ pub(in crate::state) fn follow(
         rows.close();
     }
     Ok(())
+}
+
+/// Whether the worker has a reason to hand over all its work. A refused worker is not simply ignored: it may still
+/// write to the logs that it had before.
+pub(super) fn must_drain(worker: &store::Worker) -> bool {
+    worker.stopping || worker.drain_ordered || worker.refused
 }
 
 /// The rows of workers within one command.
@@ -78,6 +85,30 @@ impl<'r, 't> Rows<'r, 't> {
         Ok(true)
     }
 
+    /// Refuses the workers outside these versions from now on.
+    pub fn set_served(
+        txn: &'r mut Txn<'t>,
+        events: &'r mut Vec<Event>,
+        now_ms: u64,
+        served: Option<VersionRange>,
+    ) -> io::Result<()> {
+        let Some(mut rows) = Rows::open(txn, events, now_ms)? else { return Ok(()) };
+        rows.book.set_served(served);
+        for mut worker in all(rows.txn)? {
+            if worker.refused != rows.refuses(&worker.version) {
+                worker.refused = !worker.refused;
+                worker.draining = must_drain(&worker);
+                rows.put(worker);
+            }
+        }
+        rows.close();
+        Ok(())
+    }
+
+    fn refuses(&self, version: &str) -> bool {
+        self.book.served().is_some_and(|served| served.excludes(version))
+    }
+
     /// Updates the worker whose session this key may be.
     fn refresh(&mut self, key: &[u8]) -> io::Result<()> {
         let Some(place) = SessionKey::of(key).filter(|place| place.folder == self.book.session_prefix) else {
@@ -102,6 +133,7 @@ impl<'r, 't> Rows<'r, 't> {
 
     /// Returns the row of a newly registered worker.
     fn registered(&self, place: SessionKey<'_>, value: SessionValue, row: &store::KeyRow) -> store::Worker {
+        let refused = self.refuses(&value.version);
         store::Worker {
             id: place.id,
             role: place.role.into(),
@@ -112,7 +144,8 @@ impl<'r, 't> Rows<'r, 't> {
             capacity: value.capacity.map(Into::into),
             lease: row.lease,
             key: super::session::key(place.folder, place.role, place.id),
-            draining: value.stopping,
+            draining: value.stopping || refused,
+            refused,
             stopping: value.stopping,
             registered_ms: self.now_ms,
             created_revision: row.create_revision,

@@ -7,12 +7,14 @@ use crate::state::tests::golden::check;
 
 #[test]
 fn entries() {
+    let served = crate::state::worker::VersionRange { oldest: [1, 2, 3], newest_minor: [4, 5] };
     let found: Vec<_> = [
         ("found", WorkerCommand::SetPrefix { root: "r".into() }),
         ("register", WorkerCommand::Register(registration("a", WorkerRole::QueryNode))),
         ("drain", WorkerCommand::Drain { id: 300, draining: true }),
         ("freeze", WorkerCommand::Freeze { ids: vec![300], frozen: true }),
         ("leave", WorkerCommand::Leave { id: 300 }),
+        ("configure", WorkerCommand::Configure { root: "r".into(), served: Some(served) }),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, Command::Worker(command)).encode().unwrap()))
@@ -85,6 +87,7 @@ const ENTRIES: &[(&str, &str)] = &[
     ("drain", "01010004726f6f740f3132372e302e302e313a34303030301002fb580201"),
     ("freeze", "01010004726f6f740f3132372e302e302e313a3430303030100301fb580201"),
     ("leave", "01010004726f6f740f3132372e302e302e313a34303030301004fb5802"),
+    ("configure", "01010004726f6f740f3132372e302e302e313a343030303010050172010102030405"),
 ];
 
 const REPLIES: &[(&str, &str)] =
