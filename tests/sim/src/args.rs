@@ -192,6 +192,9 @@ pub struct Run {
     /// Without a keep-alive for so long a node is declared dead
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=3600))]
     pub ttl: u32,
+    /// The version of Milvus that the nodes report; they behave like the default one
+    #[arg(long, value_name = "VERSION", default_value = roost::MILVUS_VERSION)]
+    pub milvus_version: String,
     /// KEY=VALUE, of all nodes; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,

@@ -158,6 +158,11 @@ impl Flusher {
             return Ok(());
         }
         if kind == MessageType::FlushAll {
+            for (vchannel, channel) in &mut self.channels {
+                if record.time_tick > channel.last.timestamp {
+                    channel.last = message::position(vchannel, record.offset, record.time_tick);
+                }
+            }
             for vchannel in self.channels.keys().cloned().collect::<Vec<_>>() {
                 self.save_deletes(&vchannel).await?;
             }

@@ -66,7 +66,6 @@ use store::Store;
 use wal::Wals;
 use world::World;
 
-use roost::MILVUS_VERSION;
 use roost::client::{Coordinators, Registration};
 use roost::config::{Log, LogFormat};
 use roost::pb::session::{Resources, Role};
@@ -120,7 +119,7 @@ async fn simulate(run: Run) -> io::Result<()> {
         nodes.push(node);
     }
     world.populate(nodes.clone());
-    let proxy = Proxy { world };
+    let proxy = Proxy::new(world);
     let control = TcpListener::bind(run.control).await?;
     // For programs that let the system choose a port.
     writeln!(io::stdout(), "control {}", control.local_addr()?)?;
@@ -170,7 +169,7 @@ fn roles(run: &Run) -> io::Result<Vec<Role>> {
 fn registration(run: &Run, role: Role) -> Registration {
     Registration {
         role,
-        version: MILVUS_VERSION.to_owned(),
+        version: run.milvus_version.clone(),
         hostname: "roost-sim".to_owned(),
         labels: run.labels.iter().cloned().collect(),
         capacity: Some(Resources {

@@ -65,6 +65,10 @@ struct FakeProxy(Arc<Told>);
 
 #[tonic::async_trait]
 impl Proxy for FakeProxy {
+    async fn get_proxy_metrics(&self, _: Request<GetMetricsRequest>) -> Result<Response<GetMetricsResponse>, Status> {
+        Ok(Response::new(GetMetricsResponse { response: "{}".to_owned(), ..GetMetricsResponse::default() }))
+    }
+
     async fn invalidate_collection_meta_cache(
         &self,
         request: Request<InvalidateCollMetaCacheRequest>,

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use prost::Message;
 use tokio::time::Instant;
 
 use super::collection::{Collection, failed, unserved};
@@ -22,6 +23,7 @@ use crate::shards::NewRows;
 use crate::store::Row;
 use roost::error::{Rejection, ok_status};
 use roost::pb::common::{KeyValuePair, Status};
+use roost::pb::internal::RateType;
 use roost::pb::schema::i_ds::IdField;
 use roost::pb::schema::{DataType, IDs, LongArray};
 use roost::pb::sim::Rows;
@@ -41,7 +43,7 @@ fn parsed(text: &str, templates: &[Vec<u8>]) -> Result<Filter, Status> {
 
 impl Proxy {
     /// Describes a collection. The database of the call takes precedence over that of the connection.
-    async fn collection(&self, own: &str, connected: &str, name: &str) -> Result<Collection, Status> {
+    pub(super) async fn collection(&self, own: &str, connected: &str, name: &str) -> Result<Collection, Status> {
         Collection::describe(&self.world, if own.is_empty() { connected } else { own }, name).await
     }
 
@@ -61,6 +63,7 @@ impl Proxy {
             return Err(invalid("num_rows should be greater than 0"));
         }
         let partition_id = collection.partition(&sent.partition_name).await?;
+        self.rates.admit(RateType::DmlInsert, &collection, partition_id, sent.encoded_len())?;
         let numbers = self.world.ids(sent.num_rows).await.map_err(failed)?;
         let complete = complete(&collection, sent, &numbers)?;
         let keys = complete.keys;
@@ -90,6 +93,7 @@ impl Proxy {
     /// Deletes listed keys without a search, like Milvus. Any other filter needs a loaded collection.
     pub async fn remove(&self, database: &str, sent: &DeleteRequest) -> Result<MutationResult, Status> {
         let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
+        self.rates.admit(RateType::DmlDelete, &collection, 0, sent.encoded_len())?;
         let filter = parsed(&sent.expr, &sent.expr_template_values)?;
         if filter.tests.is_empty() {
             return Err(invalid(format!("delete plan can't be empty or always true : {}", sent.expr)));
@@ -152,6 +156,7 @@ impl Proxy {
 
     pub async fn query(&self, database: &str, asked: &QueryRequest) -> Result<QueryResults, Status> {
         let collection = self.collection(&asked.db_name, database, &asked.collection_name).await?;
+        self.rates.admit(RateType::DqlQuery, &collection, 0, 1)?;
         let followed = |pair: &&KeyValuePair| match pair.key.as_str() {
             "limit" | "offset" | "collection_id" => true,
             "ignore_growing" | "reduce_stop_for_best" | "iterator" => pair.value.eq_ignore_ascii_case("false"),
@@ -191,6 +196,7 @@ impl Proxy {
 
     pub async fn search(&self, database: &str, asked: &SearchRequest) -> Result<SearchResults, Status> {
         let collection = self.collection(&asked.db_name, database, &asked.collection_name).await?;
+        self.rates.admit(RateType::DqlSearch, &collection, 0, asked.nq as usize)?;
         let (_, hits) = self.hits(&collection, asked, &asked.partition_names).await?;
         let limit = number(&asked.search_params, "topk")?.unwrap_or_default();
         self.found(&collection, &hits, limit, &asked.output_fields)
@@ -241,6 +247,8 @@ impl Proxy {
     /// Joins the hits of several searches, each with one query.
     pub async fn hybrid_search(&self, database: &str, asked: &HybridSearchRequest) -> Result<SearchResults, Status> {
         let collection = self.collection(&asked.db_name, database, &asked.collection_name).await?;
+        let vectors = asked.requests.iter().map(|part| part.nq as usize).sum();
+        self.rates.admit(RateType::DqlSearch, &collection, 0, vectors)?;
         if asked.function_score.is_some() || asked.namespace.is_some() {
             return Err(unserved("hybrid searches with functions or namespaces"));
         }

@@ -24,6 +24,7 @@ const USER_FIELDS_FROM: i64 = 100;
 /// What a proxy must know of a collection to serve a call.
 pub struct Collection {
     pub id: i64,
+    pub database_id: i64,
     pub name: String,
     pub schema: CollectionSchema,
     pub primary: FieldSchema,
@@ -68,6 +69,7 @@ impl Collection {
         }
         Ok(Collection {
             id: answer.collection_id,
+            database_id: answer.db_id,
             name: answer.collection_name,
             schema,
             primary,

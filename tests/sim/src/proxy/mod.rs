@@ -9,6 +9,7 @@ mod fusion;
 mod insert;
 mod output;
 mod passed;
+mod rates;
 mod rows;
 mod search;
 mod server;
@@ -45,9 +46,15 @@ const PROXY_WAIT: Duration = Duration::from_secs(30);
 /// Writes, flushes and reads rows on behalf of clients.
 pub struct Proxy {
     pub world: Arc<World>,
+    rates: Arc<rates::Rates>,
 }
 
 impl Proxy {
+    /// Returns a proxy that has not been sent any limits.
+    pub fn new(world: Arc<World>) -> Self {
+        Proxy { world, rates: Arc::default() }
+    }
+
     /// Returns the collection's channels that the logs know.
     fn channels(&self, collection_id: i64) -> Result<Vec<String>, Status> {
         let of = |name: String| {

@@ -1,12 +1,18 @@
 //! Calls that a proxy passes to the coordinator in another form.
 
+use prost::Message;
+
 use super::Proxy;
 use super::collection::{Collection, accepted, failed, unserved};
-use super::rows::{ImportTask, ImportTasks};
+use super::rows::{ImportFiles, ImportStarted, ImportTask, ImportTaskId, ImportTasks};
+use super::search::invalid;
 use crate::coordinator::ask;
+use roost::error::ok_status;
 use roost::pb::common::{KeyValuePair, Status};
 use roost::pb::data::data_coord_client::DataCoordClient;
-use roost::pb::internal::{ImportJobState, ListImportsRequestInternal};
+use roost::pb::internal::{
+    GetImportProgressRequest, ImportFile, ImportJobState, ImportRequestInternal, ListImportsRequestInternal, RateType,
+};
 use roost::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
 use roost::pb::query::{self, query_coord_client::QueryCoordClient};
 
@@ -32,15 +38,44 @@ impl Proxy {
         let request = ListImportsRequestInternal { collection_id, ..Default::default() };
         let jobs = ask!(self.world.coordinator, DataCoordClient, list_imports, request).await.map_err(failed)?;
         accepted(jobs.status.as_ref())?;
-        let pair = |key: &str, value: String| KeyValuePair { key: key.to_owned(), value };
-        let tasks =
-            jobs.states().zip(&jobs.reasons).zip(&jobs.progresses).map(|((state, reason), percent)| ImportTask {
-                status: jobs.status.clone(),
-                state: older_state(state),
-                infos: vec![pair("failed_reason", reason.clone()), pair("progress_percent", percent.to_string())],
-            });
+        let listed = jobs.states().zip(&jobs.reasons).zip(&jobs.progresses);
+        let tasks = listed.map(|((state, reason), percent)| older_task(state, reason, *percent));
         Ok(ImportTasks { tasks: tasks.collect(), status: jobs.status.clone() })
     }
+
+    /// Starts an import of Milvus' older API. All its files together are one file of the newer one.
+    pub(super) async fn import(&self, database: &str, sent: &ImportFiles) -> Result<ImportStarted, Status> {
+        let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
+        let partition_id = collection.partition(&sent.partition_name).await?;
+        self.rates.admit(RateType::DmlBulkLoad, &collection, partition_id, sent.encoded_len())?;
+        let request = ImportRequestInternal {
+            collection_id: collection.id,
+            collection_name: collection.name,
+            partition_i_ds: vec![partition_id],
+            channel_names: collection.channels,
+            schema: Some(collection.schema),
+            files: vec![ImportFile { id: 0, paths: sent.files.clone() }],
+            options: sent.options.clone(),
+            ..Default::default()
+        };
+        let started = ask!(self.world.coordinator, DataCoordClient, import_v2, request).await.map_err(failed)?;
+        accepted(started.status.as_ref())?;
+        let job = started.job_id.parse().map_err(|_| invalid("the id of the job is no number"))?;
+        Ok(ImportStarted { status: started.status, tasks: vec![job] })
+    }
+
+    pub(super) async fn import_state(&self, asked: &ImportTaskId) -> Result<ImportTask, Status> {
+        let request = GetImportProgressRequest { job_id: asked.task.to_string(), ..Default::default() };
+        let job = ask!(self.world.coordinator, DataCoordClient, get_import_progress, request).await.map_err(failed)?;
+        accepted(job.status.as_ref())?;
+        Ok(ImportTask { row_count: job.imported_rows, ..older_task(job.state(), &job.reason, job.progress) })
+    }
+}
+
+fn older_task(state: ImportJobState, reason: &str, percent: i64) -> ImportTask {
+    let infos = [("failed_reason", reason.to_owned()), ("progress_percent", percent.to_string())];
+    let infos = infos.map(|(key, value)| KeyValuePair { key: key.to_owned(), value }).into();
+    ImportTask { status: Some(ok_status()), state: older_state(state), row_count: 0, infos }
 }
 
 /// Returns the number of Milvus' `common.ImportState`.

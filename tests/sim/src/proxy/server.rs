@@ -4,16 +4,21 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use http::Uri;
+use http::{HeaderMap, HeaderName, Uri};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
+use tower::util::MapResponseLayer;
 
 use super::Proxy;
 use super::collection::unserved;
 use super::rows::milvus_service_server::{MilvusService, MilvusServiceServer};
 use super::rows::{
-    Connected, DeleteRequest, Health, HybridSearchRequest, ImportTasks, MutationResult, QueryRequest, QueryResults,
-    Refused, SearchRequest, SearchResults, State, States, Unread, Version, WriteRequest,
+    Connected, DeleteRequest, Health, HybridSearchRequest, ImportFiles, ImportStarted, ImportTask, ImportTaskId,
+    ImportTasks, MutationResult, QueryRequest, QueryResults, Refused, SearchRequest, SearchResults, State, States,
+    Unread, Version, WriteRequest,
 };
 use super::told::Told;
 use crate::component::Answer;
@@ -36,10 +41,28 @@ struct Server {
 
 /// The services of a simulated proxy.
 pub fn routes(node: &Arc<Node>) -> Routes {
-    let server = Server { node: node.clone(), proxy: Proxy { world: node.world.clone() } };
+    let proxy = Proxy::new(node.world.clone());
+    let told = Told::new(node.clone(), proxy.rates.clone());
+    let server = Server { node: node.clone(), proxy };
     let clients = MilvusServiceServer::new(server).max_decoding_message_size(REQUEST_BYTES_MAX);
-    let routes = Routes::new(clients).add_service(ProxyServer::new(Told::new(node.clone())));
-    routes.into_axum_router().fallback(refuse).into()
+    let routes = Routes::new(clients).add_service(ProxyServer::new(told));
+    routes.into_axum_router().fallback(refuse).layer(MapResponseLayer::new(status_in_trailers)).into()
+}
+
+/// A real proxy shares its port with the REST API, whose server sends even an error's status after the headers.
+fn status_in_trailers<B>(response: http::Response<B>) -> http::Response<Body>
+where
+    B: tonic::codegen::Body<Data = tonic::codegen::Bytes> + Send + 'static,
+    B::Error: Into<tonic::codegen::StdError>,
+{
+    let (mut parts, body) = response.into_parts();
+    let moved = ["grpc-status", "grpc-message"].map(HeaderName::from_static).into_iter();
+    let trailers: HeaderMap = moved.filter_map(|name| Some((name.clone(), parts.headers.remove(name)?))).collect();
+    if trailers.is_empty() {
+        return http::Response::from_parts(parts, Body::new(body));
+    }
+    let frames = futures::stream::iter([Ok::<_, Status>(Frame::<tonic::codegen::Bytes>::trailers(trailers))]);
+    http::Response::from_parts(parts, Body::new(StreamBody::new(frames)))
 }
 
 /// Refuses unknown calls: those of the REST API in its own form.
@@ -67,7 +90,17 @@ macro_rules! replies {
     )* };
 }
 
-replies!(Connected, Health, ImportTasks, MutationResult, QueryResults, Refused, SearchResults);
+replies!(
+    Connected,
+    Health,
+    ImportStarted,
+    ImportTask,
+    ImportTasks,
+    MutationResult,
+    QueryResults,
+    Refused,
+    SearchResults
+);
 
 fn answer<T: Reply>(outcome: Result<T, common::Status>) -> Answer<T> {
     Ok(Response::new(outcome.unwrap_or_else(T::refused)))
@@ -148,9 +181,9 @@ impl MilvusService for Server {
         run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |proxy, _, asked| proxy.analyze(asked);
         list_import_tasks(ListImportTasksRequest) -> ImportTasks =
             |proxy, database, asked| proxy.imports(database, asked);
+        import(ImportFiles) -> ImportStarted = |proxy, database, sent| proxy.import(database, sent);
+        get_import_state(ImportTaskId) -> ImportTask = |proxy, _, asked| proxy.import_state(asked);
 
         calc_distance(Unread) -> Refused = |_, _, _| refused("CalcDistance");
-        import(Unread) -> Refused = |_, _, _| refused("Import");
-        get_import_state(Unread) -> Refused = |_, _, _| refused("GetImportState");
     }
 }

@@ -1,15 +1,18 @@
-//! Serves the coordinator's calls to proxies, which invalidate caches and set rates. The simulated proxy has no caches
-//! and applies no rates, so it only confirms them.
+//! Serves the coordinator's calls to proxies, which invalidate caches and set rates. The simulated proxy has no
+//! caches, so it only confirms their invalidation.
 
 use std::sync::Arc;
 
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 
-use crate::component::Answer;
+use super::rates::Rates;
+use crate::component::{Answer, Component};
 use crate::node::Node;
 use crate::orders::meant;
 use roost::error::ok_status;
 use roost::pb::common;
+use roost::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use roost::pb::proxy::proxy_server::Proxy;
 use roost::pb::proxy::{
     InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest,
@@ -19,29 +22,40 @@ use roost::pb::proxy::{
 /// The service that the coordinator calls on a proxy.
 pub struct Told {
     node: Arc<Node>,
+    rates: Arc<Rates>,
 }
 
 impl Told {
-    pub fn new(node: Arc<Node>) -> Self {
-        Told { node }
+    pub fn new(node: Arc<Node>, rates: Arc<Rates>) -> Self {
+        Told { node, rates }
     }
 
-    async fn hears<T>(&self, request: Request<T>) -> Answer<common::Status> {
+    async fn hears(&self, metadata: &MetadataMap) -> Answer<common::Status> {
         self.node.reachable().await;
         self.node.awake().await;
-        meant(&self.node, request.metadata())?;
+        meant(&self.node, metadata)?;
         Ok(Response::new(ok_status()))
     }
 }
 
-/// Defines handlers that confirm.
+/// Defines the service, in which the listed handlers only confirm.
 macro_rules! heard {
     ($($name:ident($request:ty);)*) => {
         #[tonic::async_trait]
         impl Proxy for Told {
             $( async fn $name(&self, request: Request<$request>) -> Answer<common::Status> {
-                self.hears(request).await
+                self.hears(request.metadata()).await
             } )*
+
+            async fn set_rates(&self, request: Request<SetRatesRequest>) -> Answer<common::Status> {
+                let heard = self.hears(request.metadata()).await?;
+                self.rates.set(request.into_inner().root_limiter.unwrap_or_default());
+                Ok(heard)
+            }
+
+            async fn get_proxy_metrics(&self, request: Request<GetMetricsRequest>) -> Answer<GetMetricsResponse> {
+                Component::new(self.node.clone()).metrics(request).await
+            }
         }
     };
 }
@@ -51,5 +65,4 @@ heard! {
     invalidate_shard_leader_cache(InvalidateShardLeaderCacheRequest);
     invalidate_credential_cache(InvalidateCredCacheRequest);
     refresh_policy_info_cache(RefreshPolicyInfoCacheRequest);
-    set_rates(SetRatesRequest);
 }
