@@ -70,6 +70,11 @@ async fn a_fourth_node_is_added_promoted_and_removed() {
     cluster.ctl(&["member", "remove", "4"]).await.refused(5, "--yes");
     let removed = cluster.ctl(&["-o", "json", "--yes", "member", "remove", "4"]).await.json();
     assert_eq!(roles(&removed), ["1 voter", "2 voter", "3 voter"]);
+    soon("the removed node does not list itself as a member", async || {
+        let ran = ctl::run(&[cluster.at(4).internal], &["member", "list"]).await;
+        (ran.code == 1 && ran.stderr.contains("was removed from this cluster")).then_some(())
+    })
+    .await;
     cluster.node(4).kill();
     cluster.ready().await;
     assert_eq!(cluster.client(1).names().await.unwrap().len(), 21);

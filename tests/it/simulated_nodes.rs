@@ -21,7 +21,6 @@ const DATA: [u32; 2] = [4, 5];
 /// Starts three Roost nodes and five Milvus nodes. Nodes with even numbers register through the etcd API.
 async fn start(ttl_s: u32) -> (Cluster, Sim) {
     let mut settings = enabled();
-    settings.push(("ROOST_QUOTA_ENABLED", "true".into()));
     settings.push(("ROOST_QUOTA_COLLECT_INTERVAL_MS", "100".into()));
     settings.push(("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into()));
     let cluster = Cluster::start_with(3, settings).await;
@@ -161,4 +160,31 @@ async fn nodes_of_every_role_leave_crash_and_return_with_new_ids() {
     .await;
     registered(&cluster, &sim).await;
     assert_eq!(sim.early_deaths().await.unwrap(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_of_an_unsupported_version_is_named_and_gets_no_channel() {
+    let cluster = Cluster::start_with(1, enabled()).await;
+    let run = |place: u64, version: &str| {
+        let arguments = [
+            "--nodes=1".to_owned(),
+            format!("--milvus-version={version}"),
+            format!("--endpoint={}", cluster.endpoints()[0]),
+        ];
+        Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(place).client, &arguments).unwrap()
+    };
+    let newer = run(8, "3.0.0");
+    soon("the log names the node", async || cluster.log_of(1).contains("unsupported version 3.0.0").then_some(()))
+        .await;
+    assert!(cluster.ctl(&["node", "list"]).await.ok().stdout.contains("unsupported version"));
+    let health = cluster.ctl(&["health"]).await.code_is(6).stdout;
+    assert!(health.contains("unsupported version 3.0.0, Roost serves 2.6.14 to 2.6.x; it gets no work"), "{health}");
+    assert_eq!(node(&newer, 1).await.channels, []);
+
+    let oldest = run(9, "2.6.14");
+    soon("the supported node has all channels", async || {
+        (oldest.nodes().await.ok()?.first()?.channels.len() == 16).then_some(())
+    })
+    .await;
+    assert_eq!(cluster.log_of(1).matches("unsupported version").count(), 1);
 }

@@ -32,14 +32,14 @@ class LocalCluster:
         self.failed = False  # whether a test did
         self._clients: dict[int, MilvusClient] = {}
 
-    def command(self, *arguments: str) -> str:
+    def command(self, *arguments: str, check: bool = True) -> str:
         own = {"ROOST_HOME": str(self.home), "ROOST_PORT_OFFSET": str(self.offset)}
         environment = os.environ | own | self.settings
         done = subprocess.run(
             [CHECKOUT / "scripts/cluster", *arguments],
             env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180,
         )
-        assert done.returncode == 0, f"scripts/cluster {arguments}: {done.stdout}{done.stderr}"
+        assert done.returncode == 0 or not check, f"scripts/cluster {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
 
     def pid(self, node: int) -> int:

@@ -4,16 +4,17 @@
 walk does not: the same rows through each node, and refusals.
 """
 
+import json
 import time
 import uuid
 
 import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS, NODES, RECONNECT_SECONDS, LocalCluster
-from pymilvus import MilvusClient, MilvusException
+from pymilvus import MilvusClient, MilvusException, connections, utility
 
 ROWS = 300
-UNAVAILABLE, UNIMPLEMENTED = 2, 10
+UNAVAILABLE, QUOTA_EXCEEDED, UNIMPLEMENTED = 2, 9, 10
 STRONG = {"consistency_level": "Strong", "timeout": CALL_SECONDS}
 
 
@@ -93,3 +94,44 @@ def test_what_the_simulated_proxy_lacks_is_refused(served, books, ask):
         ask(served.client(2), books)
     assert error.value.code == UNIMPLEMENTED
     assert served.client(2).query(books, output_fields=["count(*)"], **STRONG)[0]["count(*)"] == ROWS
+
+
+def test_a_sound_cluster_is_healthy(served, books):
+    until(lambda: json.loads(served.command("ctl", "-o", "json", "health", check=False))["state"] == "Healthy")
+
+
+def test_a_database_that_denies_writes_gets_none(served):
+    """With the default settings."""
+    served.client(1).create_database("archive", timeout=CALL_SECONDS)
+    client = MilvusClient(served.uri(2), db_name="archive", timeout=CALL_SECONDS)
+    client.create_collection("books", schema=book_schema(), timeout=CALL_SECONDS)
+
+    def code_of_insert():
+        try:
+            client.insert("books", [{"id": 1, "title": "book", "embedding": [1] * 8}], timeout=CALL_SECONDS)
+        except MilvusException as error:
+            return error.code
+        return 0
+
+    for denies, code in [("true", QUOTA_EXCEEDED), ("false", 0)]:
+        client.alter_database_properties("archive", {"database.force.deny.writing": denies}, timeout=CALL_SECONDS)
+        until(lambda code=code: code_of_insert() == code)
+    client.close()
+
+
+def test_an_import_shows_its_rows(served):
+    client = served.client(1)
+    client.create_collection("imported", schema=book_schema(), timeout=CALL_SECONDS)
+    connections.connect("import", uri=served.uri(3))
+    task = utility.do_bulk_insert("imported", ["/import/1-500.json"], using="import", timeout=CALL_SECONDS)
+    until(lambda: utility.get_bulk_insert_state(task, using="import").state_name == "Completed")
+    assert utility.get_bulk_insert_state(task, using="import").row_count == 500
+    connections.disconnect("import")
+    assert client.get_collection_stats("imported", timeout=CALL_SECONDS)["row_count"] == 500
+
+
+def until(holds):
+    deadline = time.monotonic() + RECONNECT_SECONDS
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)

@@ -132,3 +132,18 @@ fn decode(reply: &[u8]) -> Result<Reply, CallError> {
     let unreadable = |error| Rejection::Internal { detail: format!("cannot read a reply: {error}") };
     Reply::decode(reply).map_err(|error| CallError::Committed(unreadable(error)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::alloc;
+    use crate::testing::call;
+
+    #[test]
+    fn a_call_without_a_request_id_proposes_only_what_may_be_repeated() {
+        let refused = request_of(&call(), &alloc(1)).unwrap_err();
+        assert!(refused.to_string().contains("alloc_id came without a request id"), "{refused}");
+        let sweep = Command::Segment(crate::state::SegmentCommand::SweepChannel { vchannel: "v".into() });
+        assert_eq!(request_of(&call(), &sweep), Ok(None));
+    }
+}

@@ -72,13 +72,17 @@ fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (Reached, Servi
             answer(seen, asked).await
         }
     });
+    (reached, run_proxy(listener, router))
+}
+
+fn run_proxy(listener: TcpListener, router: Router) -> Serving {
     let serving = tonic::transport::Server::builder()
         .accept_http1(true)
         .add_routes(Routes::from(router))
         .serve_with_incoming(TcpListenerStream::new(listener));
     let runtime = Runtime::new().unwrap();
     runtime.spawn(serving);
-    (reached, Serving(Some(runtime)))
+    Serving(Some(runtime))
 }
 
 async fn cluster_of(proxies: ProxyAddresses, security: Security) -> Vec<Running> {
@@ -265,4 +269,24 @@ async fn rejected_inserts_do_not_reach_a_proxy() {
     let refused = posted(&nodes[0], "/v2/vectordb/entities/search").await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("authorizationEnabled"), "{refused}");
     assert!(reached.lock().is_empty());
+}
+
+/// A real proxy sends headers first, and gRPC's status in trailers.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rest_api_reaches_a_proxy_that_checks_users() {
+    let (listener, address) = listen().await;
+    let router = Router::new().fallback(async |asked: Asked| {
+        if asked.headers().contains_key("authorization") {
+            return answer(Reached::default(), asked).await;
+        }
+        let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), (Code::Unauthenticated as i32).into())]);
+        let frames = futures::stream::iter([Ok::<_, tonic::Status>(http_body::Frame::trailers(trailers))]);
+        ::http::Response::new(axum::body::Body::new(http_body_util::StreamBody::new(frames)))
+    });
+    let _proxy = run_proxy(listener, router);
+    let security = Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() };
+    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, security).await;
+    inserted(&nodes[0]).await;
+    let answer = posted(&nodes[0], "/v2/vectordb/entities/search").await;
+    assert!(answer.ends_with(r#"{"code":0,"data":[]}"#), "{answer}");
 }

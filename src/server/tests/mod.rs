@@ -9,6 +9,7 @@ mod endless_streams;
 mod etcd;
 mod etcd_json;
 mod fuzz;
+mod grpc;
 mod index_calls;
 mod listeners;
 mod listings;

@@ -76,3 +76,18 @@ async fn denials_are_in_check_health_and_in_the_metrics() {
     assert_eq!(health.quota_states, states);
     assert_eq!(health.reasons[1], "disk quota exceeded, please allocate more resources");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_counts_the_flushes_through_all_nodes() {
+    // The rate is so low that no second call becomes due while the test runs.
+    let nodes = limited("{flush: {collection: 0.001}}").await;
+    nodes[0].milvus().await.create_collection(new_collection("c")).await.unwrap();
+    let mut codes = Vec::new();
+    for node in nodes.iter().rev() {
+        let request = FlushRequest { collection_names: vec!["c".into()], ..FlushRequest::default() };
+        codes.push(node.milvus().await.flush(request).await.unwrap().into_inner().status.unwrap().code);
+    }
+    assert_eq!(codes, [0, 8, 8]);
+    let report = report(&nodes[1]).await;
+    assert!(report.enabled && report.rates.iter().all(|rate| rate.share == rate.limit), "{report:?}");
+}

@@ -1,13 +1,14 @@
-//! A copy of another cluster, as clients of MilvusService, RootCoord and StreamingCoord see it.
+//! Replication between clusters is refused. A cluster that an older version made a secondary can leave that role.
 
+use roost_core::cluster::replica::{Proposal, Replica};
 use roost_core::pb::common::{
     ConnectionParam, CrossClusterTopology, ImmutableMessage, MilvusCluster, ReplicateConfiguration,
 };
 use roost_core::pb::messages::{AlterReplicateConfigMessageHeader, BroadcastHeader, MessageType};
 use roost_core::pb::streaming::BroadcastAckRequest;
 use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
-use roost_core::state::broadcast::message;
-use roost_core::state::{PCHANNELS, pchannel_name};
+use roost_core::state::broadcast::{UpdateReplication, message};
+use roost_core::state::{BroadcastCommand, Command, PCHANNELS, Reply, pchannel_name};
 
 use super::*;
 
@@ -31,6 +32,19 @@ fn configuration(source: &str, target: &str) -> ReplicateConfiguration {
 
 fn update(configuration: ReplicateConfiguration, force_promote: bool) -> UpdateReplicateConfigurationRequest {
     UpdateReplicateConfigurationRequest { replicate_configuration: Some(configuration), force_promote }
+}
+
+/// Stores the configuration, as an older version did.
+async fn configured(leader: &Running, configuration: ReplicateConfiguration) {
+    let update = UpdateReplication {
+        configuration: configuration.encode_to_vec(),
+        cluster_id: "by-dev".into(),
+        force_promote: false,
+    };
+    let entry = roost_core::state::testing::entry(1, None, Command::Broadcast(BroadcastCommand::Replicate(update)));
+    let proposal = Proposal { command: entry.encode().unwrap().into(), min_apply_version: 1, urgent: true, term: None };
+    let reply = leader.replica.propose(proposal).await.unwrap().reply;
+    Reply::decode(&reply).unwrap().into_result().unwrap();
 }
 
 fn short<T>(message: T) -> Request<T> {
@@ -62,12 +76,23 @@ fn consumed(configuration: &ReplicateConfiguration, number: u16) -> BroadcastAck
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replication_is_refused_by_name_in_both_directions() {
+    let nodes = cluster().await;
+    let mut client = nodes[1].milvus().await;
+    for asked in [configuration("by-dev", "b"), configuration("b", "by-dev")] {
+        let refused = client.update_replicate_configuration(update(asked, false)).await.unwrap().into_inner();
+        assert!(refused.code == 10 && refused.reason.contains("replication between clusters"), "{refused:?}");
+    }
+    let stored = client.get_replicate_configuration(GetReplicateConfigurationRequest {}).await.unwrap().into_inner();
+    assert_eq!(stored.configuration, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_rejects_changes_on_every_listener() {
     let nodes = cluster().await;
     let (mut client, mut internal) = (nodes[1].milvus().await, nodes[2].rootcoord().await);
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
-    let copy = update(configuration("b", "by-dev"), false);
-    assert_eq!(client.update_replicate_configuration(copy).await.unwrap().into_inner(), common::Status::default());
+    configured(&nodes[0], configuration("b", "by-dev")).await;
     let index = CreateIndexRequest {
         collection_name: "c".into(),
         field_name: "vector".into(),
@@ -113,8 +138,9 @@ async fn a_copy_rejects_changes_on_every_listener() {
 async fn roles_are_switched_by_what_comes_from_the_primary_and_by_force() {
     let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
-    let (copy, primary) = (configuration("b", "by-dev"), configuration("by-dev", "b"));
-    assert_eq!(client.update_replicate_configuration(update(copy.clone(), false)).await.unwrap().into_inner().code, 0);
+    let copy = configuration("b", "by-dev");
+    let primary = ReplicateConfiguration { clusters: copy.clusters[..1].to_vec(), cross_cluster_topology: Vec::new() };
+    configured(&nodes[0], copy.clone()).await;
     // An invalid configuration is rejected at once, although the primary decides on valid ones.
     let wrong = update(configuration("x", "b"), false);
     let refused = client.update_replicate_configuration(wrong).await.unwrap().into_inner();
@@ -139,7 +165,7 @@ async fn roles_are_switched_by_what_comes_from_the_primary_and_by_force() {
     let late = logs.ack(consumed(&copy, 1)).await.unwrap_err();
     assert!(late.message().contains("replicate message cannot be received in primary role"), "{late:?}");
     // The cluster is demoted again, and then promoted without the other one.
-    assert_eq!(client.update_replicate_configuration(update(copy, false)).await.unwrap().into_inner().code, 0);
+    configured(&nodes[0], copy).await;
     let still = client.create_collection(new_collection("d")).await.unwrap().into_inner();
     assert_eq!(shown(&still), NOT_PRIMARY);
     let force = UpdateReplicateConfigurationRequest { replicate_configuration: None, force_promote: true };

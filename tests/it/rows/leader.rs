@@ -99,4 +99,5 @@ macro_rules! answers {
     };
 }
 answers!(data::GcConfirmResponse, data::GetRecoveryInfoResponseV2, data::GetSegmentInfoResponse);
+answers!(milvus::FlushAllResponse, milvus::GetFlushAllStateResponse, milvus::GetPersistentSegmentInfoResponse);
 answers!(index::GetIndexInfoResponse, milvus::DescribeCollectionResponse, milvus::ShowPartitionsResponse);

@@ -3,9 +3,11 @@
 //!
 //! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
 //! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
+//! - `flush`: flushes by clients of Roost's own port;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
 mod files;
+mod flush;
 mod leader;
 mod life;
 mod manual;
@@ -94,7 +96,7 @@ async fn a_search_returns_every_row_once_through_a_collections_life() {
 async fn rows_outlive_random_failures() {
     let (seconds, seed) = (setting("ROOST_ROWS_SECONDS").unwrap_or(20), setting("ROOST_ROWS_SEED").unwrap_or(7));
     let mut random = StdRng::seed_from_u64(seed);
-    let mut life = Life::begin().await;
+    let mut life = Life::begin_with(flush::unlimited(), 3).await;
     life.index().await;
     life.load().await;
     let (began, mut next, mut events, mut slowest) = (Instant::now(), 0, 0, Duration::ZERO);
@@ -117,6 +119,7 @@ async fn rows_outlive_random_failures() {
                 life.sim.power(number, power).await.unwrap();
                 format!("{role} {number} is {power:?}")
             }
+            5 if events % 2 == 0 => format!("flushed by a client: {:?}", life.flush_as_client().await),
             5 => {
                 let flushed = life.sim.flush(life.collection_id).await;
                 format!("flushed: {}", flushed.is_ok())
