@@ -2,6 +2,7 @@
 //! as long as it is switched on.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub struct Node {
     held: Mutex<(Arc<Reads>, Arc<Tasks>)>,
     leave: Notify,
     violations: Mutex<Vec<String>>,
+    /// The folder for copies of what its connections receive.
+    pub recording: Option<PathBuf>,
 }
 
 /// Tells of changes of a node's switches.
@@ -76,7 +79,21 @@ impl Node {
         let current = watch::Sender::new(Current { life: 0, on: true, paused: false });
         let (knobs, life, leave) = (watch::Sender::default(), watch::Sender::default(), Notify::new());
         let (metrics, violations, held) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Node { number, address, world, wals, registrar, current, knobs, metrics, life, held, leave, violations }
+        Node {
+            number,
+            address,
+            world,
+            wals,
+            registrar,
+            current,
+            knobs,
+            metrics,
+            life,
+            held,
+            leave,
+            violations,
+            recording: None,
+        }
     }
 
     pub fn number(&self) -> u32 {
@@ -326,7 +343,7 @@ impl Node {
             Role::Proxy => server.accept_http1(true).add_routes(proxy::routes(&self)),
             _ => server.add_service(QueryNodeServer::new(component)),
         };
-        serving.serve_with_incoming(wire::incoming(listener, self.current.subscribe())).await
+        serving.serve_with_incoming(wire::incoming(listener, self.current.subscribe(), self.recording.clone())).await
     }
 
     /// It is known to the coordinator under this id.

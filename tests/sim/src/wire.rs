@@ -1,7 +1,9 @@
 //! The sockets of a simulated node, which can be cut off (as by kill -9) or stand still (as by SIGSTOP): what was sent
 //! to a paused node waits in the kernel, and connections of a crashed one are reset.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -24,18 +26,25 @@ pub struct Current {
     pub paused: bool,
 }
 
-/// Connections as they come, without end.
-pub fn incoming(listener: TcpListener, current: watch::Receiver<Current>) -> impl Stream<Item = io::Result<Wire>> {
+/// Connections as they come, without end. With a `recording` folder, each copies what it receives into a file there.
+pub fn incoming(
+    listener: TcpListener,
+    current: watch::Receiver<Current>,
+    recording: Option<PathBuf>,
+) -> impl Stream<Item = io::Result<Wire>> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    futures::stream::unfold((listener, current, slots), |(listener, current, slots)| async move {
+    let state = (listener, current, slots, recording);
+    futures::stream::unfold(state, |(listener, current, slots, recording)| async move {
         // The semaphore is never closed; an error of accept ends the node's server, which is then started again.
         let slot = slots.clone().acquire_owned().await.ok()?;
-        let accepted = listener.accept().await.map(|(stream, _)| {
+        let accepted = listener.accept().await.and_then(|(stream, peer)| {
             // A latency matter only.
             let _ = stream.set_nodelay(true);
-            Wire::new(stream, current.clone(), slot)
+            let name = format!("{}-{}", stream.local_addr()?.port(), peer.port());
+            let copy = recording.as_ref().map(|folder| File::create(folder.join(name))).transpose()?;
+            Ok(Wire { copy, ..Wire::new(stream, current.clone(), slot) })
         });
-        Some((accepted, (listener, current, slots)))
+        Some((accepted, (listener, current, slots, recording)))
     })
 }
 
@@ -46,6 +55,8 @@ pub struct Wire {
     current: watch::Receiver<Current>,
     /// Ends with the next change.
     change: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Gets all bytes that are read.
+    copy: Option<File>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -53,7 +64,7 @@ impl Wire {
     fn new(stream: TcpStream, current: watch::Receiver<Current>, slot: OwnedSemaphorePermit) -> Self {
         let life = current.borrow().life;
         let change = changed(current.clone());
-        Wire { stream, life, current, change, _slot: slot }
+        Wire { stream, life, current, change, copy: None, _slot: slot }
     }
 
     /// Ready while the node runs; a waiting task is woken when it is resumed or cut off.
@@ -96,7 +107,10 @@ impl AsyncRead for Wire {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_current(context))?;
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        let read = buffer.filled().get(before..).unwrap_or_default();
+        Poll::Ready(self.copy.as_mut().map_or(Ok(()), |copy| copy.write_all(read)))
     }
 }
 
