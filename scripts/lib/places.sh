@@ -27,6 +27,14 @@ MILVUS_VENV=${ROOST_MILVUS_VENV:-$CACHE/roost-milvus-venv}
 # Programs that only scripts/test needs: Python's linters and an S3 server, and a server of Azure's Blob Storage.
 export ROOST_TOOLS_VENV=${ROOST_TOOLS_VENV:-$CACHE/roost-tools-venv}
 export ROOST_AZURITE=${ROOST_AZURITE:-$CACHE/roost-azurite}
+# Milvus' SDKs for Node.js, Java and Go.
+export ROOST_SDKS=${ROOST_SDKS:-$CACHE/roost-sdks}
+# MinIO and Kafka, for scripts/test --milvus.
+export ROOST_SERVERS=${ROOST_SERVERS:-$CACHE/roost-servers}
+
+# The roostd of each released commit, for the upgrades of scripts/test --long: COMMIT/roostd.
+# shellcheck disable=SC2034 # used by setup.sh
+RELEASES=${ROOST_RELEASES:-$CACHE/roost-releases}
 
 # Cargo's profile: release for users and benchmarks, dev for tests.
 export ROOST_PROFILE=${ROOST_PROFILE:-release}

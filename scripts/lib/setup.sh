@@ -11,6 +11,13 @@ RUST_MINOR_MIN=88
 # This Azurite runs on Debian 12's Node.js 18. Its dependencies are pinned by a date, so no lock file is needed.
 AZURITE_VERSION=3.34.0
 AZURITE_DATE=2025-03-15
+NODE_SDK_VERSION=3.0.6
+NODE_SDK_DATE=2026-10-01
+
+# The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a log.
+MINIO_VERSION=2024.12.18.13.15.44
+# A client of conda-forge that pip installs.
+RATTLER_VERSION=0.28.0
 
 # Prints the missing Debian packages. Each line checks for what its package provides. With SETUP_FOR=tests, includes the
 # packages that only tests need.
@@ -28,14 +35,23 @@ setup_missing_packages() {
     command -v etcd >/dev/null || echo etcd-server
     command -v etcdctl >/dev/null || echo etcd-client
     command -v shellcheck >/dev/null || echo shellcheck
-    # For Azurite.
+    # For Azurite, and the SDK for Node.js.
     command -v node >/dev/null || echo nodejs
     command -v npm >/dev/null || echo npm
 }
 
 setup_packages() {
-    local missing as_root=()
+    local missing
     mapfile -t missing < <(setup_missing_packages)
+    setup_install "${missing[@]}"
+}
+
+# setup_program PROGRAM PACKAGE: installs the Debian package if the program is missing.
+setup_program() { command -v "$1" >/dev/null || setup_install "$2"; }
+
+# setup_install PACKAGE...: installs Debian packages.
+setup_install() {
+    local missing=("$@") as_root=()
     ((${#missing[@]})) || return 0
     command -v apt-get >/dev/null ||
         die "missing: ${missing[*]} (Debian's names). This is not Debian: install them by hand, then run this again."
@@ -71,8 +87,9 @@ setup_rust() {
 }
 
 # setup_environment DIRECTORY REQUIREMENTS WHAT [PIP_OPTION...]: creates a Python environment with these packages.
+# A second list of packages for the same environment needs a name in INSTALLED_AS.
 setup_environment() {
-    local environment=$1 wanted=$2 what=$3 installed=$1/requirements.installed
+    local environment=$1 wanted=$2 what=$3 installed=$1/${INSTALLED_AS:-requirements}.installed
     [[ -x $environment/bin/python ]] && cmp -s "$wanted" "$installed" && return 0
     step "Installing $what into $environment"
     [[ -x $environment/bin/python ]] || python3 -m venv --clear "$environment"
@@ -83,7 +100,10 @@ setup_environment() {
 
 setup_python() { setup_environment "$VENV" "$CHECKOUT/tests/pymilvus/requirements.txt" pymilvus; }
 
-# The newest client comes from another project. If it cannot be installed, the tests run without it.
+setup_recording() {
+    INSTALLED_AS=recording setup_environment "$VENV" "$CHECKOUT/tests/milvus/requirements.txt" 'hpack and protoc'
+}
+
 setup_newest_python() { setup_environment "$NEWEST_VENV" "$CHECKOUT/tests/pymilvus/newest.txt" 'the newest pymilvus'; }
 
 # Few of their modules are ever loaded, so compiling all of them would only take time.
@@ -91,13 +111,54 @@ setup_python_tools() {
     setup_environment "$ROOST_TOOLS_VENV" "$CHECKOUT/tests/pymilvus/tools.txt" 'ruff, mypy and moto' --no-compile
 }
 
-setup_azurite() {
-    local installed=$ROOST_AZURITE/$AZURITE_VERSION-$AZURITE_DATE.installed
+# setup_npm DIRECTORY PACKAGE VERSION DATE: installs a package, with its dependencies as they were at that date.
+setup_npm() {
+    local installed=$1/$3-$4.installed
     [[ -e $installed ]] && return 0
-    step "Installing Azurite into $ROOST_AZURITE"
-    mkdir -p "$ROOST_AZURITE"
-    with_progress 'installing Azurite' npm install --prefix "$ROOST_AZURITE" --before "$AZURITE_DATE" --ignore-scripts \
-        --no-package-lock --no-audit --no-fund --no-update-notifier --loglevel error "azurite@$AZURITE_VERSION" >&2
+    step "Installing $2 into $1"
+    mkdir -p "$1"
+    with_progress "installing $2" npm install --prefix "$1" --before "$4" --ignore-scripts \
+        --no-package-lock --no-audit --no-fund --no-update-notifier --loglevel error "$2@$3" >&2
+    touch "$installed"
+}
+
+setup_azurite() { setup_npm "$ROOST_AZURITE" azurite "$AZURITE_VERSION" "$AZURITE_DATE"; }
+
+setup_node_sdk() { setup_npm "$ROOST_SDKS/node" @zilliz/milvus2-sdk-node "$NODE_SDK_VERSION" "$NODE_SDK_DATE"; }
+
+# setup_jars DIRECTORY POM WHAT: copies the libraries that a Maven project names into the directory.
+setup_jars() {
+    setup_program javac default-jdk-headless
+    cmp -s "$2" "$1/pom.installed" && return 0
+    setup_program mvn maven
+    step "Installing $3 into $1"
+    rm -f -- "$1"/*.jar
+    with_progress "installing $3" mvn --quiet --batch-mode --file "$2" dependency:copy-dependencies \
+        -DoutputDirectory="$1" >&2
+    cp "$2" "$1/pom.installed"
+}
+
+setup_java_sdk() { setup_jars "$ROOST_SDKS/java" "$CHECKOUT/tests/sdks/java/pom.xml" "Milvus' SDK for Java"; }
+
+setup_go_sdk() {
+    setup_program go golang-go
+    step "Building the test of Milvus' SDK for Go"
+    (cd "$CHECKOUT/tests/sdks/go" && with_progress building go build -o "$ROOST_SDKS/go/life" .) >&2 ||
+        die "Milvus' SDK needs Go 1.24.4 or newer, and this is $(go version). Debian 12 has it in its backports"
+}
+
+setup_kafka() { setup_jars "$ROOST_SERVERS/kafka" "$CHECKOUT/tests/milvus/kafka/pom.xml" Kafka; }
+
+# Debian has no MinIO, so it comes from conda-forge.
+setup_minio() {
+    local installed=$ROOST_SERVERS/minio-$MINIO_VERSION.installed client=$ROOST_SERVERS/rattler
+    [[ -e $installed ]] && return 0
+    mkdir -p "$ROOST_SERVERS"
+    echo "py-rattler==$RATTLER_VERSION" >"$client.txt"
+    setup_environment "$client" "$client.txt" 'a client of conda-forge'
+    step "Installing MinIO into $ROOST_SERVERS/minio"
+    with_progress 'installing MinIO' "$client/bin/python" -B "$CHECKOUT/scripts/lib/conda_forge.py" \
+        "minio-server==$MINIO_VERSION" "$ROOST_SERVERS/minio" >&2
     touch "$installed"
 }
 
@@ -118,6 +179,20 @@ setup_build() {
     step 'Building roostd, roostctl and roost-sim'
     (cd "$CHECKOUT" && with_progress building cargo build --profile "$ROOST_PROFILE" --locked --bins "${packages[@]}" \
         "${features[@]}") >&2
+}
+
+# setup_release COMMIT: builds a released roostd from the history of this repository.
+setup_release() {
+    local sources=$RELEASES/$1/sources
+    [[ -x $RELEASES/$1/roostd ]] && return 0
+    git -C "$CHECKOUT" cat-file -e "$1" 2>/dev/null || die "the history lacks the release $1; run: git fetch --unshallow"
+    step "Building the release $1"
+    mkdir -p "$sources"
+    # With their old times, cargo would take the sources for those of the release that it built before.
+    git -C "$CHECKOUT" archive "$1" | tar --extract --touch --directory "$sources"
+    (cd "$sources" && with_progress building cargo build --locked --bin roostd --target-dir "$RELEASES/target") >&2
+    mv "$RELEASES/target/debug/roostd" "$RELEASES/$1/roostd"
+    rm -rf "$sources"
 }
 
 # Sets up everything for building and testing.

@@ -41,7 +41,7 @@ workers_find() {
     WORKER_PROGRAM=$(realpath -- "$1")
     beside=$(dirname "$WORKER_PROGRAM")
     WORKER_CONFIGS=${MILVUSCONF:-$(first_with milvus.yaml "$beside/configs" "$beside/../configs" /etc/milvus/configs)} ||
-        die "there is no configs/milvus.yaml beside $1; say where it is: MILVUSCONF=FOLDER scripts/cluster milvus ..."
+        die "there is no configs/milvus.yaml beside $1; name its folder in MILVUSCONF"
     # Where there is none, the system knows it.
     WORKER_LIBRARIES=$(first_with 'libmilvus_core.so*' "$beside/lib" "$beside/../lib" "$beside/../lib/milvus") || true
     WORKER_LIBRARIES+=${LD_LIBRARY_PATH:+${WORKER_LIBRARIES:+:}$LD_LIBRARY_PATH}

@@ -66,6 +66,9 @@ class LocalCluster:
     def uri(self, node: int) -> str:
         return f"http://127.0.0.1:{19530 + 10 * (node - 1) + self.offset}"
 
+    def internal(self, node: int) -> str:
+        return f"127.0.0.1:{22125 + 10 * (node - 1) + self.offset}"
+
     def client(self, node: int) -> MilvusClient:
         """One connection a node, kept over the tests as an application would."""
         if node not in self._clients:

@@ -1,0 +1,52 @@
+"""Fixtures: the installation of Milvus that scripts/test --milvus names, and one cluster of its nodes under Roost."""
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from deployment import ROLES, Milvus, UnderRoost, under_roost
+from processes import PATIENCE_SECONDS
+from pymilvus import MilvusClient
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--milvus", help="the program")
+    parser.addoption("--milvus-configs", help="the folder of its milvus.yaml")
+    parser.addoption("--milvus-libraries", default="", help="its LD_LIBRARY_PATH")
+    parser.addoption("--log", default="woodpecker", choices=["woodpecker", "kafka"])
+    parser.addoption("--record", action="store_true", help="keep the requests of Milvus' coordinators")
+
+
+def pytest_configure() -> None:
+    # pymilvus logs each retry with a traceback.
+    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
+
+
+@pytest.fixture(scope="session")
+def milvus(pytestconfig: pytest.Config) -> Milvus:
+    option = pytestconfig.option
+    assert option.milvus, "start these tests with scripts/test --milvus PROGRAM"
+    return Milvus(Path(option.milvus), Path(option.milvus_configs), option.milvus_libraries, option.log)
+
+
+@pytest.fixture(scope="session")
+def cluster(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory) -> Iterator[UnderRoost]:
+    # With a second streaming node, channels can move. Without the setting, a flush would wait 10 s after another.
+    roles = (*ROLES, "streamingnode")
+    home = tmp_path_factory.mktemp(milvus.log)
+    with under_roost(milvus, home, roles, ROOST_QUOTA_FLUSH="{enabled: false}") as running:
+        yield running
+
+
+@pytest.fixture
+def client(cluster: UnderRoost) -> Iterator[MilvusClient]:
+    """A client of root. Afterwards its collections are dropped, and every process of Milvus must still run."""
+    client = cluster.client()
+    yield client
+    ended = [node for node in cluster.nodes if not node.running]
+    for node in ended:
+        node.start()
+    for collection in client.list_collections(timeout=PATIENCE_SECONDS):
+        client.drop_collection(collection, timeout=PATIENCE_SECONDS)
+    assert not ended, f"processes of Milvus ended; see {[str(node.log) for node in ended]}"

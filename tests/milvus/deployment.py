@@ -1,0 +1,159 @@
+"""A cluster of real Milvus nodes with MinIO and authorization, under Roost or under Milvus' own coordinators.
+
+Its ports are fixed, so it needs the private network of scripts/lib/isolated. Apart from addresses, folders, the log and
+authorization, Milvus has the settings of its own milvus.yaml.
+"""
+
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import servers
+from capture import Capture
+from local_cluster import NODES, LocalCluster
+from processes import PATIENCE_SECONDS, Process, answers, eventually
+from pymilvus import MilvusClient, MilvusException
+
+ROOT = "root:Milvus"
+PROXY_PORT = 19530
+PROXY_URI = f"http://127.0.0.1:{PROXY_PORT}"
+# Each process has two ports for other processes, and one for monitoring. No cluster of Roost uses these.
+FIRST_PORT = 18100
+FIRST_MONITORING_PORT = 18200
+ROLES = ("streamingnode", "querynode", "datanode", "proxy")
+ROOST_SETTINGS = {
+    "ROOST_SECURITY_AUTHORIZATION_ENABLED": "true",
+    "ROOST_OBJECT_STORAGE_KIND": "remote",
+    "ROOST_OBJECT_STORAGE_ROOT_PATH": "files",
+}
+
+
+@dataclass(frozen=True)
+class Milvus:
+    """An installation of Milvus, and the log that its nodes use."""
+
+    program: Path
+    configs: Path
+    libraries: str
+    log: str
+
+
+class Node(Process):
+    """A process of Milvus."""
+
+    def __init__(self, milvus: Milvus, home: Path, role: str, number: int, etcd: str) -> None:
+        self.role = role
+        self.port = FIRST_PORT + 2 * number
+        # A streaming node contains a query node.
+        self.query_port = self.port + 1
+        monitoring_port = FIRST_MONITORING_PORT + number
+        name = f"{role}{number}"
+        settings = {
+            "MILVUSCONF": str(milvus.configs),
+            "LD_LIBRARY_PATH": milvus.libraries,
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "ETCD_USE_EMBED": "false",
+            "ETCD_ENDPOINTS": etcd,
+            "COMMON_STORAGETYPE": "remote",
+            "COMMON_SECURITY_AUTHORIZATIONENABLED": "true",
+            "MQ_TYPE": milvus.log,
+            "LOCALSTORAGE_PATH": str(home / name / "data"),
+            "FUNCTION_ANALYZER_LOCAL_RESOURCE_PATH": str(home / name / "analyzer"),
+            "METRICS_PORT": str(monitoring_port),
+            "PROXY_INTERNALPORT": str(self.port),
+            "STREAMINGNODE_PORT": str(self.port),
+            "DATANODE_PORT": str(self.port),
+            "QUERYNODE_PORT": str(self.query_port),
+        }
+        if milvus.log == "kafka":
+            settings["KAFKA_BROKERLIST"] = servers.KAFKA
+        command = [str(milvus.program), "run", role, "--alias", name]
+        super().__init__(home / name, command, settings, lambda: answers(monitoring_port, "/healthz"))
+
+
+class Deployment:
+    def __init__(self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...]) -> None:
+        """Starts the servers that the nodes need. `stack` ends them."""
+        assert [name for _, name in socket.if_nameindex()] == ["lo"], "start these tests with scripts/test --milvus"
+        self.milvus = milvus
+        self.home = home
+        self.nodes: list[Node] = []
+        self.uri = PROXY_URI
+        self._roles = roles
+        self._stack = stack
+        self.serve(servers.minio(home / "minio"))
+        servers.store().make_bucket(servers.BUCKET)
+        if milvus.log == "kafka":
+            self.serve(servers.kafka(home / "kafka"))
+        ports = {FIRST_PORT + index: roles[index // 2] for index in range(2 * len(roles))}
+        self.capture = stack.enter_context(Capture(ports, lambda: [node.pid for node in self.nodes]))
+
+    def serve(self, process: Process) -> None:
+        self._stack.callback(process.kill)
+        process.wait_until_ready()
+
+    def start_nodes(self, etcd: str) -> None:
+        for number, role in enumerate(self._roles):
+            self.nodes.append(Node(self.milvus, self.home, role, number, etcd))
+            self._stack.callback(self.nodes[-1].kill)
+        for node in self.nodes:
+            node.wait_until_ready()
+
+    def having(self, role: str) -> list[Node]:
+        return [node for node in self.nodes if node.role == role]
+
+    def client(self, token: str = ROOT) -> MilvusClient:
+        return MilvusClient(self.uri, token=token, timeout=PATIENCE_SECONDS)
+
+
+class UnderRoost(Deployment):
+    def start_roost(self, settings: dict[str, str]) -> None:
+        port = {"ROOST_MILVUS_PROXY_CLIENT_PORT": str(PROXY_PORT)}
+        self.roost = LocalCluster(self.home / "roost", **ROOST_SETTINGS, **port, **settings)
+        self._stack.callback(self.roost.command, "down")
+        self.roost.command("up")
+        self.roost.wait_for_apply_version()
+        self.uri = self.roost.uri(NODES[0])
+
+    def wait_for_proxy(self) -> None:
+        """Waits until every node of Roost forwards calls to the proxy."""
+        for node in NODES:
+            eventually(f"node {node} finds the proxy", partial(forwards, self.roost.uri(node)))
+
+
+def forwards(uri: str) -> bool:
+    """Whether a call reaches a query node through a proxy."""
+    try:
+        client = MilvusClient(uri, token=ROOT, timeout=PATIENCE_SECONDS)
+        client.run_analyzer("a word", {"tokenizer": "standard"}, timeout=PATIENCE_SECONDS)
+    except MilvusException:
+        return False
+    return True
+
+
+@contextmanager
+def under_roost(milvus: Milvus, home: Path, roles: tuple[str, ...] = ROLES, **settings: str) -> Iterator[UnderRoost]:
+    """`settings` are environment variables of Roost's nodes."""
+    with ExitStack() as stack:
+        deployment = UnderRoost(milvus, home, stack, roles)
+        deployment.start_roost(settings)
+        deployment.start_nodes(",".join(deployment.roost.uri(node).removeprefix("http://") for node in NODES))
+        deployment.wait_for_proxy()
+        yield deployment
+
+
+@contextmanager
+def under_mixcoord(milvus: Milvus, home: Path) -> Iterator[Deployment]:
+    with ExitStack() as stack:
+        deployment = Deployment(milvus, home, stack, ROLES)
+        deployment.serve(servers.etcd(home / "etcd"))
+        # It may wait for a streaming node before it reports that it is healthy.
+        mixcoord = Node(milvus, home, "mixcoord", len(ROLES), servers.ETCD)
+        stack.callback(mixcoord.kill)
+        deployment.start_nodes(servers.ETCD)
+        mixcoord.wait_until_ready()
+        eventually("the proxy serves", partial(forwards, PROXY_URI))
+        yield deployment

@@ -1,0 +1,90 @@
+"""Compares the requests of Milvus' coordinators with Roost's, and the result with recorded/differences.toml."""
+
+import re
+import tomllib
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from calls import Call
+from decoding import decode
+from fields import PRESENT, Collector, Field
+
+RECORDED = Path(__file__).parent / "recorded"
+MILVUS_CALLS = RECORDED / "milvus.jsonl.xz"
+
+
+@dataclass(frozen=True)
+class Difference:
+    request: str
+    field: str  # empty if only one side sends this kind of request
+    milvus: frozenset[str]  # the values that only Milvus sent
+    roost: frozenset[str]
+
+    def __str__(self) -> str:
+        return f"{self.request}: {self.field}: only Milvus {sorted(self.milvus)}, only Roost {sorted(self.roost)}"
+
+
+@dataclass(frozen=True)
+class Accepted:
+    """An entry of differences.toml, which explains the keys."""
+
+    reason: str
+    requests: list[str]
+    fields: list[str] = field(default_factory=lambda: [""])
+    milvus: list[str] = field(default_factory=list)
+    roost: list[str] = field(default_factory=list)
+    nodes: str = "any"
+    timing: bool = False
+
+    def covers(self, difference: Difference) -> bool:
+        return matches(difference.request, self.requests) and matches(difference.field, self.fields)
+
+
+def matches(text: str, patterns: list[str]) -> bool:
+    return any(re.fullmatch(re.escape(pattern).replace(r"\*", ".*"), text) for pattern in patterns)
+
+
+def compare(milvus_calls: list[Call], roost_calls: list[Call], exact_rows: bool) -> list[Difference]:
+    milvus = Collector([decode(call) for call in milvus_calls], exact_rows).values
+    roost = Collector([decode(call) for call in roost_calls], exact_rows).values
+
+    def is_comparable(path: Field) -> bool:
+        """What only one side sends is one difference, and not one for each of its fields."""
+        return len(path) == 1 or PRESENT in milvus[path[:-1]] & roost[path[:-1]]
+
+    paths = [path for path in sorted({*milvus, *roost}) if milvus[path] != roost[path] and is_comparable(path)]
+    return [
+        Difference(
+            path[0], ".".join(path[1:]), frozenset(milvus[path] - roost[path]), frozenset(roost[path] - milvus[path])
+        )
+        for path in paths
+    ]
+
+
+def complaints(differences: list[Difference], accepted: list[Accepted]) -> list[str]:
+    """Names the differences that have no reason, and the reasons that have no difference."""
+    found = []
+    used = set()
+    for difference in differences:
+        milvus = set(difference.milvus)
+        roost = set(difference.roost)
+        for entry in (entry for entry in accepted if entry.covers(difference)):
+            of_milvus = {value for value in difference.milvus if matches(value, entry.milvus)}
+            of_roost = {value for value in difference.roost if matches(value, entry.roost)}
+            if of_milvus or of_roost:
+                used.add(entry.reason)
+            milvus -= of_milvus
+            roost -= of_roost
+        if milvus or roost:
+            found.append(str(difference))
+    stale = [entry for entry in accepted if entry.reason not in used and not entry.timing]
+    return found + [f"differs no more: {entry.reason}" for entry in stale]
+
+
+def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str) -> None:
+    """`nodes` says what Roost's requests went to: real or simulated."""
+    listed = tomllib.loads((RECORDED / "differences.toml").read_text(encoding="utf-8"))["difference"]
+    accepted = [Accepted(**entry) for entry in listed]
+    differences = compare(milvus_calls, roost_calls, exact_rows=nodes == "real")
+    found = complaints(differences, [entry for entry in accepted if entry.nodes in ("any", nodes)])
+    assert not found, f"{len(found)} entries of differences.toml are missing or stale:\n" + "\n".join(found)

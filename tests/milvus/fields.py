@@ -1,0 +1,109 @@
+"""Collects the values that each field had in all requests of a kind, in a form that two clusters can have in common.
+
+Ids become what they identify, such as `<segment>`. Times become their unit, and sizes of files `<size>`.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from decoding import Request
+
+# The kind of request, and the way to the field.
+Field = tuple[str, ...]
+Values = dict[Field, set[str]]
+
+UNSET = "unset"
+PRESENT = "present"
+
+ID_FIELD = re.compile(r"(collection|partition|segment|index|build|log|replica|db)_?ids?$", re.IGNORECASE)
+NODE_FIELD = re.compile(r"(source|target|node)_?id$|serverid", re.IGNORECASE)
+SIZE_FIELDS = {"log_size", "memory_size", "index_size", "segment_size", "serialized_size", "mem_size"}
+ROW_FIELDS = {"entries_num", "num_of_rows", "num_rows", "total_rows", "sealed_segment_row_count", "lack_binlog_rows"}
+# Their values differ in each run.
+OPAQUE_FIELDS = {"request_id", "create-producer", "address", "encrypted_password"}
+# The first of these fields tells the elements of a list apart.
+NAMING_FIELDS = ("name", "index_name", "fieldID", "field_id", "rt", "domain")
+LARGE = 10**9
+# Milliseconds since 1970, for the years 2023 to 2036.
+PRESENT_DAY = range(1_700_000_000_000, 2_100_000_000_000)
+UNITS = {"seconds": 1e-3, "milliseconds": 1, "nanoseconds": 1e6, "timestamp": 2**18}
+
+
+def leaves(value: Any, name: str = "") -> Iterator[tuple[str, Any]]:
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from leaves(item, key)
+    elif isinstance(value, list):
+        for item in value:
+            yield from leaves(item, name)
+    else:
+        yield name, value
+
+
+def subjects(requests: list[Request]) -> dict[int, set[str]]:
+    """Returns what each id identifies. An id that was put into a wrong field gets two subjects, and so stands out."""
+    found = defaultdict(set)
+    for request in requests:
+        for name, value in leaves(request.fields):
+            if isinstance(value, int) and value > LARGE and (subject := ID_FIELD.search(name)):
+                found[value].add(subject[1].lower())
+    return dict(found)
+
+
+class Collector:
+    def __init__(self, requests: list[Request], exact_rows: bool) -> None:
+        """Without `exact_rows`, all numbers of rows count as equal."""
+        self.values: Values = defaultdict(set)
+        self._subjects = subjects(requests)
+        self._exact_rows = exact_rows
+        for request in requests:
+            self._receiver = request.fields["metadata"].get("serverid")
+            self._add((request.kind,), "", request.fields)
+
+    def _add(self, field: Field, name: str, value: Any) -> None:
+        if isinstance(value, dict):
+            self.values[field].add(PRESENT)
+            for key, item in value.items():
+                # The entries of a map by ids are values of the map's own field.
+                self._add((*field, self._text(key)), name if key.isdigit() else key, item)
+        elif isinstance(value, list) and value and isinstance(value[0], dict):
+            self.values[field].add(PRESENT)
+            for item in value:
+                label = next((item[key] or 0 for key in NAMING_FIELDS if key in item), "each")
+                self._add((*field, self._text(str(label))), name, item)
+        else:
+            self.values[field].add(self._shown(name, value))
+
+    def _shown(self, name: str, value: Any) -> str:
+        if value is None:
+            return UNSET
+        if isinstance(value, list):
+            return self._list(name, value)
+        if name in OPAQUE_FIELDS or isinstance(value, bytes):
+            return "<opaque>"
+        if name in SIZE_FIELDS:
+            return "<size>"
+        if name in ROW_FIELDS and not self._exact_rows:
+            return "<rows>"
+        if NODE_FIELD.search(name) and int(value) > 0:
+            return "<receiver>" if str(value) == self._receiver else "<node>"
+        return self._text(str(value))
+
+    def _list(self, name: str, items: list[Any]) -> str:
+        shown = [self._shown(name, item) for item in items]
+        # The order of columns is that in a file. How many segments or files a request names depends on timing.
+        if name != "child_fields":
+            shown = sorted(shown if "partition" in name.lower() else set(shown))
+        return f"[{' '.join(shown)}]"
+
+    def _text(self, text: str) -> str:
+        text = re.sub(r"(?<=-dml_)\d+", "N", text)
+        return re.sub(r"\d{10,}", lambda digits: self._number(int(digits[0])), text)
+
+    def _number(self, number: int) -> str:
+        if number in self._subjects:
+            return f"<{'+'.join(sorted(self._subjects[number]))}>"
+        units = (f"<{unit}>" for unit, factor in UNITS.items() if int(number / factor) in PRESENT_DAY)
+        return next(units, str(number))

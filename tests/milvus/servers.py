@@ -1,0 +1,53 @@
+"""The servers that Milvus depends on, at the addresses of its shipped settings."""
+
+import subprocess
+from pathlib import Path
+
+from minio import Minio
+from object_stores import place
+from processes import Process, answers, listens
+
+BUCKET = "a-bucket"
+ETCD = "127.0.0.1:2379"
+KAFKA = "127.0.0.1:9092"
+
+
+def store() -> Minio:
+    return Minio("127.0.0.1:9000", access_key="minioadmin", secret_key="minioadmin", secure=False)
+
+
+def minio(home: Path) -> Process:
+    program = place("ROOST_SERVERS") / "minio/bin/minio"
+    environment = {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
+    command = [str(program), "server", "--address", ":9000", "data"]
+    return Process(home, command, environment, lambda: answers(9000, "/minio/health/cluster"))
+
+
+def etcd(home: Path) -> Process:
+    command = ["etcd", "--listen-client-urls", f"http://{ETCD}", "--advertise-client-urls", f"http://{ETCD}"]
+    return Process(home, command, {}, lambda: answers(2379, "/health"))
+
+
+def kafka(home: Path) -> Process:
+    settings = {
+        "process.roles": "broker,controller",
+        "node.id": "1",
+        "controller.quorum.voters": "1@127.0.0.1:9093",
+        "controller.listener.names": "CONTROLLER",
+        "listeners": f"PLAINTEXT://{KAFKA},CONTROLLER://127.0.0.1:9093",
+        "advertised.listeners": f"PLAINTEXT://{KAFKA}",
+        "log.dirs": str(home / "data"),
+        "log.cleaner.enable": "false",
+        "offsets.topic.replication.factor": "1",
+        "offsets.topic.num.partitions": "1",
+        # As docs/milvus.md requires.
+        "message.max.bytes": "10485760",
+    }
+    home.mkdir()
+    file = home / "server.properties"
+    file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    libraries = place("ROOST_SERVERS") / "kafka/*"
+    java = ["java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", str(libraries)]
+    formatting = ["kafka.tools.StorageTool", "format", "--cluster-id", "cm9vc3QtdGVzdHMtMDAwMQ", "--config", str(file)]
+    subprocess.run(java + formatting, check=True, capture_output=True)
+    return Process(home, [*java, "kafka.Kafka", file], {}, lambda: listens(9092))

@@ -1,0 +1,94 @@
+"""A small collection for the tests on the shared cluster, and ways to look at it."""
+
+import json
+from collections.abc import Iterable
+from contextlib import closing
+from http.client import HTTPConnection
+from typing import Any
+
+from books import STRONG, Row, create_index
+from deployment import ROOT, Deployment
+from life import WAITING
+from processes import PATIENCE_SECONDS, eventually
+from protocol import ask
+from pymilvus import DataType, MilvusClient
+
+NAME = "rows"
+# Smaller segments get no index.
+INDEXED_ROWS = 1500
+
+
+def schema(**version: object) -> Any:
+    """`version` are options of that field."""
+    declared = MilvusClient.create_schema(auto_id=False)
+    declared.add_field("id", DataType.INT64, is_primary=True)
+    declared.add_field("version", DataType.INT64, **version)
+    declared.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    return declared
+
+
+def row(key: int, version: int = 0) -> Row:
+    return {"id": key, "version": version, "vector": [float(key), 0.0]}
+
+
+def create(client: MilvusClient, declared: Any = None, shards: int = 1) -> None:
+    client.create_collection(NAME, schema=declared or schema(), num_shards=shards, **WAITING)
+
+
+def load(client: MilvusClient) -> None:
+    create_index(client, NAME, field_name="vector", index_type="FLAT", metric_type="L2")
+    client.load_collection(NAME, **WAITING)
+
+
+def insert(client: MilvusClient, keys: Iterable[int], **more: object) -> None:
+    client.insert(NAME, [row(key, key % 10) | more for key in keys], **WAITING)
+
+
+def flush_and_sort(client: MilvusClient) -> None:
+    client.flush(NAME, **WAITING)
+
+    def is_sorted() -> bool:
+        segments = client.list_persistent_segments(NAME, **WAITING)
+        return all(segment.is_sorted or segment.level_name == "L0" for segment in segments)
+
+    eventually("all segments are sorted", is_sorted)
+
+
+def versions(client: MilvusClient) -> dict[int, int]:
+    return {found["id"]: found["version"] for found in client.query(NAME, "id >= 0", ["version"], **STRONG)}
+
+
+def count(client: MilvusClient, condition: str = "") -> int:
+    """Counts rows with the same key separately, unlike a query."""
+    return int(client.query(NAME, condition, ["count(*)"], **STRONG)[0]["count(*)"])
+
+
+def collection_id(client: MilvusClient) -> int:
+    return int(client.describe_collection(NAME, **WAITING)["collection_id"])
+
+
+def distributions(cluster: Deployment) -> list[Any]:
+    """Returns what the nodes themselves say that they hold."""
+    nodes = cluster.having("querynode") + cluster.having("streamingnode")
+    return [ask(node.query_port, "milvus.proto.query.QueryNode/GetDataDistribution") for node in nodes]
+
+
+def loaded_segments(cluster: Deployment, collection: int) -> list[Any]:
+    segments = [segment for distribution in distributions(cluster) for segment in distribution.segments]
+    return [segment for segment in segments if segment.collection == collection]
+
+
+def rest(uri: str, path: str, body: Row, token: str = ROOT) -> tuple[int, Row]:
+    """Posts to Milvus' REST API. Returns the HTTP status and the answer."""
+    headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
+    with closing(HTTPConnection(uri.removeprefix("http://"), timeout=PATIENCE_SECONDS)) as connection:
+        connection.request("POST", path, json.dumps(body), headers)
+        response = connection.getresponse()
+        return response.status, json.load(response)
+
+
+def rest_data(uri: str, call: str, **body: object) -> Any:
+    """Makes a call of version 2 about the collection, which must succeed."""
+    status, answer = rest(uri, f"/v2/vectordb/{call}", {"collectionName": NAME, **body})
+    assert (status, answer["code"]) == (200, 0), answer
+    return answer["data"]
