@@ -20,7 +20,7 @@ use crate::pb::relay::SubmitBatch;
 use crate::pb::relay::relay_client::RelayClient;
 use crate::pb::relay::relay_server::RelayServer;
 use crate::rpc::{ClusterSecretLayer, ForwardedCallLayer};
-use crate::state::{AllocId, RequestId};
+use crate::state::AllocId;
 use crate::testing::SoloReplica;
 
 const SECRET: &str = "one for all";

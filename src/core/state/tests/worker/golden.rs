@@ -60,8 +60,15 @@ fn keys_and_rows() {
         drain_ordered: true,
         request: b"a".to_vec(),
         stopping: true,
+        refused: false,
     };
-    let book = store::WorkerBook { session_prefix: "r/meta/session/".into(), revision: 5, workers: 1, changes_from: 2 };
+    let book = store::WorkerBook {
+        session_prefix: "r/meta/session/".into(),
+        revision: 5,
+        workers: 1,
+        changes_from: 2,
+        ..store::WorkerBook::default()
+    };
     let name = store::WorkerName { id: 300, role: WorkerRole::QueryNode.into() };
     check(
         &[
