@@ -175,9 +175,15 @@ async fn done(status: impl Future<Output = Result<Response<common::Status>, Stat
     assert_eq!(status.await.unwrap().into_inner(), common::Status::default());
 }
 
+/// Starts nodes that send proxies no rates between the invalidations.
+async fn without_quotas() -> Vec<Running> {
+    let off = Quota { enabled: Some(false), ..Quota::default() };
+    cluster_limited(Some(Guard::open()), Security { bcrypt_cost: 4, ..Security::default() }, off).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn invalidations_reach_a_proxy_while_others_are_dead_or_hang() {
-    let nodes = cluster().await;
+    let nodes = without_quotas().await;
     let mut client = nodes[2].milvus().await;
     done(client.create_collection(new_collection("c"))).await;
     let (hanging, at) = serving().await;
@@ -232,7 +238,7 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_hang() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_coordinator_invalidates_caches_through_any_node() {
-    let nodes = cluster().await;
+    let nodes = without_quotas().await;
     let (told, address) = serving().await;
     register(&nodes[0], 17, &address).await;
     told.hears("policy 7").await;
@@ -255,7 +261,7 @@ async fn a_coordinator_invalidates_caches_through_any_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_invalidations_are_repeated_until_the_proxy_leaves() {
-    let nodes = cluster().await;
+    let nodes = without_quotas().await;
     let (told, address) = serving().await;
     told.unready.store(true, Ordering::Relaxed);
     register(&nodes[0], 21, &address).await;
@@ -284,7 +290,7 @@ async fn rejected_invalidations_are_repeated_until_the_proxy_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_invalidates_everything_including_dropped_names() {
-    let nodes = cluster().await;
+    let nodes = without_quotas().await;
     let mut client = nodes[0].milvus().await;
     for name in ["gone", "kept"] {
         done(client.create_database(CreateDatabaseRequest { db_name: name.into(), ..Default::default() })).await;
@@ -311,7 +317,7 @@ async fn the_next_leader_invalidates_everything_including_dropped_names() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_leased_sessions_of_our_own_proxies_count() {
-    let nodes = cluster().await;
+    let nodes = without_quotas().await;
     let (told, address) = serving().await;
     register(&nodes[0], 41, &address).await;
     put(&nodes[0], "proxy-42", "garbage", 41).await;
