@@ -5,7 +5,7 @@ use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::segment::{Position, SaveCheckpoints};
+use roost_core::state::segment::{Position, SaveCheckpoints, is_seekable};
 use roost_core::state::{SegmentCommand, SegmentReply};
 
 use super::done;
@@ -24,7 +24,7 @@ impl DataCoord {
             .collect();
         // Older nodes send one vchannel.
         if positions.is_empty() {
-            let position = request.position.as_ref().filter(|position| !position.msg_id.is_empty());
+            let position = request.position.as_ref().filter(|position| is_seekable(position));
             let position = position.ok_or_else(|| Rejection::Internal {
                 detail: format!("invalid checkpoint of channel {}", request.v_channel.escape_debug()),
             })?;

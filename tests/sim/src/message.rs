@@ -33,6 +33,8 @@ const TERM: &str = "_wt";
 const BROADCAST: &str = "_bh";
 /// How the channel ends that only orders messages of the whole cluster.
 const CONTROL: &str = "_vcchan";
+/// The messages in one segment of a log.
+const SEGMENT_ENTRIES: u64 = 100;
 
 /// A message of a node's own.
 pub fn own(kind: MessageType, vchannel: &str, header: &impl prost::Message, payload: Vec<u8>) -> Message {
@@ -75,34 +77,52 @@ pub fn accepted(message: Message, offset: u64, time_tick: u64, term: i64) -> Imm
     properties.insert(TIME_TICK.to_owned(), base36(time_tick));
     properties.insert(TERM.to_owned(), base36(term.unsigned_abs()));
     // Ticks are given in the order of offsets, so each message confirms itself.
-    properties.insert(LAST_CONFIRMED.to_owned(), base36(offset));
+    properties.insert(LAST_CONFIRMED.to_owned(), id(offset).id);
     ImmutableMessage { id: Some(id(offset)), payload: message.payload, properties }
 }
 
-/// A message's id, as RocksMQ has them.
+/// Woodpecker's id of a message. The first one, 0/0, is encoded as no bytes at all.
+#[derive(prost::Message)]
+struct LogMessageId {
+    #[prost(uint64, tag = "1")]
+    segment: u64,
+    #[prost(uint64, tag = "2")]
+    entry: u64,
+}
+
+fn encoded(offset: u64) -> Vec<u8> {
+    LogMessageId { segment: offset / SEGMENT_ENTRIES, entry: offset % SEGMENT_ENTRIES }.encode_to_vec()
+}
+
+fn decoded(bytes: &[u8]) -> Option<u64> {
+    let LogMessageId { segment, entry } = LogMessageId::decode(bytes).ok()?;
+    segment.checked_mul(SEGMENT_ENTRIES)?.checked_add(entry)
+}
+
+/// A message's id, as Woodpecker has them.
 pub fn id(offset: u64) -> MessageId {
-    MessageId { id: base36(offset), wal_name: WalName::RocksMq.into() }
+    MessageId { id: BASE64_STANDARD.encode(encoded(offset)), wal_name: WalName::WoodPecker.into() }
 }
 
 /// The offset that an id stands for.
 pub fn offset(id: &MessageId) -> Option<u64> {
-    u64::from_str_radix(&id.id, 36).ok()
+    decoded(&BASE64_STANDARD.decode(&id.id).ok()?)
 }
 
 /// The place of a message, as it is told to the coordinator.
 pub fn position(vchannel: &str, offset: u64, timestamp: u64) -> MsgPosition {
     MsgPosition {
         channel_name: vchannel.to_owned(),
-        msg_id: offset.to_le_bytes().to_vec(),
+        msg_id: encoded(offset),
         timestamp,
-        wal_name: WalName::RocksMq.into(),
+        wal_name: WalName::WoodPecker.into(),
         ..MsgPosition::default()
     }
 }
 
 /// The offset of a place that the coordinator names. Milvus' nodes end at bytes that are none.
 pub fn offset_of(position: &MsgPosition) -> Option<u64> {
-    Some(u64::from_le_bytes(position.msg_id.as_slice().try_into().ok()?))
+    decoded(&position.msg_id).filter(|_| position.wal_name == i32::from(WalName::WoodPecker))
 }
 
 pub fn vchannel(properties: &BTreeMap<String, String>) -> Option<&str> {
@@ -192,7 +212,10 @@ mod tests {
         wrong.insert("_v".into(), "2".into());
         assert_eq!(poison(&wrong).unwrap(), "CreateCollection has _v 2, its readers expect 1");
         let place = position("dml_0_449v0", 258, 9);
-        assert_eq!((place.msg_id.len(), offset_of(&place), offset(&id(258))), (8, Some(258), Some(258)));
+        assert_eq!((offset_of(&place), offset(&id(258))), (Some(258), Some(258)));
+        assert_eq!(place.msg_id, [8, 2, 16, 58]);
+        let first = position("dml_0_449v0", 0, 9);
+        assert_eq!((first.msg_id.len(), offset_of(&first), id(0).id.len()), (0, Some(0), 0));
         assert_eq!(offset_of(&MsgPosition::default()), None);
     }
 }

@@ -86,7 +86,8 @@ fn begins(
     if is_known || !row.vchannels.iter().any(|own| own == vchannel) {
         return Ok(false);
     }
-    let Some(position) = position(vchannel, checkpoint) else { return Ok(false) };
+    let is_start = |position: &MsgPosition| segment::is_start(&position.msg_id, position.wal_name, ctx.apply_version);
+    let Some(position) = position(vchannel, checkpoint).filter(is_start) else { return Ok(false) };
     segment::begin_channel(ctx.txn, &position)?;
     row.start_positions.push(position);
     Ok(true)
@@ -113,14 +114,12 @@ fn position(vchannel: &str, checkpoint: &AckedCheckpoint) -> Option<MsgPosition>
 
 /// Encodes the id as the log's own client does. In messages the id is text.
 fn serialized(id: &MessageId) -> Option<Vec<u8>> {
-    let bytes = match WalName::try_from(id.wal_name) {
+    Some(match WalName::try_from(id.wal_name) {
         Ok(WalName::RocksMq | WalName::Kafka) => i64::from_str_radix(&id.id, BASE).ok()?.to_le_bytes().to_vec(),
         Ok(WalName::Pulsar | WalName::WoodPecker) => BASE64_STANDARD.decode(&id.id).ok()?,
         Ok(WalName::Test) => id.id.as_bytes().to_vec(),
         Ok(WalName::Unknown) | Err(_) => return None,
-    };
-    // An empty id would be no position at all.
-    (!bytes.is_empty()).then_some(bytes)
+    })
 }
 
 #[cfg(test)]
@@ -137,7 +136,8 @@ mod tests {
         assert_eq!(shown(&id("f", WalName::Kafka)).as_deref(), Some("DwAAAAAAAAA="));
         assert_eq!(shown(&id("CAEQAg==", WalName::Pulsar)).as_deref(), Some("CAEQAg=="));
         assert_eq!(shown(&id("17", WalName::Test)).as_deref(), Some("MTc="));
-        for wrong in [id("!", WalName::Kafka), id("", WalName::WoodPecker), id("7", WalName::Unknown)] {
+        assert_eq!(shown(&id("", WalName::WoodPecker)).as_deref(), Some(""));
+        for wrong in [id("!", WalName::Kafka), id("7", WalName::Unknown)] {
             assert_eq!(shown(&wrong), None);
         }
     }

@@ -6,12 +6,14 @@ use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::alloc::check_name;
+use super::position::is_message_id;
 use super::{DROPPED_AT_ONCE, Position, SegmentReply, rows, state_key, sweep};
 use crate::error::Rejection;
-use crate::pb::common::{SegmentState, WalName};
+use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::broadcast::message::pchannel_of;
+use crate::state::build;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::pchannel;
@@ -42,9 +44,7 @@ impl SaveCheckpoints {
     /// Saves all checkpoints or none. A node truncates the log after success, even if another node owns it by then.
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, Refusal> {
         for (vchannel, position) in &self.positions {
-            // This kind of log encodes its first position as an empty id.
-            let is_place = !position.message_id.is_empty() || position.wal == i32::from(WalName::WoodPecker);
-            if vchannel.is_empty() || !is_place {
+            if vchannel.is_empty() || !is_message_id(&position.message_id, position.wal) {
                 continue;
             }
             check_name(vchannel)?;
@@ -172,8 +172,9 @@ pub(in crate::state) fn drop_some(ctx: &mut CommandContext<'_, '_>, vchannel: &s
 }
 
 /// Deletes the rows of a vchannel whose collection is deleted. The records of its dropped segments stay.
-pub(in crate::state) fn delete_channel(txn: &mut Txn<'_>, vchannel: &str) {
+pub(in crate::state) fn delete_channel(txn: &mut Txn<'_>, vchannel: &str) -> io::Result<()> {
     let vchannel = vchannel.to_owned();
     CHECKPOINTS.delete(txn, &vchannel);
     TRUNCATIONS.delete(txn, &vchannel);
+    build::channel_deleted(txn, &vchannel)
 }

@@ -2,7 +2,9 @@
 //!
 //! - `rows`: writes a segment with its counts and indexes; `files`, `encoded`: changes of file lists;
 //! - `alloc`, `save`: reports of streaming nodes about segments; `channel`: their reports about vchannels;
-//! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services.
+//! - `format`: segments of a storage format that Roost does not serve;
+//! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services;
+//! - `position`: which positions name a place in a log.
 //!
 //! Every command here may be repeated, even days later, because streaming nodes repeat their reports when they read a
 //! log again. So each command states facts and none increments a count.
@@ -11,7 +13,9 @@ mod alloc;
 mod channel;
 mod encoded;
 mod files;
+mod format;
 mod outline;
+mod position;
 mod read;
 mod rows;
 mod save;
@@ -25,6 +29,8 @@ pub use alloc::AllocSegment;
 pub use channel::{SaveCheckpoints, collection_of, is_dropped};
 pub(super) use channel::{begin_channel, delete_channel, drop_some};
 pub use files::{FilesChange, GroupChange};
+pub use position::is_seekable;
+pub(super) use position::is_start;
 pub use read::SegmentView;
 pub use rows::insert;
 pub(super) use rows::{drop_one, remove, save_files, write};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::alloc::check_name;
 use super::channel::{check_owner, has_place};
-use super::{FilesChange, Position, SegmentReply, rows};
+use super::{FilesChange, Position, SegmentReply, format, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
@@ -99,7 +99,9 @@ impl SaveSegment {
         if !self.manifest_path.is_empty() {
             row.manifest_path.clone_from(&self.manifest_path);
         }
-        if self.dropped || (self.flushed && !of_deletes && row.rows == 0) {
+        // A manifest may name rows that no log counts.
+        let may_have_rows = ctx.apply_version >= format::SINCE && row.is_v3() && !row.manifest_path.is_empty();
+        if self.dropped || (self.flushed && !of_deletes && row.rows == 0 && !may_have_rows) {
             rows::mark_dropped(&mut row, ctx.now_ms);
         } else if self.flushed && row.state() != SegmentState::Dropped {
             row.set_state(SegmentState::Flushed);
@@ -115,7 +117,7 @@ impl SaveSegment {
     /// Records where segments begin. The earliest position counts, because later deletes may concern the segment.
     fn begin(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
         for (segment_id, position) in &self.begins {
-            if position.message_id.is_empty() {
+            if !super::is_start(&position.message_id, position.wal, ctx.apply_version) {
                 continue;
             }
             let Some(mut row) = SEGMENTS.get(ctx.txn, segment_id)? else { continue };

@@ -75,6 +75,23 @@ fn a_collection_begins_at_its_creation_in_the_logs() {
 }
 
 #[test]
+fn a_collection_may_begin_at_woodpeckers_first_message() {
+    for (apply_version, starts) in [(9, 0), (10, 1)] {
+        let mut world = World { apply_version, ..World::default() };
+        world.run(alloc(1));
+        enable(&mut world);
+        world.run(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") }));
+        let task = world.told(MessageType::CreateCollection);
+        let wal_name = crate::pb::common::WalName::WoodPecker.into();
+        let message_id = Some(MessageId { id: String::new(), wal_name });
+        let first = AckedCheckpoint { message_id, last_confirmed_message_id: None, time_tick: 5 };
+        let vchannel = world.row("c").vchannels[0].clone();
+        world.came(task.id, vec![(vchannel, first.encode_to_vec())]);
+        assert_eq!(world.row("c").start_positions.len(), starts, "apply version {apply_version}");
+    }
+}
+
+#[test]
 fn a_changed_schema_applies_from_its_position_in_the_logs() {
     let mut world = World::default();
     world.run(alloc(1));
