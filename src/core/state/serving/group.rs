@@ -23,6 +23,8 @@ pub const DEFAULT_GROUP: &str = "__default_resource_group";
 pub const UNBOUNDED: i32 = 1_000_000;
 /// The first apply version that records when a group was created, and checks a deletion in Milvus' order.
 const CREATED_SINCE: u32 = 9;
+/// The first apply version in which a group that is emptied hands all its nodes to its successor.
+const SUCCESSORS_SINCE: u32 = 10;
 /// Number of loads that are read at once.
 const PAGE: usize = 1024;
 
@@ -182,6 +184,9 @@ pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, Group
         }
         config.check(name, &groups)?;
     }
+    if ctx.apply_version >= SUCCESSORS_SINCE {
+        hand_over(&mut groups, changes);
+    }
     for (name, config) in changes {
         if let Some(group) = groups.get_mut(name) {
             let (nodes, created) = (std::mem::take(&mut group.nodes), group.created);
@@ -189,6 +194,23 @@ pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, Group
         }
     }
     save(ctx, Some(groups))
+}
+
+/// An update that empties a group and gives its former numbers to one without nodes is a renaming. The nodes stay
+/// together, so that their replica can follow them without loading anything.
+fn hand_over(groups: &mut Groups, changes: &[(String, GroupConfig)]) {
+    let changes: BTreeMap<&String, &GroupConfig> = changes.iter().map(|(name, config)| (name, config)).collect();
+    for (name, _) in changes.iter().filter(|(_, config)| config.limits == 0) {
+        let Some(old) = groups.get(*name).filter(|old| old.requests > 0).cloned() else { continue };
+        let succeeds = |(name, config): &(&&String, &&GroupConfig)| {
+            config.requests == old.requests
+                && config.limits == old.limits
+                && groups.get(**name).is_some_and(|group| group.nodes.is_empty())
+        };
+        let Some((successor, _)) = changes.iter().find(succeeds) else { continue };
+        groups.entry(old.name).and_modify(|group| group.nodes.clear());
+        groups.entry((*successor).clone()).and_modify(|group| group.nodes = old.nodes);
+    }
 }
 
 pub(super) fn drop(ctx: &mut CommandContext<'_, '_>, name: &str) -> Applied {

@@ -53,6 +53,22 @@ impl World {
     }
 }
 
+#[test]
+fn renamed_groups_keep_their_nodes_together() {
+    for (apply_version, stay_together) in [(9, false), (10, true)] {
+        let mut world = World { apply_version, ..World::with_workers() };
+        for (name, nodes) in [("a1", 2), ("a2", 2), ("b1", 0), ("b2", 0)] {
+            world.serve(create(name, config(nodes, nodes))).unwrap();
+        }
+        (0..4).for_each(|_| _ = world.query_node(&[]));
+        let before = ["a1", "a2"].map(|name| world.nodes_of(name));
+        let renamed = [("a1", 0), ("a2", 0), ("b1", 2), ("b2", 2)];
+        let groups = renamed.map(|(name, nodes)| (name.to_owned(), config(nodes, nodes))).into();
+        world.serve(ServingCommand::UpdateGroups { groups }).unwrap();
+        assert_eq!(["b1", "b2"].map(|name| world.nodes_of(name)) == before, stay_together, "{apply_version}");
+    }
+}
+
 /// The expected replies were recorded from Milvus 2.6.20.
 #[test]
 fn commands_about_groups_get_milvus_replies() {
