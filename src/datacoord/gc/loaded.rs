@@ -1,4 +1,4 @@
-//! The segments that query nodes use. Each node is asked, because only the nodes know for certain.
+//! The segments and indexes that query nodes use. Each node is asked, because only the nodes know for certain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +18,20 @@ use tonic::{Request, async_trait};
 const REPORT_WAIT: Duration = Duration::from_secs(30);
 const REPORT_BYTES_MAX: usize = 256 << 20;
 
-/// Knows which segments query nodes use.
+/// What query nodes may read from the object store. They read the files of a loaded index late if it is not warmed up.
+#[derive(Clone, Debug, Default)]
+pub(super) struct InUse {
+    /// The segments that any node has loaded or should have loaded.
+    pub segments: BTreeSet<i64>,
+    /// The builds of the loaded indexes.
+    pub builds: BTreeSet<i64>,
+}
+
+/// Knows what query nodes use.
 #[async_trait]
 pub(super) trait Loaded: Send + Sync {
-    /// Returns the segments that any node has loaded or should have loaded. An error means that they are unknown.
-    async fn segments(&self) -> Result<BTreeSet<i64>, String>;
+    /// An error means that anything may be in use.
+    async fn in_use(&self) -> Result<InUse, String>;
 }
 
 /// The registered query nodes.
@@ -34,12 +43,14 @@ pub(super) struct QueryNodes {
 
 #[async_trait]
 impl Loaded for QueryNodes {
-    async fn segments(&self) -> Result<BTreeSet<i64>, String> {
+    async fn in_use(&self) -> Result<InUse, String> {
         let nodes = self.nodes().map_err(|error| error.to_string())?;
         let asked: Vec<_> = nodes.iter().map(|node| self.ask(node)).collect();
-        let mut all = BTreeSet::new();
+        let mut all = InUse::default();
         for report in join_all(asked).await {
-            all.extend(report?);
+            let report = report?;
+            all.segments.extend(report.segments);
+            all.builds.extend(report.builds);
         }
         Ok(all)
     }
@@ -58,7 +69,7 @@ impl QueryNodes {
         Ok(newest.into_values().collect())
     }
 
-    async fn ask(&self, node: &Worker) -> Result<BTreeSet<i64>, String> {
+    async fn ask(&self, node: &Worker) -> Result<InUse, String> {
         let failed = |why: &dyn std::fmt::Display| format!("query node {} did not report its segments: {why}", node.id);
         let channel = dial(&self.cluster, node.id, &node.address, REPORT_WAIT).map_err(|error| failed(&error))?;
         let mut client = QueryNodeClient::new(channel).max_decoding_message_size(REPORT_BYTES_MAX);
@@ -74,10 +85,12 @@ impl QueryNodes {
             return Err(failed(&status.reason));
         }
         let mut segments: BTreeSet<i64> = answer.segments.iter().map(|segment| segment.id).collect();
+        let indexes = answer.segments.iter().flat_map(|segment| segment.index_info.values());
+        let builds = indexes.map(|index| index.build_id).collect();
         // A delegator also names segments that should be loaded again, because their node has left.
         for view in answer.leader_views {
             segments.extend(view.segment_dist.into_keys().chain(view.growing_segments.into_keys()));
         }
-        Ok(segments)
+        Ok(InUse { segments, builds })
     }
 }

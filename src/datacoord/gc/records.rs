@@ -33,7 +33,7 @@ impl Collector {
         if unused.segments.is_empty() && unused.indexes.is_empty() && !is_open {
             return Ok(());
         }
-        let loaded = match self.loaded.segments().await {
+        let loaded = match self.loaded.in_use().await {
             Ok(loaded) => loaded,
             Err(why) => {
                 // Any dropped segment may be in use.
@@ -41,14 +41,14 @@ impl Collector {
                 return Ok(());
             }
         };
-        let (known, dry) = (loaded.clone(), self.run.dry);
+        let (known, dry) = (loaded.segments.clone(), self.run.dry);
         let unused = self.read(move |read| unused.without_needed(read, &known, dry)).await?;
         match self.run.dry {
-            true => self.show(unused).await?,
+            true => self.show(unused, &loaded.builds).await?,
             false => self.discard(&unused).await?,
         }
-        self.delete_segments(&loaded, asked_ms).await?;
-        self.delete_indexes(asked_ms).await
+        self.delete_segments(&loaded.segments, asked_ms).await?;
+        self.delete_indexes(&loaded.builds, asked_ms).await
     }
 
     async fn discard(&self, unused: &Unused) -> Result<(), Halt> {
@@ -67,7 +67,8 @@ impl Collector {
     }
 
     /// Counts the files that a run would discard and delete.
-    async fn show(&mut self, unused: Unused) -> Result<(), Halt> {
+    async fn show(&mut self, mut unused: Unused, loaded: &BTreeSet<i64>) -> Result<(), Halt> {
+        unused.indexes.retain(|index| !loaded.contains(&index.build_id));
         self.progress.segments = self.progress.segments.saturating_add(unused.segments.len() as u64);
         self.progress.indexes = self.progress.indexes.saturating_add(unused.indexes.len() as u64);
         for segment in unused.segments {
@@ -119,7 +120,7 @@ impl Collector {
         }
     }
 
-    async fn delete_indexes(&mut self, asked_ms: u64) -> Result<(), Halt> {
+    async fn delete_indexes(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
         let mut after = None;
         loop {
             let page = GarbageView::new(self.replica.view()?.as_ref()).discarded_indexes(after, INDEXES_AT_ONCE)?;
@@ -128,7 +129,7 @@ impl Collector {
                 let Some(index) = &row.index else { continue };
                 let key = (index.segment_id, index.index_id);
                 after = Some(key);
-                if self.is_ripe(asked_ms, row.at_ms, index.collection_id)? {
+                if !loaded.contains(&index.build_id) && self.is_ripe(asked_ms, row.at_ms, index.collection_id)? {
                     records.push((key, self.targets(names::of_index(row), index.collection_id).await?));
                 }
             }

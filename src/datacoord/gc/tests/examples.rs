@@ -70,6 +70,12 @@ async fn a_dropped_index_leaves_with_all_its_attempts() {
 
     site.put(&file(2)).await;
     site.write(|txn| INDEXES.delete(txn, &(site.collection.id, built.index_id)));
+    site.loaded.1.lock().insert(built.build_id);
+    for _ in 0..2 {
+        assert_eq!(site.collect().await.unwrap().indexes, 0);
+        assert!(site.all().await.contains(&file(1)), "a query node still has the index");
+    }
+    site.loaded.1.lock().clear();
     assert_eq!(site.collect().await.unwrap().indexes, 1);
     let all = site.all().await;
     assert!(!all.contains(&file(1)) && !all.contains(&file(2)));
@@ -199,4 +205,39 @@ async fn files_of_unfinished_works_and_unknown_files_stay() {
         assert!(!all.contains(name), "{name} is left");
     }
     assert!(site.has(OLD, &site.names(OLD)).await);
+}
+
+#[tokio::test]
+async fn a_partition_keeps_its_two_latest_statistics_and_a_coming_one() {
+    use roost_core::state::tables::{CLUSTERINGS, PARTITION_STATS};
+    let site = Site::new().await;
+    let vchannel = &site.collection.vchannels[0];
+    site.write(|txn| {
+        let key = (vchannel.clone().into(), 7);
+        PARTITION_STATS.put(txn, &key, &rows::PartitionStats { version: 3, previous: 2 });
+        CLUSTERINGS.put(txn, &key, &rows::Clustering { version: 4, ..Default::default() });
+    });
+    let name = |version: i64| format!("part_stats/{}/7/{vchannel}/{version}", site.collection.id);
+    for version in 1..=5 {
+        site.put(&name(version)).await;
+    }
+    site.collect().await.unwrap();
+    let all = site.all().await;
+    assert_eq!((1..=5).filter(|version| all.contains(&name(*version))).collect::<Vec<_>>(), [2, 3, 4]);
+}
+
+#[tokio::test]
+async fn replaced_statistics_stay_as_long_as_their_segment() {
+    let site = Site::new().await;
+    site.add(OLD, &[]).await;
+    let mut files = site.view(|view| view.segments().files(OLD).unwrap());
+    files.json_stats.insert(102, roost_core::pb::data::JsonKeyStats { build_id: 2, ..Default::default() });
+    site.write(|txn| roost_core::state::tables::SEGMENT_FILES.put(txn, &OLD, &files));
+    let name = |build: i64| format!("json_stats/3/{build}/1/{}/7/{OLD}/102/file", site.collection.id);
+    for build in 1..=3 {
+        site.put(&name(build)).await;
+    }
+    site.collect().await.unwrap();
+    let all = site.all().await;
+    assert_eq!((1..=3).filter(|build| all.contains(&name(*build))).collect::<Vec<_>>(), [1, 2]);
 }

@@ -27,7 +27,7 @@ use roost_core::testing::SoloReplica;
 use roost_raft::kv::Txn;
 use tonic::async_trait;
 
-use super::loaded::Loaded;
+use super::loaded::{InUse, Loaded};
 use super::*;
 use faulty::Faulty;
 
@@ -41,13 +41,13 @@ struct Site {
     loaded: Arc<Answer>,
 }
 
-/// The answer of the query nodes.
-struct Answer(Mutex<Result<BTreeSet<i64>, String>>);
+/// The answer of the query nodes: their segments, and the builds of their indexes.
+struct Answer(Mutex<Result<BTreeSet<i64>, String>>, Mutex<BTreeSet<i64>>);
 
 #[async_trait]
 impl Loaded for Answer {
-    async fn segments(&self) -> Result<BTreeSet<i64>, String> {
-        self.0.lock().clone()
+    async fn in_use(&self) -> Result<InUse, String> {
+        Ok(InUse { segments: self.0.lock().clone()?, builds: self.1.lock().clone() })
     }
 }
 
@@ -71,7 +71,7 @@ impl Site {
             gc_files_per_s: 0,
             ..ObjectStorage::default()
         };
-        let loaded = Arc::new(Answer(Mutex::new(Ok(BTreeSet::new()))));
+        let loaded = Arc::new(Answer(Mutex::new(Ok(BTreeSet::new())), Mutex::default()));
         let mut site = Site { replica, proposer, collection: rows::Collection::default(), files, settings, loaded };
         let create = Command::CreateCollection(create_collection("", "c"));
         let Reply::CollectionCreated { collection_id, .. } = site.run(create).await else { panic!("not created") };
