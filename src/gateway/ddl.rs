@@ -30,7 +30,7 @@ impl Gateway {
         asked: &CallContext<TruncateCollectionRequest>,
     ) -> Result<TruncateCollectionResponse, CallError> {
         schema::collection_name(&asked.message.collection_name)?;
-        self.catalog.truncate_collection(asked).await
+        self.catalog.truncate_collection(asked, &self.querycoord).await
     }
 
     pub(super) async fn alter_collection(&self, asked: &CallContext<AlterCollectionRequest>) -> Result<(), CallError> {

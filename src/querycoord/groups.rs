@@ -114,13 +114,31 @@ impl QueryCoord {
         Ok(milvus::ListResourceGroupsResponse { status: Some(common::Status::default()), resource_groups })
     }
 
+    /// Returns a group, and the names of the collections in its description. Must run on the leader.
+    async fn described(
+        &self,
+        call: &Call,
+        name: &str,
+    ) -> Result<(query::ResourceGroupInfo, BTreeMap<i64, String>), CallError> {
+        let (this, name) = (self.clone(), name.to_owned());
+        let read = move |view: &View<'_>| {
+            let mut info = describe(view, &name)?;
+            this.count_transit(view, &mut info)?;
+            let mut names = BTreeMap::new();
+            for id in info.num_loaded_replica.keys().chain(info.num_incoming_node.keys()) {
+                names.extend(view.collection_by_id(*id)?.map(|row| (*id, row.name)));
+            }
+            Ok((info, names))
+        };
+        self.metastore.list(call, read).await
+    }
+
     /// Describes a group. Collections are identified by id.
     pub(super) async fn describe_group_by_id(
         &self,
         asked: &CallContext<query::DescribeResourceGroupRequest>,
     ) -> Result<query::DescribeResourceGroupResponse, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let info = describe(&View::new(view.as_ref()), &asked.message.resource_group)?;
+        let (info, _) = self.described(&asked.call, &asked.message.resource_group).await?;
         Ok(query::DescribeResourceGroupResponse { status: Some(common::Status::default()), resource_group: Some(info) })
     }
 
@@ -128,24 +146,20 @@ impl QueryCoord {
         &self,
         asked: &CallContext<milvus::DescribeResourceGroupRequest>,
     ) -> Result<milvus::DescribeResourceGroupResponse, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
-        let info = describe(&view, &asked.message.resource_group)?;
-        let mut num_loaded_replica = BTreeMap::new();
-        for (id, count) in info.num_loaded_replica {
-            if let Some(row) = view.collection_by_id(id)? {
-                num_loaded_replica.insert(row.name, count);
-            }
-        }
+        let (info, names) = self.described(&asked.call, &asked.message.resource_group).await?;
+        let by_name = |counts: BTreeMap<i64, i32>| {
+            counts.into_iter().filter_map(|(id, count)| Some((names.get(&id)?.clone(), count))).collect()
+        };
         #[allow(deprecated, reason = "clients still show it")]
         let group = milvus::ResourceGroup {
             name: info.name,
             capacity: info.capacity,
             num_available_node: info.num_available_node,
-            num_loaded_replica,
+            num_loaded_replica: by_name(info.num_loaded_replica),
+            num_outgoing_node: by_name(info.num_outgoing_node),
+            num_incoming_node: by_name(info.num_incoming_node),
             config: info.config,
             nodes: info.nodes,
-            ..Default::default()
         };
         Ok(milvus::DescribeResourceGroupResponse {
             status: Some(common::Status::default()),

@@ -2,6 +2,7 @@
 //!
 //! - `load`, `release`, `partition`: validate load requests and commit them; `fields`, `room`: their checks;
 //! - `progress`, `shown`, `replicas`, `leaders`: read requests about loaded collections;
+//! - `switch`: waits for the delegators; `transit`: nodes that still serve a replica of another group;
 //! - `groups`: resource groups; `nodes`: the operators' calls about query nodes;
 //! - `analyzer`: calls that a query node answers; `balance`: requests to move segments and vchannels;
 //! - `operator`: the API for `roostctl`; `pages`: Milvus' web pages;
@@ -12,6 +13,7 @@
 
 mod analyzer;
 mod balance;
+mod built_in;
 mod fields;
 mod groups;
 mod leaders;
@@ -27,9 +29,12 @@ mod room;
 mod service;
 mod serving;
 mod shown;
+mod switch;
 #[cfg(test)]
 mod tests;
+mod transit;
 
+pub use analyzer::validate_analyzers;
 pub use groups::configure_loads;
 pub use progress::{Progress, collection_percent};
 pub use serving::{CollectionHealth, ServingTask};

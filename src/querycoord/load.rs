@@ -1,10 +1,13 @@
 //! Load requests: the partitions and fields to load, and the resource group of each replica. A call returns when the
 //! request is committed. Callers then poll the progress.
 
+use std::collections::BTreeMap;
+
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
+use roost_core::pb::common::LoadPriority;
 use roost_core::pb::milvus::{LoadCollectionRequest, LoadPartitionsRequest};
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::{query, store};
@@ -45,6 +48,7 @@ impl QueryCoord {
             replica_number: asked.message.replica_number,
             resource_groups: asked.message.resource_groups.clone(),
             refresh: asked.message.refresh,
+            priority: priority(&asked.message.load_params).into(),
             ..query::LoadCollectionRequest::default()
         };
         self.load_collection_by_id(&asked.about(by_id)).await.map_err(|failure| match failure {
@@ -78,6 +82,7 @@ impl QueryCoord {
             replica_number: asked.message.replica_number,
             resource_groups: asked.message.resource_groups.clone(),
             refresh: asked.message.refresh,
+            priority: priority(&asked.message.load_params).into(),
             ..query::LoadPartitionsRequest::default()
         };
         self.load_partitions_by_id(&asked.about(by_id)).await
@@ -94,7 +99,7 @@ impl QueryCoord {
             let groups = (request.replica_number, request.resource_groups.as_slice());
             wish(view, &row, None, fields, groups, request.refresh)
         });
-        self.load(&asked.call, wish.await?).await
+        self.load(&asked.call, wish.await?, request.priority()).await
     }
 
     pub(super) async fn load_partitions_by_id(
@@ -107,16 +112,16 @@ impl QueryCoord {
             let groups = (request.replica_number, request.resource_groups.as_slice());
             wish(view, &row, Some(request.partition_i_ds.clone()), fields, groups, request.refresh)
         });
-        self.load(&asked.call, wish.await?).await
+        self.load(&asked.call, wish.await?, request.priority()).await
     }
 
-    async fn load(&self, call: &Call, wish: LoadSpec) -> Result<(), CallError> {
+    async fn load(&self, call: &Call, wish: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
         let LoadSpec { collection_id, partitions, fields, replicas, refresh } = wish;
         if refresh {
-            self.serving.ask(move |state| state.renew(collection_id)).await?;
-            self.serving.board.refresh(collection_id);
-            return Ok(());
+            return self.refresh(call, collection_id).await;
         }
+        self.serving.board.set_priority(collection_id, priority);
+        self.serving.board.set_abandoned(collection_id, None);
         let ts = self.metastore.timestamp(call).await?;
         let command = match partitions {
             None => LoadCommand::Collection(LoadCollection { collection_id, fields, replicas, ts }),
@@ -127,6 +132,11 @@ impl QueryCoord {
         let done = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
         self.metastore.propose(call, Command::Load(command), done).await
     }
+}
+
+/// Reads a client's priority as a proxy does: every word but `low` means high.
+fn priority(params: &BTreeMap<String, String>) -> LoadPriority {
+    if params.get("load_priority").is_some_and(|word| word == "low") { LoadPriority::Low } else { LoadPriority::High }
 }
 
 /// Checks that every vector field to load has an index, as proxies do before they send a load request.

@@ -32,7 +32,7 @@ impl QueryCoord {
                     collection: row.name,
                     percent: collection_percent(view, row.id)?.unwrap_or(0),
                     groups: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
-                    error: board.trouble(row.id).unwrap_or_default(),
+                    error: board.obstacle(row.id).unwrap_or_default(),
                 });
             }
             Ok(loads)

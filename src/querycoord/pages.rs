@@ -135,7 +135,9 @@ fn group(group: &store::ResourceGroup) -> Value {
 fn task((collection, order, sent): &(i64, Order, bool)) -> Value {
     let kind = match order {
         Order::Watch { .. } | Order::Load { .. } => "Grow",
-        Order::Sync { .. } | Order::Route { .. } | Order::Index { .. } => "Update",
+        Order::Sync { .. } | Order::Route { .. } | Order::Complete { .. } => "Update",
+        Order::PartitionStatistics { .. } | Order::Define { .. } => "Update",
+        Order::DropIndexes { .. } => "DropIndex",
         Order::Unwatch { .. } | Order::Unroute { .. } | Order::Release { .. } | Order::ReleaseGrowing { .. } => {
             "Reduce"
         }

@@ -47,6 +47,7 @@ impl QueryCoord {
         self.metastore.propose(call, Command::Load(command), done).await?;
         let board = &self.serving.board;
         board.set_trouble(collection_id, None);
+        board.set_abandoned(collection_id, None);
         let is_over = || board.of(collection_id).is_empty() && board.is_settled(collection_id);
         board.wait(until(call, None), is_over).await;
         Ok(())

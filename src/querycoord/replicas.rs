@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, SegmentState};
+use roost_core::pb::index::IndexFilePathInfo;
 use roost_core::pb::milvus::{
     GetQuerySegmentInfoRequest, GetQuerySegmentInfoResponse, GetReplicasRequest, GetReplicasResponse, QuerySegmentInfo,
     ReplicaInfo, ShardReplica,
@@ -53,12 +54,17 @@ impl QueryCoord {
                     node_ids: if with_shard_nodes { workers.clone() } else { vec![delegator.node] },
                 })
             };
+            let mut num_outbound_node = BTreeMap::new();
+            for group in self.outside(&served, replica, &groups).into_iter().flatten() {
+                *num_outbound_node.entry(group).or_default() += 1;
+            }
             list.replicas.push(ReplicaInfo {
                 replica_id: replica.id,
                 collection_id,
                 shard_replicas: delegators.filter_map(shard).collect(),
                 node_ids: workers.iter().chain(&streamers).copied().collect(),
                 resource_group_name: replica.resource_group.clone(),
+                num_outbound_node,
                 ..ReplicaInfo::default()
             });
         }
@@ -101,7 +107,8 @@ impl QueryCoord {
         Ok(query::GetSegmentInfoResponse { status: Some(common::Status::default()), infos })
     }
 
-    /// Returns the segments that query nodes report, without those that are no longer in any target.
+    /// Returns the segments that query nodes report, and of their indexes those that are loaded. Without names
+    /// these are the searched segments, so that each row is counted once.
     async fn held_segments<T>(
         &self,
         asked: &CallContext<T>,
@@ -109,16 +116,14 @@ impl QueryCoord {
         named: &[i64],
     ) -> Result<Vec<query::SegmentInfo>, CallError> {
         let board = &self.serving.board;
-        let wanted = board.target(collection);
+        let wanted = if named.is_empty() { board.searched(collection) } else { named.iter().copied().collect() };
+        let held = board.of(collection);
         let mut holders = BTreeMap::<i64, Vec<i64>>::new();
-        for copy in board.of(collection).copies.iter().filter(|copy| wanted.iter().any(|one| one.has(copy.segment))) {
+        for copy in held.copies.iter().filter(|copy| wanted.contains(&copy.segment)) {
             holders.entry(copy.segment).or_default().push(copy.node);
         }
         if let Some(missing) = named.iter().find(|id| !holders.contains_key(id)) {
             return Err(Rejection::SegmentNotLoaded { segment: *missing }.into());
-        }
-        if !named.is_empty() {
-            holders.retain(|id, _| named.contains(id));
         }
         let ids: Vec<i64> = holders.keys().copied().collect();
         let view = self.metastore.view(&asked.call).await?;
@@ -126,7 +131,10 @@ impl QueryCoord {
         let built = sources::built(&view, &ids, "")?;
         let info = |info: roost_core::pb::data::SegmentInfo| {
             let indexes = built.get(&info.id).map(Vec::as_slice).unwrap_or_default();
-            let index_infos: Vec<_> = indexes.iter().map(super::serving::index_info).collect();
+            let is_loaded = |index: &&IndexFilePathInfo| {
+                held.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))
+            };
+            let index_infos: Vec<_> = indexes.iter().filter(is_loaded).map(super::serving::index_info).collect();
             let last = index_infos.last();
             query::SegmentInfo {
                 segment_id: info.id,

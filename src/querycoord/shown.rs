@@ -58,12 +58,12 @@ impl QueryCoord {
     }
 
     pub(super) fn not_loaded(&self, id: i64) -> Rejection {
-        let detail = self.serving.board.trouble(id).unwrap_or_default();
+        let detail = self.serving.board.abandoned(id).unwrap_or_default();
         Rejection::CollectionNotLoaded { collection: id.to_string(), detail }
     }
 
     pub(super) fn partition_not_loaded(&self, collection: i64, id: i64) -> Rejection {
-        let detail = self.serving.board.trouble(collection).unwrap_or_default();
+        let detail = self.serving.board.abandoned(collection).unwrap_or_default();
         Rejection::PartitionNotLoaded { partition: id.to_string(), detail }
     }
 
@@ -92,6 +92,9 @@ impl QueryCoord {
             PartitionStates { partition_id, state: state.into(), in_memory_percentage: percent }
         };
         let partitions = self.partitions(asked, *collection_id, named).await?;
+        if partitions.is_empty() {
+            return Err(self.not_loaded(*collection_id).into());
+        }
         let partition_descriptions = partitions.into_iter().map(state).collect();
         Ok(GetPartitionStatesResponse { status: Some(common::Status::default()), partition_descriptions })
     }
@@ -106,7 +109,7 @@ impl QueryCoord {
         let view = View::new(view.as_ref());
         let progress = Progress::read(&view, collection)?;
         if named.is_empty() {
-            let progress = progress.ok_or_else(|| self.not_loaded(collection))?;
+            let Some(progress) = progress else { return Ok(Vec::new()) };
             let all = view.partitions(collection)?.into_iter().map(|partition| partition.id);
             return Ok(all.filter_map(|id| Some((id, progress.partition(id)?))).collect());
         }

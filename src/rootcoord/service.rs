@@ -207,7 +207,7 @@ impl RootCoord for RootCoordService {
         drop_collection_function(DropCollectionFunctionRequest) -> common::Status =
             |this, asked| this.catalog.drop_collection_function(asked);
         truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse =
-            |this, asked| this.catalog.truncate_collection(asked);
+            |this, asked| this.catalog.truncate_collection(asked, &this.querycoord);
         rename_collection(RenameCollectionRequest) -> common::Status =
             |this, asked| this.catalog.rename_collection(asked);
 

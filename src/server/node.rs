@@ -148,6 +148,7 @@ impl Node {
             &etcd.names.cluster,
             storage.root(),
             config.query.balancer,
+            config.compaction.json_shredding,
         );
         let operations = Operations::new(replica.clone());
         let querycoord = QueryCoord::new(metastore.clone(), serving, operations.clone());
@@ -157,7 +158,7 @@ impl Node {
             QuotaReports::new(metastore.clone(), replica.clone(), quota, board.clone(), node_loads.clone());
         let cache = MetadataCache::new(replica.clone(), &config.cache);
         metrics.register(|registry| registry.register_collector(Box::new(CacheGauges(cache.clone()))));
-        let catalog = Catalog::new(metastore.clone(), cache.clone());
+        let catalog = Catalog::new(metastore.clone(), cache.clone(), &etcd.names.cluster);
         let hasher = Hasher::new(access.security.bcrypt_cost);
         let accounts = Accounts::new(metastore.clone(), hasher.clone(), access.security.clone());
         let root = RootTask::new(replica.clone(), proposer.clone(), hasher.clone(), access.security.clone());
@@ -259,7 +260,8 @@ impl Node {
             etcd.register(&metrics, lessor.clone());
         }
         let replication = broadcast.replication.clone();
-        let datacoord = DataCoord::new(metastore.clone(), broadcast.writer(), operations.clone(), storage, works);
+        let datacoord = DataCoord::new(metastore.clone(), broadcast.writer(), operations.clone(), storage, works)
+            .with_index_settings(config.index.clone());
         let rootcoord = RootCoordService {
             catalog: catalog.clone(),
             accounts: accounts.clone(),

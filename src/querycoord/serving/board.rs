@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use roost_core::pb::common::LoadPriority;
 use tokio::sync::watch;
 
 use super::node_data::{Distribution, NodeData};
+use super::request::Urgency;
 use super::target::Target;
 
 /// Maximum number of collections whose load errors are kept.
@@ -28,10 +30,48 @@ struct ServingSnapshot {
     unsettled: BTreeSet<i64>,
     /// Why a collection could not be loaded.
     troubles: BTreeMap<i64, String>,
-    /// Collections for which a caller waits until all new data is loaded.
-    refreshed: BTreeSet<i64>,
+    /// What a load waits for, although no order has failed.
+    waits: BTreeMap<i64, String>,
+    /// Why a load was given up. It outlasts the release that follows.
+    abandoned: BTreeMap<i64, String>,
+    /// The version of the target that a refresh waits for.
+    refreshes: BTreeMap<i64, i64>,
+    /// Collections whose users have asked for a low priority. As in Milvus, the next leader does not know that.
+    unhurried: BTreeSet<i64>,
     /// The newest targets.
     targets: BTreeMap<i64, Arc<Target>>,
+    /// For each vchannel the last target that a delegator has searched.
+    searched: BTreeMap<i64, BTreeMap<Arc<str>, Arc<Target>>>,
+}
+
+impl ServingSnapshot {
+    /// Notes how far the delegators have come, after a change of their reports or of the target.
+    fn follow(&mut self, collection: i64) {
+        let (Some(held), Some(target)) = (self.held.get(&collection), self.targets.get(&collection)) else { return };
+        let answering = || held.delegators.iter().filter(|one| one.shard.serviceable);
+        for delegator in answering().filter(|one| one.shard.target == target.version) {
+            self.searched.entry(collection).or_default().insert(delegator.channel.clone(), target.clone());
+        }
+        if let Some(&version) = self.refreshes.get(&collection)
+            && answering().all(|one| one.shard.target >= version)
+            && target.channels.keys().all(|name| answering().any(|one| *one.channel == **name))
+        {
+            self.refreshes.remove(&collection);
+        }
+    }
+}
+
+/// Sets or removes the text about a collection. Returns whether it has changed.
+fn note(texts: &mut BTreeMap<i64, String>, collection: i64, text: Option<String>) -> bool {
+    let is_new = texts.get(&collection) != text.as_ref();
+    match text {
+        Some(text) => texts.insert(collection, text),
+        None => texts.remove(&collection),
+    };
+    if texts.len() > SERVING_TROUBLES {
+        texts.pop_first();
+    }
+    is_new
 }
 
 impl Default for ServingStatus {
@@ -59,6 +99,7 @@ impl ServingStatus {
         if all.is_empty() {
             picture.held.remove(&collection);
         }
+        picture.follow(collection);
     }
 
     pub fn set_settled(&self, collection: i64, settled: bool) {
@@ -73,10 +114,26 @@ impl ServingStatus {
 
     pub fn set_target(&self, collection: i64, target: Option<Arc<Target>>) {
         let mut picture = self.picture.lock();
-        match target {
-            Some(target) => picture.targets.insert(collection, target),
-            None => picture.targets.remove(&collection),
+        let Some(target) = target else {
+            picture.targets.remove(&collection);
+            picture.searched.remove(&collection);
+            picture.refreshes.remove(&collection);
+            return;
         };
+        picture.targets.insert(collection, target);
+        picture.follow(collection);
+    }
+
+    /// Returns the sealed segments that searches read: the inputs of a compaction until its result replaces them.
+    pub fn searched(&self, collection: i64) -> BTreeSet<i64> {
+        let picture = self.picture.lock();
+        let Some(newest) = picture.targets.get(&collection) else { return BTreeSet::new() };
+        let searched = picture.searched.get(&collection);
+        let channel = |name: &String| {
+            let target = searched.and_then(|searched| searched.get(name.as_str())).unwrap_or(newest);
+            target.channels.get(name)
+        };
+        newest.channels.keys().filter_map(channel).flat_map(|channel| channel.sealed.keys().copied()).collect()
     }
 
     /// Returns the collection's newest target.
@@ -89,29 +146,54 @@ impl ServingStatus {
         !self.picture.lock().unsettled.contains(&collection)
     }
 
-    /// Records that a caller waits until the collection is settled again.
-    pub fn refresh(&self, collection: i64) {
-        self.picture.lock().refreshed.insert(collection);
+    /// Records that a caller waits until searches read this version of the target, or a later one.
+    pub fn refresh(&self, collection: i64, version: i64) {
+        let mut picture = self.picture.lock();
+        picture.refreshes.insert(collection, version);
+        picture.follow(collection);
     }
 
     /// Whether the last refresh of the collection is complete.
     pub fn is_refreshed(&self, collection: i64) -> bool {
+        !self.picture.lock().refreshes.contains_key(&collection)
+    }
+
+    pub fn set_priority(&self, collection: i64, priority: LoadPriority) {
         let mut picture = self.picture.lock();
-        if !picture.unsettled.contains(&collection) {
-            picture.refreshed.remove(&collection);
-        }
-        !picture.refreshed.contains(&collection)
+        match priority {
+            LoadPriority::Low => picture.unhurried.insert(collection),
+            LoadPriority::High => picture.unhurried.remove(&collection),
+        };
+    }
+
+    pub(super) fn urgency(&self, collection: i64) -> Urgency {
+        let picture = self.picture.lock();
+        let requested = if picture.unhurried.contains(&collection) { LoadPriority::Low } else { LoadPriority::High };
+        Urgency { requested, is_refreshing: picture.refreshes.contains_key(&collection) }
     }
 
     pub fn set_trouble(&self, collection: i64, why: Option<String>) {
-        let mut picture = self.picture.lock();
-        match why {
-            Some(why) => picture.troubles.insert(collection, why),
-            None => picture.troubles.remove(&collection),
-        };
-        if picture.troubles.len() > SERVING_TROUBLES {
-            picture.troubles.pop_first();
-        }
+        note(&mut self.picture.lock().troubles, collection, why);
+    }
+
+    /// Returns whether that is news.
+    pub fn set_wait(&self, collection: i64, why: Option<String>) -> bool {
+        note(&mut self.picture.lock().waits, collection, why)
+    }
+
+    /// Returns why the collection's load does not advance, if that is known.
+    pub fn obstacle(&self, collection: i64) -> Option<String> {
+        let picture = self.picture.lock();
+        picture.troubles.get(&collection).or(picture.waits.get(&collection)).cloned()
+    }
+
+    pub fn set_abandoned(&self, collection: i64, why: Option<String>) {
+        note(&mut self.picture.lock().abandoned, collection, why);
+    }
+
+    /// Returns why the last load of the collection or of some partitions was given up.
+    pub fn abandoned(&self, collection: i64) -> Option<String> {
+        self.picture.lock().abandoned.get(&collection).cloned()
     }
 
     /// Returns the last load error of the collection, if any.

@@ -4,16 +4,21 @@
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::query::FieldIndexInfo;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::schema::is_users_own;
 use roost_core::state::param_key::{MMAP, WARMUP};
+use roost_core::state::switch;
 use roost_core::state::vector::is_vector_field;
 
 /// Copies the setting `name` to `params` as `key`, unless they have that key.
 fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], name: &str) {
     if params.iter().all(|param| param.key != key) {
         let found = from.iter().find(|setting| setting.key == name);
-        params.extend(found.map(|setting| KeyValuePair { key: key.to_owned(), value: setting.value.clone() }));
+        params.extend(found.map(|setting| KeyValuePair { key: key.to_owned(), value: spelled(key, &setting.value) }));
     }
+}
+
+/// Users may write a switch as `1` or `t`, but the engine knows only `true`.
+fn spelled(key: &str, value: &str) -> String {
+    if key == MMAP { (switch(value) == Some(true)).to_string() } else { value.to_owned() }
 }
 
 pub fn to_fields(schema: &mut CollectionSchema) {
@@ -21,9 +26,7 @@ pub fn to_fields(schema: &mut CollectionSchema) {
     let from_collection = |field: &mut FieldSchema| {
         let warmup = if is_vector_field(field) { "warmup.vectorField" } else { "warmup.scalarField" };
         inherit(&mut field.type_params, WARMUP, properties, warmup);
-        if is_users_own(field) {
-            inherit(&mut field.type_params, MMAP, properties, MMAP);
-        }
+        inherit(&mut field.type_params, MMAP, properties, MMAP);
     };
     fields.iter_mut().for_each(from_collection);
     for parent in struct_array_fields {
@@ -48,6 +51,16 @@ mod tests {
     use roost_core::state::testing::schema;
 
     use super::*;
+
+    #[test]
+    fn mmap_reaches_the_system_fields_too_and_is_spelled_for_the_engine() {
+        let mut schema = schema("c");
+        schema.fields.push(FieldSchema { field_id: 1, name: "Timestamp".into(), ..FieldSchema::default() });
+        schema.properties = vec![KeyValuePair { key: MMAP.into(), value: "1".into() }];
+        to_fields(&mut schema);
+        let mapped = KeyValuePair { key: MMAP.into(), value: "true".into() };
+        assert!(schema.fields.iter().all(|field| field.type_params.contains(&mapped)), "{schema:?}");
+    }
 
     #[test]
     fn a_value_of_the_collection_counts_only_where_none_is_set() {

@@ -35,6 +35,7 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
@@ -56,6 +57,9 @@ pub use node::{NodeError, connect};
 pub use order::Order;
 pub use request::index_info;
 
+/// How long a load may make no progress before it is given up (Milvus: queryCoord.loadTimeoutSeconds).
+const STALLED_WAIT: Duration = Duration::from_secs(600);
+
 /// The leader task that controls the query nodes, with the state that other calls read.
 pub struct ServingTask {
     replica: Arc<dyn Replica>,
@@ -69,6 +73,9 @@ pub struct ServingTask {
     files: String,
     /// The policy until an operator chooses another one.
     configured: SegmentPolicy,
+    /// Whether JSON statistics are in use (Milvus: common.enabledJSONShredding).
+    json_shredding: bool,
+    stalled_wait: Duration,
     /// The way to the loop of the latest term.
     questions: Mutex<Option<mpsc::Sender<Question>>>,
     pub(super) metrics: metrics::Metrics,
@@ -83,6 +90,7 @@ impl ServingTask {
         cluster: &str,
         files: &str,
         configured: SegmentPolicy,
+        json_shredding: bool,
     ) -> Arc<Self> {
         Arc::new(ServingTask {
             replica,
@@ -93,6 +101,8 @@ impl ServingTask {
             cluster: cluster.to_owned(),
             files: files.to_owned(),
             configured,
+            json_shredding,
+            stalled_wait: STALLED_WAIT,
             questions: Mutex::default(),
             metrics: metrics::Metrics::default(),
         })

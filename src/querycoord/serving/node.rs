@@ -201,6 +201,9 @@ pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), NodeError>
         Call::Unwatch(request) => {
             within(limits::QUERY_NODE_CALL_WAIT, client.unsub_dm_channel(Request::new(request))).await?
         }
+        Call::DropIndex(request) => {
+            within(limits::QUERY_NODE_LOAD_WAIT, client.drop_index(Request::new(request))).await?
+        }
         // The node waits for searches that use the segment.
         Call::Release(request) => {
             within(limits::QUERY_NODE_LOAD_WAIT, client.release_segments(Request::new(request))).await?

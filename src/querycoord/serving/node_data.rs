@@ -6,8 +6,35 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use smallvec::SmallVec;
 
-/// The build ids of a segment's indexes.
-pub type Builds = SmallVec<[i64; 2]>;
+/// A short list of ids.
+pub type Ids = SmallVec<[i64; 2]>;
+
+/// An index that a node has loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LoadedIndex {
+    pub id: i64,
+    pub field: i64,
+}
+
+/// What a node has loaded beside the rows of a segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Parts {
+    /// Ascending.
+    pub indexes: SmallVec<[LoadedIndex; 1]>,
+    /// The JSON fields that have statistics.
+    pub statistics: Ids,
+}
+
+impl Parts {
+    pub fn has_index(&self, id: i64) -> bool {
+        self.indexes.iter().any(|index| index.id == id)
+    }
+
+    /// Returns the indexes that are not among the `existing` ones.
+    pub fn dropped(&self, existing: &[i64]) -> impl Iterator<Item = LoadedIndex> {
+        self.indexes.iter().copied().filter(|index| !existing.contains(&index.id))
+    }
+}
 
 /// The data on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,8 +50,7 @@ pub struct Sealed {
     pub channel: Arc<str>,
     /// Increases with each load order.
     pub version: i64,
-    /// The indexes that were loaded with the segment.
-    pub builds: Builds,
+    pub parts: Parts,
 }
 
 /// A vchannel as its delegator reports it.
@@ -40,6 +66,8 @@ pub struct Shard {
     /// The node of each sealed segment; -1 if no node has it any more.
     pub routes: LiteMap<i64, i64>,
     pub growing: BTreeSet<i64>,
+    /// The version of each partition's statistics, with which searches skip segments.
+    pub partition_statistics: BTreeMap<i64, i64>,
 }
 
 /// The data on all nodes. The lists are flat, because a node has only a few segments of most collections.
@@ -59,7 +87,7 @@ pub struct SegmentCopy {
     pub node: i64,
     pub channel: Arc<str>,
     pub version: i64,
-    pub builds: Builds,
+    pub parts: Parts,
 }
 
 #[derive(Clone, Debug)]
@@ -79,10 +107,10 @@ impl Distribution {
         self.delegators.retain(|delegator| delegator.node != node);
         self.delegators.extend(held.shards.into_iter().map(|(channel, shard)| Delegator { node, channel, shard }));
         self.copies.retain(|copy| copy.node != node);
-        for (segment, Sealed { channel, version, builds }) in held.sealed {
+        for (segment, Sealed { channel, version, parts }) in held.sealed {
             let known = self.channels.iter().find(|known| **known == channel).cloned();
             self.channels.extend(known.is_none().then(|| channel.clone()));
-            self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), version, builds });
+            self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), version, parts });
         }
         self.copies.sort_by_key(|copy| (copy.segment, copy.node));
     }

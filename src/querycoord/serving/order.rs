@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::node_data::{Ids, LoadedIndex};
+
 /// Why a segment is loaded, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
@@ -28,8 +30,16 @@ impl Purpose {
     }
 }
 
+/// What a loaded segment lacks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lack {
+    Indexes(Ids),
+    /// The statistics of these JSON fields.
+    Statistics(Ids),
+}
+
 /// One change that a query node is to make.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Order {
     /// Makes the node the delegator of a vchannel.
     Watch { channel: String, node: i64, replica: i64 },
@@ -43,8 +53,14 @@ pub enum Order {
     Route { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64 },
     /// Removes the delegator's route to a segment that is no longer searched, if the route leads to no copy.
     Unroute { segment: i64, channel: String, delegator: i64 },
-    /// Makes a worker load the indexes that were built after it loaded the segment.
-    Index { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64 },
+    /// Makes a worker load a part of a segment that was built after it loaded the segment.
+    Complete { segment: i64, channel: String, worker: i64, delegator: i64, replica: i64, lack: Lack },
+    /// Makes a worker drop indexes of a segment. The delegator takes no part.
+    DropIndexes { segment: i64, worker: i64, delegator: i64, indexes: Vec<LoadedIndex> },
+    /// Makes a delegator read newer statistics of partitions. `versions` is by partition.
+    PartitionStatistics { channel: String, node: i64, replica: i64, versions: Vec<(i64, i64)> },
+    /// Tells a node the definitions of the collection's indexes, because this one is newer than the load.
+    Define { node: i64, index: i64 },
     /// Removes a segment from a node. `delegator` is `None` if no search uses the segment.
     Release { segment: i64, channel: String, holder: i64, delegator: Option<i64> },
     /// Removes a growing segment whose rows are in files now.
@@ -58,6 +74,10 @@ pub enum OrderKey {
     Shard(String, i64),
     /// A segment on its delegator, or on its holder if there is no delegator.
     Segment(i64, i64),
+    /// The statistics of a vchannel's partitions on a node.
+    Partitions(String, i64),
+    /// The definitions on a node.
+    Definitions(i64),
 }
 
 impl Order {
@@ -69,22 +89,39 @@ impl Order {
             Order::Load { segment, delegator, .. }
             | Order::Route { segment, delegator, .. }
             | Order::Unroute { segment, delegator, .. }
-            | Order::Index { segment, delegator, .. }
+            | Order::Complete { segment, delegator, .. }
+            | Order::DropIndexes { segment, delegator, .. }
             | Order::ReleaseGrowing { segment, delegator, .. } => OrderKey::Segment(*segment, *delegator),
             Order::Release { segment, holder, delegator, .. } => {
                 OrderKey::Segment(*segment, delegator.unwrap_or(*holder))
             }
+            Order::PartitionStatistics { channel, node, .. } => OrderKey::Partitions(channel.clone(), *node),
+            Order::Define { node, .. } => OrderKey::Definitions(*node),
         }
+    }
+
+    /// Whether the order changes how a node searches, and not which rows it has. Nodes may answer such an order with
+    /// success and ignore it, so nothing waits for its effect.
+    pub fn is_upkeep(&self) -> bool {
+        matches!(
+            self,
+            Order::Complete { .. }
+                | Order::DropIndexes { .. }
+                | Order::PartitionStatistics { .. }
+                | Order::Define { .. }
+        )
     }
 
     /// Returns the node that receives the call.
     pub fn callee(&self) -> i64 {
         match self {
             Order::Watch { node, .. } | Order::Unwatch { node, .. } | Order::Sync { node, .. } => *node,
+            Order::PartitionStatistics { node, .. } | Order::Define { node, .. } => *node,
+            Order::DropIndexes { worker, .. } => *worker,
             Order::Load { delegator, .. }
             | Order::Route { delegator, .. }
             | Order::Unroute { delegator, .. }
-            | Order::Index { delegator, .. }
+            | Order::Complete { delegator, .. }
             | Order::ReleaseGrowing { delegator, .. } => *delegator,
             Order::Release { holder, delegator, .. } => delegator.unwrap_or(*holder),
         }
@@ -93,7 +130,7 @@ impl Order {
     /// Returns the other node whose data changes.
     pub fn worker(&self) -> Option<i64> {
         match self {
-            Order::Load { worker, .. } | Order::Route { worker, .. } | Order::Index { worker, .. } => Some(*worker),
+            Order::Load { worker, .. } | Order::Route { worker, .. } | Order::Complete { worker, .. } => Some(*worker),
             Order::Release { holder, .. } => Some(*holder),
             _ => None,
         }
@@ -109,7 +146,8 @@ impl Order {
         match self {
             Order::Watch { node, .. } | Order::Route { worker: node, .. } => Some((*node, Purpose::Missing)),
             Order::Load { worker, purpose, .. } => Some((*worker, *purpose)),
-            Order::Index { worker, .. } => Some((*worker, Purpose::Balance)),
+            // A node that drops an index may have to load the field's raw data.
+            Order::Complete { worker, .. } | Order::DropIndexes { worker, .. } => Some((*worker, Purpose::Balance)),
             _ => None,
         }
     }
@@ -117,7 +155,9 @@ impl Order {
     /// Returns the segment whose files the call contains.
     pub fn loads(&self) -> Option<i64> {
         match self {
-            Order::Load { segment, .. } | Order::Route { segment, .. } | Order::Index { segment, .. } => Some(*segment),
+            Order::Load { segment, .. } | Order::Route { segment, .. } | Order::Complete { segment, .. } => {
+                Some(*segment)
+            }
             _ => None,
         }
     }
@@ -132,7 +172,11 @@ impl fmt::Display for Order {
             Order::Load { segment, .. } => write!(f, "load segment {segment}"),
             Order::Route { segment, delegator, .. } => write!(f, "route node {delegator} to segment {segment}"),
             Order::Unroute { segment, .. } => write!(f, "remove the route to segment {segment}"),
-            Order::Index { segment, .. } => write!(f, "load indexes of segment {segment}"),
+            Order::Complete { segment, lack: Lack::Indexes(_), .. } => write!(f, "load indexes of segment {segment}"),
+            Order::Complete { segment, .. } => write!(f, "load JSON statistics of segment {segment}"),
+            Order::DropIndexes { segment, .. } => write!(f, "drop indexes of segment {segment}"),
+            Order::PartitionStatistics { channel, .. } => write!(f, "load partition statistics of {channel}"),
+            Order::Define { index, .. } => write!(f, "define index {index}"),
             Order::Release { segment, .. } => write!(f, "release segment {segment}"),
             Order::ReleaseGrowing { segment, .. } => write!(f, "release growing segment {segment}"),
         }?;

@@ -3,7 +3,7 @@
 
 use litemap::LiteMap;
 use roost_core::pb::store;
-use roost_core::state::ServedReplica;
+use roost_core::state::{DEFAULT_GROUP, ServedReplica};
 
 use super::plan::NodeView;
 use super::seek::seeker;
@@ -42,8 +42,13 @@ pub fn teams(
     let fits =
         |id: i64, home: Option<&String>, at: usize| home.map_or_else(|| leaves(id), |home| group(at) == Some(home));
     let holds = |id: i64, at: usize| fits(id, homes.get(&id), at);
+    let isolated: Vec<bool> =
+        load.replicas.iter().map(|one| is_isolated(load, &one.resource_group, nodes, homes)).collect();
     // Streaming nodes need no group. A node with a group serves others only if these have no other node.
-    let own = |id: i64, at: usize| homes.get(&id).is_none_or(|home| group(at) == Some(home));
+    let own = |id: i64, at: usize| match homes.get(&id) {
+        Some(home) => group(at) == Some(home),
+        None => isolated.get(at) != Some(&true),
+    };
     let alone: Vec<bool> = (0..load.replicas.len()).map(|at| !streamers.iter().any(|id| own(*id, at))).collect();
     let answers = |id: i64, at: usize| own(id, at) || alone.get(at) == Some(&true);
     if let [replica] = load.replicas.as_slice() {
@@ -67,6 +72,15 @@ pub fn teams(
         shares: true,
     };
     load.replicas.iter().zip(lists).map(team).collect()
+}
+
+/// Whether a group has a streaming node of its own for each of its replicas. Then it uses no other.
+fn is_isolated(load: &store::Load, group: &str, nodes: &Nodes, homes: &LiteMap<i64, String>) -> bool {
+    let is_own = |(id, view): &(&i64, &NodeView)| {
+        view.is_streamer && !view.leaving && homes.get(*id).is_some_and(|home| home == group)
+    };
+    let replicas = load.replicas.iter().filter(|replica| replica.resource_group == group);
+    group != DEFAULT_GROUP && nodes.iter().filter(is_own).count() >= replicas.count()
 }
 
 /// Moves streaming nodes from replicas without workers to those that have only workers. Neither could answer otherwise.

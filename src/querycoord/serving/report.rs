@@ -15,7 +15,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
 use super::node::{NodeError, checked};
-use super::node_data::{NodeData, Sealed, Shard};
+use super::node_data::{LoadedIndex, NodeData, Parts, Sealed, Shard};
 use super::seek::seeker;
 
 /// What the leader remembers of a node's last complete report.
@@ -72,6 +72,8 @@ struct Segment {
     indexes: Vec<IndexEntry>,
     #[prost(int32, tag = "8")]
     level: i32,
+    #[prost(message, repeated, tag = "11")]
+    statistics: Vec<Key>,
 }
 
 /// An entry of the map `index_info`.
@@ -83,8 +85,10 @@ struct IndexEntry {
 
 #[derive(Hash, Message)]
 struct Index {
-    #[prost(int64, tag = "5")]
-    build: i64,
+    #[prost(int64, tag = "1")]
+    field: i64,
+    #[prost(int64, tag = "4")]
+    id: i64,
 }
 
 /// Those of `LeaderView`, with lists in place of its maps.
@@ -97,9 +101,11 @@ struct View {
     #[prost(message, repeated, tag = "3")]
     routes: Vec<Route>,
     #[prost(message, repeated, tag = "5")]
-    growing: Vec<Growing>,
+    growing: Vec<Key>,
     #[prost(int64, tag = "6")]
     target: i64,
+    #[prost(btree_map = "int64, int64", tag = "8")]
+    partition_statistics: BTreeMap<i64, i64>,
     #[prost(message, required, tag = "9")]
     status: LeaderViewStatus,
 }
@@ -112,10 +118,11 @@ struct Route {
     place: SegmentDist,
 }
 
+/// An entry of a map whose values are not needed.
 #[derive(Hash, Message)]
-struct Growing {
+struct Key {
     #[prost(int64, tag = "1")]
-    segment: i64,
+    id: i64,
 }
 
 /// Returns `None` for the short answer that means that nothing has changed after `since`.
@@ -135,13 +142,13 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
     for segment in &segments {
         (summary.version, summary.segments) = (summary.version.max(segment.version), summary.segments + 1);
         *hashes.entry(segment.collection).or_default() +=
-            hash((segment.id, segment.version, hash_all(&segment.indexes)));
+            hash((segment.id, segment.version, hash_all(&segment.indexes), hash_all(&segment.statistics)));
     }
     for view in &views {
         let used = view.routes.iter().map(|route| route.place.version).chain([version_of(view), view.target]);
         summary.version = used.fold(summary.version, i64::max);
         summary.has_unready |= !view.status.serviceable || view.status.catching_up_streaming_data;
-        let lists = (hash_all(&view.routes), hash_all(&view.growing));
+        let lists = (hash_all(&view.routes), hash_all(&view.growing), &view.partition_statistics);
         *hashes.entry(view.collection).or_default() +=
             hash((&view.channel, version_of(view), view.target, view.status, lists));
     }
@@ -151,10 +158,9 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
     let released = previous.collections.iter().filter(move |(id, _)| now(id).is_none());
     let mut changes: BTreeMap<i64, NodeData> =
         different.chain(released).map(|(id, _)| (*id, NodeData::default())).collect();
-    for Segment { id, collection, channel, version, indexes, .. } in segments {
+    for Segment { id, collection, channel, version, indexes, statistics, .. } in segments {
         let Some(held) = changes.get_mut(&collection) else { continue };
-        let builds = indexes.iter().map(|entry| entry.value.build).collect();
-        held.sealed.insert(id, Sealed { channel: channel.into(), version, builds });
+        held.sealed.insert(id, Sealed { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
     }
     for view in views {
         let Some(held) = changes.get_mut(&view.collection) else { continue };
@@ -164,11 +170,19 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
             serviceable: view.status.serviceable,
             catching_up: view.status.catching_up_streaming_data,
             routes: view.routes.iter().map(|route| (route.segment, route.place.node_id)).collect(),
-            growing: view.growing.iter().map(|entry| entry.segment).collect(),
+            growing: view.growing.iter().map(|entry| entry.id).collect(),
+            partition_statistics: view.partition_statistics,
         };
         held.shards.insert(view.channel.into(), shard);
     }
     Ok(Some(Report { summary, changes }))
+}
+
+fn parts(indexes: &[IndexEntry], statistics: &[Key]) -> Parts {
+    let indexes = indexes.iter().map(|entry| LoadedIndex { id: entry.value.id, field: entry.value.field });
+    let mut parts = Parts { indexes: indexes.collect(), statistics: statistics.iter().map(|field| field.id).collect() };
+    parts.indexes.sort_unstable();
+    parts
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -217,7 +231,7 @@ mod tests {
 
     #[test]
     fn only_changed_collections_are_returned() {
-        let index_info = BTreeMap::from([(1, FieldIndexInfo { build_id: 40, ..Default::default() })]);
+        let index_info = BTreeMap::from([(1, FieldIndexInfo { index_id: 40, ..Default::default() })]);
         let segment = |(id, collection)| SegmentVersionInfo {
             id,
             collection,
@@ -243,7 +257,10 @@ mod tests {
             growing: [5].into(),
             ..Shard::default()
         };
-        assert_eq!((&changes[&7].shards["v"], changes[&8].sealed[&3].builds[0], summary.version), (&shard, 40, 90));
+        assert_eq!(
+            (&changes[&7].shards["v"], changes[&8].sealed[&3].parts.indexes[0].id, summary.version),
+            (&shard, 40, 90)
+        );
         answer.segments.pop();
         answer.segments.reverse();
         assert_eq!(

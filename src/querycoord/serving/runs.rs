@@ -12,6 +12,8 @@ use super::order::{Order, OrderKey, Purpose};
 
 /// Pause before an order is repeated if the node has executed it without the expected result.
 const SERVING_REPEATED: Duration = Duration::from_secs(1);
+/// The longest such pause for upkeep, which doubles each time. Nodes ignore statistics that their settings turn off.
+const UPKEEP_REPEATED_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of segments and vchannels that one query node loads at the same time.
 const LOADS_PER_NODE: usize = 32;
 /// An order that has failed this often in a row is reported to operators.
@@ -31,6 +33,8 @@ pub struct Runs {
     tickets: u64,
     /// The last orders that do not change a node's report, with their target and time.
     repeatable: BTreeMap<Key, (i64, Instant)>,
+    /// The upkeep that nodes have executed, by collection, and when it may be ordered again.
+    executed: BTreeMap<(i64, Order), (Backoff, Instant)>,
 }
 
 struct Run {
@@ -166,6 +170,30 @@ impl Runs {
         }
     }
 
+    /// Returns the end of the pause of an upkeep that was executed before, unless that has passed.
+    pub fn rests_until(&self, collection: i64, order: &Order) -> Option<Instant> {
+        self.executed.get(&(collection, order.clone())).map(|(_, at)| *at).filter(|at| *at > Instant::now())
+    }
+
+    fn rest(&mut self, collection: i64, order: &Order, now: Instant) {
+        let first = (Backoff::new(SERVING_REPEATED, UPKEEP_REPEATED_MAX), now);
+        let (backoff, again_at) = self.executed.entry((collection, order.clone())).or_insert(first);
+        // No report shows the effect of this order.
+        if matches!(order, Order::Define { .. }) {
+            backoff.slow_down();
+        }
+        *again_at = now + backoff.pause();
+    }
+
+    /// Forgets the upkeep of a released collection. Its next load may need the same at once.
+    pub fn forget_upkeep(&mut self, collection: i64) {
+        let first = (collection, Order::Watch { channel: String::new(), node: 0, replica: 0 });
+        let keys = self.executed.range(first..).map(|(key, _)| key).take_while(|(id, _)| *id == collection);
+        for key in keys.cloned().collect::<Vec<_>>() {
+            self.executed.remove(&key);
+        }
+    }
+
     /// Records the result of a call. A failed order is retried after a pause that grows with each failure.
     pub fn ended(&mut self, collection: i64, order: &Order, outcome: Result<(), String>) {
         let (key, now) = ((collection, order.matter()), Instant::now());
@@ -180,6 +208,9 @@ impl Runs {
             let (retry_at, error) = (now + backoff.pause(), format!("{order}: {error}"));
             self.failed.insert(key, Failure { backoff, retry_at, count: count.saturating_add(1), error });
             return;
+        }
+        if order.is_upkeep() {
+            self.rest(collection, order, now);
         }
         order.nodes().for_each(|node| self.queues.entry(node).or_default().unconfirmed.push_back((now, key.clone())));
         let stage = Stage::Done { at: now, nodes: order.nodes().collect() };
@@ -245,9 +276,10 @@ impl Runs {
         collections
     }
 
-    /// Deletes old failures.
+    /// Deletes old failures and pauses.
     pub fn sweep(&mut self) {
         self.failed.retain(|_, failure| failure.retry_at.elapsed() < limits::SERVING_ROUND);
         self.repeatable.retain(|_, (_, at)| at.elapsed() < SERVING_REPEATED);
+        self.executed.retain(|_, (_, again_at)| again_at.elapsed() < limits::SERVING_ROUND);
     }
 }

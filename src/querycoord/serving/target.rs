@@ -9,9 +9,10 @@ use litemap::LiteMap;
 use roost_core::pb::common::IndexState;
 use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
+use roost_core::state::segment::is_seekable;
 use roost_datacoord::recovery::Recovery;
 
-use super::node_data::Builds;
+use super::node_data::Ids;
 
 /// The target of a collection at one moment.
 #[derive(Clone, Debug)]
@@ -23,6 +24,8 @@ pub struct Target {
     pub partitions: Vec<i64>,
     /// The ids of the collection's indexes.
     pub indexes: Vec<i64>,
+    /// The newest index of vectors that was created after the load began.
+    pub late_index: Option<i64>,
     pub made: Instant,
 }
 
@@ -41,27 +44,27 @@ pub struct Sealed {
     pub partition: i64,
     pub rows: i64,
     /// Its indexes that have files, and whether all of its indexes are finished.
-    pub builds: Builds,
+    pub indexes: Ids,
     pub is_indexed: bool,
+    /// The loaded JSON fields that have statistics.
+    pub statistics: Ids,
 }
 
 /// How a target differs from the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Nothing,
-    /// Only checkpoints or indexes have changed.
+    /// Only checkpoints, indexes or statistics have changed.
     Positions,
     Segments,
 }
 
 impl Target {
-    /// Returns `None` if the start position of a log is still unknown. A query node crashes on a position without a
-    /// message id, so such a position must never be sent.
+    /// Returns `None` if the start position of a log is still unknown.
     pub fn of(recovery: Recovery, partitions: Vec<i64>, version: i64) -> Option<Self> {
         let mut channels = BTreeMap::new();
         for info in recovery.channels {
-            let readable = info.seek_position.as_ref().is_some_and(|position| !position.msg_id.is_empty());
-            if !readable {
+            if !info.seek_position.as_ref().is_some_and(is_seekable) {
                 return None;
             }
             let over = info.dropped_segment_ids.iter().chain(&info.flushed_segment_ids).copied().collect();
@@ -87,6 +90,7 @@ impl Target {
             channels,
             partitions,
             indexes: Vec::new(),
+            late_index: None,
             made: Instant::now(),
         })
     }
@@ -103,17 +107,38 @@ impl Target {
             for (segment, sealed) in &mut channel.sealed {
                 sealed.is_indexed = true;
                 if let Some(known) = old.and_then(|old| old.sealed.get(segment)).filter(|known| known.is_indexed) {
-                    sealed.builds.clone_from(&known.builds);
+                    sealed.indexes.clone_from(&known.indexes);
                     continue;
                 }
                 for index in &indexes {
                     let built = read(*segment, *index)?.filter(|built| built.state() == IndexState::Finished);
                     sealed.is_indexed &= built.is_some();
-                    sealed.builds.extend(built.filter(|built| !built.files.is_empty()).map(|built| built.build_id));
+                    sealed.indexes.extend(built.filter(|built| !built.files.is_empty()).map(|_| *index));
                 }
             }
         }
         self.indexes = indexes;
+        Ok(())
+    }
+
+    /// Adds the statistics of these JSON fields. Those of a segment that has them all are taken from the `old` target.
+    pub fn add_statistics(
+        &mut self,
+        fields: &[i64],
+        old: Option<&Target>,
+        read: impl Fn(i64) -> io::Result<store::SegmentFiles>,
+    ) -> io::Result<()> {
+        for (name, channel) in self.channels.iter_mut().filter(|_| !fields.is_empty()) {
+            let old = old.and_then(|old| old.channels.get(name));
+            for (segment, sealed) in &mut channel.sealed {
+                if old.and_then(|old| old.sealed.get(segment)).is_some_and(|known| known.statistics[..] == *fields) {
+                    sealed.statistics = Ids::from_slice(fields);
+                    continue;
+                }
+                let made = read(*segment)?.json_stats;
+                sealed.statistics = fields.iter().copied().filter(|field| made.contains_key(field)).collect();
+            }
+        }
         Ok(())
     }
 

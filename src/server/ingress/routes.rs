@@ -61,6 +61,7 @@ pub(super) const ROUTES: &[(&str, Route, &[&str])] = &[
     (MILVUS, Route::Log, &["FlushAll"]),
     // The leader knows what query nodes hold.
     (MILVUS, Route::Leader, &["GetLoadingProgress", "GetQuerySegmentInfo", "LoadBalance"]),
+    (MILVUS, Route::Leader, &["GetReplicas", "DescribeResourceGroup"]),
     (MILVUS, Route::Log, &["CreateIndex", "AlterIndex", "DropIndex", "ManualCompaction"]),
     (MILVUS, Route::Log, &["LoadCollection", "LoadPartitions", "ReleaseCollection", "ReleasePartitions"]),
     (MILVUS, Route::Log, &["CreateResourceGroup", "DropResourceGroup", "UpdateResourceGroups"]),

@@ -4,16 +4,22 @@
 //! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
 //! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
 //! - `flush`: flushes by clients of Roost's own port;
+//! - `loaded`: changes that must reach the query nodes of a loaded collection;
+//! - `root_path`: the names of files in a bucket;
+//! - `tasks`: failing tasks of data nodes, and those that follow from added fields;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
 mod files;
 mod flush;
 mod leader;
 mod life;
+mod loaded;
 mod manual;
 mod model;
 mod operator;
 mod partitions;
+mod root_path;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -26,7 +32,7 @@ use roost::pb::sim::{Power, WriteRequest};
 
 use self::life::{Life, NAME};
 use crate::support::client::{Refusal, accepted, answered};
-use crate::support::{eventually, soon};
+use crate::support::soon;
 
 /// A search or another call that is not answered within this time has failed.
 const RECOVERY: Duration = Duration::from_secs(60);
@@ -74,11 +80,7 @@ async fn a_search_returns_every_row_once_through_a_collections_life() {
     let request = TruncateCollectionRequest { collection_name: NAME.into(), ..TruncateCollectionRequest::default() };
     accepted(answered(client.milvus.clone().truncate_collection(request)).await.unwrap().status).unwrap();
     life.keys.clear();
-    eventually("no row is left", RECOVERY, async || {
-        let found = life.sim.keys(life.collection_id).await.ok()?;
-        found.is_empty().then_some(())
-    })
-    .await;
+    life.check("truncated").await;
     life.insert(9000..9100, 0).await;
     life.check("truncated, then written to").await;
     client.remove(NAME).await.unwrap();

@@ -147,6 +147,13 @@ impl QueryNode for Component {
 
     async fn drop_index(&self, request: Request<query::DropIndexRequest>) -> Answer<common::Status> {
         self.called(&request).await?;
+        let request = request.into_inner();
+        if request.need_transfer {
+            let dropped = self.delegator(&request.channel).and_then(|delegator| delegator.drop_indexes(&request));
+            return Ok(Response::new(status(dropped)));
+        }
+        self.node.reads().segments.drop_indexes(request.segment_id, &request.index_i_ds);
+        self.node.reads().touch();
         Ok(Response::new(status(Ok(()))))
     }
 
@@ -202,8 +209,11 @@ impl QueryNode for Component {
 
     async fn validate_analyzer(
         &self,
-        _: Request<query::ValidateAnalyzerRequest>,
+        request: Request<query::ValidateAnalyzerRequest>,
     ) -> Answer<query::ValidateAnalyzerResponse> {
-        Ok(Response::new(query::ValidateAnalyzerResponse::default()))
+        self.called(&request).await?;
+        let refusal = crate::analyzer::refusal(&request.get_ref().analyzer_infos);
+        let refusal = refusal.map(|why| Refusal(1100, format!("{why}: invalid parameter")));
+        Ok(Response::new(query::ValidateAnalyzerResponse { status: Some(status(refusal.map_or(Ok(()), Err))) }))
     }
 }

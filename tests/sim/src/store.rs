@@ -37,18 +37,17 @@ const SYSTEM_FIELDS: [i64; 2] = [0, 1];
 /// The column group of all scalars but those of the first.
 const SCALARS: i64 = 1;
 /// The folders below the root path in which simulated nodes have files.
-const FOLDERS: [&str; 4] = ["insert_log/", "stats_log/", "delta_log/", "index_files/"];
+const FOLDERS: [&str; 7] =
+    ["insert_log/", "stats_log/", "delta_log/", "index_files/", "text_log/", "json_stats/", "part_stats/"];
 
-/// Files by their names below the root path.
-pub enum Store {
-    Memory(Mutex<BTreeMap<String, Vec<Row>>>),
-    Folder(PathBuf),
-}
-
-impl Default for Store {
-    fn default() -> Self {
-        Store::Memory(Mutex::default())
-    }
+#[derive(Default)]
+pub struct Store {
+    /// The nodes' own root path. Without it, every root path in a name is taken for theirs.
+    root: Option<String>,
+    /// The files are here, or else in memory.
+    folder: Option<PathBuf>,
+    /// Files by their names below the root path.
+    memory: Mutex<BTreeMap<String, Vec<Row>>>,
 }
 
 /// The new files of a segment.
@@ -58,26 +57,71 @@ pub struct Written {
 }
 
 impl Store {
-    /// Writes a file. The root path at the start of `path` is optional.
+    pub fn new(root: Option<String>, folder: Option<PathBuf>) -> Self {
+        Store { root, folder, memory: Mutex::default() }
+    }
+
+    /// Writes a file by its full name. One outside the root path is lost for the nodes.
     pub fn put(&self, path: &str, rows: &[Row]) {
-        match self {
-            Store::Memory(files) => _ = files.lock().insert(below_root(path).to_owned(), rows.to_vec()),
-            Store::Folder(root) => {
-                if let Err(error) = write_file(&root.join(below_root(path)), rows) {
-                    tracing::error!(path, %error, "a file was not written, so its readers will fail");
-                }
-            }
+        match self.below_root(path) {
+            Some(name) => self.put_below(name, rows),
+            None => tracing::error!(path, "a file is outside the root path, so its readers will fail"),
         }
     }
 
-    /// Reads a file. The root path at the start of `path` is optional.
-    pub fn open(&self, path: &str) -> Option<Vec<Row>> {
-        match self {
-            Store::Memory(files) => files.lock().get(below_root(path)).cloned(),
-            Store::Folder(root) => {
-                fs::read_to_string(root.join(below_root(path))).ok()?.lines().map(Row::from_line).collect()
-            }
+    /// Writes a file that Roost reads itself, by its name below the root path. In memory it stays empty.
+    pub fn put_text(&self, name: &str, text: &str) {
+        self.put_below(name, &[]);
+        if let Some(Err(error)) = self.folder.as_ref().map(|folder| fs::write(folder.join(name), text)) {
+            tracing::error!(name, %error, "a file was not written, so its readers will fail");
         }
+    }
+
+    /// Reads a file by its full name.
+    pub fn open(&self, path: &str) -> Option<Vec<Row>> {
+        self.open_below(self.below_root(path)?)
+    }
+
+    /// Whether a file exists, by its name below the root path.
+    pub fn has(&self, name: &str) -> bool {
+        match &self.folder {
+            Some(folder) => folder.join(name).is_file(),
+            None => self.memory.lock().contains_key(name),
+        }
+    }
+
+    /// Whether a task with this root path finds the files of the other nodes.
+    pub fn has_root(&self, root: &str) -> bool {
+        self.root.as_ref().is_none_or(|own| own == root.trim_end_matches('/'))
+    }
+
+    fn put_below(&self, name: &str, rows: &[Row]) {
+        let Some(folder) = &self.folder else {
+            self.memory.lock().insert(name.to_owned(), rows.to_vec());
+            return;
+        };
+        if let Err(error) = write_file(&folder.join(name), rows) {
+            tracing::error!(name, %error, "a file was not written, so its readers will fail");
+        }
+    }
+
+    fn open_below(&self, name: &str) -> Option<Vec<Row>> {
+        match &self.folder {
+            Some(folder) => fs::read_to_string(folder.join(name)).ok()?.lines().map(Row::from_line).collect(),
+            None => self.memory.lock().get(name).cloned(),
+        }
+    }
+
+    /// Removes the root path. Returns `None` for a path outside it, or outside the known folders.
+    fn below_root<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let start = FOLDERS.iter().filter_map(|folder| path.rfind(folder)).max()?;
+        let (root, name) = path.split_at_checked(start)?;
+        let is_own = match self.root.as_deref() {
+            None => true,
+            Some("") => root.is_empty(),
+            Some(own) => root.strip_suffix('/') == Some(own),
+        };
+        is_own.then_some(name)
     }
 
     /// Reads logs of a segment by their numbers. The error names a missing file.
@@ -86,7 +130,7 @@ impl Store {
         for group in groups {
             for log in &group.binlogs {
                 let name = name(kind, place, group.field_id, log.log_id);
-                rows.extend(self.open(&name).ok_or_else(|| format!("there is no file {name}"))?);
+                rows.extend(self.open_below(&name).ok_or_else(|| format!("there is no file {name}"))?);
             }
         }
         Ok(rows)
@@ -110,7 +154,7 @@ impl Store {
 
     /// Writes one log, and returns its entry for the coordinator.
     pub fn write_log(&self, kind: Kind, place: Place, field_id: i64, log_id: i64, rows: &[Row]) -> FieldBinlog {
-        self.put(&name(kind, place, field_id, log_id), rows);
+        self.put_below(&name(kind, place, field_id, log_id), rows);
         FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows)], child_fields: Vec::new() }
     }
 }
@@ -124,12 +168,6 @@ fn name(kind: Kind, place: Place, field_id: i64, log_id: i64) -> String {
         Kind::Bm25 => format!("bm25_stats/{segment}/{field_id}/{log_id}"),
         Kind::Deltas => format!("delta_log/{segment}/{log_id}"),
     }
-}
-
-/// Removes the root path. The result is empty, and so names no file, for a path outside the known folders.
-fn below_root(path: &str) -> &str {
-    let start = FOLDERS.iter().filter_map(|folder| path.rfind(folder)).max();
-    start.and_then(|start| path.get(start..)).unwrap_or_default()
 }
 
 fn write_file(file: &Path, rows: &[Row]) -> std::io::Result<()> {

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 use roost_core::config::SegmentPolicy;
 use roost_core::limits;
 use roost_core::pb::store;
-use roost_core::state::{
-    Command, LoadCommand, RecordServing, ReleaseCollection, ServedReplica, ServedTarget, ServingCommand, View, Waiting,
-};
+use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, ServingCommand, View, Waiting};
 
 use super::super::layout::Share;
 use super::super::plan::{Pins, Plan, PlanInput, plan};
@@ -18,8 +16,6 @@ use super::super::target::{Change, Target};
 use super::facts::Facts;
 use super::{CollectionHealth, Ended, LeaderState};
 
-/// How long a first load may make no progress before it is abandoned (Milvus: queryCoord.loadTimeoutSeconds).
-const SERVING_STALLED_WAIT: Duration = Duration::from_secs(600);
 /// A collection's target is read again only after this many times the duration of the last read, or after the maximum.
 const READ_REST: u32 = 20;
 const READ_REST_MAX: Duration = Duration::from_millis(500);
@@ -35,9 +31,9 @@ pub(super) struct Known {
     /// When the target was read, and how long the next read must wait.
     pub read_at: Instant,
     rest: Duration,
-    /// The progress of the first load, and the time of the last progress.
-    done: usize,
-    moved_at: Instant,
+    /// The progress of partitions that are not searched yet, and the time of the last progress.
+    pub done: usize,
+    pub moved_at: Instant,
     /// The data that the last plan puts on each worker.
     shares: Vec<(i64, Share)>,
     /// An operator's transfers, and when they expire.
@@ -67,6 +63,8 @@ impl LeaderState<'_> {
         let recorded = self.record(&facts, &target, &teams, &made);
         self.count(id, made.shares());
         self.give(id, target.version, &made.orders);
+        self.give_upkeep(id, target.version, &made.upkeep);
+        task.board.set_wait(id, self.awaited(id, &made));
         if made.lost_route {
             self.reissue_target(id, &target);
         }
@@ -81,10 +79,55 @@ impl LeaderState<'_> {
         task.board.set_settled(id, settled);
         if !settled || made.deferred || self.runs.has_failed(id) {
             self.check_later(id);
-            let able = teams.iter().any(|team| !team.workers.is_empty() && !team.streamers.is_empty());
-            self.give_up_stalled(id, &facts, &made, able);
         }
-        Ok(())
+        let able = teams.iter().any(|team| !team.workers.is_empty() && !team.streamers.is_empty());
+        self.give_up_stalled(id, &facts, &target, &made, able)
+    }
+
+    /// Returns what a plan waits for that no order can bring about.
+    fn awaited(&self, id: i64, made: &Plan) -> Option<String> {
+        if made.ready || made.stuck.is_some() {
+            return made.stuck.clone();
+        }
+        let held = self.task.board.of(id);
+        let late = held.delegators.iter().find(|one| one.shard.catching_up)?;
+        Some(format!("node {} still reads old messages of {}", late.node, late.channel))
+    }
+
+    /// Tells operators why a load has no plan.
+    fn wait_for(&mut self, id: i64, why: &str) {
+        if self.task.board.set_wait(id, Some(why.to_owned())) {
+            tracing::info!(collection = id, why, "a load waits");
+        }
+        self.task.board.set_settled(id, false);
+        self.known.entry(id).or_insert_with(Known::new).health.failure = Some(why.to_owned());
+    }
+
+    /// Reads the target at once. Returns its version, or `None` if no node is to search the collection yet.
+    pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
+        self.renew(id);
+        self.known.get_mut(&id).into_iter().for_each(|known| known.rest = Duration::ZERO);
+        Ok(self.inputs(id)?.map(|(_, target)| target.version))
+    }
+
+    /// Releases the data of a load that has ended. Returns whether another load may begin.
+    fn end_load(&mut self, id: i64) -> bool {
+        self.count(id, Vec::new());
+        self.known.remove(&id);
+        let is_cleared = self.release(id);
+        if is_cleared {
+            self.releasing.remove(&id);
+        } else {
+            self.releasing.insert(id);
+        }
+        is_cleared
+    }
+
+    /// Whether nodes may still have data of an earlier load. That has the schema, the fields and the indexes of its
+    /// time, which a node cannot change.
+    fn follows_another(&self, load: &store::Load) -> bool {
+        let is_older = |known: &Known| known.target.is_some() && known.load.created_ts != load.created_ts;
+        self.releasing.contains(&load.collection_id) || self.known.get(&load.collection_id).is_some_and(is_older)
     }
 
     /// Returns what a plan needs, and reads what has changed. Returns `None` if there is nothing to plan.
@@ -96,19 +139,22 @@ impl LeaderState<'_> {
         let view = task.replica.view()?;
         let view = View::new(view.as_ref());
         let (Some(load), Some(row)) = (view.load(id)?, view.collection_by_id(id)?) else {
-            self.count(id, Vec::new());
-            self.known.remove(&id);
-            self.release(id);
+            self.end_load(id);
+            task.board.set_wait(id, None);
             return Ok(None);
         };
+        if self.follows_another(&load) && !self.end_load(id) {
+            self.wait_for(id, "query nodes still release the data of the previous load");
+            return Ok(None);
+        }
         if !view.streaming()?.ever_enabled {
             task.board.set_settled(id, true);
             return Ok(None);
         }
-        let facts = Arc::new(Facts::read(&view, &row, load)?);
+        let facts = Arc::new(Facts::read(&view, &row, load, task.json_shredding)?);
         let target = self.renew_target(&view, id, &facts)?;
         if target.is_none() {
-            task.board.set_settled(id, false);
+            self.wait_for(id, "no streaming node has reported a position of the collection in its log yet");
             // Without nodes the collection's creation cannot be written to the logs.
             if !self.nodes.is_empty() {
                 self.check_later(id);
@@ -140,6 +186,9 @@ impl LeaderState<'_> {
             Change::Segments => false,
         });
         (new.version, new.made) = kept.map_or((version, new.made), |old| (old.version, old.made));
+        if known.load != facts.load {
+            known.moved_at = began;
+        }
         (known.target, known.stale, known.load) = (Some(Arc::new(new)), false, facts.load.clone());
         (known.read_at, known.rest) = (Instant::now(), (began.elapsed() * READ_REST).min(READ_REST_MAX));
         self.task.board.set_target(id, known.target.clone());
@@ -191,24 +240,6 @@ impl LeaderState<'_> {
             list.iter().for_each(|(node, share)| self.totals.entry(*node).or_default().add(*share, sign));
         }
         known.shares = shares;
-    }
-
-    /// Releases a collection whose first load makes no progress for a long time. Waiting callers get the reason.
-    fn give_up_stalled(&mut self, id: i64, facts: &Facts, made: &Plan, able: bool) {
-        let Some(known) = self.known.get_mut(&id) else { return };
-        // Nodes may join later, or be busy with other collections.
-        let waits = !able || made.deferred || (self.runs.is_waiting(id) && self.task.board.trouble(id).is_none());
-        if waits || facts.recorded.target_version != 0 || made.done != known.done {
-            (known.done, known.moved_at) = (made.done, Instant::now());
-        }
-        if known.moved_at.elapsed() < SERVING_STALLED_WAIT {
-            return;
-        }
-        tracing::warn!(collection = id, percent = made.percent, "could not load a collection; releasing it");
-        let why = self.task.board.trouble(id).unwrap_or_else(|| "no query node could load it".to_owned());
-        self.task.board.set_trouble(id, Some(why));
-        let release = LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id });
-        self.propose(id, Command::Load(release));
     }
 
     /// Proposes a command under the leader's term, unless the collection has one in flight.

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 
 use roost_core::pb::common::SegmentState;
+use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::store;
 use roost_core::state::View;
+use roost_core::state::vector::is_vector_field;
 
 use super::super::node_data::Distribution;
 use super::super::sources;
@@ -16,17 +18,26 @@ pub(super) struct Facts {
     pub recorded: store::Serving,
     /// The streaming node that writes each vchannel's log.
     pub owners: BTreeMap<String, i64>,
+    /// The ids of all vector fields, and of the JSON fields whose statistics are to be loaded.
+    vector_fields: Vec<i64>,
+    json_fields: Vec<i64>,
 }
 
 impl Facts {
-    pub fn read(view: &View<'_>, row: &store::Collection, load: store::Load) -> io::Result<Self> {
+    pub fn read(view: &View<'_>, row: &store::Collection, load: store::Load, json_shredding: bool) -> io::Result<Self> {
         let mut owners = BTreeMap::new();
         for (vchannel, pchannel) in row.vchannels.iter().zip(&row.pchannels) {
             if let Some(node) = view.pchannel(pchannel)?.and_then(|row| row.node) {
                 owners.insert(vchannel.clone(), node.server_id);
             }
         }
-        Ok(Facts { load, recorded: view.serving(row.id)?, owners })
+        let schema = row.decoded_schema()?;
+        let fields = schema.fields.iter().chain(schema.struct_array_fields.iter().flat_map(|parent| &parent.fields));
+        let vector_fields = fields.filter(|field| is_vector_field(field)).map(|field| field.field_id).collect();
+        let is_json = |field: &&FieldSchema| field.data_type() == DataType::Json;
+        let json_fields = schema.fields.iter().filter(is_json).map(|field| field.field_id);
+        let json_fields = json_fields.filter(|id| json_shredding && load.fields.contains(id)).collect();
+        Ok(Facts { load, recorded: view.serving(row.id)?, owners, vector_fields, json_fields })
     }
 
     /// Returns the target without a version, or `None` while the collection's creation is not in the logs.
@@ -35,8 +46,12 @@ impl Facts {
         let partitions = view.partitions(id)?.into_iter().map(|partition| partition.id);
         let partitions = partitions.filter(|partition| self.load.holds(*partition)).collect();
         let Some(mut new) = Target::of(sources::recovery(view, id)?, partitions, 0) else { return Ok(None) };
-        let indexes = view.indexes(id)?.into_iter().map(|index| index.id).collect();
+        let indexes = view.indexes(id)?;
+        let of_vectors = indexes.iter().filter(|index| self.vector_fields.contains(&index.field_id));
+        new.late_index = of_vectors.filter(|index| index.created_ts > self.load.created_ts).map(|index| index.id).max();
+        let indexes = indexes.iter().map(|index| index.id).collect();
         new.add_indexes(indexes, old, |segment, index| view.builds().index(segment, index))?;
+        new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
         mark_dropped(view, held, &mut new)?;
         Ok(Some(new))
     }

@@ -2,7 +2,8 @@
 //! orders.
 //!
 //! - `agenda`: what to check next; `collection`: one check; `facts`: its input from the tables; `orders`: its output;
-//! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers.
+//! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers;
+//! - `stalled`: loads that make no progress.
 
 mod agenda;
 mod collection;
@@ -10,6 +11,7 @@ mod facts;
 mod nodes;
 mod operator;
 mod orders;
+mod stalled;
 
 pub use nodes::live;
 pub use operator::{CollectionHealth, Transfer};
@@ -22,6 +24,7 @@ use litemap::LiteMap;
 use roost_core::cluster::leader::LeaderTerm;
 use roost_core::config::SegmentPolicy;
 use roost_core::limits;
+use roost_core::pb::common::LoadPriority;
 use roost_core::state::Event;
 use roost_core::state::tables::LOADS;
 use roost_raft::apply::AppliedEvents;
@@ -72,6 +75,8 @@ pub struct LeaderState<'t> {
     balance_waits: Option<&'static str>,
     /// Loaded collections.
     known: BTreeMap<i64, Known>,
+    /// Collections whose last load has ended and still has data on nodes that answer.
+    releasing: BTreeSet<i64>,
     agenda: Agenda,
     round_at: Instant,
     /// When the running round began, and whether one has ended.
@@ -173,6 +178,7 @@ impl<'t> LeaderState<'t> {
             is_suspended: false,
             balance_waits: None,
             known: BTreeMap::new(),
+            releasing: BTreeSet::new(),
             agenda: Agenda::default(),
             round_at: now,
             round_began: None,
@@ -283,12 +289,16 @@ impl<'t> LeaderState<'t> {
                 }
                 Event::IndexDropped { collection_id, .. }
                 | Event::PartitionCreated { collection_id, .. }
-                | Event::PartitionDropped { collection_id, .. }
-                | Event::CollectionDropped { collection_id, .. } => self.renew(*collection_id),
+                | Event::PartitionDropped { collection_id, .. } => self.renew(*collection_id),
+                Event::CollectionDropped { collection_id, .. } => {
+                    self.task.board.set_priority(*collection_id, LoadPriority::default());
+                    self.renew(*collection_id);
+                }
                 // Every save of a streaming node has such an event, also for collections without a target.
                 Event::SegmentsChanged { collection_id }
                 | Event::UnsortedSegmentsChanged { collection_id }
                 | Event::BuildsChanged { collection_id }
+                | Event::IndexCreated { collection_id, .. }
                     if self.known.contains_key(collection_id) =>
                 {
                     self.renew(*collection_id);

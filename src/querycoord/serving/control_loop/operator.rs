@@ -46,6 +46,10 @@ pub struct Transfer {
 }
 
 impl LeaderState<'_> {
+    pub fn term(&self) -> u64 {
+        self.leading.term
+    }
+
     pub fn recoveries(&self) -> Vec<Recovery> {
         self.recoveries.list()
     }
@@ -70,7 +74,8 @@ impl LeaderState<'_> {
         let view = View::new(view.as_ref());
         let (load, policy) = (view.load(row.id)?, policy.unwrap_or(self.policy));
         let loaded = load.is_some();
-        let facts = Facts::read(&view, row, load.map_or_else(|| usual_load(&view, row), Ok)?)?;
+        let load = load.map_or_else(|| usual_load(&view, row), Ok)?;
+        let facts = Facts::read(&view, row, load, self.task.json_shredding)?;
         let target = match self.task.board.target(row.id) {
             Some(target) => Some(target),
             None => facts.target(&view, None, &self.task.board.of(row.id))?.map(Arc::new),

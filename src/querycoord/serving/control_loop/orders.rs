@@ -9,13 +9,15 @@ use roost_core::limits;
 use roost_core::state::View;
 
 use super::super::node::{self, Node, NodeError};
-use super::super::order::Order;
+use super::super::order::{Lack, Order};
 use super::super::request::{self, Call, Frame, Stamp};
 use super::super::target::Target;
 use super::{Ended, LeaderState};
 
 /// Segments and channels of a released collection that are released at the same time.
 const RELEASES_AT_ONCE: usize = 256;
+/// Upkeep is ordered later while its node has this many loads, so that it cannot crowd out new segments.
+const UPKEEP_BACKLOG_MAX: usize = 256;
 /// How long a query node without free memory or disk gets no new data (Milvus: resourceExhaustionPenaltyDuration).
 const SERVING_AVOIDED: Duration = Duration::from_secs(30);
 
@@ -25,7 +27,7 @@ impl LeaderState<'_> {
         let mut direct = Vec::new();
         for order in orders {
             // These orders may not change the nodes' reports, for example while a worker is missing.
-            let is_repeatable = matches!(order, Order::Sync { .. } | Order::Index { .. } | Order::Unroute { .. });
+            let is_repeatable = matches!(order, Order::Sync { .. } | Order::Unroute { .. });
             if is_repeatable && self.runs.is_repeated((id, order.matter()), version) {
                 continue;
             }
@@ -38,6 +40,23 @@ impl LeaderState<'_> {
         if !direct.is_empty() {
             self.send(id, direct);
         }
+    }
+
+    /// Gives the upkeep of a plan, except what was executed lately and what has no room yet.
+    pub(super) fn give_upkeep(&mut self, id: i64, version: i64, orders: &[Order]) {
+        let mut direct = Vec::new();
+        for order in orders {
+            if let Some(until) = self.runs.rests_until(id, order) {
+                self.agenda.schedule(id, until);
+            } else if order.queue().is_none() {
+                direct.push(order.clone());
+            } else if order.queue().is_some_and(|(node, _)| self.runs.loading(node) < UPKEEP_BACKLOG_MAX) {
+                self.runs.add(id, order);
+            } else {
+                self.check_later(id);
+            }
+        }
+        self.give(id, version, &direct);
     }
 
     /// Sends waiting loads to nodes that have room: one, and more until this time. Returns whether more may be ready.
@@ -69,7 +88,7 @@ impl LeaderState<'_> {
         else {
             return Ok(Vec::new());
         };
-        let frame = Frame::read(&view, &row, &load, &target, orders, &task.files)?;
+        let frame = Frame::read(&view, &row, &load, &target, orders, &task.files, task.board.urgency(id))?;
         let switches = orders.iter().any(|order| matches!(order, Order::Sync { .. }));
         let loading = if switches { self.runs.loading_through(id) } else { BTreeSet::new() };
         let call = |order: &Order| match self.is_current(id, &target, order) {
@@ -85,18 +104,29 @@ impl LeaderState<'_> {
         match order {
             Order::Watch { node, .. } => is_open(node),
             Order::Load { worker, .. } if !is_open(worker) => false,
+            Order::Complete { segment, worker, lack: Lack::Indexes(_), .. }
+                if self.has_dropped_index(id, target, *segment, *worker) =>
+            {
+                false
+            }
             Order::Load { segment, channel, delegator, .. }
             | Order::Route { segment, channel, delegator, .. }
-            | Order::Index { segment, channel, delegator, .. } => {
+            | Order::Complete { segment, channel, delegator, .. } => {
                 target.has(*segment) && self.task.board.of(id).delegators_of(channel).any(|one| one.node == *delegator)
             }
             _ => true,
         }
     }
 
-    /// Makes all nodes release their data of a collection that is no longer loaded.
-    pub(super) fn release(&mut self, id: i64) {
+    fn has_dropped_index(&self, id: i64, target: &Target, segment: i64, worker: i64) -> bool {
+        let held = self.task.board.of(id);
+        held.find(segment, worker).is_some_and(|at| held.copies[at].parts.dropped(&target.indexes).next().is_some())
+    }
+
+    /// Makes all nodes release their data of a load that has ended. Returns whether all that answer have done so.
+    pub(super) fn release(&mut self, id: i64) -> bool {
         self.task.board.set_target(id, None);
+        self.runs.forget_upkeep(id);
         self.runs.cancel_waiting(id);
         let (held, busy) = (self.task.board.of(id), self.runs.busy(id));
         let channels =
@@ -108,7 +138,9 @@ impl LeaderState<'_> {
             delegator: None,
         });
         let answers = |order: &Order| self.views.get(&order.callee()).is_some_and(|view| !view.silent);
-        let orders = channels.chain(segments).filter(|order| answers(order) && !busy.contains_key(&order.matter()));
+        let mut orders = channels.chain(segments).filter(answers).peekable();
+        let is_cleared = orders.peek().is_none() && !self.runs.concerns(id);
+        let orders = orders.filter(|order| !busy.contains_key(&order.matter()));
         for order in orders.take(RELEASES_AT_ONCE).collect::<Vec<_>>() {
             let call = request::release(id, &order, |_| None, self.stamp());
             self.runs.add(id, &order);
@@ -119,6 +151,7 @@ impl LeaderState<'_> {
         if !is_over {
             self.check_later(id);
         }
+        is_cleared
     }
 
     fn stamp(&mut self) -> Stamp {
@@ -156,7 +189,9 @@ impl LeaderState<'_> {
         let Err(error) = outcome else { return };
         tracing::warn!(collection, %order, %error, "query node failed an order");
         if let NodeError::Refused { code, .. } = error {
+            // An index that does not fit must not keep smaller segments away.
             if OUT_OF_RESOURCES.contains(&code)
+                && !order.is_upkeep()
                 && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
             {
                 node.avoided_until = Some(Instant::now() + SERVING_AVOIDED);

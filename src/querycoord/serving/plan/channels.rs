@@ -76,6 +76,7 @@ impl<'s> Planner<'s> {
                 if *node == loader.node { is_complete } else { self.copy_routes(lane, channel, delegator) };
             if self.reads(delegator) {
                 reading.push(*delegator);
+                self.update_partition_statistics(lane, channel, delegator);
                 for segment in shard.growing.intersection(&channel.over) {
                     self.order(Order::ReleaseGrowing {
                         segment: *segment,

@@ -4,11 +4,13 @@
 //! route to each segment. With an earlier target its searches would silently miss segments (as in Milvus). Data outside
 //! the target is released last, when no delegator uses it.
 //!
-//! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed.
+//! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed;
+//! - `upkeep`: indexes and statistics of loaded data.
 
 mod channels;
 mod release;
 mod segments;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,6 +89,8 @@ pub struct PlanInput<'s> {
 #[derive(Debug, Default)]
 pub struct Plan {
     pub orders: Vec<Order>,
+    /// The orders for which nothing waits. Of several with one subject, the first is the most urgent.
+    pub upkeep: Vec<Order>,
     /// Whether every vchannel is searched according to the target.
     pub ready: bool,
     /// Whether every replica has the complete target and no other data, before any move for balance.
@@ -170,6 +174,7 @@ pub fn plan(scene: &PlanInput<'_>) -> Plan {
         replicas.push((lanes, layout));
     }
     planner.release_unused();
+    planner.define_late_index();
     planner.judge();
     for (lanes, mut layout) in replicas {
         if scene.balances && planner.plan.settled && scene.busy.is_empty() && !planner.follow_logs(&lanes) {
@@ -187,7 +192,8 @@ impl Planner<'_> {
             && !is_releasing
             && !order.nodes().any(|node| self.node(node).silent)
         {
-            self.plan.orders.push(order);
+            let list = if order.is_upkeep() { &mut self.plan.upkeep } else { &mut self.plan.orders };
+            list.push(order);
         }
     }
 

@@ -59,7 +59,7 @@ impl Planner<'_> {
             let (worker, reason) = if let Some(node) = pending {
                 (layout.position(node), Reason::Loading)
             } else if staying.is_some() {
-                copy.into_iter().for_each(|copy| self.complete_indexes(lane, sealed, copy));
+                copy.into_iter().for_each(|copy| self.keep_up(lane, sealed, copy));
                 (staying, Reason::Loaded)
             } else if let Some(holder) = self.reuse(lane, segment, layout, route.is_none() || is_broken) {
                 (Some(holder), Reason::Loaded)
@@ -102,15 +102,6 @@ impl Planner<'_> {
     /// Whether a segment may stay on a worker.
     fn keeps(&self, lane: ReplicaShard<'_>, segment: i64, worker: &Worker) -> bool {
         !worker.view.leaving && self.allows(lane, segment, worker.id)
-    }
-
-    /// Loads the indexes that were built after the worker loaded the segment.
-    fn complete_indexes(&mut self, lane: ReplicaShard<'_>, sealed: &Sealed, copy: usize) {
-        let (copy, replica) = (&self.scene.held.copies[copy], lane.team.replica);
-        if let Some(loader) = lane.loader.filter(|_| sealed.builds.iter().any(|build| !copy.builds.contains(build))) {
-            let (segment, worker, delegator) = (copy.segment, copy.node, loader.node);
-            self.order(Order::Index { segment, channel: lane.name.into(), worker, delegator, replica });
-        }
     }
 
     /// Routes to a copy that a worker already has, and returns that worker. In a hurry, even a leaving one will do.

@@ -1,10 +1,14 @@
 //! Simulated query nodes, as strict as Milvus' own. Whatever happens to them, a search finds every row once.
 
+mod bench;
+mod calls;
+mod left;
 mod model;
 mod node;
 mod over_sockets;
 mod policies;
 mod progress;
+mod upkeep;
 
 use litemap::LiteMap;
 use proptest::prelude::*;
@@ -263,6 +267,18 @@ fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     // A leaving node continues to serve, and another node replaces it.
     nodes.insert(5, NodeView { leaving: true, ..place });
     assert_eq!(workers(&mut told, &nodes), [vec![1], vec![3, 5]]);
+}
+
+#[test]
+fn a_group_with_its_own_streaming_node_uses_no_other() {
+    let streamer = NodeView { is_streamer: true, ..NodeView::default() };
+    let mut nodes: LiteMap<i64, NodeView> = (1..=2).map(|id| (id, streamer)).collect();
+    let replicas = vec![store::Replica { id: 7, resource_group: "g".into() }];
+    let load = store::Load { replicas, ..Default::default() };
+    let homes = [(2, "g".to_owned())].into_iter().collect();
+    assert_eq!(teams(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [2]);
+    nodes.insert(2, NodeView { leaving: true, ..streamer });
+    assert_eq!(teams(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [1, 2]);
 }
 
 fn deeds() -> impl Strategy<Value = Vec<(Deed, u64)>> {

@@ -12,7 +12,7 @@ use roost_core::config::SegmentPolicy;
 use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
 
-use super::super::node_data::{Builds, Distribution, NodeData, Sealed, Shard};
+use super::super::node_data::{Distribution, NodeData, Parts, Sealed, Shard};
 use super::super::order::{Order, OrderKey};
 use super::super::plan::{NodeView, Pins, Plan, PlanInput, plan};
 use super::super::replica_nodes::{ReplicaNodes, teams};
@@ -57,15 +57,15 @@ struct Reads {
 
 /// The segments of one vchannel, with their rows.
 #[derive(Clone, Default)]
-struct Log {
+pub struct Log {
     growing: BTreeMap<i64, i64>,
-    sealed: BTreeMap<i64, i64>,
-    over: BTreeSet<i64>,
+    pub sealed: BTreeMap<i64, i64>,
+    pub over: BTreeSet<i64>,
 }
 
 pub struct World {
     pub nodes: BTreeMap<i64, Node>,
-    logs: BTreeMap<String, Log>,
+    pub logs: BTreeMap<String, Log>,
     pub rows: i64,
     pub policy: SegmentPolicy,
     pub pins: Pins,
@@ -78,6 +78,8 @@ pub struct World {
     loads: i64,
     turn: usize,
     pub last: Plan,
+    /// Adds indexes and statistics to each target.
+    pub amend: fn(&mut Target),
 }
 
 impl World {
@@ -98,6 +100,7 @@ impl World {
             loads: 0,
             turn: 0,
             last: Plan::default(),
+            amend: |_| {},
         };
         world.happen(Deed::Replicas(replicas as i64));
         (0..streamers).for_each(|_| world.happen(Deed::AddStreamer));
@@ -199,12 +202,20 @@ impl World {
             (name.clone(), Channel { info, sealed, over: log.over.clone() })
         };
         let channels = self.logs.iter().map(channel).collect();
-        Target { version: self.version, channels, partitions: vec![1], indexes: Vec::new(), made: Instant::now() }
+        Target {
+            version: self.version,
+            channels,
+            partitions: vec![1],
+            indexes: Vec::new(),
+            late_index: None,
+            made: Instant::now(),
+        }
     }
 
     /// Makes a plan, and executes the orders that `is_done` selects. Returns these orders as text.
     pub fn step(&mut self, mut is_done: impl FnMut(&Order) -> bool) -> Vec<String> {
-        let target = self.target();
+        let mut target = self.target();
+        (self.amend)(&mut target);
         self.look();
         let nodes = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect::<LiteMap<_, _>>();
         let mut held = Distribution::default();
@@ -319,7 +330,7 @@ impl World {
             | Order::Route { segment, channel, worker, delegator, .. } => {
                 let loads = matches!(order, Order::Load { .. });
                 self.loads += 1;
-                let sealed = Sealed { channel: channel.as_str().into(), version: self.loads, builds: Builds::new() };
+                let sealed = Sealed { channel: channel.as_str().into(), version: self.loads, parts: Parts::default() };
                 let held = &mut self.nodes.get_mut(worker).unwrap().held.sealed;
                 assert!(loads || held.contains_key(segment), "a route to a worker that has nothing");
                 held.insert(*segment, sealed);
@@ -332,7 +343,6 @@ impl World {
                 at.held.shards.get_mut(channel.as_str()).expect("500").routes.remove(segment);
                 format!("unroute {segment} on {delegator}")
             }
-            Order::Index { segment, worker, .. } => format!("index {segment} on {worker}"),
             Order::Release { segment, channel, holder, delegator } => {
                 let at = delegator.and_then(|at| self.nodes.get_mut(&at));
                 if let Some(shard) = at.and_then(|at| at.held.shards.get_mut(channel.as_str())) {
@@ -346,6 +356,7 @@ impl World {
                 at.held.shards.get_mut(channel.as_str()).unwrap().growing.remove(segment);
                 format!("forget {segment} on {delegator}")
             }
+            upkeep => panic!("upkeep among the orders: {upkeep}"),
         }
     }
 
@@ -373,25 +384,5 @@ impl World {
             found += shard.growing.iter().filter(|id| !reads.over.contains(id)).sum::<i64>();
         }
         Some(found)
-    }
-
-    /// Checks that every replica has each segment once, and that no other data is left.
-    pub fn check_nothing_is_left(&self) {
-        let wanted: BTreeSet<i64> = self.logs.values().flat_map(|log| log.sealed.keys()).copied().collect();
-        let mut copies = BTreeMap::<i64, usize>::new();
-        for node in self.nodes.values() {
-            for id in node.held.sealed.keys() {
-                *copies.entry(*id).or_default() += 1;
-            }
-            for shard in node.held.shards.values() {
-                let over = self.logs.values().flat_map(|log| &log.over);
-                assert!(over.clone().all(|id| !shard.growing.contains(id)), "rows of the log that are in files");
-                assert!(shard.routes.keys().all(|id| wanted.contains(id)), "routes that keep files: {shard:?}");
-            }
-        }
-        assert_eq!(copies.keys().copied().collect::<BTreeSet<_>>(), wanted);
-        assert!(copies.values().all(|count| *count == self.load.replicas.len()), "{copies:?}");
-        let shards: usize = self.nodes.values().map(|node| node.held.shards.len()).sum();
-        assert_eq!(shards, self.logs.len() * self.load.replicas.len());
     }
 }

@@ -26,6 +26,12 @@ pub struct Nodes {
     pub asked: Mutex<Vec<String>>,
     /// Loads wait while this is locked.
     pub loads: tokio::sync::Mutex<()>,
+    /// The same for switches, and for the end of delegators.
+    pub syncs: tokio::sync::Mutex<()>,
+    pub unwatches: tokio::sync::Mutex<()>,
+    pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
+    /// Segments whose loads fail.
+    pub broken: Mutex<BTreeSet<i64>>,
     /// For each switch, the timestamp before which the delegator may forget deletes.
     pub deletes_kept_from: Mutex<Vec<u64>>,
 }
@@ -223,7 +229,8 @@ impl QueryNode for Node {
         self.check(&request, format!("{} watch", self.id))?;
         let request = request.into_inner();
         let position = request.infos[0].seek_position.clone().unwrap();
-        assert!(request.base.is_some() && request.infos.len() == 1 && !position.msg_id.is_empty(), "the node dies");
+        let is_place = !position.msg_id.is_empty() || position.wal_name() == common::WalName::WoodPecker;
+        assert!(request.base.is_some() && request.infos.len() == 1 && is_place, "the node dies");
         if request.index_info_list.is_empty() {
             return Ok(Response::new(refused(700, "index not found")));
         }
@@ -242,6 +249,7 @@ impl QueryNode for Node {
     async fn unsub_dm_channel(&self, request: Request<UnsubDmChannelRequest>) -> Answer<common::Status> {
         self.check(&request, format!("{} unwatch", self.id))?;
         let name = request.into_inner().channel_name;
+        drop(self.nodes.unwatches.lock().await);
         self.nodes.change(self.id, |held| held.get_mut(&self.id).unwrap().shards.remove(&name));
         Ok(Response::new(common::Status::default()))
     }
@@ -253,6 +261,14 @@ impl QueryNode for Node {
         assert!(request.base.is_some() && request.infos.len() == 1, "the node dies");
         drop(self.nodes.loads.lock().await);
         let info = &request.infos[0];
+        self.nodes.load_requests.lock().push(request.clone());
+        if self.nodes.broken.lock().contains(&info.segment_id) {
+            return Ok(Response::new(refused(2000, "the file is damaged")));
+        }
+        // These nodes have turned statistics off.
+        if request.load_scope() != query::LoadScope::Full {
+            return Ok(Response::new(common::Status::default()));
+        }
         let answer = self.nodes.change(self.id, |held| {
             if !held.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
                 return refused(500, "channel not found");
@@ -296,6 +312,7 @@ impl QueryNode for Node {
     async fn sync_distribution(&self, request: Request<SyncDistributionRequest>) -> Answer<common::Status> {
         self.check(&request, format!("{} sync", self.id))?;
         let request = request.into_inner();
+        drop(self.nodes.syncs.lock().await);
         let answer = self.nodes.change(self.id, |held| {
             let Some(shard) = held.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
                 return refused(500, "channel not found");

@@ -99,7 +99,7 @@ impl Fixture {
             }
             Change::Truncate(at) => {
                 let request = TruncateCollectionRequest { collection_name: name(at), ..Default::default() };
-                drop(catalog.truncate_collection(&ask(request)).await);
+                drop(catalog.delete_rows(&ask(request)).await);
             }
             Change::Move(at, back) => {
                 let (mut from, mut to) = ("default", OTHER);

@@ -141,7 +141,7 @@ impl Fixture {
             }
             "truncate" => {
                 let request = TruncateCollectionRequest { collection_name, ..Default::default() };
-                catalog.truncate_collection(&ask(request)).await.map(drop)
+                catalog.delete_rows(&ask(request)).await.map(drop)
             }
             "create partition" | "drop partition" => {
                 let partition_name = "p".to_owned();

@@ -52,6 +52,8 @@ pub(super) struct State {
     pub synced: bool,
     /// When the schema last changed, by the log.
     pub schema_tick: u64,
+    /// The version of each partition's statistics. A new delegator has none, whatever its channel's info names.
+    pub partition_statistics: BTreeMap<i64, i64>,
 }
 
 #[derive(Default)]

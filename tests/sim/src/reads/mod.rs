@@ -1,6 +1,7 @@
 //! What a simulated node holds for readers in one life: delegators of virtual channels, sealed segments, or both.
 
 mod delegator;
+mod indexes;
 mod segments;
 mod shown;
 mod sync;
@@ -90,4 +91,5 @@ pub mod code {
     pub const SEGMENT_NOT_FOUND: i32 = 600;
     pub const INDEX_NOT_FOUND: i32 = 700;
     pub const NODE_NOT_FOUND: i32 = 901;
+    pub const ENGINE: i32 = 2000;
 }

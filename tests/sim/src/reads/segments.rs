@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 
+use super::indexes::Indexes;
 use super::{Refusal, code};
 use crate::store::{Row, Store};
 use roost::pb::data::FieldBinlog;
@@ -19,21 +20,24 @@ struct Loaded {
     info: SegmentLoadInfo,
     version: i64,
     rows: Rows,
+    indexes: Indexes,
 }
 
 impl Segments {
-    /// Loads one segment, or takes over a version and what is new of one that is here.
+    /// Loads one segment, or a further part of one that is here. A part of a missing segment is ignored.
     pub fn load(&self, store: &Store, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
+        let schema = request.schema.as_ref().ok_or_else(|| Refusal(code::OTHER, "no schema".to_owned()))?;
         let mut by_id = self.by_id.lock();
         if let Some(loaded) = by_id.get_mut(&info.segment_id) {
-            loaded.version = loaded.version.max(request.version);
-            if request.load_scope() != LoadScope::Delta {
-                loaded.info.index_infos.clone_from(&info.index_infos);
+            match request.load_scope() {
+                LoadScope::Index => loaded.indexes.load(store, schema, info)?,
+                LoadScope::Stats => loaded.indexes.load_statistics(info),
+                _ => loaded.version = loaded.version.max(request.version),
             }
             return Ok(());
         }
         if request.load_scope() != LoadScope::Full {
-            return Err(Refusal(code::SEGMENT_NOT_FOUND, format!("segment {} is not here", info.segment_id)));
+            return Ok(());
         }
         let rows = rows(store, info)?;
         if i64::try_from(rows.len()) != Ok(info.num_of_rows) {
@@ -41,14 +45,10 @@ impl Segments {
             return Err(Refusal(code::OTHER, said));
         }
         read(store, &info.statslogs)?;
-        for index in info.index_infos.iter().flat_map(|index| &index.index_file_paths) {
-            if store.open(index).is_none() {
-                return Err(Refusal(code::OTHER, format!("there is no index file {index}")));
-            }
-        }
+        let indexes = Indexes::first(store, schema, info)?;
         let mut rows = Rows::of(rows);
         rows.delete(&read(store, &info.deltalogs)?);
-        by_id.insert(info.segment_id, Loaded { info: info.clone(), version: request.version, rows });
+        by_id.insert(info.segment_id, Loaded { info: info.clone(), version: request.version, rows, indexes });
         Ok(())
     }
 
@@ -59,6 +59,12 @@ impl Segments {
             loaded.version = loaded.version.max(version);
         }
         Ok(())
+    }
+
+    pub fn drop_indexes(&self, segment_id: i64, ids: &[i64]) {
+        if let Some(loaded) = self.by_id.lock().get_mut(&segment_id) {
+            loaded.indexes.remove(ids);
+        }
     }
 
     /// Whether it was here.
@@ -88,7 +94,8 @@ impl Segments {
             partition: loaded.info.partition_id,
             channel: loaded.info.insert_channel.clone(),
             version: loaded.version,
-            index_info: loaded.info.index_infos.iter().map(|index| (index.index_id, index.clone())).collect(),
+            index_info: loaded.indexes.shown(),
+            json_stats_info: loaded.indexes.statistics.clone(),
             level: loaded.info.level,
             is_sorted: loaded.info.is_sorted,
             manifest_path: loaded.info.manifest_path.clone(),

@@ -44,6 +44,7 @@ impl Delegator {
             channel: self.vchannel().to_owned(),
             segment_dist: state.routes.iter().map(|(id, route)| (*id, dist(route))).collect(),
             growing_segments: growing.collect(),
+            partition_stats_versions: state.partition_statistics.clone(),
             target_version: state.target_version,
             num_of_growing_rows: i64::try_from(rows).unwrap_or(i64::MAX),
             status: Some(LeaderViewStatus {

@@ -2,9 +2,10 @@
 
 use super::delegator::{Delegator, Route};
 use super::{Refusal, code};
+use roost::pb::data::SegmentLevel;
 use roost::pb::query::{
-    DataScope, LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentLoadInfo, SyncAction, SyncDistributionRequest,
-    SyncType,
+    DataScope, DropIndexRequest, LoadScope, LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentLoadInfo, SyncAction,
+    SyncDistributionRequest, SyncType,
 };
 
 impl Delegator {
@@ -12,8 +13,12 @@ impl Delegator {
     /// keeps its deletes once a load has arrived. This delegator does not, so a switch overtakes more loads.
     pub fn load(&self, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
         let worker = self.world().node(request.dst_node_id).ok_or_else(|| no_node(request.dst_node_id))?;
+        if info.level() == SegmentLevel::L0 {
+            return Err(Refusal(code::OTHER, "load L0 segment is not supported".to_owned()));
+        }
         let said = request.load_meta.as_ref().map_or(0, |meta| meta.schema_version);
-        if said < self.state().schema_tick {
+        let routes = request.load_scope() != LoadScope::Index;
+        if routes && said < self.state().schema_tick {
             return Err(Refusal(code::OTHER, "schema version changed".to_owned()));
         }
         let reads = worker.reads();
@@ -21,9 +26,34 @@ impl Delegator {
         tracing::debug!(segment, worker = request.dst_node_id, delete_files, "loading");
         reads.segments.load(&self.world().store, request, info)?;
         reads.touch();
-        let route = (request.dst_node_id, request.version, info.partition_id);
-        self.route(info.segment_id, route, info.start_position.as_ref().map_or(0, |start| start.timestamp));
+        if routes {
+            let route = (request.dst_node_id, request.version, info.partition_id);
+            self.route(info.segment_id, route, info.start_position.as_ref().map_or(0, |start| start.timestamp));
+        }
         Ok(())
+    }
+
+    /// Passes the call to all its workers, and fails at the first one that is gone.
+    pub fn drop_indexes(&self, request: &DropIndexRequest) -> Result<(), Refusal> {
+        let workers: Vec<i64> = self.state().routes.values().map(|route| route.node).collect();
+        for id in workers {
+            let worker = self.world().node(id).ok_or_else(|| no_node(id))?;
+            worker.reads().segments.drop_indexes(request.segment_id, &request.index_i_ds);
+            worker.reads().touch();
+        }
+        Ok(())
+    }
+
+    /// Takes over the statistics of partitions that are newer than its own. A missing file is no error.
+    fn load_partition_statistics(&self, action: &SyncAction) {
+        let mut state = self.state();
+        for (partition, version) in &action.partition_stats_versions {
+            let name = format!("part_stats/{}/{partition}/{}/{version}", self.collection_id, self.vchannel());
+            if self.world().store.has(&name) {
+                let known = state.partition_statistics.entry(*partition).or_default();
+                *known = (*known).max(*version);
+            }
+        }
     }
 
     /// From now on a segment is there. An older order changes nothing.
@@ -85,7 +115,7 @@ impl Delegator {
                     let since = info.start_position.as_ref().map_or(0, |start| start.timestamp);
                     self.route(action.segment_id, (action.node_id, action.version, action.partition_id), since);
                 }
-                SyncType::UpdatePartitionStats => {}
+                SyncType::UpdatePartitionStats => self.load_partition_statistics(action),
                 other => return Err(Refusal(code::OTHER, format!("{other:?} is no action"))),
             }
         }

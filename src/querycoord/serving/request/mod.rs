@@ -1,24 +1,30 @@
 //! Converts orders to the gRPC calls of query nodes, with data from the tables.
 //!
 //! A query node crashes on a call without `base` or with empty `infos`. All calls here must contain both.
+//!
+//! - `segments`: loads and routes; `upkeep`: indexes and statistics of loaded data.
+
+mod segments;
+mod upkeep;
 
 use std::collections::BTreeMap;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgBase, MsgType};
+use roost_core::pb::common::{LoadPriority, MsgBase, MsgType};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::query::{
-    DataScope, FieldIndexInfo, LoadMetaInfo, LoadScope, LoadSegmentsRequest, LoadType, ReleaseSegmentsRequest,
-    SegmentLoadInfo, SyncAction, SyncDistributionRequest, SyncType, UnsubDmChannelRequest, WatchDmChannelsRequest,
+    DataScope, DropIndexRequest, LoadMetaInfo, LoadSegmentsRequest, LoadType, ReleaseSegmentsRequest, SyncAction,
+    SyncDistributionRequest, SyncType, UnsubDmChannelRequest, WatchDmChannelsRequest,
 };
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::{data, index, store};
-use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::{View, pairs};
 
-use super::order::{Order, Purpose};
+use super::order::Order;
 use super::target::{Channel, Target};
 use super::{inherit, sources};
+
+pub use segments::{Urgency, index_info};
 
 /// One call to a query node.
 #[derive(Clone, Debug)]
@@ -26,10 +32,11 @@ pub enum Call {
     Watch(Box<WatchDmChannelsRequest>),
     Unwatch(UnsubDmChannelRequest),
     Sync(Box<SyncDistributionRequest>),
-    /// Sets or removes a route.
+    /// Sets or removes a route, or loads statistics of partitions.
     Route(Box<SyncDistributionRequest>),
     Load(Box<LoadSegmentsRequest>),
     Release(ReleaseSegmentsRequest),
+    DropIndex(DropIndexRequest),
 }
 
 /// The common data of all calls about one collection.
@@ -44,6 +51,7 @@ pub struct Frame<'t> {
     root_path: &'t str,
     files: BTreeMap<i64, data::SegmentInfo>,
     built: BTreeMap<i64, Vec<index::IndexFilePathInfo>>,
+    urgency: Urgency,
 }
 
 /// Identifies a call.
@@ -65,6 +73,7 @@ impl<'t> Frame<'t> {
         target: &'t Target,
         orders: &[Order],
         root_path: &'t str,
+        urgency: Urgency,
     ) -> Result<Self, CallError> {
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
         let mut schema = row.decoded_schema()?;
@@ -95,6 +104,7 @@ impl<'t> Frame<'t> {
             root_path,
             files: files.into_iter().map(|info| (info.id, info)).collect(),
             built: sources::built(view, &loaded, root_path)?,
+            urgency,
         })
     }
 
@@ -116,60 +126,23 @@ impl<'t> Frame<'t> {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
                 Some(Call::Sync(Box::new(self.sync(channel, *node, *replica, is_loading, stamp))))
             }
-            Order::Load { segment, channel, worker, delegator, replica, .. }
-            | Order::Index { segment, channel, worker, delegator, replica } => {
-                let (load_scope, urgent) = match order {
-                    Order::Load { purpose, .. } => {
-                        (LoadScope::Full, !matches!(purpose, Purpose::Fresh | Purpose::Balance))
-                    }
-                    _ => (LoadScope::Index, false),
-                };
-                self.load_info(*segment, channel, urgent).map(|(mut info, at)| {
-                    // A node rejects an index without files.
-                    if load_scope == LoadScope::Index {
-                        info.index_infos.retain(|index| !index.index_file_paths.is_empty());
-                    }
-                    Call::Load(Box::new(LoadSegmentsRequest {
-                        base: base(MsgType::LoadSegments, *delegator, stamp),
-                        dst_node_id: *worker,
-                        infos: vec![info],
-                        schema: Some(self.schema.clone()),
-                        collection_id: self.collection_id,
-                        load_meta: Some(self.meta(*replica)),
-                        replica_id: *replica,
-                        delta_positions: at.into_iter().collect(),
-                        version: stamp.version,
-                        need_transfer: true,
-                        load_scope: load_scope.into(),
-                        index_info_list: self.indexes.clone(),
-                        ..Default::default()
-                    }))
-                })
+            Order::Load { segment, channel, worker, delegator, replica, purpose } => {
+                let info = self.load_info(*segment, channel, self.urgency.priority(*purpose));
+                info.map(|info| Call::Load(Box::new(self.load(info, *worker, *delegator, *replica, stamp))))
+            }
+            Order::Complete { segment, channel, worker, delegator, replica, lack } => {
+                let info = self.load_info(*segment, channel, LoadPriority::Low);
+                info.map(|info| self.complete(self.load(info, *worker, *delegator, *replica, stamp), lack))
             }
             Order::Route { segment, channel, worker, delegator, replica } => {
-                self.load_info(*segment, channel, true).map(|(info, _)| {
-                    let action = SyncAction {
-                        r#type: SyncType::Set.into(),
-                        partition_id: info.partition_id,
-                        segment_id: *segment,
-                        node_id: *worker,
-                        version: stamp.version,
-                        info: Some(info),
-                        ..Default::default()
-                    };
-                    Call::Route(Box::new(SyncDistributionRequest {
-                        base: base(MsgType::LoadSegments, *delegator, stamp),
-                        collection_id: self.collection_id,
-                        channel: channel.clone(),
-                        actions: vec![action],
-                        schema: Some(self.schema.clone()),
-                        load_meta: Some(self.meta(*replica)),
-                        replica_id: *replica,
-                        version: 0,
-                        index_info_list: self.indexes.clone(),
-                    }))
-                })
+                let info = self.load_info(*segment, channel, LoadPriority::High);
+                info.map(|info| Call::Route(Box::new(self.route(info, *worker, *delegator, *replica, stamp))))
             }
+            Order::DropIndexes { segment, worker, indexes, .. } => self.drop_indexes(*segment, *worker, indexes, stamp),
+            Order::PartitionStatistics { channel, node, replica, versions } => {
+                Some(self.partition_statistics(channel, *node, *replica, versions, stamp))
+            }
+            Order::Define { node, .. } => Some(self.define(*node, stamp)),
             // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This
             // call removes the route to any worker, so a delayed one has the effect of a late release.
             Order::Unroute { segment, channel, delegator } => {
@@ -264,42 +237,6 @@ impl<'t> Frame<'t> {
             index_info_list: self.indexes.clone(),
         }
     }
-
-    /// Returns the data that a worker needs to load a segment, and the position from which it reads deletes.
-    fn load_info(&self, segment: i64, channel: &str, urgent: bool) -> Option<(SegmentLoadInfo, Option<MsgPosition>)> {
-        let info = self.files.get(&segment)?;
-        let at = self.target.channels.get(channel)?.info.seek_position.clone();
-        let priority = if urgent { LoadPriority::High } else { LoadPriority::Low };
-        let built = self.built.get(&segment).map(Vec::as_slice).unwrap_or_default();
-        let start = info.start_position.as_ref().map(|position| MsgPosition {
-            channel_name: channel.to_owned(),
-            timestamp: position.timestamp,
-            ..Default::default()
-        });
-        let info = SegmentLoadInfo {
-            segment_id: segment,
-            partition_id: info.partition_id,
-            collection_id: self.collection_id,
-            binlog_paths: info.binlogs.clone(),
-            num_of_rows: info.num_of_rows,
-            statslogs: info.statslogs.clone(),
-            deltalogs: info.deltalogs.clone(),
-            index_infos: built.iter().map(|built| to_load(built, &self.schema, priority)).collect(),
-            insert_channel: channel.to_owned(),
-            start_position: start,
-            delta_position: at.clone(),
-            level: info.level,
-            storage_version: info.storage_version,
-            is_sorted: info.is_sorted,
-            text_stats_logs: info.text_stats_logs.clone(),
-            bm25logs: info.bm25statslogs.clone(),
-            json_key_stats_logs: info.json_key_stats.clone(),
-            priority: priority.into(),
-            manifest_path: info.manifest_path.clone(),
-            ..Default::default()
-        };
-        Some((info, at))
-    }
 }
 
 /// Creates the call that releases data, even of a collection that is no longer loaded.
@@ -357,33 +294,4 @@ fn base(msg_type: MsgType, node: i64, stamp: Stamp) -> Option<MsgBase> {
         target_id: node,
         ..Default::default()
     })
-}
-
-/// Converts an index to the query nodes' format, which uses the index type as the name.
-pub fn index_info(built: &index::IndexFilePathInfo) -> FieldIndexInfo {
-    let index_type = built.index_params.iter().find(|param| param.key == INDEX_TYPE);
-    FieldIndexInfo {
-        field_id: built.field_id,
-        enable_index: true,
-        index_name: index_type.map_or_else(|| built.index_name.clone(), |param| param.value.clone()),
-        index_id: built.index_id,
-        build_id: built.build_id,
-        index_params: built.index_params.clone(),
-        index_file_paths: built.index_file_paths.clone(),
-        index_size: i64::try_from(built.mem_size).unwrap_or(i64::MAX),
-        index_version: built.index_version,
-        num_rows: built.num_rows,
-        current_index_version: built.current_index_version,
-        current_scalar_index_version: built.current_scalar_index_version,
-        ..Default::default()
-    }
-}
-
-/// Returns an index with the settings for loading it.
-fn to_load(built: &index::IndexFilePathInfo, schema: &CollectionSchema, priority: LoadPriority) -> FieldIndexInfo {
-    let mut info = index_info(built);
-    inherit::to_index(schema, &mut info);
-    let urgency = if priority == LoadPriority::High { "HIGH" } else { "LOW" };
-    info.index_params.push(KeyValuePair { key: "load_priority".into(), value: urgency.into() });
-    info
 }

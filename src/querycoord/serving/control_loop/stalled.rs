@@ -1,0 +1,63 @@
+//! Gives up loads that make no progress. Otherwise their callers would wait for ever, and one partition that does not
+//! fit would keep the delegators from every later target.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Instant;
+
+use roost_core::state::{Command, LoadCommand, ReleaseCollection, ReleasePartitions, View};
+
+use super::super::plan::Plan;
+use super::super::target::Target;
+use super::LeaderState;
+use super::facts::Facts;
+
+impl LeaderState<'_> {
+    /// Releases what was requested and has made no progress for a long time. Waiting callers get the reason. `able`
+    /// says whether any replica has nodes.
+    pub(super) fn give_up_stalled(
+        &mut self,
+        id: i64,
+        facts: &Facts,
+        target: &Target,
+        made: &Plan,
+        able: bool,
+    ) -> io::Result<()> {
+        let board = &self.task.board;
+        let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
+        // Nodes may join later, or be busy with other collections.
+        let waits = !able || made.deferred || (self.runs.is_waiting(id) && board.trouble(id).is_none());
+        let is_loading = facts.recorded.target_version == 0 || facts.recorded.waiting > 0;
+        if waits || !is_loading || made.ready || made.done != known.done {
+            known.done = made.done;
+            known.moved_at = Instant::now();
+        }
+        if known.moved_at.elapsed() < self.task.stalled_wait {
+            return Ok(());
+        }
+        let Some(release) = self.release_of(facts, target)? else { return Ok(()) };
+        let why = self.runs.failure(id).or_else(|| board.obstacle(id));
+        let why = why.unwrap_or_else(|| "no query node could load it".to_owned());
+        tracing::warn!(collection = id, percent = made.percent, why, "a load makes no progress; giving it up");
+        board.set_abandoned(id, Some(why));
+        self.propose(id, Command::Load(release));
+        Ok(())
+    }
+
+    /// Returns the command that takes back the request. Partitions that are searched already stay, and so do those that
+    /// were created after the last request.
+    fn release_of(&self, facts: &Facts, target: &Target) -> io::Result<Option<LoadCommand>> {
+        let collection_id = facts.load.collection_id;
+        if facts.recorded.target_version == 0 {
+            return Ok(Some(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id })));
+        }
+        let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
+        let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
+        waiting.retain(|id| facts.recorded.partitions.binary_search(id).is_err());
+        let mut requested = View::new(self.task.replica.view()?.as_ref()).partitions(collection_id)?;
+        requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts <= facts.load.updated_ts);
+        let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
+        let release = ReleasePartitions { collection_id, partitions, ts: facts.load.updated_ts.saturating_add(1) };
+        Ok((!requested.is_empty()).then_some(LoadCommand::ReleasePartitions(release)))
+    }
+}
