@@ -120,6 +120,8 @@ node_configure() {
             echo 'log: { level: "info,openraft=warn", format: text }'
         } >"$config.new"
         mv "$config.new" "$config"
+        # The leader lists it, and reports a missing one.
+        mkdir -p "$(nodes_storage)"
     )
 }
 

@@ -76,5 +76,5 @@ fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexF
 /// Returns the folder of a segment's index files.
 fn folder(root: &str, built: &store::SegmentIndex) -> String {
     let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = built;
-    format!("{root}/{FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}")
+    crate::files::below(root, &format!("{FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
 }

@@ -51,13 +51,20 @@ impl fmt::Display for Place {
     }
 }
 
+/// Puts the root path before a name. It is empty for the top of a bucket, where no name begins with a slash.
+pub fn below(root: &str, name: &str) -> String {
+    match root.trim_end_matches('/') {
+        "" => name.to_owned(),
+        root => format!("{root}/{name}"),
+    }
+}
+
 /// Returns the name of a file below the nodes' root path in the object store. Files of deletes belong to no field.
 pub fn path(root: &str, kind: Kind, place: Place, field_id: i64, log_id: i64) -> String {
-    let (root, folder) = (root.trim_end_matches('/'), kind.folder());
-    let slash = if root.is_empty() { "" } else { "/" };
+    let folder = below(root, kind.folder());
     match kind {
-        Kind::Deltas => format!("{root}{slash}{folder}/{place}/{log_id}"),
-        Kind::Insert | Kind::Stats | Kind::Bm25 => format!("{root}{slash}{folder}/{place}/{field_id}/{log_id}"),
+        Kind::Deltas => format!("{folder}/{place}/{log_id}"),
+        Kind::Insert | Kind::Stats | Kind::Bm25 => format!("{folder}/{place}/{field_id}/{log_id}"),
     }
 }
 

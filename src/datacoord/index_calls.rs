@@ -48,8 +48,12 @@ impl DataCoord {
             *place = path::normal(place, field, &schema)?;
             default_name.push_str(place);
         }
+        params::check_unique(&request.index_params, "indexParams")?;
+        params::check_unique(&request.user_index_params, "userIndexParams")?;
         params::check_changeable(index_params.iter())?;
         let user_params = properties(&request.user_index_params);
+        // The user's own type may be AUTOINDEX, so the one that is built comes last.
+        params::check_changeable(user_params.iter().chain(index_params.iter().filter(|(key, _)| key == INDEX_TYPE)))?;
         let chosen = user_params.iter().any(|(key, value)| key == INDEX_TYPE && value == kinds::AUTO);
         let type_params = properties(&request.type_params);
         let command = CreateIndex {

@@ -5,11 +5,13 @@
 //! - `flush`: flushes; `statistics`: numbers of rows, and sizes;
 //! - `index`: index calls of clients, by name; `index_calls`: those of Milvus' proxies, by id;
 //! - `progress`: progress of indexes; `builds`: finished indexes;
-//! - `params`, `kinds`, `metrics`, `scalar`, `path`: validate the parameters of an index;
+//! - `params`, `kinds`, `rules`, `metrics`, `scalar`, `path`: validate the parameters of an index;
+//! - `automatic`: the index that the server chooses;
 //! - `work`: the tasks of data nodes;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
 //! - `operator`: the operators' API; `pages`: Milvus' web pages.
 
+mod automatic;
 pub mod builds;
 mod compaction;
 pub mod files;
@@ -27,6 +29,7 @@ mod params;
 mod path;
 mod progress;
 pub mod recovery;
+mod rules;
 mod scalar;
 pub mod segments;
 mod service;
@@ -42,13 +45,15 @@ use roost_core::admin::operations::Operations;
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
-use roost_core::config::ObjectStorage;
+use roost_core::config::{Index, ObjectStorage};
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::rpc::component::{Component, limited};
 use roost_streamingcoord::broadcast::LogWriter;
 use tonic::service::Routes;
 
+pub use automatic::index_problems;
 pub use index_calls::definition;
+use objects::StoreProbe;
 use operator::OperatorService;
 pub use work::WorkTask;
 
@@ -60,6 +65,8 @@ pub struct DataCoord {
     operations: Arc<Operations>,
     /// The object store of Milvus' nodes.
     storage: Arc<ObjectStorage>,
+    probe: Arc<StoreProbe>,
+    index: Arc<Index>,
     works: Arc<WorkTask>,
 }
 
@@ -71,7 +78,14 @@ impl DataCoord {
         storage: Arc<ObjectStorage>,
         works: Arc<WorkTask>,
     ) -> Self {
-        DataCoord { metastore, logs, operations, storage, works }
+        let probe = StoreProbe::new(storage.clone());
+        DataCoord { metastore, logs, operations, storage, probe, index: Arc::default(), works }
+    }
+
+    /// Replaces Milvus' default settings of indexes.
+    #[must_use]
+    pub fn with_index_settings(self, settings: Index) -> Self {
+        DataCoord { index: Arc::new(settings), ..self }
     }
 }
 
@@ -88,7 +102,7 @@ impl Component for DataCoord {
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         let (replica, proposer) = (self.logs.service.replica.clone(), self.logs.proposer.clone());
-        vec![self.works.clone(), Arc::new(segments::Sweeper { replica, proposer })]
+        vec![self.works.clone(), self.probe.clone(), Arc::new(segments::Sweeper { replica, proposer })]
     }
 
     fn register(&self, registry: &mut Registry) {

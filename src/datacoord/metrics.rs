@@ -2,18 +2,18 @@
 
 use roost_core::error::Rejection;
 use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::param_key::{INDEX_TYPE, METRIC_TYPE};
+use roost_core::state::param_key::METRIC_TYPE;
 
 use super::params::{Map, invalid_params};
 
 pub(super) const BM25: &str = "BM25";
 /// Compares signatures; only for an index that finds duplicates.
-const DUPLICATES: &str = "MHJACCARD";
+pub(super) const DUPLICATES: &str = "MHJACCARD";
 
-const DENSE: [&str; 3] = ["L2", "IP", "COSINE"];
+pub(super) const DENSE: [&str; 3] = ["L2", "IP", "COSINE"];
 const BINARY: [&str; 5] = ["HAMMING", "JACCARD", "SUBSTRUCTURE", "SUPERSTRUCTURE", DUPLICATES];
 /// Metrics of binary vectors that inverted lists and graphs support.
-const BINARY_LISTS: [&str; 2] = ["HAMMING", "JACCARD"];
+pub(super) const BINARY_LISTS: [&str; 2] = ["HAMMING", "JACCARD"];
 /// Metrics between two lists of vectors.
 const OF_LISTS: [&str; 6] =
     ["MAX_SIM", "MAX_SIM_COSINE", "MAX_SIM_L2", "MAX_SIM_IP", "MAX_SIM_HAMMING", "MAX_SIM_JACCARD"];
@@ -72,29 +72,21 @@ pub(super) fn between_lists(metric: &str) -> String {
     format!("MAX_SIM_{metric}")
 }
 
-/// Checks whether an index of this type supports the metric. Binary vectors have metrics that few indexes support.
-pub(super) fn check_index(index_type: &str, params: &Map) -> Result<(), Rejection> {
-    let Some(metric) = params.get(METRIC_TYPE) else { return Ok(()) };
-    let known: &[&str] = match index_type {
-        "BIN_IVF_FLAT" | "HNSW" if BINARY.contains(&metric.as_str()) => &BINARY_LISTS,
-        "MINHASH_LSH" => &[DUPLICATES],
-        _ => return Ok(()),
-    };
-    if known.contains(&metric.as_str()) {
+/// Checks that a metric between lists is made of one that their vectors support.
+pub(super) fn check_lists(vector: DataType, metric: &str) -> Result<(), Rejection> {
+    let known: &[&str] = if vector == DataType::BinaryVector { &BINARY_LISTS } else { &DENSE };
+    if known.contains(&metric.strip_prefix("MAX_SIM_").unwrap_or("COSINE")) {
         return Ok(());
     }
-    let known = known.join(" ");
-    Err(Rejection::invalid(format!("metric type {metric} not found or not supported, supported: [{known}]")))
+    Err(Rejection::invalid(format!(
+        "metric type {metric} not found or not supported, supported: [{}] (or MAX_SIM_*/DTW_* compound forms thereof)",
+        known.join(" ")
+    )))
 }
 
-/// Returns the index that the server chooses for such vectors: Milvus' `autoIndex.params`.
-pub(super) fn automatic(vector: DataType, metric: Option<&str>) -> &'static [(&'static str, &'static str)] {
-    match vector {
-        DataType::SparseFloatVector => &[(INDEX_TYPE, "SPARSE_INVERTED_INDEX"), (METRIC_TYPE, "IP")],
-        DataType::BinaryVector if metric == Some(DUPLICATES) => {
-            &[(INDEX_TYPE, "MINHASH_LSH"), (METRIC_TYPE, DUPLICATES)]
-        }
-        DataType::BinaryVector => &[(INDEX_TYPE, "BIN_IVF_FLAT"), ("nlist", "1024"), (METRIC_TYPE, "HAMMING")],
-        _ => &[(INDEX_TYPE, "HNSW"), ("M", "18"), ("efConstruction", "240"), (METRIC_TYPE, "COSINE")],
-    }
+/// Returns the fault if a graph cannot use this metric of binary vectors.
+pub(super) fn of_binary_graph(params: &Map, _: Option<i32>) -> Option<String> {
+    let metric = params.get(METRIC_TYPE)?.as_str();
+    let fault = format!("metric type {metric} not found or not supported, supported: [{}]", BINARY_LISTS.join(" "));
+    (BINARY.contains(&metric) && !BINARY_LISTS.contains(&metric)).then_some(fault)
 }

@@ -1,26 +1,22 @@
 //! The object store of Milvus' nodes. Roost only lists and deletes files.
 
+mod clients;
+mod health;
+mod region;
+
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Certificate, ClientOptions, Error, ObjectMeta, ObjectStore, RetryConfig};
-use roost_core::config::{ObjectStorage, Secret, StorageKind};
+use object_store::{Error, ObjectMeta, ObjectStore};
+use roost_core::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
 
-/// Requests that are repeated at once. A later run repeats the others.
-const RETRIES: usize = 2;
+pub(super) use health::StoreProbe;
+
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;
-/// Hosts of Azure begin with the account and this label.
-const AZURE_LABEL: &str = "blob";
-/// The region of stores that have none.
-const REGION: &str = "us-east-1";
 
 /// A store with a root path. Names of files are relative to the root path.
 pub(super) struct Store {
@@ -28,7 +24,7 @@ pub(super) struct Store {
     root: Path,
     /// Whether one request can delete many files.
     in_bulk: bool,
-    /// Errors must not show them. S3 quotes the key id in its refusals, and Azure has it in every URL.
+    /// Errors must not show them.
     credentials: Vec<Secret>,
 }
 
@@ -38,31 +34,23 @@ impl Store {
         Ok(Store { inner, root, in_bulk: false, credentials: Vec::new() })
     }
 
-    /// Connects to the configured store. The error contains no secrets.
+    /// Connects to the configured store, and asks it for a region that is not set. The error contains no secrets.
+    pub(super) async fn connect(settings: &ObjectStorage) -> Result<Self, String> {
+        if settings.kind == StorageKind::Local || !is_amazon_like(settings) || !settings.region.is_empty() {
+            return Self::open(settings);
+        }
+        let region = region::discover(settings).await.unwrap_or_default();
+        Self::open(&ObjectStorage { region, ..settings.clone() })
+    }
+
+    /// Creates the client without any request.
     pub(super) fn open(settings: &ObjectStorage) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             let files = LocalFileSystem::new_with_prefix(settings.root()).map_err(|error| error.to_string())?;
             return Self::new(Box::new(files), "");
         }
-        let (provider, options) = (settings.cloud_provider.as_str(), client_options(settings)?);
-        let inner: Box<dyn ObjectStore> = match provider {
-            "azure" => Box::new(azure(settings, options).build().map_err(|error| error.to_string())?),
-            // Its error may quote the credential.
-            "gcpnative" => Box::new(
-                google(settings, options)
-                    .build()
-                    .map_err(|_| "object_storage.gcp_credential cannot be used for Google Cloud Storage".to_owned())?,
-            ),
-            // With an identity of the machine, Google accepts only its own protocol.
-            "gcp" if settings.iam => {
-                Box::new(google(settings, options).build().map_err(|_| "no identity for Google Cloud Storage")?)
-            }
-            _ => Box::new(s3(settings, options).build().map_err(|error| error.to_string())?),
-        };
-        // Google's S3 protocol has no request that deletes several files.
-        let in_bulk = !matches!(provider, "azure" | "gcpnative" | "gcp");
-        let credentials = vec![settings.secret_access_key.clone(), settings.access_key_id.clone()];
-        Ok(Store { in_bulk, credentials, ..Self::new(inner, settings.root().trim_start_matches('/'))? })
+        let store = Self::new(clients::client(settings)?, settings.root())?;
+        Ok(Store { in_bulk: is_amazon_like(settings), credentials: clients::secrets(settings), ..store })
     }
 
     /// Describes a failed request for operators, without credentials.
@@ -78,11 +66,11 @@ impl Store {
     }
 
     /// Connects to the configured store without its root path, as users name the files of an import.
-    pub(super) fn open_whole(settings: &ObjectStorage) -> Result<Self, String> {
+    pub(super) async fn connect_whole(settings: &ObjectStorage) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             return Self::new(Box::new(LocalFileSystem::new()), "");
         }
-        Ok(Store { root: Path::default(), ..Self::open(settings)? })
+        Ok(Store { root: Path::default(), ..Self::connect(settings).await? })
     }
 
     /// Returns the full name of a file.
@@ -99,6 +87,21 @@ impl Store {
             "" => Some(path.as_ref()),
             root => path.as_ref().strip_prefix(root)?.strip_prefix('/'),
         }
+    }
+
+    /// Returns the content of a file, or `None` if it does not exist.
+    pub(super) async fn read(&self, file: &str) -> Result<Option<Vec<u8>>, String> {
+        match async { self.inner.get(&self.path(file)?).await?.bytes().await }.await {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.explain(&error)),
+        }
+    }
+
+    /// Replaces the content of a file.
+    pub(super) async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
+        let written = async { self.inner.put(&self.path(file)?, content.into()).await }.await;
+        written.map(drop).map_err(|error| self.explain(&error))
     }
 
     /// Lists all files in a folder and its subfolders.
@@ -155,77 +158,7 @@ impl Store {
     }
 }
 
-fn client_options(settings: &ObjectStorage) -> Result<ClientOptions, String> {
-    let wait = Duration::from_millis(settings.request_timeout_ms.max(1).into());
-    let options = ClientOptions::new().with_allow_http(!settings.ssl).with_timeout(wait).with_connect_timeout(wait);
-    let file = &settings.ssl_ca_cert;
-    if file.is_empty() {
-        return Ok(options);
-    }
-    let unusable = |error: &dyn std::fmt::Display| format!("object_storage.ssl_ca_cert: {file}: {error}");
-    let text = std::fs::read(file).map_err(|error| unusable(&error))?;
-    let certificates = Certificate::from_pem_bundle(&text).map_err(|error| unusable(&error))?;
-    Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
-}
-
-fn retries(settings: &ObjectStorage) -> RetryConfig {
-    let wait = Duration::from_millis(settings.request_timeout_ms.into());
-    RetryConfig { max_retries: RETRIES, retry_timeout: 2 * wait, ..RetryConfig::default() }
-}
-
-fn scheme(settings: &ObjectStorage) -> &'static str {
-    if settings.ssl { "https" } else { "http" }
-}
-
-fn s3(settings: &ObjectStorage, options: ClientOptions) -> AmazonS3Builder {
-    let (address, bucket) = (settings.address.as_str(), &settings.bucket);
-    // These providers have no other form of names.
-    let in_host = settings.virtual_host || matches!(settings.cloud_provider.as_str(), "aliyun" | "tencent");
-    let endpoint = match in_host {
-        true => format!("{}://{bucket}.{address}", scheme(settings)),
-        false => format!("{}://{address}", scheme(settings)),
-    };
-    let region = if settings.region.is_empty() { REGION } else { &settings.region };
-    let builder = AmazonS3Builder::new()
-        .with_client_options(options)
-        .with_retry(retries(settings))
-        .with_endpoint(endpoint)
-        .with_virtual_hosted_style_request(in_host)
-        .with_bucket_name(bucket)
-        .with_region(region);
-    match (settings.iam, settings.iam_endpoint.as_str()) {
-        (false, _) => builder
-            .with_access_key_id(settings.access_key_id.expose())
-            .with_secret_access_key(settings.secret_access_key.expose()),
-        (true, "") => builder,
-        (true, endpoint) => builder.with_metadata_endpoint(endpoint),
-    }
-}
-
-/// The account is the access key id. `address` is either the provider's domain or a server with several accounts.
-fn azure(settings: &ObjectStorage, options: ClientOptions) -> MicrosoftAzureBuilder {
-    let (account, address) = (settings.access_key_id.expose(), settings.address.as_str());
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let endpoint = match host.starts_with("core.") {
-        true => format!("https://{account}.{AZURE_LABEL}.{host}"),
-        false => format!("{}://{address}/{account}", scheme(settings)),
-    };
-    let builder = MicrosoftAzureBuilder::new()
-        .with_client_options(options)
-        .with_retry(retries(settings))
-        .with_endpoint(endpoint)
-        .with_account(account)
-        .with_container_name(&settings.bucket);
-    if settings.iam { builder } else { builder.with_access_key(settings.secret_access_key.expose()) }
-}
-
-fn google(settings: &ObjectStorage, options: ClientOptions) -> GoogleCloudStorageBuilder {
-    let builder = GoogleCloudStorageBuilder::new()
-        .with_client_options(options)
-        .with_retry(retries(settings))
-        .with_bucket_name(&settings.bucket);
-    match settings.gcp_credential.expose() {
-        "" => builder,
-        credential => builder.with_service_account_key(credential),
-    }
+/// Whether the store has regions and deletes several files at once. Google's form of S3 does neither.
+fn is_amazon_like(settings: &ObjectStorage) -> bool {
+    clients::speaks_s3(settings) && settings.provider() != Some(CloudProvider::Gcp)
 }

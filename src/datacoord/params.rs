@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_core::config::Index;
 use roost_core::error::{Rejection, inserted};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
@@ -12,7 +13,7 @@ use roost_core::state::param_key::{DIM, INDEX_TYPE, MAX_LENGTH, METRIC_TYPE, MMA
 use roost_core::state::vector::has_vectors;
 use roost_core::state::{JSON_PATH, Properties};
 
-use super::{kinds, metrics, scalar};
+use super::{automatic, kinds, metrics, scalar};
 
 pub(super) type Map = BTreeMap<String, String>;
 
@@ -45,6 +46,7 @@ pub(super) fn named_field<'a>(schema: &'a CollectionSchema, name: &str) -> Resul
 
 /// Validates and completes the parameters for a field. `asked_field` is the field's name in the request.
 pub(super) fn complete(
+    settings: &Index,
     schema: &CollectionSchema,
     field: &FieldSchema,
     asked_field: &str,
@@ -59,7 +61,8 @@ pub(super) fn complete(
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     if let Some(index_type) = asked.get(INDEX_TYPE).filter(|index_type| !index_type.is_empty()) {
         check_mmap(index_type, &asked).map_err(|why| Rejection::invalid(format!("invalid mmap type params: {why}")))?;
-        if *index_type != kinds::AUTO && kinds::named(index_type).is_none() && !scalar::is_known(index_type) {
+        let is_known = kinds::available(index_type, settings.gpu).is_some() || scalar::is_known(index_type);
+        if *index_type != kinds::AUTO && !is_known {
             return Err(Rejection::ParameterUnexpected {
                 expected: "valid index".to_owned(),
                 actual: format!("invalid index type: {index_type}"),
@@ -76,9 +79,12 @@ pub(super) fn complete(
         metric_is_default: false,
     };
     if has_vectors(data_type) {
-        vector(&mut wanted, &mut asked, field, data_type, function_of(schema, field))?;
+        if is_automatic(&asked) {
+            choose(settings, &mut wanted, &mut asked, field)?;
+        }
+        vector(&mut asked, field, data_type, function_of(schema, field))?;
     } else {
-        of_scalar(&mut wanted, &mut asked, field)?;
+        of_scalar(settings, &mut wanted, &mut asked, field)?;
     }
     if data_type == DataType::Json {
         asked.entry(JSON_PATH.to_owned()).or_insert_with(|| asked_field.to_owned());
@@ -122,13 +128,17 @@ fn flat(extra: &[KeyValuePair]) -> Result<Map, Rejection> {
     Ok(asked)
 }
 
-fn of_scalar(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
-    if asked.get(INDEX_TYPE).is_none_or(|index_type| index_type == kinds::AUTO) {
-        asked.insert(INDEX_TYPE.to_owned(), scalar::automatic(field)?.to_owned());
+fn is_automatic(asked: &Map) -> bool {
+    asked.get(INDEX_TYPE).is_none_or(|index_type| index_type == kinds::AUTO)
+}
+
+fn of_scalar(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
+    if is_automatic(asked) {
+        asked.insert(INDEX_TYPE.to_owned(), automatic::of_scalar(settings, field)?.to_owned());
         wanted.is_auto = true;
     }
     let index_type = asked.get(INDEX_TYPE).cloned().unwrap_or_default();
-    scalar::complete(&index_type, asked);
+    scalar::complete(&index_type, settings.bitmap_cardinality_limit, asked);
     match kinds::named(&index_type) {
         Some(_) => Err(Rejection::invalid(format!("index {index_type} only supports vector data type"))),
         None => scalar::check(&index_type, field, asked),
@@ -136,16 +146,12 @@ fn of_scalar(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Re
 }
 
 fn vector(
-    wanted: &mut IndexSpec,
     asked: &mut Map,
     field: &FieldSchema,
     data_type: DataType,
     function: Option<&FunctionSchema>,
 ) -> Result<(), Rejection> {
     let of_bm25 = function.is_some_and(|function| function.r#type == i32::from(FunctionType::Bm25));
-    if asked.get(INDEX_TYPE).is_none_or(|index_type| index_type == kinds::AUTO) {
-        choose(wanted, asked, field, data_type)?;
-    }
     if of_bm25 {
         let metric = asked.entry(METRIC_TYPE.to_owned()).or_insert_with(|| metrics::BM25.to_owned());
         if metric != metrics::BM25 {
@@ -180,11 +186,13 @@ fn vector(
         let name = if of_lists { data_type } else { rows }.as_str_name();
         return Err(Rejection::invalid(format!("index {index_type} do not support data type: {name}")));
     }
-    kind.check(asked, dim)
+    kind.check(asked, dim)?;
+    if of_lists { metrics::check_lists(rows, metric) } else { Ok(()) }
 }
 
 /// Lets the server choose the index. The user may only choose the metric type.
-fn choose(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
+fn choose(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
+    let data_type = field.data_type();
     let metric = asked.get(METRIC_TYPE).cloned();
     let named = usize::from(asked.contains_key(INDEX_TYPE)) + usize::from(metric.is_some());
     if asked.len() > named {
@@ -192,8 +200,7 @@ fn choose(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema, data_typ
     }
     let element = DataType::try_from(field.element_type).unwrap_or_default();
     let vector = if data_type == DataType::ArrayOfVector { element } else { data_type };
-    let chosen = metrics::automatic(vector, metric.as_deref());
-    asked.extend(chosen.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+    asked.extend(automatic::of_vectors(settings, vector, metric.as_deref()));
     let usual = asked.get(METRIC_TYPE).cloned().unwrap_or_default();
     // Users see the metric between two vectors also if the index compares lists of them.
     let shown = metric.clone().unwrap_or_else(|| usual.clone());
@@ -209,7 +216,7 @@ fn choose(wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema, data_typ
 }
 
 /// Returns the field's dimension, which a request may repeat. Sparse vectors have none.
-fn dimension(field: &FieldSchema, data_type: DataType, asked: &Map) -> Result<Option<i64>, Rejection> {
+fn dimension(field: &FieldSchema, data_type: DataType, asked: &Map) -> Result<Option<i32>, Rejection> {
     if data_type == DataType::SparseFloatVector {
         return Ok(None);
     }
@@ -245,6 +252,15 @@ pub(super) fn check_changeable<'a>(params: impl Iterator<Item = &'a (String, Str
     };
     let why = Rejection::invalid(fault);
     Err(Rejection::invalid(format!("invalid offset cache index params: {why}")))
+}
+
+/// Checks that no key is repeated. `list` is the name of the parameters in Milvus' error.
+pub(super) fn check_unique(params: &[KeyValuePair], list: &str) -> Result<(), Rejection> {
+    let mut seen = BTreeSet::new();
+    match params.iter().find(|pair| !seen.insert(&pair.key)) {
+        Some(pair) => Err(Rejection::invalid(format!("duplicate {} key in {list} params", pair.key))),
+        None => Ok(()),
+    }
 }
 
 fn check_mmap(index_type: &str, params: &Map) -> Result<(), Rejection> {

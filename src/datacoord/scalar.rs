@@ -34,33 +34,10 @@ pub(super) fn is_bitmap(index_type: &str) -> bool {
     index_type == BITMAP
 }
 
-/// Returns the type that the server chooses for a field.
-pub(super) fn automatic(field: &FieldSchema) -> Result<&'static str, Rejection> {
-    use DataType::*;
-    let primitive = |data_type: DataType| match data_type {
-        Bool => Some(BITMAP),
-        Int8 | Int16 | Int32 | Int64 | Float | Double | VarChar | String => Some(HYBRID),
-        Timestamptz => Some(SORTED),
-        _ => Option::None,
-    };
-    let data_type = DataType::try_from(field.data_type).unwrap_or_default();
-    let chosen = match data_type {
-        Array => primitive(DataType::try_from(field.element_type).unwrap_or_default()),
-        Json => Some(INVERTED),
-        Geometry => Some(RTREE),
-        other => primitive(other),
-    };
-    chosen.ok_or_else(|| {
-        let why = format!("create auto index on type:{} is not supported", data_type.as_str_name());
-        let (expected, actual) = ("supported field".to_owned(), Rejection::invalid(why).reason());
-        Rejection::ParameterUnexpected { expected, actual, detail: std::string::String::new() }
-    })
-}
-
 /// Adds the parameters without which data nodes cannot build an index of this type.
-pub(super) fn complete(index_type: &str, params: &mut Map) {
+pub(super) fn complete(index_type: &str, cardinality_limit: u32, params: &mut Map) {
     if index_type == HYBRID {
-        params.entry(CARDINALITY.to_owned()).or_insert_with(|| "100".to_owned());
+        params.entry(CARDINALITY.to_owned()).or_insert_with(|| cardinality_limit.to_string());
         params.insert("hybrid_low_cardinality_index_type".to_owned(), BITMAP.to_owned());
         params.insert("hybrid_high_cardinality_index_type".to_owned(), SORTED.to_owned());
     }
@@ -86,6 +63,9 @@ pub(super) fn check(index_type: &str, field: &FieldSchema, params: &Map) -> Resu
             Err(Rejection::invalid(format!("RTREE index can only be built on geometry field, got {name}")))
         }
         NGRAM => check_ngram(data_type, params),
+        HYBRID if !inverts(data_type) || data_type == DataType::Json => {
+            Err(Rejection::invalid("hybrid index are only supported on bool, int, float, string and array field"))
+        }
         HYBRID => check_cardinality(params),
         INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | RTREE => Ok(()),
         other => Err(Rejection::invalid(format!("invalid index type: {other}"))),

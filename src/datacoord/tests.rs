@@ -1,5 +1,8 @@
 //! Requests to create an index: a table of valid ones with their meaning, and one of invalid ones with Milvus' errors.
 
+mod rules;
+
+use roost_core::config::Index;
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
@@ -56,7 +59,7 @@ fn schema() -> CollectionSchema {
 
 fn ask(field: &str, extra: &[(&str, &str)]) -> Result<IndexSpec, Rejection> {
     let schema = schema();
-    complete(&schema, named_field(&schema, field)?, field, &pairs(extra))
+    complete(&Index::default(), &schema, named_field(&schema, field)?, field, &pairs(extra))
 }
 
 fn built(wanted: &IndexSpec) -> Vec<(&str, &str)> {
@@ -81,9 +84,14 @@ fn requested_parameters_are_used() {
 #[test]
 fn the_server_chooses_by_the_fields_type() {
     let hnsw = |metric| vec![("M", "18"), ("efConstruction", "240"), ("index_type", "HNSW"), ("metric_type", metric)];
+    let quantized = |metric| {
+        let graph = [("M", "18"), ("efConstruction", "240"), ("index_type", "HNSW_SQ"), ("metric_type", metric)];
+        [&graph[..], &[("refine", "true"), ("refine_type", "FP16"), ("sq_type", "SQ4U")]].concat()
+    };
     for (field, extra, expected) in [
-        ("float", vec![], hnsw("COSINE")),
-        ("float", vec![("index_type", "AUTOINDEX"), ("metric_type", "L2")], hnsw("L2")),
+        ("float", vec![], quantized("COSINE")),
+        ("half", vec![], quantized("COSINE")),
+        ("float", vec![("index_type", "AUTOINDEX"), ("metric_type", "L2")], quantized("L2")),
         ("int8", vec![("index_type", "AUTOINDEX")], hnsw("COSINE")),
         ("binary", vec![], vec![("index_type", "BIN_IVF_FLAT"), ("metric_type", "HAMMING"), ("nlist", "1024")]),
         (
@@ -91,8 +99,8 @@ fn the_server_chooses_by_the_fields_type() {
             vec![("metric_type", "MHJACCARD")],
             vec![("index_type", "MINHASH_LSH"), ("metric_type", "MHJACCARD")],
         ),
-        ("lists", vec![], hnsw("MAX_SIM_COSINE")),
-        ("lists", vec![("metric_type", "MAX_SIM_IP")], hnsw("MAX_SIM_IP")),
+        ("lists", vec![], quantized("MAX_SIM_COSINE")),
+        ("lists", vec![("metric_type", "MAX_SIM_IP")], quantized("MAX_SIM_IP")),
         ("sparse", vec![], vec![("index_type", "SPARSE_INVERTED_INDEX"), ("metric_type", "IP")]),
         (
             "scores",

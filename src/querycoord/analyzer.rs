@@ -1,13 +1,15 @@
 //! Text analyzers run in Milvus' nodes. Any query node inside a streaming node can validate and run them. The analyzer
 //! of a field runs only on the delegators of a loaded collection.
 
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::Metastore;
 use roost_core::error::Rejection;
 use roost_core::limits;
 use roost_core::pb::common;
 use roost_core::pb::milvus::{self, RunAnalyzerResponse};
 use roost_core::pb::query::{
-    GetShardLeadersRequest, RunAnalyzerRequest, ValidateAnalyzerRequest, ValidateAnalyzerResponse,
+    AnalyzerInfo, GetShardLeadersRequest, RunAnalyzerRequest, ValidateAnalyzerRequest, ValidateAnalyzerResponse,
 };
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
@@ -15,23 +17,81 @@ use roost_core::state::View;
 use tonic::Request;
 
 use super::QueryCoord;
+use super::built_in::is_built_in;
 use super::serving::{NodeError, connect, live};
 
-/// Calls one node after the other, and returns the first answer.
+/// Calls one node after the other, and returns the first answer that is not about the node's own state.
 macro_rules! ask_any {
-    ($this:ident, $asked:ident, $method:ident) => {{
+    ($metastore:expr, $cluster:expr, $call:expr, $method:ident($request:expr)) => {{
         let mut why = "no streaming node is there".to_owned();
-        for worker in $this.streaming_nodes($asked).await? {
-            let Some(mut client) = connect(&$this.serving.cluster, &worker) else { continue };
-            let call = client.$method(Request::new($asked.message.clone()));
+        for worker in streaming_nodes($metastore, $call).await? {
+            let Some(mut client) = connect($cluster, &worker) else { continue };
+            let call = client.$method(Request::new($request.clone()));
             match tokio::time::timeout(limits::QUERY_NODE_CALL_WAIT, call).await {
-                Ok(Ok(answer)) => return Ok(answer.into_inner()),
+                Ok(Ok(answer)) => match &answer.get_ref().status {
+                    Some(status) if is_not_serving(status) => why.clone_from(&status.reason),
+                    _ => return Ok(answer.into_inner()),
+                },
                 Ok(Err(status)) => why = NodeError::Unreachable(status.message().to_owned()).to_string(),
                 Err(_) => why = format!("node {} did not answer", worker.id),
             }
         }
-        Err(Rejection::Unavailable { detail: format!("no node can check analyzers: {why}") }.into())
+        Err(unchecked(&why).into())
     }};
+}
+
+/// Fails unless nodes can create all of these analyzers. A streaming node ends if a collection has an invalid one. If
+/// no node answers, only built-in analyzers pass. `cluster` is the cluster's name in Milvus.
+pub async fn validate_analyzers(
+    metastore: &Metastore,
+    cluster: &str,
+    call: &Call,
+    analyzer_infos: Vec<AnalyzerInfo>,
+) -> Result<(), CallError> {
+    if analyzer_infos.is_empty() {
+        return Ok(());
+    }
+    let are_built_in = analyzer_infos.iter().all(|info| is_built_in(&info.params));
+    let request = ValidateAnalyzerRequest { base: None, analyzer_infos };
+    match ask_to_validate(metastore, cluster, call, &request).await {
+        Ok(answer) => Ok(verdict(&answer.status.unwrap_or_default())?),
+        Err(CallError::Rejected(Rejection::Unavailable { .. })) if are_built_in => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn ask_to_validate(
+    metastore: &Metastore,
+    cluster: &str,
+    call: &Call,
+    request: &ValidateAnalyzerRequest,
+) -> Result<ValidateAnalyzerResponse, CallError> {
+    ask_any!(metastore, cluster, call, validate_analyzer(request))
+}
+
+fn verdict(status: &common::Status) -> Result<(), Rejection> {
+    if status.code == 0 && status.error_code == 0 {
+        return Ok(());
+    }
+    if status.code != Rejection::invalid("").code() {
+        return Err(unchecked(&status.reason));
+    }
+    Err(Rejection::invalid(status.reason.strip_suffix(": invalid parameter").unwrap_or(&status.reason)))
+}
+
+/// Whether the node is starting or stopping.
+fn is_not_serving(status: &common::Status) -> bool {
+    status.code == Rejection::NotReady { detail: String::new() }.code()
+}
+
+fn unchecked(why: &str) -> Rejection {
+    Rejection::Unavailable { detail: format!("no node can check analyzers: {why}") }
+}
+
+async fn streaming_nodes(metastore: &Metastore, call: &Call) -> Result<Vec<Worker>, CallError> {
+    let view = metastore.view(call).await?;
+    let workers = live(View::new(view.as_ref()).workers()?);
+    Ok(workers.into_values().filter(Worker::is_embedded).collect())
 }
 
 impl QueryCoord {
@@ -39,14 +99,14 @@ impl QueryCoord {
         &self,
         asked: &CallContext<ValidateAnalyzerRequest>,
     ) -> Result<ValidateAnalyzerResponse, CallError> {
-        ask_any!(self, asked, validate_analyzer)
+        ask_to_validate(&self.metastore, &self.serving.cluster, &asked.call, &asked.message).await
     }
 
     pub(super) async fn run_analyzer(
         &self,
         asked: &CallContext<RunAnalyzerRequest>,
     ) -> Result<RunAnalyzerResponse, CallError> {
-        ask_any!(self, asked, run_analyzer)
+        ask_any!(&self.metastore, &self.serving.cluster, &asked.call, run_analyzer(asked.message))
     }
 
     /// Runs an analyzer for a client: the given one, or that of a field.
@@ -103,12 +163,6 @@ impl QueryCoord {
             }
         }
         Err(Rejection::Unavailable { detail: format!("no delegator can run the analyzer: {why}") }.into())
-    }
-
-    async fn streaming_nodes<T>(&self, asked: &CallContext<T>) -> Result<Vec<Worker>, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let workers = live(View::new(view.as_ref()).workers()?);
-        Ok(workers.into_values().filter(Worker::is_embedded).collect())
     }
 }
 

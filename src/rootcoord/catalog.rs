@@ -9,9 +9,12 @@ use roost_core::cluster::lookup::{existing, named_collection};
 use roost_core::cluster::metastore::{Metastore, reply};
 use roost_core::error::Rejection;
 use roost_core::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
+use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
+use roost_core::schema::analyzers_of;
 use roost_core::state::{AllocId, Command, Reply, View};
+use roost_querycoord::validate_analyzers;
 
 use super::cache::MetadataCache;
 
@@ -22,11 +25,13 @@ const IDS_PER_REQUEST_MAX: u32 = 1 << 24;
 pub struct Catalog {
     pub(super) metastore: Metastore,
     pub(super) cache: Arc<MetadataCache>,
+    /// The cluster's name in Milvus, which its nodes expect in calls.
+    cluster: String,
 }
 
 impl Catalog {
-    pub fn new(metastore: Metastore, cache: Arc<MetadataCache>) -> Arc<Self> {
-        Arc::new(Catalog { metastore, cache })
+    pub fn new(metastore: Metastore, cache: Arc<MetadataCache>, cluster: &str) -> Arc<Self> {
+        Arc::new(Catalog { metastore, cache, cluster: cluster.to_owned() })
     }
 
     /// Must run on the leader. Returns the first of `count` consecutive ids.
@@ -54,6 +59,11 @@ impl Catalog {
             Err(CallError::Rejected(why)) => self.metastore.refuse(call, why, |_| Ok(())).await,
             other => other,
         }
+    }
+
+    /// Must precede every change that brings fields. Asks a node whether their analyzers are valid.
+    pub(super) async fn check_analyzers(&self, call: &Call, fields: &[FieldSchema]) -> Result<(), CallError> {
+        validate_analyzers(&self.metastore, &self.cluster, call, analyzers_of(fields)).await
     }
 
     /// Returns an error with code 800 if the database does not exist.

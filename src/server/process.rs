@@ -10,7 +10,7 @@ use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::leader::tso::OracleGauges;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
-use roost_core::config::{Args, Config, Listen};
+use roost_core::config::{Args, Config, ConfigError, Listen};
 use roost_core::pb::admin;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::{boot_id, shutdown, telemetry};
@@ -53,6 +53,10 @@ pub fn main() -> ExitCode {
         Ok(config) => config,
         Err(error) => return complain(&error, EXIT_CONFIG),
     };
+    let problems = roost_datacoord::index_problems(&config.index);
+    if !problems.is_empty() {
+        return complain(&ConfigError::Invalid { problems }, EXIT_CONFIG);
+    }
     if let Err(error) = telemetry::init(&config.log) {
         return complain(&error, EXIT_CONFIG);
     }

@@ -162,6 +162,17 @@ def test_a_restored_cluster_deletes_only_after_a_dry_run_and_a_release(site: Sit
         assert site.files() == KEPT
 
 
+def test_at_the_top_of_a_bucket_only_the_own_folders_are_cleaned(site: Site) -> None:
+    garbage, kept = "insert_log/1/2/3/0/4", {"wp/1/2/3.blk", "backup/insert_log/1/2/3/0/4", "insert_log/notes.txt"}
+    for file in kept | {garbage}:
+        site.store.request("PUT", f"{site.bucket}/{file}", CONTENT)
+    with site.running(root_path="/"):
+        run = site.collect()
+    assert (run["errors"], run["files"]) == ([], 1)
+    assert site.store.existing(site.bucket, kept | {garbage}) == kept
+    assert site.files() == GARBAGE | KEPT
+
+
 def test_a_failed_run_names_the_cause_and_no_secret(site: Site) -> None:
     wrong_key = base64.b64encode(b"this key is wrong").decode()
     with socket.socket() as down:

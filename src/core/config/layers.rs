@@ -13,7 +13,7 @@ use super::{Args, Config, ConfigError};
 pub(super) const PREFIX: &str = "ROOST_";
 
 /// Sections that environment variables can set. Other variables with the prefix (`ROOST_HOME`) belong to the scripts.
-const SECTIONS: [&str; 20] = [
+const SECTIONS: [&str; 21] = [
     "node",
     "cluster",
     "listen",
@@ -30,6 +30,7 @@ const SECTIONS: [&str; 20] = [
     "streaming",
     "broadcast",
     "object_storage",
+    "index",
     "compaction",
     "query",
     "security",

@@ -6,8 +6,10 @@ mod address;
 mod args;
 mod balance;
 mod broadcast;
+mod cloud;
 mod compaction;
 mod error;
+mod index;
 mod layers;
 mod milvus;
 mod milvus_quota;
@@ -31,8 +33,10 @@ pub use address::HostPort;
 pub use args::Args;
 pub use balance::{BALANCER_POLICIES, Settings, Weights};
 pub use broadcast::Broadcast;
+pub use cloud::CloudProvider;
 pub use compaction::Compaction;
 pub use error::{ConfigError, Problem};
+pub use index::{BuildParams, Index, ScalarIndexes};
 pub use milvus::{Milvus, Names};
 pub use network::Network;
 pub use object_storage::{ObjectStorage, StorageKind};
@@ -97,6 +101,9 @@ pub struct Config {
     /// The storage for the files of Milvus' nodes.
     #[serde(deserialize_with = "sections::or_default")]
     pub object_storage: ObjectStorage,
+    /// The indexes that the server chooses.
+    #[serde(deserialize_with = "sections::or_default")]
+    pub index: Index,
     /// Merges of segments.
     #[serde(deserialize_with = "sections::or_default")]
     pub compaction: Compaction,
@@ -149,6 +156,7 @@ impl Config {
         if args.dev {
             config.complete_dev();
         }
+        config.object_storage.clean();
         let mut problems = config.object_storage.read_files();
         problems.extend(config.problems());
         if problems.is_empty() { Ok(config) } else { Err(ConfigError::Invalid { problems }) }

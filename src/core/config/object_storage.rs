@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::cloud::{self, CloudProvider};
 use super::{HostPort, Problem, Secret, read_text};
 use crate::pb::index::StorageConfig;
 
@@ -131,6 +132,14 @@ impl Default for ObjectStorage {
 }
 
 impl ObjectStorage {
+    /// Brings the settings into the one form that Roost uses and that it sends to nodes.
+    pub(super) fn clean(&mut self) {
+        self.cloud_provider = self.cloud_provider.trim().to_lowercase();
+        if self.kind != StorageKind::Local {
+            self.root_path = cloud::cleaned(&self.root_path);
+        }
+    }
+
     /// Reads the keys from the configured files and returns a problem for each file that cannot be read.
     pub(super) fn read_files(&mut self) -> Vec<Problem> {
         let files = [
@@ -156,9 +165,6 @@ impl ObjectStorage {
     /// Returns the invalid keys with the reasons.
     pub(super) fn faults(&self) -> Vec<(&'static str, String)> {
         let mut faults = Vec::new();
-        if self.root_path.is_empty() {
-            faults.push(("object_storage.root_path", "must not be empty".to_owned()));
-        }
         let intervals = [
             ("object_storage.gc_interval_ms", self.gc_interval_ms),
             ("object_storage.gc_scan_interval_ms", self.gc_scan_interval_ms),
@@ -179,10 +185,33 @@ impl ObjectStorage {
         if self.bucket.is_empty() {
             faults.push(("object_storage.bucket", "must not be empty".to_owned()));
         }
+        if self.root_path.split('/').any(|part| part == "..") {
+            faults.push(("object_storage.root_path", format!("{:?} leaves the bucket", self.root_path)));
+        }
+        faults.extend(self.provider_fault());
         faults
     }
 
-    /// The root path without a trailing `/`.
+    fn provider_fault(&self) -> Option<(&'static str, String)> {
+        let Some(provider) = self.provider() else {
+            let reason = format!("{:?} must be {}", self.cloud_provider, cloud::NAMES);
+            return Some(("object_storage.cloud_provider", reason));
+        };
+        let reason = format!("Roost cannot use the identities of {provider:?}; set an access key instead");
+        (self.iam && !provider.has_identity()).then_some(("object_storage.iam", reason))
+    }
+
+    /// Returns `None` only for settings that are invalid.
+    pub fn provider(&self) -> Option<CloudProvider> {
+        CloudProvider::of(&self.cloud_provider, self.address.as_str())
+    }
+
+    /// Whether the operator has named a store. Otherwise there may be none, as for a cluster without Milvus' nodes.
+    pub fn is_configured(&self) -> bool {
+        self.to_wire() != Self::default().to_wire()
+    }
+
+    /// The root path without a trailing `/`. It is empty for the top of a bucket.
     pub fn root(&self) -> &str {
         self.root_path.trim_end_matches('/')
     }

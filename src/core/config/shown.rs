@@ -8,7 +8,7 @@ use super::{Config, milvus_quota};
 use crate::limits::MAX_NAME_BYTES;
 
 /// Milvus' name of a setting, and the corresponding key.
-const MILVUS: [(&str, &str); 41] = [
+const MILVUS: [(&str, &str); 47] = [
     ("msgChannel.chanNamePrefix.rootCoordDml", "milvus.dml_channel_prefix"),
     ("common.security.authorizationEnabled", "security.authorization_enabled"),
     ("common.security.enablePublicPrivilege", "security.public_privileges_enabled"),
@@ -19,6 +19,12 @@ const MILVUS: [(&str, &str); 41] = [
     ("minio.address", "object_storage.address"),
     ("minio.bucketName", "object_storage.bucket"),
     ("minio.rootPath", "object_storage.root_path"),
+    ("autoIndex.params.build", "index.auto_float"),
+    ("autoIndex.params.int8.build", "index.auto_int8"),
+    ("autoIndex.params.binary.build", "index.auto_binary"),
+    ("autoIndex.params.sparse.build", "index.auto_sparse"),
+    ("autoIndex.params.deduplicate.build", "index.auto_deduplicate"),
+    ("scalarAutoIndex.params.bitmapCardinalityLimit", "index.bitmap_cardinality_limit"),
     ("log.level", "log.level"),
     ("log.format", "log.format"),
     ("proxy.maxDimension", "limits.max_dimension"),

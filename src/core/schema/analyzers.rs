@@ -1,9 +1,10 @@
 //! Text analysis of a field: checks that its switches are consistent and that its JSON parameters have the expected
-//! shape. The nodes that run an analyzer validate its own parameters.
+//! shape. Only a node can validate an analyzer's own parameters, so [`analyzers_of`] lists them.
 
 use serde_json::{Map, Value};
 
 use crate::error::Rejection;
+use crate::pb::query::AnalyzerInfo;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
 use crate::state::param_key::{ENABLE_ANALYZER, ENABLE_MATCH};
 
@@ -12,10 +13,47 @@ use super::params;
 const ANALYZER_PARAMS: &str = "analyzer_params";
 const MULTI_ANALYZER_PARAMS: &str = "multi_analyzer_params";
 
+/// Returns the analyzers of these fields, except default ones. Milvus validates only those for matching and BM25, but
+/// a delegator creates the others too, and cannot load the collection if one is invalid.
+pub fn analyzers_of(fields: &[FieldSchema]) -> Vec<AnalyzerInfo> {
+    let mut found = Vec::new();
+    for field in fields.iter().filter(|field| is_text(field) && may_be_analyzed(field)) {
+        let info = |name, params| AnalyzerInfo { field: field.name.clone(), name, params };
+        for pair in &field.type_params {
+            match pair.key.as_str() {
+                ANALYZER_PARAMS => found.push(info(String::new(), pair.value.clone())),
+                MULTI_ANALYZER_PARAMS => {
+                    found.extend(named(&pair.value).into_iter().map(|(name, params)| info(name, params.to_string())));
+                }
+                _ => {}
+            }
+        }
+    }
+    found
+}
+
+fn is_text(field: &FieldSchema) -> bool {
+    matches!(field.data_type(), DataType::VarChar | DataType::String | DataType::Text)
+}
+
+/// Milvus' engine reads the switch in any case, and its Go code does not.
+fn may_be_analyzed(field: &FieldSchema) -> bool {
+    let mut switches = field.type_params.iter().filter(|pair| pair.key == ENABLE_ANALYZER);
+    switches.any(|pair| params::switch(&pair.value.trim().to_lowercase()) == Some(true))
+}
+
+/// Returns the analyzers in `multi_analyzer_params` by their names.
+fn named(multi: &str) -> Map<String, Value> {
+    match object(multi).ok().and_then(|mut parsed| parsed.remove("analyzers")) {
+        Some(Value::Object(analyzers)) => analyzers,
+        _ => Map::new(),
+    }
+}
+
 /// Checks the analyzer settings of a top-level field whose text is analyzed.
 pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema) -> Result<(), Rejection> {
     let name = &field.name;
-    let matching = params::is_on(field, ENABLE_MATCH);
+    let matching = is_text(field) && params::is_on(field, ENABLE_MATCH);
     if !matching && !feeds_bm25(name, schema) {
         return Ok(());
     }
@@ -38,7 +76,8 @@ pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema) -> Result<()
         }
         return multi(given, schema);
     }
-    match single {
+    // An empty text means the default analyzer.
+    match single.filter(|given| !given.is_empty()) {
         Some(given) => object(given).map(|_| ()),
         None => Ok(()),
     }

@@ -1,22 +1,33 @@
 //! Properties of a database. Milvus validates only the time zone; other values are stored unseen.
 
-use super::{params, times};
+use super::{params, times, unsupported};
 use crate::error::Rejection;
 use crate::limits::MAX_PROPERTIES;
 use crate::pb::common::KeyValuePair;
 use crate::state::param_key::REPLICATE_ID;
 
-const CIPHERS: [&str; 3] = ["cipher.enabled", "cipher.key", "cipher.ezID"];
+const ENCRYPTED: &str = "cipher.enabled";
+const ROOT_KEY: &str = "cipher.key";
+const CIPHERS: [&str; 3] = [ENCRYPTED, ROOT_KEY, "cipher.ezID"];
 const REPLICATE_END: &str = "replicate.endTS";
 
 /// Validates the properties of a new database.
 pub fn new_database_properties(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
     times::check_zone(pairs)?;
-    if pairs.iter().any(|pair| CIPHERS.contains(&pair.key.as_str())) {
-        let detail = "failed to tidy database cipher properties: cipher plugin is missing".to_owned();
-        return Err(Rejection::NotSupported { detail });
+    check_unencrypted(pairs).map_err(|why| why.within("failed to tidy database cipher properties"))?;
+    let plain: Vec<KeyValuePair> = pairs.iter().filter(|pair| !CIPHERS.contains(&pair.key.as_str())).cloned().collect();
+    bounded(&plain)
+}
+
+fn check_unencrypted(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
+    match params::get(pairs, ENCRYPTED) {
+        None if params::get(pairs, ROOT_KEY).is_none() => Ok(()),
+        Some(value) if value.eq_ignore_ascii_case("false") => Ok(()),
+        Some(value) if !value.eq_ignore_ascii_case("true") => {
+            Err(Rejection::invalid(format!("invalid value for {ENCRYPTED}: {value:?}, must be \"true\" or \"false\"")))
+        }
+        _ => Err(Rejection::NotSupported { detail: "cipher plugin is missing".to_owned() }),
     }
-    bounded(pairs)
 }
 
 /// Validates the properties that a change sets, like Milvus' proxy. Returns whether the change also needs an existing
@@ -59,6 +70,7 @@ pub fn altered_database_properties(
 }
 
 fn bounded(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
+    unsupported::check_properties(pairs)?;
     if pairs.len() > MAX_PROPERTIES {
         let detail = format!("a database with {} properties, at most {MAX_PROPERTIES} are accepted", pairs.len());
         return Err(Rejection::ParameterTooLarge { detail });

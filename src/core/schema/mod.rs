@@ -8,6 +8,7 @@ mod alterations;
 mod analyzers;
 mod database;
 mod defaults;
+mod embeddings;
 mod fields;
 mod functions;
 mod geometry;
@@ -21,8 +22,7 @@ mod structs;
 mod tests;
 mod times;
 mod types;
-
-use prost::Message;
+mod unsupported;
 
 use crate::error::Rejection;
 use crate::limits::{Limits, MAX_SCHEMA_BYTES};
@@ -35,6 +35,7 @@ pub use alterations::{
     Alteration, Altered, added_field, alteration, altered_field, changed_functions, check_alteration, named_function,
     sets_or_deletes,
 };
+pub use analyzers::analyzers_of;
 pub use database::{
     altered_database_properties, check_database_alteration, database_without_replication, new_database_properties,
 };
@@ -73,10 +74,15 @@ pub fn declared(
     mut schema: CollectionSchema,
     limits: &Limits,
 ) -> Result<Declared, Rejection> {
+    unsupported::check_schema(&schema)?;
+    unsupported::check_properties(&req.properties)?;
     // A proxy sends the long names.
     structs::shorten(&mut schema);
-    properties::check_function_switch(&req.properties)?;
+    let trusts_functions = properties::trusts_functions(&req.properties)?;
     functions::check(&mut schema)?;
+    if !trusts_functions {
+        schema.functions.iter().try_for_each(|function| embeddings::check(function, &schema))?;
+    }
     if req.shards_num > 0 && req.shards_num.unsigned_abs() > limits.max_shards {
         let most = limits.max_shards;
         return Err(Rejection::invalid(format!("maximum shards's number should be limited to {most}")));
@@ -124,6 +130,7 @@ pub fn completed(
     schema.fields.iter().try_for_each(|field| analyzers::check(field, &schema))?;
     schema.fields.iter().try_for_each(types::check_stored)?;
     let mut properties = properties::bounded(&req.properties)?;
+    properties.retain(|(key, _)| key != properties::ENCRYPTION_ZONE);
     let consistency = match properties::take_consistency(&mut properties) {
         Some(level) => level,
         None => known_consistency(req.consistency_level)?,
@@ -146,8 +153,7 @@ pub fn decoded(bytes: &[u8]) -> Result<CollectionSchema, Rejection> {
         let detail = format!("the schema has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    CollectionSchema::decode(bytes)
-        .map_err(|error| Rejection::invalid(format!("the schema is not a CollectionSchema: {error}")))
+    unsupported::decoded(bytes, "CollectionSchema")
 }
 
 /// Milvus' RootCoord ends when it receives an unknown level.

@@ -8,6 +8,8 @@ use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP};
 
 /// Sent as a property, but stored beside the properties.
 const CONSISTENCY: &str = "consistency_level";
+/// A new collection has the zone of its database, which has none. A restored backup brings that of another one.
+pub(super) const ENCRYPTION_ZONE: &str = "cipher.ezID";
 /// 100 years. The value -1 means that rows never expire.
 const TTL_MAX: i64 = 3_155_760_000;
 pub(super) const QUERY_MODE: &str = "query_mode";
@@ -55,12 +57,10 @@ pub(super) fn check_values(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
     check_warmups(pairs)
 }
 
-/// Checks the switch that precedes all other checks of a new collection.
-pub(super) fn check_function_switch(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
-    match any_case_switch(pairs, UNCHECKED_FUNCTIONS) {
-        Err(why) => Err(Rejection::invalid(format!("failed to parse {UNCHECKED_FUNCTIONS} param: {why}"))),
-        Ok(_) => Ok(()),
-    }
+/// Whether the providers of a new collection's functions are left unchecked.
+pub(super) fn trusts_functions(pairs: &[KeyValuePair]) -> Result<bool, Rejection> {
+    any_case_switch(pairs, UNCHECKED_FUNCTIONS)
+        .map_err(|why| Rejection::invalid(format!("failed to parse {UNCHECKED_FUNCTIONS} param: {why}")))
 }
 
 /// The value of a switch, which is off if it is missing.
@@ -145,7 +145,7 @@ mod tests {
 
     fn values(given: &[(&str, &str)]) -> Result<(), String> {
         let pairs = pairs(given);
-        let checked = check_function_switch(&pairs).and_then(|()| isolation(&pairs, "c", true));
+        let checked = trusts_functions(&pairs).and_then(|_| isolation(&pairs, "c", true));
         checked
             .and_then(|_| check_query_mode(&pairs))
             .and_then(|()| check_values(&pairs))

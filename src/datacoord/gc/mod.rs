@@ -64,7 +64,7 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
     else {
         return Ok(());
     };
-    let store = match Store::open(&shared.storage) {
+    let store = match Store::connect(&shared.storage).await {
         Ok(store) => store,
         Err(why) => {
             tracing::warn!(why, "garbage collection cannot use the object store");

@@ -11,7 +11,7 @@ use crate::objects::Store;
 /// Returns the folder with the rows of each segment, followed by that with its deletes if it has any. Each of `files`
 /// has a prefix of the former, and may have one of the latter.
 pub(super) async fn segments(storage: &ObjectStorage, files: &[Vec<String>]) -> Result<Vec<Vec<String>>, Rejection> {
-    let store = Store::open_whole(storage).map_err(unlisted)?;
+    let store = Store::connect_whole(storage).await.map_err(unlisted)?;
     let mut segments = Vec::new();
     for paths in files {
         let (rows, deletes) = match paths.as_slice() {

@@ -46,7 +46,7 @@ pub(super) fn request(
     let held = logs.map(|log| log.entries_num).fold(0, i64::saturating_add);
     CreateJobRequest {
         cluster_id: cluster.to_owned(),
-        index_file_prefix: format!("{}/{FOLDER}", storage.root()),
+        index_file_prefix: crate::files::below(storage.root(), FOLDER),
         build_id: work.task_id(),
         index_version: work.attempt,
         storage_config: Some(storage.to_wire()),

@@ -45,6 +45,10 @@ impl Catalog {
                 return Err(refusal.into());
             }
         };
+        if let Err(refusal) = self.check_analyzers(&asked.call, &wanted.schema.fields).await {
+            self.require_database(&asked.call, database).await?;
+            return self.judged(&asked.call, Err(refusal)).await;
+        }
         let command = CreateCollection {
             database: database.to_owned(),
             name: wanted.name,

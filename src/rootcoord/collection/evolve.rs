@@ -28,6 +28,9 @@ impl Catalog {
             Ok(field) => field,
             Err(refusal) => return self.judged(&asked.call, Err(refusal.into())).await,
         };
+        if let Err(refusal) = self.check_analyzers(&asked.call, std::slice::from_ref(&field)).await {
+            return self.judged(&asked.call, Err(refusal)).await;
+        }
         let command = AddField {
             database: database.to_owned(),
             collection: request.collection_name.clone(),
@@ -161,7 +164,7 @@ mod tests {
         let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
         tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
         let cache = MetadataCache::new(replica.clone(), &roost_core::config::Cache::default());
-        Catalog::new(Metastore::new(replica, proposer, oracle, Limits::default()), cache)
+        Catalog::new(Metastore::new(replica, proposer, oracle, Limits::default()), cache, "by-dev")
     }
 
     fn asked<T>(sequence: u64, message: T) -> CallContext<T> {

@@ -71,3 +71,44 @@ async fn a_proxy_makes_describes_and_drops_indexes() {
     }
     assert_eq!(client.describe_index(describe).await.unwrap().into_inner().status.unwrap().code, 700);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_automatic_index_of_an_older_version_is_still_the_same_index() {
+    let nodes = cluster().await;
+    let mut milvus = nodes[0].milvus().await;
+    let mut client = DataCoordClient::new(dial(&nodes[0].internal).await);
+    let automatic = pairs(&[("index_type", "AUTOINDEX"), ("metric_type", "COSINE")]);
+    for (name, index_type) in [("older", "HNSW"), ("newer", "HNSW_SQ")] {
+        milvus.create_collection(new_collection(name)).await.unwrap();
+        let described = nodes[0].rootcoord().await.describe_collection(describe(name)).await.unwrap().into_inner();
+        let collection_id = described.collection_id;
+        let field = described.schema.unwrap().fields.into_iter().find(|field| field.name == "vector").unwrap();
+        if name == "older" {
+            let stored = CreateIndexRequest {
+                collection_id,
+                field_id: field.field_id,
+                type_params: field.type_params,
+                index_params: pairs(&[("index_type", "HNSW"), ("metric_type", "COSINE"), ("M", "18")]),
+                user_index_params: automatic.clone(),
+                ..CreateIndexRequest::default()
+            };
+            let twice =
+                CreateIndexRequest { user_index_params: [&automatic[..], &automatic].concat(), ..stored.clone() };
+            let refusal = client.create_index(twice).await.unwrap().into_inner();
+            assert_eq!(refusal.reason, "duplicate index_type key in userIndexParams params: invalid parameter");
+            assert_eq!(client.create_index(stored).await.unwrap().into_inner().code, 0);
+        }
+        for extra_params in [automatic.clone(), Vec::new()] {
+            let request = roost_core::pb::milvus::CreateIndexRequest {
+                collection_name: name.into(),
+                field_name: "vector".into(),
+                extra_params,
+                ..Default::default()
+            };
+            assert_eq!(milvus.create_index(request).await.unwrap().into_inner(), common::Status::default());
+        }
+        let listed = client.list_indexes(ListIndexesRequest { collection_id }).await.unwrap().into_inner().index_infos;
+        assert_eq!(listed.len(), 1);
+        assert!(listed[0].index_params.contains(&pairs(&[("index_type", index_type)])[0]), "{listed:?}");
+    }
+}

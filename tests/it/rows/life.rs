@@ -43,7 +43,12 @@ impl Life {
         Self::begin_with(Settings::new(), 3).await
     }
 
-    pub async fn begin_with(mut settings: Settings, session_s: u32) -> Self {
+    pub async fn begin_with(settings: Settings, session_s: u32) -> Self {
+        Self::begin_in_bucket(settings, session_s, None).await
+    }
+
+    /// `nodes_root` is the nodes' root path in the bucket that the settings name. Without it, the store is local.
+    pub async fn begin_in_bucket(mut settings: Settings, session_s: u32, nodes_root: Option<&str>) -> Self {
         let store = tempfile::Builder::new().prefix("roost-store-").tempdir().unwrap();
         let root = store.path().display().to_string();
         settings.extend(enabled());
@@ -54,14 +59,21 @@ impl Life {
             ("ROOST_RAFT_ELECTION_MAX_MS", "1500".to_owned()),
             ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "3000".to_owned()),
         ]);
-        settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
-        settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", root.clone()));
+        if nodes_root.is_none() {
+            settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
+            settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", root.clone()));
+        }
+        let nodes_root = nodes_root.unwrap_or(&root);
         let mut cluster = Cluster::start_with(3, settings).await;
         let mut arguments: Vec<String> =
             ["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd"].map(Into::into).into();
         arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
         arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
-        arguments.extend([format!("--store={root}"), format!("--ttl={session_s}")]);
+        arguments.extend([
+            format!("--store={root}"),
+            format!("--store-root={nodes_root}"),
+            format!("--ttl={session_s}"),
+        ]);
         let program = &program("roost-sim");
         let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
         soon("the streaming nodes have all channels", async || {

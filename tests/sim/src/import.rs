@@ -41,7 +41,7 @@ impl Task<'_> {
     /// Returns what is missing, without which a real node fails.
     fn check(&self) -> Result<(), Refusal> {
         let has_key = |schema: &CollectionSchema| schema.fields.iter().any(|field| field.is_primary_key);
-        let has_root = |storage: &StorageConfig| !storage.root_path.is_empty() && !storage.storage_type.is_empty();
+        let has_root = |storage: &StorageConfig| !storage.storage_type.is_empty();
         let faults = [
             (self.ids.contains(&0), "an id of the job, the task or the collection"),
             (self.partitions.is_empty(), "partitions"),

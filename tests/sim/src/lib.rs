@@ -12,6 +12,7 @@
 //! simulated proxy, to which Roost's client port forwards their calls.
 
 mod acks;
+mod analyzer;
 mod args;
 mod channels;
 mod columns;
@@ -106,7 +107,7 @@ async fn simulate(run: Run) -> io::Result<()> {
     telemetry::init(&Log { level: run.log_level.clone(), format: LogFormat::Text }).map_err(io::Error::other)?;
     let (_trigger, shutdown) = shutdown::on_signals()?;
     let wals = Arc::new(Wals::new(!run.unfenced));
-    let store = run.store.clone().map_or_else(Store::default, Store::Folder);
+    let store = Store::new(run.store_root.clone(), run.store.clone());
     let world = World::new(wals.clone(), store, run.endpoints.clone(), run.secret.as_deref());
     let ways = Ways::of(&run);
     let mut nodes = Vec::new();
@@ -114,7 +115,9 @@ async fn simulate(run: Run) -> io::Result<()> {
         let port = port(&run, role, number).ok_or_else(|| io::Error::other("there are not so many ports"))?;
         let listener = TcpListener::bind(SocketAddr::new(run.listen, port)).await?;
         let registrar = Registrar { registration: registration(&run, role), way: ways.take(run.register, number) };
-        let node = Arc::new(Node::new(number, listener.local_addr()?, world.clone(), registrar));
+        let mut node = Node::new(number, listener.local_addr()?, world.clone(), registrar);
+        node.recording.clone_from(&run.record);
+        let node = Arc::new(node);
         tokio::spawn(node.clone().run(listener));
         nodes.push(node);
     }

@@ -1,8 +1,6 @@
 //! Validation of changes to an existing collection: its properties, fields and functions. The collection's kind never
 //! changes, so the result is still valid when the log applies the change.
 
-use prost::Message;
-
 use crate::error::Rejection;
 use crate::limits::{Limits, MAX_NAME_BYTES, MAX_PROPERTIES, MAX_SCHEMA_BYTES};
 use crate::pb::common::KeyValuePair;
@@ -12,7 +10,7 @@ use crate::pb::store;
 use crate::state::param_key::{ISOLATION, MMAP, REPLICATE_ID};
 use crate::state::{FieldLimits, check_added_field, check_free_name, pairs};
 
-use super::{defaults, fields, functions, names, params, properties, times, types};
+use super::{analyzers, defaults, embeddings, fields, functions, names, params, properties, times, types, unsupported};
 
 /// Sent as a property, but stored in the schema.
 const DESCRIPTION: &str = "collection.description";
@@ -143,6 +141,7 @@ pub fn alteration(req: &AlterCollectionRequest) -> Result<Alteration, Rejection>
     if pairs.is_empty() {
         return Ok(Alteration::Delete(delete_keys.clone()));
     }
+    unsupported::check_properties(pairs)?;
     times::check_zone(pairs)?;
     if let Some(value) = params::get(pairs, DYNAMIC_FIELD) {
         // Milvus prints the value of the first property, whichever it is.
@@ -187,8 +186,7 @@ pub fn added_field(
         let detail = format!("the field has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    let mut field = FieldSchema::decode(bytes)
-        .map_err(|error| Rejection::invalid(format!("the schema is not a FieldSchema: {error}")))?;
+    let mut field: FieldSchema = unsupported::decoded(bytes, "FieldSchema")?;
     field.field_id = 0;
     field.state = FieldState::FieldCreated.into();
     field.is_function_output = false;
@@ -197,6 +195,7 @@ pub fn added_field(
     check_free_name(schema, &field.name)?;
     defaults::check(std::slice::from_mut(&mut field)).map_err(|why| why.within("failed to check field schema"))?;
     types::check_stored(&field)?;
+    analyzers::check(&field, schema)?;
     defaults::resolve_time(&mut field, times::zone_of(&pairs(&row.properties)))
         .map_err(|why| why.within(format!("invalid default value of field, name: {}", field.name)))?;
     Ok(field)
@@ -237,7 +236,8 @@ pub fn changed_functions(
             own.clone_from(function);
         }
     }
-    functions::check(&mut wanted)
+    functions::check(&mut wanted)?;
+    embeddings::check(function, &wanted)
 }
 
 fn is_bm25(function: &FunctionSchema) -> bool {

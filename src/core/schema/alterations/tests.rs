@@ -1,5 +1,7 @@
 //! Tests of each rule for alterations.
 
+use prost::Message;
+
 use super::*;
 use crate::pb::schema::DataType;
 

@@ -1,5 +1,6 @@
 //! Tests of whole requests: the completed collection, or the error text.
 
+mod features;
 mod random;
 
 use super::{NewCollection, client_schema, completed, declared, decoded};

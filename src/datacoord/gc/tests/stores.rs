@@ -20,7 +20,7 @@ fn remote(provider: &str) -> ObjectStorage {
 
 #[test]
 fn every_provider_has_a_client() {
-    for provider in ["aws", "aliyun", "tencent", "gcp", "azure", "anything"] {
+    for provider in ["aws", "aliyun", "tencent", "gcp", "huawei", "azure"] {
         for ssl in [false, true] {
             let settings = ObjectStorage { ssl, virtual_host: ssl, ..remote(provider) };
             let store = Store::open(&settings).map_err(|error| format!("{provider}: {error}")).unwrap();

@@ -42,6 +42,9 @@ pub fn segments(store: &Store, plan: &CompactionPlan) -> Result<Vec<CompactionSe
         return Err(format!("segment {} is of another channel", foreign.segment_id));
     }
     let root = settings["storage_config"]["root_path"].as_str().unwrap_or_default().to_owned();
+    if !store.has_root(&root) {
+        return Err(format!("there are no files below {root:?}"));
+    }
     let schema = plan.schema.as_ref().ok_or("no schema")?;
     let task = Task { store, plan, schema, root, logs };
     match plan.r#type() {

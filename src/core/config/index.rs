@@ -1,0 +1,131 @@
+//! The indexes that the server chooses for clients of Roost's port. A proxy of Milvus chooses by its own settings
+//! `autoIndex.params.*` and `scalarAutoIndex.params.*`, which should be the same.
+
+use std::collections::BTreeMap;
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+/// Settings of indexes. DataCoord validates them, because it has the rules of the index types.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Index {
+    /// autoIndex.params.build.
+    pub auto_float: BuildParams,
+    /// autoIndex.params.int8.build.
+    pub auto_int8: BuildParams,
+    /// autoIndex.params.binary.build.
+    pub auto_binary: BuildParams,
+    /// autoIndex.params.sparse.build.
+    pub auto_sparse: BuildParams,
+    /// autoIndex.params.deduplicate.build.
+    pub auto_deduplicate: BuildParams,
+    /// scalarAutoIndex.params.build.
+    pub auto_scalar: ScalarIndexes,
+    /// scalarAutoIndex.params.bitmapCardinalityLimit.
+    pub bitmap_cardinality_limit: u32,
+    /// Whether the nodes run Milvus' GPU build. They do not report it.
+    pub gpu: bool,
+}
+
+/// The index type for each kind of scalar field. Arrays get that of their elements.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ScalarIndexes {
+    pub int: String,
+    pub float: String,
+    pub varchar: String,
+    pub bool: String,
+    pub json: String,
+    pub geometry: String,
+    pub timestamptz: String,
+}
+
+/// The parameters of an index. They are written as a mapping, or as a text with a JSON object like in milvus.yaml.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BuildParams(pub BTreeMap<String, String>);
+
+impl Default for Index {
+    /// Milvus' defaults.
+    fn default() -> Self {
+        let graph = [("M", "18"), ("efConstruction", "240")];
+        let quantized = [("sq_type", "SQ4U"), ("refine", "true"), ("refine_type", "FP16")];
+        Self {
+            auto_float: BuildParams::of("HNSW_SQ", "COSINE", &[graph.as_slice(), &quantized].concat()),
+            auto_int8: BuildParams::of("HNSW", "COSINE", &graph),
+            auto_binary: BuildParams::of("BIN_IVF_FLAT", "HAMMING", &[("nlist", "1024")]),
+            auto_sparse: BuildParams::of("SPARSE_INVERTED_INDEX", "IP", &[]),
+            auto_deduplicate: BuildParams::of("MINHASH_LSH", "MHJACCARD", &[]),
+            auto_scalar: ScalarIndexes::default(),
+            bitmap_cardinality_limit: 100,
+            gpu: false,
+        }
+    }
+}
+
+impl Default for ScalarIndexes {
+    /// Milvus' defaults.
+    fn default() -> Self {
+        Self {
+            int: "HYBRID".to_owned(),
+            float: "HYBRID".to_owned(),
+            varchar: "HYBRID".to_owned(),
+            bool: "BITMAP".to_owned(),
+            json: "INVERTED".to_owned(),
+            geometry: "RTREE".to_owned(),
+            timestamptz: "STL_SORT".to_owned(),
+        }
+    }
+}
+
+impl BuildParams {
+    fn of(index_type: &str, metric_type: &str, more: &[(&str, &str)]) -> Self {
+        let named = [("index_type", index_type), ("metric_type", metric_type)];
+        BuildParams(named.iter().chain(more).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+    }
+}
+
+impl Serialize for BuildParams {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&Value::from_iter(self.0.clone()))
+    }
+}
+
+impl<'de> Deserialize<'de> for BuildParams {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let given = match Value::deserialize(deserializer)? {
+            Value::String(text) => serde_json::from_str(&text).map_err(D::Error::custom)?,
+            other => other,
+        };
+        let Value::Object(given) = given else {
+            return Err(D::Error::custom("expected parameters such as {index_type: HNSW, M: 16}"));
+        };
+        let mut params = BTreeMap::new();
+        for (key, value) in given {
+            let text = match value {
+                Value::String(text) => text,
+                Value::Number(_) | Value::Bool(_) => value.to_string(),
+                _ => return Err(D::Error::custom(format!("{key} must be a text, a number or a boolean"))),
+            };
+            params.insert(key, text);
+        }
+        Ok(BuildParams(params))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_a_mapping_or_milvus_text() {
+        let read = |yaml: &str| serde_yaml_ng::from_str::<Index>(yaml).map(|index| index.auto_float);
+        let wanted = BuildParams::of("HNSW", "L2", &[("M", "8")]);
+        assert_eq!(read("auto_float: {index_type: HNSW, metric_type: L2, M: 8}").unwrap(), wanted);
+        assert_eq!(read(r#"auto_float: '{"index_type": "HNSW", "metric_type": "L2", "M": 8}'"#).unwrap(), wanted);
+        for wrong in ["auto_float: HNSW", "auto_float: [1]", "auto_float: {M: [1]}"] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Builds the client for each provider of object stores. Identities come from the variables that Milvus' nodes read.
+
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use roost_core::config::{CloudProvider, ObjectStorage, Secret};
+
+/// Requests that are repeated at once. A later run repeats the others.
+const RETRIES: usize = 2;
+/// The region of stores that have none.
+pub(super) const USUAL_REGION: &str = "us-east-1";
+/// Amazon's address for all regions. It only redirects to the others.
+const AMAZON: &str = "s3.amazonaws.com";
+
+const CONTAINER_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+/// The library would also take the address and the bucket from variables, so it gets only these. It reads those of web
+/// identity tokens itself.
+const AWS_IDENTITY: [(&str, AmazonS3ConfigKey); 9] = [
+    ("AWS_ACCESS_KEY_ID", AmazonS3ConfigKey::AccessKeyId),
+    ("AWS_SECRET_ACCESS_KEY", AmazonS3ConfigKey::SecretAccessKey),
+    ("AWS_SESSION_TOKEN", AmazonS3ConfigKey::Token),
+    ("AWS_ROLE_SESSION_NAME", AmazonS3ConfigKey::RoleSessionName),
+    ("AWS_ENDPOINT_URL_STS", AmazonS3ConfigKey::StsEndpoint),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
+    (CONTAINER_URI, AmazonS3ConfigKey::ContainerCredentialsFullUri),
+    (CONTAINER_TOKEN, AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", AmazonS3ConfigKey::MetadataEndpoint),
+];
+const AZURE_IDENTITY: [(&str, AzureConfigKey); 5] = [
+    ("AZURE_CLIENT_ID", AzureConfigKey::ClientId),
+    ("AZURE_TENANT_ID", AzureConfigKey::AuthorityId),
+    ("AZURE_FEDERATED_TOKEN_FILE", AzureConfigKey::FederatedTokenFile),
+    ("AZURE_AUTHORITY_HOST", AzureConfigKey::AuthorityHost),
+    ("IDENTITY_ENDPOINT", AzureConfigKey::MsiEndpoint),
+];
+
+/// Returns a variable of the environment. An empty one counts as missing.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Whether the store is reached with Amazon's protocol. With an identity, Google accepts only its own.
+pub(super) fn speaks_s3(settings: &ObjectStorage) -> bool {
+    match settings.provider() {
+        Some(CloudProvider::Azure | CloudProvider::GcpNative) => false,
+        Some(CloudProvider::Gcp) => !settings.iam,
+        _ => true,
+    }
+}
+
+/// Makes no request. The error contains no secrets.
+pub(super) fn client(settings: &ObjectStorage) -> Result<Box<dyn ObjectStore>, String> {
+    if speaks_s3(settings) {
+        return Ok(Box::new(s3(settings)?.build().map_err(|error| error.to_string())?));
+    }
+    if settings.provider() == Some(CloudProvider::Azure) {
+        return Ok(Box::new(azure(settings)?.build().map_err(|error| error.to_string())?));
+    }
+    // Its error may quote the credential.
+    let unusable = "object_storage.gcp_credential or the identity cannot be used for Google Cloud Storage";
+    Ok(Box::new(google(settings)?.build().map_err(|_| unusable)?))
+}
+
+/// Returns what errors must not show. S3 quotes the key id in its refusals, and Azure has it in every URL.
+pub(super) fn secrets(settings: &ObjectStorage) -> Vec<Secret> {
+    let variables = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID"];
+    let mut secrets = vec![settings.secret_access_key.clone(), settings.access_key_id.clone()];
+    secrets.extend(variables.into_iter().filter_map(variable).map(Secret::new));
+    secrets
+}
+
+pub(super) fn options(settings: &ObjectStorage) -> Result<ClientOptions, String> {
+    let wait = Duration::from_millis(settings.request_timeout_ms.max(1).into());
+    let options = ClientOptions::new().with_allow_http(!settings.ssl).with_timeout(wait).with_connect_timeout(wait);
+    let file = &settings.ssl_ca_cert;
+    if file.is_empty() {
+        return Ok(options);
+    }
+    let unusable = |error: &dyn std::fmt::Display| format!("object_storage.ssl_ca_cert: {file}: {error}");
+    let text = std::fs::read(file).map_err(|error| unusable(&error))?;
+    let certificates = Certificate::from_pem_bundle(&text).map_err(|error| unusable(&error))?;
+    Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
+}
+
+fn retries(settings: &ObjectStorage) -> RetryConfig {
+    let wait = Duration::from_millis(settings.request_timeout_ms.into());
+    RetryConfig { max_retries: RETRIES, retry_timeout: 2 * wait, ..RetryConfig::default() }
+}
+
+fn scheme(settings: &ObjectStorage) -> &'static str {
+    if settings.ssl { "https" } else { "http" }
+}
+
+fn host(settings: &ObjectStorage) -> &str {
+    let address = settings.address.as_str();
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Returns the region of the settings, or else that of the environment.
+pub(super) fn region(settings: &ObjectStorage) -> String {
+    let own = Some(settings.region.clone()).filter(|region| !region.is_empty());
+    let found = own.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"));
+    found.unwrap_or_else(|| USUAL_REGION.to_owned())
+}
+
+/// Returns the URL of a bucket of S3.
+pub(super) fn bucket_url(settings: &ObjectStorage) -> String {
+    use CloudProvider::{Aliyun, Huawei, Tencent};
+    let mut address = settings.address.as_str().to_owned();
+    if host(settings) == AMAZON && !settings.region.is_empty() {
+        address = address.replace(AMAZON, &format!("s3.{}.amazonaws.com", settings.region));
+    }
+    // These providers have no other form of names.
+    if settings.virtual_host || matches!(settings.provider(), Some(Aliyun | Tencent | Huawei)) {
+        return format!("{}://{}.{address}", scheme(settings), settings.bucket);
+    }
+    format!("{}://{address}/{}", scheme(settings), settings.bucket)
+}
+
+pub(super) fn s3(settings: &ObjectStorage) -> Result<AmazonS3Builder, String> {
+    let mut builder = AmazonS3Builder::new()
+        .with_client_options(options(settings)?)
+        .with_retry(retries(settings))
+        .with_endpoint(bucket_url(settings))
+        // Only means that the library does not append the bucket to the URL.
+        .with_virtual_hosted_style_request(true)
+        .with_bucket_name(&settings.bucket)
+        .with_region(region(settings));
+    if !settings.iam {
+        let builder = builder.with_access_key_id(settings.access_key_id.expose());
+        return Ok(builder.with_secret_access_key(settings.secret_access_key.expose()));
+    }
+    // The library would silently take the machine's identity instead.
+    if variable(CONTAINER_URI).is_some() && variable(CONTAINER_TOKEN).is_none() {
+        return Err(format!("object_storage.iam: {CONTAINER_URI} needs {CONTAINER_TOKEN}"));
+    }
+    for (key, value) in AWS_IDENTITY.into_iter().filter_map(|(name, key)| Some((key, variable(name)?))) {
+        builder = builder.with_config(key, value);
+    }
+    if !settings.iam_endpoint.is_empty() {
+        builder = builder.with_metadata_endpoint(&settings.iam_endpoint);
+    }
+    Ok(builder)
+}
+
+/// The account is the access key id. `address` is either the provider's domain or a server with several accounts.
+fn azure(settings: &ObjectStorage) -> Result<MicrosoftAzureBuilder, String> {
+    let account = settings.access_key_id.expose();
+    let endpoint = match host(settings) {
+        domain if domain.starts_with("core.") => format!("https://{account}.blob.{domain}"),
+        _ => format!("{}://{}/{account}", scheme(settings), settings.address),
+    };
+    let mut builder = MicrosoftAzureBuilder::new()
+        .with_client_options(options(settings)?)
+        .with_retry(retries(settings))
+        .with_endpoint(endpoint)
+        .with_account(account)
+        .with_container_name(&settings.bucket);
+    if !settings.iam {
+        return match variable("AZURE_STORAGE_CONNECTION_STRING") {
+            Some(connection) => with_connection_string(builder, &connection),
+            None => Ok(builder.with_access_key(settings.secret_access_key.expose())),
+        };
+    }
+    for (key, value) in AZURE_IDENTITY.into_iter().filter_map(|(name, key)| Some((key, variable(name)?))) {
+        // Kubernetes ends the authority with a slash, and the library adds its own.
+        builder = builder.with_config(key, value.trim_end_matches('/'));
+    }
+    Ok(builder)
+}
+
+/// As in Milvus, a connection string replaces the account, the key and the address of the settings.
+fn with_connection_string(builder: MicrosoftAzureBuilder, text: &str) -> Result<MicrosoftAzureBuilder, String> {
+    let part = |name: &str| text.split(';').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+    let (Some(account), Some(key)) = (part("AccountName"), part("AccountKey")) else {
+        return Err("AZURE_STORAGE_CONNECTION_STRING needs an AccountName and an AccountKey".to_owned());
+    };
+    let scheme = part("DefaultEndpointsProtocol").unwrap_or("https");
+    let domain = part("EndpointSuffix").unwrap_or("core.windows.net");
+    let endpoint = part("BlobEndpoint").map_or_else(|| format!("{scheme}://{account}.blob.{domain}"), str::to_owned);
+    Ok(builder.with_account(account).with_access_key(key).with_endpoint(endpoint))
+}
+
+fn google(settings: &ObjectStorage) -> Result<GoogleCloudStorageBuilder, String> {
+    let builder = GoogleCloudStorageBuilder::new()
+        .with_client_options(options(settings)?)
+        .with_retry(retries(settings))
+        .with_bucket_name(&settings.bucket);
+    match (settings.gcp_credential.expose(), variable("GOOGLE_APPLICATION_CREDENTIALS")) {
+        ("", _) if !settings.iam => Err("gcpnative needs object_storage.gcp_credential or object_storage.iam".into()),
+        ("", Some(file)) => Ok(builder.with_application_credentials(file)),
+        ("", None) => Ok(builder),
+        (credential, _) => Ok(builder.with_service_account_key(credential)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_is_where_milvus_looks_for_it() {
+        for (provider, address, region, url) in [
+            ("aws", "minio:9000", "eu-west-1", "http://minio:9000/a-bucket"),
+            ("aws", "s3.amazonaws.com:80", "", "http://s3.amazonaws.com:80/a-bucket"),
+            ("aws", "s3.amazonaws.com:80", "eu-west-1", "http://s3.eu-west-1.amazonaws.com:80/a-bucket"),
+            ("aws", "oss-cn-hangzhou.aliyuncs.com:80", "", "http://a-bucket.oss-cn-hangzhou.aliyuncs.com:80"),
+            ("huawei", "obs.example:80", "", "http://a-bucket.obs.example:80"),
+            ("tencent", "cos.example:80", "", "http://a-bucket.cos.example:80"),
+        ] {
+            let settings = ObjectStorage {
+                cloud_provider: provider.into(),
+                address: address.parse().unwrap(),
+                region: region.into(),
+                ..ObjectStorage::default()
+            };
+            assert_eq!(bucket_url(&settings), url);
+        }
+    }
+}
