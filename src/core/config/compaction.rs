@@ -24,6 +24,8 @@ pub struct Compaction {
     pub clustering: bool,
     /// Rewrites files of older formats (dataCoord.compaction.storageVersion.enabled).
     pub storage_upgrade: bool,
+    /// Builds statistics of JSON fields, which make filters on them faster (common.enabledJSONShredding).
+    pub json_shredding: bool,
 }
 
 impl Default for Compaction {
@@ -35,6 +37,7 @@ impl Default for Compaction {
             disk_segment_bytes: 2 << 30,
             clustering: false,
             storage_upgrade: false,
+            json_shredding: true,
         }
     }
 }

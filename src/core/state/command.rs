@@ -81,11 +81,9 @@ impl Command {
             Command::Worker(_) | Command::Conditional(_) => 6,
             Command::PChannel(command) => command.min_apply_version(),
             Command::Broadcast(command) => command.min_apply_version(),
-            Command::Segment(_)
-            | Command::Build(_)
-            | Command::Serving(_)
-            | Command::Import(_)
-            | Command::Garbage(_) => 9,
+            Command::Build(command) => command.min_apply_version(),
+            Command::Import(command) => command.min_apply_version(),
+            Command::Segment(_) | Command::Serving(_) | Command::Garbage(_) => 9,
         }
     }
 

@@ -92,6 +92,10 @@
 //! | 0xde | flushed totals        | collection i64              | `FlushedTotals`  |
 //! | 0xdf | vchannel's compaction | vchannel n, kind u8, work i64 | `Reference`    |
 //! | 0xe0 | compaction            | id i64                      | `Compaction`     |
+//! | 0xe1 | work's failure        | collection, index, segment i64, kind u8 | `WorkFailure` |
+//! | 0xe2 | clustering            | vchannel n, partition i64   | `Clustering`     |
+//! | 0xe3 | partition's statistics | vchannel n, partition i64  | `PartitionStats` |
+//! | 0xe4 | segment of storage V3 | segment i64                 | `Present`        |
 //! | 0xe8 | import job            | id i64                      | `ImportJob`      |
 //! | 0xe9 | import input          | job i64                     | `ImportInput`    |
 //! | 0xea | import task           | job, task i64               | `ImportTask`     |

@@ -103,6 +103,14 @@ pub const FLUSHED_TOTALS: Table<i64, store::FlushedTotals> = Table::new(0xde, "f
 pub const CHANNEL_COMPACTIONS: Table<(Name, (u8, i64)), store::Reference> = Table::new(0xdf, "vchannel's compaction");
 /// Keyed by id.
 pub const COMPACTIONS: Table<i64, store::Compaction> = Table::new(0xe0, "compaction");
+/// Keyed by collection, index (0: none), segment, `store::WorkKind`.
+pub const WORK_FAILURES: Table<(i64, i64, (i64, u8)), store::WorkFailure> = Table::new(0xe1, "work's failure");
+/// Keyed by vchannel, partition.
+pub const CLUSTERINGS: Table<(Name, i64), store::Clustering> = Table::new(0xe2, "clustering");
+/// Keyed by vchannel, partition.
+pub const PARTITION_STATS: Table<(Name, i64), store::PartitionStats> = Table::new(0xe3, "partition's statistics");
+/// Keyed by segment. Lists the live segments in Milvus' storage format V3.
+pub const V3_SEGMENTS: Table<i64, store::Present> = Table::new(0xe4, "segment of storage V3");
 
 /// The revision and the compaction of the etcd key space.
 pub const KEY_SPACE: Table<(), store::KeySpace> = Table::new(0x60, "key space");

@@ -4,9 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::clustering::EndClustering;
+use super::failure::FailAttempt;
 use super::order::{self, OrderCompaction};
 use super::outcome::{self, WorkOutput};
-use super::{queue, starts};
+use super::{needs, queue, starts};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::reply::Reply;
 
@@ -38,6 +40,12 @@ pub enum BuildCommand {
         id: i64,
         attempt: i64,
     },
+    FailAttempt(FailAttempt),
+    /// Queues the statistics of texts and JSON that these segments lack.
+    Statistics {
+        segments: Vec<i64>,
+    },
+    EndClustering(EndClustering),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -94,6 +102,17 @@ impl BuildCommand {
             BuildCommand::Compact(_) => "order_compactions",
             BuildCommand::BeginCompaction { .. } => "begin_compaction",
             BuildCommand::GiveUp { .. } => "give_up_work",
+            BuildCommand::FailAttempt(_) => "fail_attempt",
+            BuildCommand::Statistics { .. } => "order_statistics",
+            BuildCommand::EndClustering(_) => "end_clustering",
+        }
+    }
+
+    /// Returns the apply version that all members need before this command may be proposed.
+    pub fn min_apply_version(&self) -> u32 {
+        match self {
+            BuildCommand::FailAttempt(_) | BuildCommand::Statistics { .. } | BuildCommand::EndClustering(_) => 10,
+            _ => 9,
         }
     }
 
@@ -106,6 +125,9 @@ impl BuildCommand {
             BuildCommand::Compact(orders) => order::compact(ctx, orders),
             BuildCommand::BeginCompaction { collection_id, orders } => order::begin(ctx, *collection_id, orders),
             BuildCommand::GiveUp { id, attempt } => outcome::give_up(ctx, *id, *attempt),
+            BuildCommand::FailAttempt(command) => command.apply(ctx),
+            BuildCommand::Statistics { segments } => needs::order_statistics(ctx, segments),
+            BuildCommand::EndClustering(command) => command.apply(ctx),
         }
         .map(Reply::Build)
     }
@@ -128,6 +150,13 @@ impl fmt::Display for BuildCommand {
                 order::describe(f, orders)
             }
             BuildCommand::GiveUp { id, attempt } => write!(f, "give up work {id} attempt={attempt}"),
+            BuildCommand::FailAttempt(FailAttempt { id, attempt, reason, is_final }) => {
+                write!(f, "fail attempt {attempt} of work {id} is_final={is_final}: {}", reason.escape_debug())
+            }
+            BuildCommand::Statistics { segments } => write!(f, "order statistics ids={segments:?}"),
+            BuildCommand::EndClustering(EndClustering { vchannel, partition_id, version, .. }) => {
+                write!(f, "end clustering {version} {} partition={partition_id}", vchannel.escape_debug())
+            }
         }
     }
 }

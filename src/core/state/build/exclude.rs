@@ -3,7 +3,7 @@
 //! them.
 //!
 //! Merges and deletes exclude each other when they are ordered. Sorts are ordered by themselves, so they wait: deletes
-//! begin after the running sorts, and other sorts begin after the deletes.
+//! begin after the running sorts, and other sorts begin after the deletes. A user's merge waits for deletes too.
 
 use std::io;
 
@@ -63,7 +63,9 @@ pub(super) fn holds(read: &dyn Read, work: &store::Work) -> io::Result<bool> {
     match work.kind() {
         _ if work.node != 0 => Ok(false),
         WorkKind::Deletes => is_listed(read, &[WorkKind::Sort], &work.vchannel, work.partition_id),
-        WorkKind::Sort => is_listed(read, &[WorkKind::Deletes], &work.vchannel, work.partition_id),
+        WorkKind::Sort | WorkKind::Merge | WorkKind::Cluster => {
+            is_listed(read, &[WorkKind::Deletes], &work.vchannel, work.partition_id)
+        }
         _ => Ok(false),
     }
 }

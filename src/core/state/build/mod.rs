@@ -7,14 +7,17 @@
 //! - `order`: compactions that the leader or a user wants; `exclude`: which of them must not run at the same time;
 //! - `deletes`: the segments that deletes concern; `record`: the compactions of users;
 //! - `outcome`: the results of nodes; `replace`: new segments in place of their inputs;
-//! - `starts`: segments that are older than an index;
+//! - `failure`: attempts that failed; `clustering`: the statistics of clustered partitions;
+//! - `worth`: which segments are large enough for an index; `starts`: segments that are older than an index;
 //! - `totals`: the progress of indexes; `view`: queries for services;
 //! - `covered`: whether queries can use a segment's files.
 
+mod clustering;
 mod command;
 mod covered;
 mod deletes;
 mod exclude;
+mod failure;
 mod needs;
 mod order;
 mod outcome;
@@ -26,13 +29,19 @@ mod starts;
 mod tests;
 mod totals;
 mod view;
+mod worth;
 
+pub use clustering::EndClustering;
+pub(super) use clustering::{channel_deleted, partition_dropped};
 pub use command::{AssignWork, BuildCommand, BuildReply, FinishWork};
 pub use covered::Covered;
+pub use failure::FailAttempt;
+pub(super) use failure::{segment_dropped, shortened};
 pub(super) use needs::follow;
+pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
 pub use order::OrderCompaction;
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
-pub use queue::{GIVEN, SORTS, place_of};
+pub use queue::{GIVEN, SORTS, is_compaction, place_of};
 pub(super) use starts::index_created;
 pub(super) use totals::{put as put_index, segment_written};
 pub use view::BuildView;

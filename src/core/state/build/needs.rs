@@ -1,22 +1,28 @@
 //! Queues the next work of a segment. It is sorted first. Then it gets each index of its collection, and the statistics
 //! of texts and JSON.
 
+use roost_raft::machine::Machine;
+
+use super::command::BuildReply;
 use super::queue::order;
 use super::totals;
+use super::worth::{self, Candidate};
+use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
-use crate::pb::schema::{DataType, FieldSchema};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store::{self, WorkKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::limits::MIN_INDEXED_ROWS;
-use crate::state::param_key::{ENABLE_MATCH, INDEX_TYPE, METRIC_TYPE};
-use crate::state::tables::{COLLECTIONS, SEGMENT_FILES, SEGMENT_INDEXES};
-use crate::state::{id, index};
+use crate::state::param_key::{ENABLE_MATCH, INDEX_TYPE};
+use crate::state::tables::{COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::{Roost, id, index, switch};
 
 /// Milvus' text for indexes that are not built.
 const NOT_BUILT: &str = "fake finished index success";
-/// The index types without files: searches read every row.
-const WITHOUT_FILES: [&str; 2] = ["FLAT", "BIN_FLAT"];
+/// The first apply version that reads `enable_match` as data nodes do.
+const MATCH_SWITCH_SINCE: u32 = 10;
+/// Maximum number of segments whose statistics one command queues.
+pub const STATISTICS_AT_ONCE: usize = 256;
 
 /// Queues the next work of a segment. Must be called whenever a segment is written as flushed, or a flushed one as
 /// sorted. Extra calls do no harm.
@@ -30,20 +36,46 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, segment: &store
     }
     let Some(collection) = COLLECTIONS.get(ctx.txn, &segment.collection_id)? else { return Ok(()) };
     let files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
-    for index in index::of_collection(ctx.txn, segment.collection_id)? {
-        want_index(ctx, segment, &files, &index)?;
-    }
     let schema = collection.decoded_schema()?;
-    let lacks = |wanted: fn(&FieldSchema) -> bool, has: &dyn Fn(&i64) -> bool| {
-        schema.fields.iter().any(|field| wanted(field) && !has(&field.field_id))
-    };
-    if lacks(finds_words, &|field| files.text_stats.contains_key(field)) {
-        order(ctx, WorkKind::Text, segment, 0)?;
+    for index in index::of_collection(ctx.txn, segment.collection_id)? {
+        want_index(ctx, &Candidate { segment, files: &files, schema: &schema, index: &index })?;
     }
-    if lacks(is_json, &|field| files.json_stats.contains_key(field)) {
-        order(ctx, WorkKind::Json, segment, 0)?;
+    for kind in missing_at(ctx.apply_version, &schema, &files) {
+        order(ctx, kind, segment, 0)?;
     }
     Ok(())
+}
+
+/// Queues the statistics of segments that are older than a field, or whose statistics have failed.
+pub(super) fn order_statistics(ctx: &mut CommandContext<'_, '_>, segments: &[i64]) -> Result<BuildReply, Refusal> {
+    if segments.len() > STATISTICS_AT_ONCE {
+        let detail = format!("{} segments, at most {STATISTICS_AT_ONCE} at once", segments.len());
+        return Err(Rejection::ParameterTooLarge { detail }.into());
+    }
+    for id in segments {
+        if let Some(segment) = SEGMENTS.get(ctx.txn, id)? {
+            follow(ctx, &segment)?;
+        }
+    }
+    Ok(BuildReply::Done)
+}
+
+/// Returns the kinds of works that build the statistics that a segment lacks.
+pub fn missing_statistics(schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<WorkKind> {
+    missing_at(Roost::APPLY_VERSION, schema, files)
+}
+
+fn missing_at(apply_version: u32, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<WorkKind> {
+    let mut texts = schema.fields.iter().filter(|field| finds_words(field, apply_version));
+    let mut json = schema.fields.iter().filter(|field| field.data_type() == DataType::Json);
+    let mut kinds = Vec::new();
+    if texts.any(|field| !files.text_stats.contains_key(&field.field_id)) {
+        kinds.push(WorkKind::Text);
+    }
+    if json.any(|field| !files.json_stats.contains_key(&field.field_id)) {
+        kinds.push(WorkKind::Json);
+    }
+    kinds
 }
 
 /// Whether works apply to the segment. Level 0 has only deletes.
@@ -52,22 +84,17 @@ pub(super) fn has_rows_to_keep(segment: &store::Segment) -> bool {
 }
 
 /// Creates the row of a segment's index, and queues its build if the segment is large enough.
-pub(super) fn want_index(
-    ctx: &mut CommandContext<'_, '_>,
-    segment: &store::Segment,
-    files: &store::SegmentFiles,
-    index: &store::Index,
-) -> Result<(), Refusal> {
+pub(super) fn want_index(ctx: &mut CommandContext<'_, '_>, candidate: &Candidate<'_>) -> Result<(), Refusal> {
+    let Candidate { segment, index, .. } = *candidate;
     let key = (segment.id, index.id);
     if SEGMENT_INDEXES.get(ctx.txn, &key)?.is_some() {
         return Ok(());
     }
     let index_type = index.param(INDEX_TYPE).unwrap_or_default().to_owned();
-    let worth_it = indexed_rows(segment, files, index) >= MIN_INDEXED_ROWS
-        && !WITHOUT_FILES.iter().any(|known| *known == index_type);
-    let (build_id, state, fail_reason) = match worth_it {
-        true => (order(ctx, WorkKind::Index, segment, index.id)?, IndexState::Unissued, String::new()),
-        false => (id::take(ctx, 1)?, IndexState::Finished, NOT_BUILT.to_owned()),
+    let (build_id, state, fail_reason) = if candidate.is_worth_building(ctx.apply_version) {
+        (order(ctx, WorkKind::Index, segment, index.id)?, IndexState::Unissued, String::new())
+    } else {
+        (id::take(ctx, 1)?, IndexState::Finished, NOT_BUILT.to_owned())
     };
     let row = store::SegmentIndex {
         segment_id: segment.id,
@@ -89,20 +116,36 @@ pub(super) fn want_index(
     Ok(())
 }
 
-/// Returns the number of rows with a vector, or of all rows for other fields.
-fn indexed_rows(segment: &store::Segment, files: &store::SegmentFiles, index: &store::Index) -> i64 {
-    if index.param(METRIC_TYPE).is_none() {
-        return segment.rows;
+/// Marks an index as finished if its work has too few values. An older apply version may have queued such a work, and
+/// no node can finish it. Returns whether it did so.
+pub(super) fn skip_index(
+    ctx: &mut CommandContext<'_, '_>,
+    work: &store::Work,
+    segments: &[store::Segment],
+) -> Result<bool, Refusal> {
+    if work.kind() != WorkKind::Index || ctx.apply_version < worth::VECTORS_SINCE {
+        return Ok(false);
     }
-    let logs = files.binlogs.iter().flat_map(|group| &group.binlogs);
-    let nulls = logs.filter_map(|log| log.field_null_counts.get(&index.field_id).copied()).fold(0, i64::saturating_add);
-    segment.rows.saturating_sub(nulls)
+    let Some(segment) = segments.first() else { return Ok(false) };
+    let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &(segment.id, work.index_id))? else { return Ok(false) };
+    let index = INDEXES.get_or_default(ctx.txn, &(work.collection_id, work.index_id))?;
+    let schema = COLLECTIONS.get_or_default(ctx.txn, &work.collection_id)?.decoded_schema()?;
+    let files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
+    let candidate = Candidate { segment, files: &files, schema: &schema, index: &index };
+    if candidate.is_worth_building(ctx.apply_version) {
+        return Ok(false);
+    }
+    let row = store::SegmentIndex { state: IndexState::Finished.into(), fail_reason: NOT_BUILT.to_owned(), ..row };
+    totals::put(ctx.txn, &row)?;
+    ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
+    Ok(true)
 }
 
-fn finds_words(field: &FieldSchema) -> bool {
-    field.type_params.iter().any(|param| param.key == ENABLE_MATCH && param.value.eq_ignore_ascii_case("true"))
-}
-
-fn is_json(field: &FieldSchema) -> bool {
-    field.data_type == i32::from(DataType::Json)
+fn finds_words(field: &FieldSchema, apply_version: u32) -> bool {
+    let mut values = field.type_params.iter().filter(|param| param.key == ENABLE_MATCH).map(|param| &param.value);
+    if apply_version < MATCH_SWITCH_SINCE {
+        return values.any(|value| value.eq_ignore_ascii_case("true"));
+    }
+    let is_text = matches!(field.data_type(), DataType::String | DataType::VarChar | DataType::Text);
+    is_text && values.any(|value| switch(value) == Some(true))
 }

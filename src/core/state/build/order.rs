@@ -21,6 +21,8 @@ const ORDERS_AT_ONCE: usize = 256;
 const INPUTS_AT_ONCE: usize = 4096;
 /// Milvus returns this id if there is nothing to compact.
 const NOTHING: i64 = -1;
+/// The first apply version in which a user's merge is queued behind deletes.
+const QUEUED_MERGES_SINCE: u32 = 10;
 
 /// A compaction of segments of one vchannel that the leader plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +103,7 @@ fn queue_one(
     order: &OrderCompaction,
     request: i64,
 ) -> Result<Option<store::Work>, Refusal> {
-    if !fits(ctx, order)? {
+    if !fits(ctx, order, request)? {
         return Ok(None);
     }
     let work = store::Work {
@@ -120,8 +122,9 @@ fn queue_one(
     Ok(Some(work))
 }
 
-fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction) -> Result<bool, Refusal> {
+fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction, request: i64) -> Result<bool, Refusal> {
     let of_deletes = order.kind() == WorkKind::Deletes;
+    let may_wait = request != 0 && !of_deletes && ctx.apply_version >= QUEUED_MERGES_SINCE;
     let is_repeated = order.inputs.iter().collect::<BTreeSet<_>>().len() < order.inputs.len();
     let created = |row: store::Collection| row.state() == CollectionState::Created;
     if order.inputs.is_empty()
@@ -129,7 +132,7 @@ fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction) -> Result<bool, R
         || (order.max_bytes <= 0 && !of_deletes)
         || !COLLECTIONS.get(ctx.txn, &order.collection_id)?.is_some_and(created)
         || exclude::is_truncating(ctx.txn, order.kind(), &order.vchannel)?
-        || exclude::prevents(ctx.txn, order.kind(), &order.vchannel, order.partition_id)?
+        || (!may_wait && exclude::prevents(ctx.txn, order.kind(), &order.vchannel, order.partition_id)?)
     {
         return Ok(false);
     }

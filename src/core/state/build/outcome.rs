@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::command::BuildReply;
 use super::queue::{is_compaction, remove, take_back, wanted};
-use super::{deletes, exclude, record, replace, totals};
+use super::{deletes, exclude, failure, record, replace, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, WorkKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
+use crate::state::segment;
 use crate::state::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, WORKS};
-use crate::state::{journal, segment};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,18 +124,21 @@ pub(super) fn end(
 ) -> Result<(), Refusal> {
     remove(ctx.txn, work);
     record::end(ctx.txn, work, state, targets)?;
-    let event = match (work.kind(), state == CompactionPlanState::Completed) {
-        (WorkKind::Index, done) => {
-            let event = journal::event(journal::INDEX, if done { "built" } else { "failed" }, work.index_id);
-            Some(event.detail(format!("for segment {}", work.segment_id)))
-        }
-        (kind, done) if is_compaction(kind) => {
-            let event = journal::event(journal::COMPACTION, if done { "completed" } else { "failed" }, work.id);
-            Some(event.detail(journal::ids("of segments", &work.inputs)))
-        }
-        _ => None,
+    let is_done = state == CompactionPlanState::Completed;
+    let failure = failure::of_work(ctx.txn, work)?.filter(|failure| !is_done && failure.work_id == work.id);
+    let action = match work.kind() {
+        WorkKind::Index if is_done => Some("built"),
+        WorkKind::Index => Some("failed"),
+        kind if is_compaction(kind) => Some(if is_done { "completed" } else { "failed" }),
+        _ => failure.as_ref().map(|_| "failed"),
     };
-    event.map_or(Ok(()), |event| event.of(work.collection_id).write(ctx))?;
+    if let Some(action) = action {
+        failure::event(work, action, failure.as_ref()).write(ctx)?;
+    }
+    // The row of a failed index has the reason.
+    if is_done || work.kind() == WorkKind::Index {
+        failure::forget(ctx.txn, work)?;
+    }
     if is_compaction(work.kind()) || work.kind() == WorkKind::Sort {
         // Works that were held may begin.
         ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
@@ -215,8 +218,8 @@ fn add_statistics(ctx: &mut CommandContext<'_, '_>, segments: Vec<store::Segment
 }
 
 /// Records a failed work. A failed index is not retried, and users see the reason. Sorting is required, so it is tried
-/// again. Statistics only make searches faster, so their failure is ignored. The segments of a failed compaction are
-/// free for another one.
+/// again. Statistics only make searches faster, so the leader orders them again much later. The segments of a failed
+/// compaction are free for another one.
 pub(super) fn fail(
     ctx: &mut CommandContext<'_, '_>,
     id: i64,

@@ -6,7 +6,7 @@ use std::io;
 use roost_raft::kv::{Read, Txn};
 
 use super::command::{AssignWork, BuildReply};
-use super::{deletes, exclude, outcome, totals};
+use super::{deletes, exclude, needs, outcome, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CollectionState, CompactionPlanState, WorkKind};
@@ -51,12 +51,12 @@ fn place(work: &store::Work) -> u8 {
 }
 
 /// Whether works of this kind have several inputs.
-pub(super) fn is_compaction(kind: WorkKind) -> bool {
+pub fn is_compaction(kind: WorkKind) -> bool {
     matches!(kind, WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster)
 }
 
 /// Returns the segments that the work reads and replaces.
-fn inputs(work: &store::Work) -> &[i64] {
+pub(super) fn inputs(work: &store::Work) -> &[i64] {
     if is_compaction(work.kind()) { &work.inputs } else { std::slice::from_ref(&work.segment_id) }
 }
 
@@ -116,8 +116,13 @@ pub(super) fn remove(txn: &mut Txn<'_>, work: &store::Work) {
 
 /// Takes a work from its node. The next node gets it as a new attempt, so a late result of this one is rejected.
 pub(super) fn take_back(ctx: &mut CommandContext<'_, '_>, work: &store::Work) {
+    requeue(ctx, work, work.attempt.saturating_add(1));
+}
+
+/// Lets a work wait for a node again. `attempt` is the number before that of its next attempt.
+pub(super) fn requeue(ctx: &mut CommandContext<'_, '_>, work: &store::Work, attempt: i64) {
     remove(ctx.txn, work);
-    add(ctx.txn, &store::Work { node: 0, node_revision: 0, attempt: work.attempt.saturating_add(1), ..work.clone() });
+    add(ctx.txn, &store::Work { node: 0, node_revision: 0, attempt, ..work.clone() });
     ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
 }
 
@@ -151,6 +156,10 @@ pub(super) fn give(ctx: &mut CommandContext<'_, '_>, command: &AssignWork) -> Re
     };
     if exclude::holds(ctx.txn, &work)? {
         return Ok(BuildReply::Held);
+    }
+    if needs::skip_index(ctx, &work, &segments)? {
+        outcome::end(ctx, &work, CompactionPlanState::Completed, Vec::new())?;
+        return Ok(BuildReply::Done);
     }
     if work.kind() == WorkKind::Deletes {
         match deletes::targets(ctx.txn, &segments)? {

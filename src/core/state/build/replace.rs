@@ -1,5 +1,6 @@
 //! New segments in place of those that were sorted or merged.
 
+use super::clustering;
 use super::needs::follow;
 use super::outcome::{CompactedSegment, SortedSegment, decode, drop_inputs};
 use crate::error::Rejection;
@@ -63,6 +64,9 @@ pub(super) fn merged(
         // Segments of a clustering are sorted later.
         let sorted = *is_sorted && !of_cluster;
         write(ctx, store::Segment { id: *id, sorted, ..common.clone() }, content)?;
+    }
+    if of_cluster {
+        clustering::written(ctx, work, &new);
     }
     Ok(new)
 }

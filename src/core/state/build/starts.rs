@@ -6,6 +6,7 @@ use roost_raft::kv::Read;
 
 use super::command::BuildReply;
 use super::needs::{has_rows_to_keep, want_index};
+use super::worth::Candidate;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
@@ -52,13 +53,14 @@ pub(super) fn go_on(
         INDEX_STARTS.delete(ctx.txn, &key);
         return Ok(BuildReply::Started { more: false });
     };
+    let schema = collection.as_ref().map(store::Collection::decoded_schema).transpose()?.unwrap_or_default();
     let page = flushed(ctx.txn, vchannel, start.after, STARTED_SEGMENTS)?;
     for id in &page {
         let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
         // An unsorted segment gets all its indexes once it is sorted.
         if segment.sorted && has_rows_to_keep(&segment) {
             let files = SEGMENT_FILES.get_or_default(ctx.txn, id)?;
-            want_index(ctx, &segment, &files, &index)?;
+            want_index(ctx, &Candidate { segment: &segment, files: &files, schema: &schema, index: &index })?;
         }
     }
     match page.last() {

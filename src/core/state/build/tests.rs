@@ -1,6 +1,8 @@
 //! Tests of the order of a segment's works, and of late results.
 
 mod compaction;
+mod failures;
+mod fields;
 
 use prost::Message;
 use roost_raft::kv::Txn;

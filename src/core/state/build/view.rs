@@ -5,10 +5,12 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::covered::Covered;
-use super::{exclude, queue};
-use crate::pb::store;
+use super::{exclude, failure, queue};
+use crate::pb::store::{self, WorkKind};
+use crate::state::table::Name;
 use crate::state::tables::{
-    COMPACTIONS, FLUSHED_TOTALS, INDEX_STARTS, INDEX_TOTALS, SEGMENT_INDEXES, WORK_QUEUE, WORKS,
+    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_STARTS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
+    SEGMENT_WORKS, WORK_FAILURES, WORK_QUEUE, WORKS,
 };
 
 /// Maximum number of indexes per segment, including some of dropped indexes.
@@ -34,6 +36,67 @@ impl<'a> BuildView<'a> {
 
     pub fn work(&self, id: i64) -> io::Result<Option<store::Work>> {
         WORKS.get(self.read, &id)
+    }
+
+    /// Returns up to `limit` works after this id. A new work has a higher id than all others.
+    pub fn works(&self, after: i64, limit: usize) -> io::Result<Vec<store::Work>> {
+        Ok(WORKS.page(self.read, &(), Some(&after), limit)?.into_iter().map(|(_, work)| work).collect())
+    }
+
+    /// Whether a work of this kind, other than the build of an index, waits for the segment or runs.
+    pub fn has_work(&self, segment_id: i64, kind: WorkKind) -> io::Result<bool> {
+        Ok(SEGMENT_WORKS.get(self.read, &(segment_id, queue::kind_key(kind), 0))?.is_some())
+    }
+
+    /// Returns up to `limit` failures of all collections, after those of the collection `after`.
+    pub fn failures(&self, after: i64, limit: usize) -> io::Result<Vec<store::WorkFailure>> {
+        let last = (after, i64::MAX, (i64::MAX, u8::MAX));
+        Ok(WORK_FAILURES.page(self.read, &(), Some(&last), limit)?.into_iter().map(|(_, row)| row).collect())
+    }
+
+    /// Returns up to `limit` failures to build an index. With index 0, returns those of all other works.
+    pub fn failures_of_index(
+        &self,
+        collection_id: i64,
+        index_id: i64,
+        limit: usize,
+    ) -> io::Result<Vec<store::WorkFailure>> {
+        let page = WORK_FAILURES.page(self.read, &(collection_id, index_id), None, limit)?;
+        Ok(page.into_iter().map(|(_, row)| row).collect())
+    }
+
+    /// Returns the failures of a segment's works, without those of its indexes.
+    pub fn failures_of_segment(&self, segment: &store::Segment) -> io::Result<Vec<store::WorkFailure>> {
+        let page = WORK_FAILURES.page(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)?;
+        Ok(page.into_iter().map(|(_, row)| row).collect())
+    }
+
+    /// Returns the failures of a work, including those of earlier works of its kind on the same segments.
+    pub fn failure_of_work(&self, work: &store::Work) -> io::Result<Option<store::WorkFailure>> {
+        failure::of_work(self.read, work)
+    }
+
+    /// Returns the clusterings that have not ended, of one vchannel or of all.
+    pub fn clusterings(&self, vchannel: Option<&str>) -> io::Result<Vec<store::Clustering>> {
+        let page = match vchannel {
+            Some(vchannel) => CLUSTERINGS.page(self.read, &Name::from(vchannel.to_owned()), None, usize::MAX)?,
+            None => CLUSTERINGS.page(self.read, &(), None, usize::MAX)?,
+        };
+        Ok(page.into_iter().map(|(_, row)| row).collect())
+    }
+
+    /// Returns the clustered partitions of a vchannel with the versions of their statistics.
+    pub fn partition_stats(&self, vchannel: &str) -> io::Result<Vec<(i64, store::PartitionStats)>> {
+        let page = PARTITION_STATS.page(self.read, &Name::from(vchannel.to_owned()), None, usize::MAX)?;
+        Ok(page.into_iter().map(|((_, partition_id), row)| (partition_id, row)).collect())
+    }
+
+    /// Returns the indexes, as collection and index, that have failed for a segment. Some may be dropped.
+    pub fn failed_indexes(&self) -> io::Result<Vec<(i64, i64)>> {
+        let mut found = Vec::new();
+        INDEX_TOTALS
+            .for_each(self.read, &(), |key, totals| found.extend((totals.failed_segments > 0).then_some(key)))?;
+        Ok(found)
     }
 
     /// Returns the segments that a work reads, or `None` if the work is no longer needed.

@@ -94,7 +94,7 @@ fn erase(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection, most: us
         return Ok(true);
     }
     if ctx.apply_version >= segment::SINCE {
-        row.vchannels.iter().for_each(|vchannel| segment::delete_channel(ctx.txn, vchannel));
+        row.vchannels.iter().try_for_each(|vchannel| segment::delete_channel(ctx.txn, vchannel))?;
     }
     channel::release(ctx.txn, &row.pchannels)?;
     COLLECTIONS.delete(ctx.txn, &row.id);

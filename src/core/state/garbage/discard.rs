@@ -178,7 +178,7 @@ impl Forget {
         }
         for vchannel in &self.vchannels {
             if is_channel_unused(ctx.txn, vchannel)? {
-                segment::delete_channel(ctx.txn, vchannel);
+                segment::delete_channel(ctx.txn, vchannel)?;
             }
         }
         Ok(GarbageReply::Done)

@@ -54,6 +54,16 @@ pub enum ImportCommand {
     Drop {
         job: i64,
     },
+    /// Sets the size of a job's segments, before its rows are counted.
+    Size {
+        job: i64,
+        segment_bytes: i64,
+    },
+    /// An attempt of a task has failed, and the leader will make another one.
+    Retry {
+        job: i64,
+        reason: String,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -89,6 +99,16 @@ impl ImportCommand {
             ImportCommand::Complete { .. } => "import_complete",
             ImportCommand::Fail { .. } => "import_fail",
             ImportCommand::Drop { .. } => "import_drop",
+            ImportCommand::Size { .. } => "import_size",
+            ImportCommand::Retry { .. } => "import_retry",
+        }
+    }
+
+    /// Returns the apply version that all members need before this command may be proposed.
+    pub fn min_apply_version(&self) -> u32 {
+        match self {
+            ImportCommand::Size { .. } | ImportCommand::Retry { .. } => 10,
+            _ => 9,
         }
     }
 
@@ -104,6 +124,8 @@ impl ImportCommand {
             ImportCommand::Complete { job } => end::complete(ctx, *job),
             ImportCommand::Fail { job, reason } => end::fail(ctx, *job, reason),
             ImportCommand::Drop { job } => end::drop_segments(ctx, *job, IMPORT_SEGMENTS_AT_ONCE),
+            ImportCommand::Size { job, segment_bytes } => task::size(ctx, *job, *segment_bytes),
+            ImportCommand::Retry { job, reason } => task::retry(ctx, *job, reason),
         }
         .map(Reply::Import)
     }
@@ -135,6 +157,8 @@ impl fmt::Display for ImportCommand {
             ImportCommand::Complete { job } => write!(f, "import complete {job}"),
             ImportCommand::Fail { job, reason } => write!(f, "import fail {job}: {}", reason.escape_debug()),
             ImportCommand::Drop { job } => write!(f, "import drop {job}"),
+            ImportCommand::Size { job, segment_bytes } => write!(f, "import size {job} segment_bytes={segment_bytes}"),
+            ImportCommand::Retry { job, reason } => write!(f, "import retry {job}: {}", reason.escape_debug()),
         }
     }
 }

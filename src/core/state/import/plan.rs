@@ -7,8 +7,8 @@ use crate::pb::store::{ImportPlace, ImportedFile};
 /// Maximum size of the files of one task (Milvus: dataCoord.import.maxSizeInMBPerImportTask). A larger file has its own
 /// task.
 const TASK_BYTES_MAX: i64 = 16_384 << 20;
-/// Size of a segment (Milvus: dataCoord.segment.maxSize).
-const SEGMENT_BYTES: i64 = 1 << 30;
+/// Size of a segment if the job has none.
+pub(super) const SEGMENT_BYTES: i64 = 1 << 30;
 
 /// Files that one task writes, and its segments.
 #[derive(Debug, Default, PartialEq)]
@@ -19,9 +19,9 @@ pub(super) struct Group {
 
 /// Groups files so that the segments of a task are neither small nor above their maximum size. `shards` is the number
 /// of vchannels times that of partitions.
-pub(super) fn groups(mut files: Vec<ImportedFile>, shards: usize) -> Vec<Group> {
+pub(super) fn groups(mut files: Vec<ImportedFile>, shards: usize, segment_bytes: i64) -> Vec<Group> {
     let shards = i64::try_from(shards).unwrap_or(i64::MAX);
-    let most = SEGMENT_BYTES.saturating_mul(shards).min(TASK_BYTES_MAX);
+    let most = segment_bytes.saturating_mul(shards).min(TASK_BYTES_MAX);
     files.sort_by_key(|file| (file.memory_bytes, file.position));
     let mut groups: Vec<(i64, Vec<ImportedFile>)> = Vec::new();
     for file in files {
@@ -33,10 +33,10 @@ pub(super) fn groups(mut files: Vec<ImportedFile>, shards: usize) -> Vec<Group> 
             _ => groups.push((file.memory_bytes, vec![file])),
         }
     }
-    groups.into_iter().map(|(_, files)| group(files)).collect()
+    groups.into_iter().map(|(_, files)| group(files, segment_bytes)).collect()
 }
 
-fn group(mut files: Vec<ImportedFile>) -> Group {
+fn group(mut files: Vec<ImportedFile>, segment_bytes: i64) -> Group {
     let mut sizes: BTreeMap<(u32, u32), i64> = BTreeMap::new();
     for place in files.iter_mut().flat_map(|file| std::mem::take(&mut file.places)) {
         let size = sizes.entry((place.vchannel, place.partition)).or_default();
@@ -45,7 +45,7 @@ fn group(mut files: Vec<ImportedFile>) -> Group {
     let mut places = Vec::with_capacity(sizes.len());
     for ((vchannel, partition), bytes) in sizes {
         // The node distributes the rows of a shard to all of its segments.
-        let segments = usize::try_from(bytes / SEGMENT_BYTES).unwrap_or(usize::MAX).saturating_add(1);
+        let segments = usize::try_from(bytes / segment_bytes).unwrap_or(usize::MAX).saturating_add(1);
         let segments = segments.min(super::MAX_IMPORT_SEGMENTS);
         places.extend(std::iter::repeat_n(ImportPlace { vchannel, partition, bytes: 0 }, segments));
     }
@@ -71,18 +71,18 @@ mod tests {
     #[test]
     fn small_files_share_a_task() {
         let all = vec![file(0, 900, &[(0, 0)]), file(1, 100, &[(1, 0)]), file(2, 700, &[(0, 0)])];
-        let made = groups(all.clone(), 1);
+        let made = groups(all.clone(), 1, SEGMENT_BYTES);
         assert_eq!(positions(&made), [vec![1, 2], vec![0]]);
         assert_eq!(made[0].places.iter().map(|place| place.vchannel).collect::<Vec<_>>(), [0, 1]);
         assert!(made.iter().flat_map(|group| &group.files).all(|file| file.places.is_empty()));
-        assert_eq!(positions(&groups(all, 2)), [vec![1, 2, 0]]);
+        assert_eq!(positions(&groups(all, 2, SEGMENT_BYTES)), [vec![1, 2, 0]]);
         let large = (0..3).map(|position| file(position, 10_000, &[(0, 0)])).collect();
-        assert_eq!(positions(&groups(large, 100)), [vec![0], vec![1], vec![2]]);
+        assert_eq!(positions(&groups(large, 100, SEGMENT_BYTES)), [vec![0], vec![1], vec![2]]);
     }
 
     #[test]
     fn a_large_file_fills_several_segments() {
-        let made = groups(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2);
+        let made = groups(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, SEGMENT_BYTES);
         assert_eq!(made[0].places.iter().map(|place| place.partition).collect::<Vec<_>>(), [0, 0, 0, 1, 1, 1]);
     }
 }

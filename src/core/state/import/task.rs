@@ -138,12 +138,36 @@ pub(super) fn scan(ctx: &mut CommandContext<'_, '_>, key: TaskKey, attempt: i64,
     task.done = true;
     task.done_ms = ctx.now_ms;
     IMPORT_TASKS.put(ctx.txn, &key, &task);
-    job.tasks_left = job.tasks_left.saturating_sub(1);
+    count_done(&mut job);
     ctx.events.push(Event::ImportsChanged { job: job.id });
     match job.tasks_left {
         0 => begin_to_write(ctx, job)?,
         _ => IMPORT_JOBS.put(ctx.txn, &job.id, &job),
     }
+    Ok(ImportReply::Done)
+}
+
+/// Counts a finished task. Earlier failures no longer explain why the job is unfinished.
+fn count_done(job: &mut store::ImportJob) {
+    job.tasks_left = job.tasks_left.saturating_sub(1);
+    job.failures = 0;
+    job.failure.clear();
+}
+
+pub(super) fn retry(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> Answer {
+    let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(|job| job.tasks_left > 0) else {
+        return Ok(ImportReply::Gone);
+    };
+    job.failures = job.failures.saturating_add(1);
+    job.failure = build::shortened(reason);
+    IMPORT_JOBS.put(ctx.txn, &id, &job);
+    Ok(ImportReply::Done)
+}
+
+pub(super) fn size(ctx: &mut CommandContext<'_, '_>, id: i64, segment_bytes: i64) -> Answer {
+    let is_scanning = |job: &store::ImportJob| job.stage() == ImportStage::Scanning;
+    let Some(job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(is_scanning) else { return Ok(ImportReply::Gone) };
+    IMPORT_JOBS.put(ctx.txn, &id, &store::ImportJob { segment_bytes, ..job });
     Ok(ImportReply::Done)
 }
 
@@ -159,7 +183,8 @@ fn begin_to_write(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -
     if files.iter().all(|file| file.rows == 0) {
         return end::succeed(ctx, job);
     }
-    let mut groups = plan::groups(files, job.vchannels.len().saturating_mul(job.partitions.len()));
+    let segment_bytes = if job.segment_bytes > 0 { job.segment_bytes } else { plan::SEGMENT_BYTES };
+    let mut groups = plan::groups(files, job.vchannels.len().saturating_mul(job.partitions.len()), segment_bytes);
     // Only files without rows have no places.
     groups.retain(|group| !group.places.is_empty());
     let segments: usize = groups.iter().map(|group| group.places.len()).sum();
@@ -295,7 +320,7 @@ pub(super) fn release(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -> Answer 
     if next < all {
         return Ok(ImportReply::More);
     }
-    job.tasks_left = job.tasks_left.saturating_sub(1);
+    count_done(&mut job);
     if job.tasks_left == 0 {
         job.set_stage(ImportStage::Building);
     }

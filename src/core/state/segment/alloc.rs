@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::channel::has_place;
-use super::{SegmentReply, rows};
+use super::{SegmentReply, format, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
@@ -43,6 +43,7 @@ impl AllocSegment {
             rows::mark_dropped(&mut row, ctx.now_ms);
         }
         rows::write(ctx.txn, &row)?;
+        format::reported(ctx, &row);
         rows::changed(ctx, &row);
         rows::announce(ctx, &row)?;
         Ok(SegmentReply::Done)

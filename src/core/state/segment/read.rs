@@ -13,6 +13,7 @@ use crate::pb::store;
 use crate::state::table::{Key, Name};
 use crate::state::tables::{
     CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, SEGMENTS, TRUNCATIONS,
+    V3_SEGMENTS,
 };
 
 /// Number of keys that are read at once.
@@ -74,6 +75,11 @@ impl<'a> SegmentView<'a> {
     pub fn of_channel_in(&self, vchannel: &str, state: SegmentState) -> io::Result<Vec<store::Segment>> {
         let prefix = (Name::from(vchannel.to_owned()), state_key(state));
         self.by_channel::<store::Segment>(&prefix)
+    }
+
+    /// Returns up to `limit` live segments in the storage format V3.
+    pub fn of_storage_v3(&self, limit: usize) -> io::Result<Vec<store::Segment>> {
+        V3_SEGMENTS.page(self.read, &(), None, limit)?.into_iter().map(|(id, _)| self.existing(id)).collect()
     }
 
     /// Returns the checkpoint of a vchannel.

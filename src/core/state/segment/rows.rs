@@ -6,7 +6,7 @@ use prost::DecodeError;
 use roost_raft::kv::{Read, Txn};
 
 use super::encoded::{EncodedFiles, Totals};
-use super::state_key;
+use super::{format, state_key};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::context::CommandContext;
@@ -35,6 +35,10 @@ pub(in crate::state) fn write(txn: &mut Txn<'_>, row: &store::Segment) -> io::Re
     }
     build::segment_written(txn, old.as_ref(), row)?;
     count(txn, old.as_ref(), Some(row))?;
+    if row.state() == SegmentState::Dropped {
+        build::segment_dropped(txn, row)?;
+        format::dropped(txn, row)?;
+    }
     let is_listed = |old: &store::Segment| {
         (&old.vchannel, old.state(), by_collection(old)) == (&row.vchannel, row.state(), by_collection(row))
     };
@@ -86,6 +90,7 @@ pub(super) fn save_encoded(
     row.files_revision = ctx.index;
     ENCODED_FILES.put(ctx.txn, &row.id, files);
     write(ctx.txn, &row)?;
+    format::reported(ctx, &row);
     changed(ctx, &row);
     Ok(row)
 }

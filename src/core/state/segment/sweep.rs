@@ -9,6 +9,7 @@ use super::{DROPPED_AT_ONCE, SegmentReply, collection_of, rows, state_key};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
+use crate::state::build;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::table::Name;
@@ -57,6 +58,7 @@ pub(in crate::state) fn partition_dropped(
     collection_id: i64,
     partition_id: i64,
 ) -> Result<(), Refusal> {
+    build::partition_dropped(ctx.txn, collection_id, partition_id)?;
     sweep_partition(ctx, (collection_id, partition_id), &store::SegmentSweep::default())?;
     Ok(())
 }

@@ -30,7 +30,7 @@ impl World {
     }
 
     /// Adds a sorted segment whose rows begin at this time.
-    fn add_sorted(&mut self, id: i64, collection: &store::Collection, begin_ts: u64) {
+    pub(super) fn add_sorted(&mut self, id: i64, collection: &store::Collection, begin_ts: u64) {
         let (segment, files) = flushed(id, collection, 2000);
         let (start_position, dml_position) = (at(collection, begin_ts), at(collection, begin_ts + 9));
         let segment = store::Segment { sorted: true, invisible: false, start_position, dml_position, ..segment };
@@ -52,7 +52,7 @@ impl World {
         self.put_segment(&segment, &store::SegmentFiles { deltalogs: deltalogs(id + 1, 5), ..Default::default() });
     }
 
-    fn order_compactions(&mut self, orders: Vec<OrderCompaction>) -> Vec<i64> {
+    pub(super) fn order_compactions(&mut self, orders: Vec<OrderCompaction>) -> Vec<i64> {
         match self.build_command(BuildCommand::Compact(orders)) {
             BuildReply::Ordered { works } => works,
             reply => panic!("{reply:?}"),
@@ -72,7 +72,7 @@ impl World {
     }
 }
 
-fn order(kind: WorkKind, collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
+pub(super) fn order(kind: WorkKind, collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
     OrderCompaction {
         kind: kind.into(),
         collection_id: collection.id,

@@ -25,6 +25,9 @@ pub const TASK_ENTRIES: &[(&str, &str)] = &[
     ("order_compactions", "011504010406080176010a0c0e"),
     ("begin_compaction", "01150502010406080176010a0c0e"),
     ("give_up_work", "0115060204"),
+    ("fail_attempt", "0115070204017201"),
+    ("order_statistics", "0115080102"),
+    ("end_clustering", "0115090176020401"),
 ];
 
 pub const TASK_OUTPUTS: &[(&str, &str)] = &[
@@ -46,6 +49,8 @@ pub const IMPORT_ENTRIES: &[(&str, &str)] = &[
     ("import_complete", "01170702"),
     ("import_fail", "011708020172"),
     ("import_drop", "01170902"),
+    ("import_size", "01170a0204"),
+    ("import_retry", "01170b020172"),
 ];
 
 pub const GARBAGE_ENTRIES: &[(&str, &str)] = &[
@@ -110,6 +115,10 @@ pub const KEYS: &[(&str, &str)] = &[
     ("flushed totals", "de8000000000000001"),
     ("vchannel's compaction", "df0176018000000000000002"),
     ("compaction", "e08000000000000001"),
+    ("work's failure", "e180000000000000018000000000000002800000000000000304"),
+    ("clustering", "e201768000000000000001"),
+    ("partition's statistics", "e301768000000000000001"),
+    ("segment of storage V3", "e48000000000000001"),
     ("import job", "e88000000000000001"),
     ("import input", "e98000000000000001"),
     ("import task", "ea80000000000000018000000000000002"),

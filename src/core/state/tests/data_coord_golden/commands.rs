@@ -90,6 +90,14 @@ pub fn of_tasks() -> Vec<BuildCommand> {
         BuildCommand::Compact(vec![order.clone()]),
         BuildCommand::BeginCompaction { collection_id: 1, orders: vec![order] },
         BuildCommand::GiveUp { id: 1, attempt: 2 },
+        BuildCommand::FailAttempt(FailAttempt { id: 1, attempt: 2, reason: "r".into(), is_final: true }),
+        BuildCommand::Statistics { segments: vec![1] },
+        BuildCommand::EndClustering(EndClustering {
+            vchannel: "v".into(),
+            partition_id: 1,
+            version: 2,
+            has_statistics: true,
+        }),
     ]
 }
 
@@ -114,6 +122,8 @@ pub fn of_imports() -> Vec<ImportCommand> {
         ImportCommand::Complete { job: 1 },
         ImportCommand::Fail { job: 1, reason: "r".into() },
         ImportCommand::Drop { job: 1 },
+        ImportCommand::Size { job: 1, segment_bytes: 2 },
+        ImportCommand::Retry { job: 1, reason: "r".into() },
     ]
 }
 
