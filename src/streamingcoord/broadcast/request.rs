@@ -19,6 +19,11 @@ pub(super) fn submission(message: Message) -> Result<Submit, Rejection> {
     let Message { payload, mut properties } = message;
     let message_type = properties.get(message::TYPE).and_then(|text| text.parse().ok());
     let message_type: i32 = message_type.ok_or_else(|| Rejection::invalid("the message has no type"))?;
+    // Its sender would report a job that does not exist.
+    if message_type == i32::from(MessageType::Import) {
+        let detail = "an import that a proxy starts by a broadcast is not served by Roost: use Milvus 2.6.14 or later";
+        return Err(Rejection::invalid(detail));
+    }
     let encoded = properties.remove(message::BROADCAST_HEADER);
     let encoded = encoded.ok_or_else(|| Rejection::invalid("the message has no broadcast header"))?;
     let header: BroadcastHeader =
@@ -164,6 +169,13 @@ mod tests {
         let mut untyped = message(&header);
         untyped.properties.insert(message::TYPE.into(), "x".into());
         assert!(submission(untyped).is_err());
+    }
+
+    #[test]
+    fn an_import_is_no_broadcast_of_a_caller() {
+        let mut import = message(&BroadcastHeader { vchannels: vec!["a".into()], ..Default::default() });
+        import.properties.insert(message::TYPE.into(), i32::from(MessageType::Import).to_string());
+        assert!(submission(import).unwrap_err().reason().contains("2.6.14"));
     }
 
     fn acked(request: BroadcastAckRequest) -> Acked {
