@@ -18,6 +18,7 @@ use roost_core::schema;
 use roost_core::state::{JSON_PATH, Properties, View};
 
 use super::index_calls::named;
+use super::progress::Counting;
 use super::{DataCoord, params, path};
 
 impl DataCoord {
@@ -85,9 +86,10 @@ impl DataCoord {
         &self,
         asked: &CallContext<DescribeIndexRequest>,
     ) -> Result<DescribeIndexResponse, CallError> {
-        let DescribeIndexRequest { db_name, collection_name, index_name, .. } = &asked.message;
+        let DescribeIndexRequest { db_name, collection_name, index_name, timestamp, .. } = &asked.message;
         let row = self.valid_collection(asked, db_name, collection_name).await?;
-        let infos = self.infos(asked, row.id, index_name).await.map_err(|failure| match failure {
+        let infos = self.infos(asked, row.id, index_name, Counting::Until(*timestamp)).await;
+        let infos = infos.map_err(|failure| match failure {
             CallError::Rejected(Rejection::IndexNotFound { .. }) if index_name.is_empty() => {
                 Rejection::CollectionWithoutIndex { collection: collection_name.clone() }.into()
             }
@@ -103,14 +105,15 @@ impl DataCoord {
         Ok(DescribeIndexResponse { status: Some(common::Status::default()), index_descriptions })
     }
 
-    /// Returns almost the same as [`DataCoord::describe_index`]. Both count every segment.
+    /// Like [`DataCoord::describe_index`], but the results of merges count at once.
     pub async fn index_statistics(
         &self,
         asked: &CallContext<GetIndexStatisticsRequest>,
     ) -> Result<GetIndexStatisticsResponse, CallError> {
         let GetIndexStatisticsRequest { db_name, collection_name, index_name, .. } = &asked.message;
         let row = self.valid_collection(asked, db_name, collection_name).await?;
-        let (infos, schema) = (self.infos(asked, row.id, index_name).await?, row.decoded_schema()?);
+        let infos = self.infos(asked, row.id, index_name, Counting::Now).await?;
+        let schema = row.decoded_schema()?;
         let described = |info: IndexInfo| IndexDescription {
             field_name: field_of(&schema, &info).map(|field| field.name.clone()).unwrap_or_default(),
             params: if info.user_index_params.is_empty() { &info.index_params } else { &info.user_index_params }

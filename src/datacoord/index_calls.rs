@@ -21,7 +21,7 @@ use roost_core::state::{
     AlterIndex, Command, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH, Properties, Reply, View, pairs,
 };
 
-use super::progress::Progress;
+use super::progress::{Counting, Progress};
 use super::{DataCoord, builds, kinds, params, path, scalar};
 
 /// Field parameters that each index sets for itself.
@@ -117,18 +117,18 @@ impl DataCoord {
         &self,
         asked: &CallContext<DescribeIndexRequest>,
     ) -> Result<DescribeIndexResponse, CallError> {
-        let DescribeIndexRequest { collection_id, index_name, .. } = &asked.message;
-        let index_infos = self.infos(asked, *collection_id, index_name).await?;
+        let DescribeIndexRequest { collection_id, index_name, timestamp } = &asked.message;
+        let index_infos = self.infos(asked, *collection_id, index_name, Counting::Until(*timestamp)).await?;
         Ok(DescribeIndexResponse { status: Some(common::Status::default()), index_infos })
     }
 
-    /// Returns the same as [`DataCoord::describe_index_by_id`]. Both count every segment.
+    /// Like [`DataCoord::describe_index_by_id`], but the results of merges count at once.
     pub async fn index_statistics_by_id(
         &self,
         asked: &CallContext<GetIndexStatisticsRequest>,
     ) -> Result<GetIndexStatisticsResponse, CallError> {
         let GetIndexStatisticsRequest { collection_id, index_name } = &asked.message;
-        let index_infos = self.infos(asked, *collection_id, index_name).await?;
+        let index_infos = self.infos(asked, *collection_id, index_name, Counting::Now).await?;
         Ok(GetIndexStatisticsResponse { status: Some(common::Status::default()), index_infos })
     }
 
@@ -137,7 +137,7 @@ impl DataCoord {
         asked: &CallContext<GetIndexStateRequest>,
     ) -> Result<GetIndexStateResponse, CallError> {
         let GetIndexStateRequest { collection_id, index_name } = &asked.message;
-        let info = only(self.infos(asked, *collection_id, index_name).await?, index_name)?;
+        let info = only(self.infos(asked, *collection_id, index_name, Counting::Until(0)).await?, index_name)?;
         let (status, state) = (Some(common::Status::default()), info.state);
         Ok(GetIndexStateResponse { status, state, fail_reason: info.index_state_fail_reason })
     }
@@ -147,7 +147,7 @@ impl DataCoord {
         asked: &CallContext<GetIndexBuildProgressRequest>,
     ) -> Result<GetIndexBuildProgressResponse, CallError> {
         let GetIndexBuildProgressRequest { collection_id, index_name } = &asked.message;
-        let info = only(self.infos(asked, *collection_id, index_name).await?, index_name)?;
+        let info = only(self.infos(asked, *collection_id, index_name, Counting::Until(0)).await?, index_name)?;
         Ok(GetIndexBuildProgressResponse {
             status: Some(common::Status::default()),
             indexed_rows: info.indexed_rows,
@@ -226,18 +226,21 @@ impl DataCoord {
         asked: &CallContext<T>,
         collection_id: i64,
         name: &str,
+        counting: Counting,
     ) -> Result<Vec<IndexInfo>, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
-        let present = named(view.indexes(collection_id)?, name);
-        if present.is_empty() {
-            return Err(Rejection::IndexNotFound { index: name.to_owned() }.into());
-        }
-        let described = |index: store::Index| {
-            let progress = Progress::of(&view, &index)?;
-            Ok(info(index, progress))
+        let name = name.to_owned();
+        let read = move |view: &View<'_>| {
+            let present = named(view.indexes(collection_id)?, &name);
+            if present.is_empty() {
+                return Err(Rejection::IndexNotFound { index: name }.into());
+            }
+            let described = |index: store::Index| {
+                let progress = Progress::for_clients(view, &index, counting)?;
+                Ok(info(index, progress))
+            };
+            present.into_iter().map(described).collect()
         };
-        present.into_iter().map(described).collect()
+        self.metastore.list(&asked.call, read).await
     }
 }
 

@@ -1,11 +1,28 @@
 //! The progress of an index over all flushed segments of the collection, as Milvus counts it. Growing segments do not
 //! count.
 
+use std::collections::{BTreeSet, HashMap};
+use std::fmt::Write;
 use std::io;
 
-use roost_core::pb::common::IndexState;
-use roost_core::pb::store;
+use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_core::pb::store::{self, WorkKind};
 use roost_core::state::View;
+
+/// Maximum number of failed segments that an answer names.
+const REASONS_MAX: usize = 16;
+/// The number of a collection's failures that are searched for one of a sort.
+const FAILURES_READ: usize = 100;
+
+/// How a client's call counts the results of merges that lack the index.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Counting {
+    /// Their indexed inputs count instead. Merges that began after this timestamp do not change the state, so that a
+    /// wait for the index ends. 0: the creation of the index.
+    Until(u64),
+    /// They count like all other segments.
+    Now,
+}
 
 /// The progress of one index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,9 +37,34 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// Returns the progress from the totals, in which every flushed segment counts.
     pub(super) fn of(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
         let flushed = view.builds().flushed_totals(index.collection_id)?;
-        Ok(Self::between(&flushed, view.builds().index_totals(index.collection_id, index.id)?))
+        let mut progress = Self::between(&flushed, view.builds().index_totals(index.collection_id, index.id)?);
+        if progress.state == IndexState::InProgress {
+            progress.fail_reason = retried(view, index)?;
+        }
+        Ok(progress)
+    }
+
+    /// Returns the progress that clients see. Reads the segments only while some lack the index.
+    pub(super) fn for_clients(view: &View<'_>, index: &store::Index, counting: Counting) -> io::Result<Self> {
+        let totals = Self::of(view, index)?;
+        if totals.state == IndexState::Finished {
+            return Ok(totals);
+        }
+        let mut lacking = Lacking::default();
+        for vchannel in view.collection_by_id(index.collection_id)?.unwrap_or_default().vchannels {
+            lacking.add_channel(view, index, counting, &view.segments().outlines(&vchannel)?)?;
+        }
+        let (state, fail_reason) = match lacking {
+            Lacking { failed: 1.., .. } => (IndexState::Failed, lacking.reasons),
+            Lacking { is_awaited: true, .. } => (IndexState::InProgress, retried(view, index)?),
+            _ => (IndexState::Finished, String::new()),
+        };
+        // Inputs still contain the rows that the merge has removed.
+        let indexed_rows = totals.indexed_rows.saturating_add(lacking.rows_of_inputs).min(totals.total_rows);
+        Ok(Progress { state, fail_reason, indexed_rows, ..totals })
     }
 
     fn between(flushed: &store::FlushedTotals, built: store::IndexTotals) -> Self {
@@ -41,6 +83,90 @@ impl Progress {
             versions: versions().next().copied().zip(versions().next_back().copied()),
             fail_reason: built.fail_reason,
         }
+    }
+}
+
+/// Returns why a build of the index, or else a sort that precedes it, is tried again. Empty if none is.
+fn retried(view: &View<'_>, index: &store::Index) -> io::Result<String> {
+    if let Some(failure) = view.builds().failures_of_index(index.collection_id, index.id, 1)?.pop() {
+        return Ok(format!("{}: its build {failure};", failure.segment_id));
+    }
+    let others = view.builds().failures_of_index(index.collection_id, 0, FAILURES_READ)?;
+    let sort = others.iter().find(|failure| failure.kind() == WorkKind::Sort);
+    Ok(sort.map(|failure| format!("{}: its sort {failure};", failure.segment_id)).unwrap_or_default())
+}
+
+/// The flushed segments without the index.
+#[derive(Default)]
+struct Lacking {
+    /// Whether one of them keeps the index in progress.
+    is_awaited: bool,
+    failed: usize,
+    reasons: String,
+    /// The rows of the indexed segments that they were made from.
+    rows_of_inputs: i64,
+}
+
+impl Lacking {
+    /// `segments` contains all segments of a vchannel, in any state.
+    fn add_channel(
+        &mut self,
+        view: &View<'_>,
+        index: &store::Index,
+        counting: Counting,
+        segments: &[store::Segment],
+    ) -> io::Result<()> {
+        let mut inputs = Vec::new();
+        for row in segments.iter().filter(|row| row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0)
+        {
+            let built = view.builds().index(row.id, index.id)?;
+            if built.as_ref().is_some_and(|built| built.state() == IndexState::Finished) {
+                continue;
+            }
+            let counts = match counting {
+                Counting::Now => built.is_some() || row.last_expire_ts <= index.created_ts,
+                Counting::Until(0) => row.last_expire_ts <= index.created_ts,
+                Counting::Until(ts) => row.last_expire_ts <= ts,
+            };
+            if counts {
+                self.add(built);
+            }
+            inputs.extend(&row.compaction_from);
+        }
+        if matches!(counting, Counting::Until(_)) {
+            self.add_inputs(view, index, segments, inputs)?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, built: Option<store::SegmentIndex>) {
+        self.is_awaited = true;
+        let Some(built) = built.filter(|built| built.state() == IndexState::Failed) else { return };
+        self.failed += 1;
+        if self.failed <= REASONS_MAX {
+            // Writing to a text cannot fail.
+            let _ = write!(self.reasons, "{}: {};", built.segment_id, built.fail_reason);
+        }
+    }
+
+    /// Counts the rows of these inputs that have the index, and of the inputs of the others.
+    fn add_inputs(
+        &mut self,
+        view: &View<'_>,
+        index: &store::Index,
+        segments: &[store::Segment],
+        mut open: Vec<i64>,
+    ) -> io::Result<()> {
+        let known: HashMap<i64, &store::Segment> = segments.iter().map(|row| (row.id, row)).collect();
+        let mut seen = BTreeSet::new();
+        while let Some(id) = open.pop() {
+            let Some(input) = known.get(&id).filter(|_| seen.insert(id)) else { continue };
+            match view.builds().index(id, index.id)?.map(|built| built.state()) {
+                Some(IndexState::Finished) => self.rows_of_inputs = self.rows_of_inputs.saturating_add(input.rows),
+                _ => open.extend(&input.compaction_from),
+            }
+        }
+        Ok(())
     }
 }
 

@@ -83,6 +83,13 @@ impl DataCoord {
             if !view.streaming()?.ever_enabled {
                 return Ok(reasons);
             }
+            if let Some(segment) = view.segments().of_storage_v3(1)?.pop() {
+                reasons.push(format!(
+                    "segment {} of collection {} has the storage format V3, so Roost compacts no deletes that concern \
+                     it: set common.storage.useLoonFFI to false for all nodes of Milvus",
+                    segment.id, segment.collection_id
+                ));
+            }
             for (vchannel, position) in view.segments().checkpoints()? {
                 let lag_ms = now_ms.saturating_sub(physical_ms(position.timestamp));
                 if !is_dropped(&position) && lag_ms > LAG_MS_MAX && reasons.len() < REASONS_MAX {

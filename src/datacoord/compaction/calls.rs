@@ -1,5 +1,6 @@
 //! Requests of users to compact a collection, and the state of these compactions.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
@@ -13,18 +14,18 @@ use roost_core::pb::milvus::{
     CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse, GetCompactionStateRequest,
     GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
 };
-use roost_core::pb::store::{self, CompactionPlanState};
+use roost_core::pb::store::{self, CompactionPlanState, WorkKind};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::build::OrderCompaction;
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
-use super::policy::manual::{Chosen, ManualRequest, chosen};
-use super::{portions, read};
+use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};
+use super::{clustering, portions, read};
 use crate::DataCoord;
 
 /// Milvus returns this id if there is nothing to compact, and as the result of an unfinished compaction.
 const NOTHING: i64 = -1;
-/// How long a request waits for compactions that prevent its own. Writing deletes takes seconds.
+/// How long a request to write deletes waits for the merges that prevent it.
 const HELD_MAX: Duration = Duration::from_secs(5);
 const HELD_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -32,6 +33,8 @@ const HELD_INTERVAL: Duration = Duration::from_millis(100);
 enum Next {
     /// An earlier copy of the call has this reply in the log.
     Answered(Vec<u8>),
+    /// The collection is being clustered for this earlier request.
+    Running(i64),
     Chosen(Chosen),
 }
 
@@ -53,8 +56,12 @@ impl DataCoord {
         &self,
         asked: &CallContext<ManualCompactionRequest>,
     ) -> Result<ManualCompactionResponse, CallError> {
-        let (call, collection_id, wanted) =
-            (&asked.call, asked.message.collection_id, ManualRequest::of(&asked.message));
+        let call = &asked.call;
+        let collection_id = asked.message.collection_id;
+        let mut wanted = ManualRequest::of(&asked.message);
+        if matches!(wanted.effect, Effect::Merge(_)) {
+            wanted.room = self.room(call, collection_id).await?;
+        }
         let status = Some(common::Status::default());
         let compaction_id = self.begin(call, collection_id, &wanted).await?;
         if compaction_id == NOTHING {
@@ -78,6 +85,7 @@ impl DataCoord {
                         return Err(Rejection::Internal { detail: "unexpected reply of the log".into() }.into());
                     }
                 },
+                Next::Running(id) => return Ok(id),
                 Next::Chosen(Chosen { waits: true, .. }) if Instant::now() + HELD_INTERVAL < until => {}
                 Next::Chosen(Chosen { orders, .. }) => break orders,
             }
@@ -125,6 +133,12 @@ impl DataCoord {
             if may_be_answered && let Some(reply) = view.answered(request)? {
                 return Ok(Next::Answered(reply));
             }
+            if may_be_answered
+                && wanted.effect == Effect::Cluster
+                && let Some(id) = running_clustering(view, collection_id)?
+            {
+                return Ok(Next::Running(id));
+            }
             let known = read::collection(view, collection_id, settings)?;
             Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted)).transpose()?.unwrap_or_default()))
         };
@@ -133,7 +147,12 @@ impl DataCoord {
 
     /// Returns the record of a user's compaction.
     async fn recorded(&self, call: &Call, id: i64) -> Result<Option<store::Compaction>, CallError> {
-        Ok(View::new(self.metastore.view(call).await?.as_ref()).builds().compaction(id)?)
+        let read = move |view: &View<'_>| {
+            let Some(mut compaction) = view.builds().compaction(id)? else { return Ok(None) };
+            compaction.plans.iter_mut().try_for_each(|plan| follow_sorts(view, plan))?;
+            Ok(Some(compaction))
+        };
+        self.metastore.list(call, read).await
     }
 
     /// Returns the state of a user's compaction. Unknown ones count as completed, as in Milvus.
@@ -172,6 +191,37 @@ impl DataCoord {
         let merge_infos = plans.into_iter().map(info).collect();
         Ok(GetCompactionPlansResponse { status: Some(common::Status::default()), state, merge_infos })
     }
+}
+
+/// Returns the user's compaction whose clustering of the collection has not ended.
+fn running_clustering(view: &View<'_>, collection_id: i64) -> io::Result<Option<i64>> {
+    let mut requests = Vec::new();
+    for vchannel in view.collection_by_id(collection_id)?.unwrap_or_default().vchannels {
+        let works = view.builds().compactions_of_channel(&vchannel)?;
+        requests.extend(works.iter().filter(|work| work.kind() == WorkKind::Cluster).map(|work| work.request));
+        for written in view.builds().clusterings(Some(&vchannel))? {
+            if !clustering::is_ready(view, &written)? {
+                requests.push(written.request);
+            }
+        }
+    }
+    Ok(requests.into_iter().filter(|id| *id != 0).max())
+}
+
+/// A clustering goes on until its segments are sorted and indexed, and its results are the sorted ones.
+fn follow_sorts(view: &View<'_>, plan: &mut store::CompactionPlan) -> io::Result<()> {
+    let first = plan.targets.first().map(|id| view.segments().get(*id)).transpose()?.flatten();
+    let Some(first) = first.filter(|row| row.level() == common::SegmentLevel::L2) else { return Ok(()) };
+    let open = view.builds().clusterings(Some(&first.vchannel))?;
+    if let Some(own) = open.iter().find(|open| open.segments == plan.targets)
+        && !clustering::is_ready(view, own)?
+    {
+        plan.set_state(CompactionPlanState::Executing);
+    }
+    for id in &mut plan.targets {
+        *id = clustering::sorted_id(view, *id)?;
+    }
+    Ok(())
 }
 
 fn state(plans: &[store::CompactionPlan]) -> CompactionState {

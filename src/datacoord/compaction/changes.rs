@@ -9,10 +9,10 @@ use tokio::sync::broadcast::error::RecvError;
 
 /// The changes since they were last taken.
 #[derive(Default)]
-pub(super) struct Changes(Mutex<Changed>);
+pub(crate) struct Changes(Mutex<Changed>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Changed {
+pub(crate) struct Changed {
     /// A snapshot has replaced the state, or events were missed.
     pub everything: bool,
     pub collections: BTreeSet<i64>,
@@ -38,7 +38,7 @@ impl Changed {
 
 impl Changes {
     /// Records events until the node stops. The queue of events is short, so this does nothing else.
-    pub(super) async fn listen(&self, mut events: Events) {
+    pub(crate) async fn listen(&self, mut events: Events) {
         loop {
             match events.recv().await {
                 Ok(batch) if !batch.events.is_empty() => {
@@ -51,7 +51,7 @@ impl Changes {
         }
     }
 
-    pub(super) fn take(&self) -> Changed {
+    pub(crate) fn take(&self) -> Changed {
         std::mem::take(&mut self.0.lock())
     }
 }

@@ -3,15 +3,18 @@
 //!
 //! - `picture`: what the policies know about segments; `read`: reads it from the replicated state;
 //! - `policy`: decides what is compacted; `planner`: orders it while this node leads;
-//! - `changes`: which collections have changed; `calls`: requests of users; `metrics`: the planner's rounds.
+//! - `changes`: which collections have changed; `calls`: requests of users; `metrics`: the planner's rounds;
+//! - `room`: how large a segment the nodes can take; `clustering`: what follows the task of a clustering.
 
 mod calls;
-mod changes;
+pub(crate) mod changes;
+pub(crate) mod clustering;
 mod metrics;
 mod picture;
 mod planner;
 mod policy;
 mod read;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +28,7 @@ use super::work::drive::Shared;
 use changes::Changes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
+pub(crate) use read::full_bytes;
 
 /// Maximum number of compactions in one log entry.
 const ORDERS_AT_ONCE: usize = 64;

@@ -13,7 +13,7 @@ pub(super) const ALL_PARTITIONS: i64 = -1;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Collection {
     pub id: i64,
-    /// Whether the leader may compact the collection without a request.
+    /// Whether the leader may merge segments without a request. It writes deletes into their files in any case.
     pub automatic: bool,
     /// Whether every vector field has an index.
     pub indexed: bool,

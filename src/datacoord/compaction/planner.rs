@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{self, Duration};
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica::Replica;
 use roost_core::config::Compaction;
 use roost_core::state::build::OrderCompaction;
 use roost_core::state::{BuildCommand, Command, View};
@@ -135,7 +134,7 @@ impl Planner {
 
     /// Returns all collections with segments.
     async fn all(&self) -> io::Result<BTreeSet<i64>> {
-        let totals = blocking(&self.shared.replica, |view| view.segments().all_totals()).await?;
+        let totals = self.shared.read(|view| view.segments().all_totals()).await?;
         Ok(totals.into_iter().map(|((collection_id, _), _)| collection_id).collect())
     }
 
@@ -154,7 +153,7 @@ impl Planner {
                 let found = read_some(view, &mut left, settings)?;
                 Ok((found, left))
             };
-            let (found, rest) = blocking(&self.shared.replica, reading).await?;
+            let (found, rest) = self.shared.read(reading).await?;
             left = rest;
             for (id, collection, took) in found {
                 spent += took;
@@ -256,17 +255,4 @@ fn read_some(view: &View<'_>, ids: &mut Vec<i64>, settings: Compaction) -> io::R
         found.push((id, collection, begun.elapsed()));
     }
     Ok(found)
-}
-
-/// Reads on a thread that may block.
-async fn blocking<T: Send + 'static>(
-    replica: &Arc<dyn Replica>,
-    read: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let replica = replica.clone();
-    let reading = tokio::task::spawn_blocking(move || {
-        let view = replica.view()?;
-        read(&View::new(view.as_ref()))
-    });
-    reading.await.map_err(io::Error::other)?
 }

@@ -19,7 +19,7 @@ use super::policy::USELESS_PERCENT;
 
 /// A property of a collection.
 const TRUNCATING: &str = "collection.on.truncating";
-const DISK_INDEX: &str = "DISKANN";
+const DISK_INDEXES: [&str; 2] = ["DISKANN", "AISAQ"];
 /// A segment is rewritten if it has more bytes of expired rows (Milvus:
 /// dataCoord.compaction.single.expiredlog.maxsize).
 const EXPIRED_BYTES_MAX: u64 = 10 << 20;
@@ -56,11 +56,12 @@ fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {
     }
 }
 
-fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: Compaction) -> u64 {
+/// Returns the size of a full segment of a collection.
+pub(crate) fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: Compaction) -> u64 {
     let mut dense = vector_fields(schema).filter(|field| field.data_type() != DataType::SparseFloatVector).peekable();
     let is_on_disk = |field: &FieldSchema| {
         let mut own = indexes.iter().filter(|index| index.field_id == field.field_id);
-        own.any(|index| index.param(INDEX_TYPE) == Some(DISK_INDEX))
+        own.any(|index| DISK_INDEXES.contains(&index.param(INDEX_TYPE).unwrap_or_default()))
     };
     if dense.peek().is_some() && dense.all(is_on_disk) { settings.disk_segment_bytes } else { settings.segment_bytes }
 }
@@ -95,7 +96,8 @@ impl Reader<'_> {
             if row.level() == SegmentLevel::L2 {
                 group.clustered_ms = group.clustered_ms.max(physical_ms(row.last_expire_ts));
             }
-            if row.importing {
+            // A segment of storage V3 takes part in no compaction, so its deletes wait as for unsaved rows.
+            if row.importing || row.is_v3() {
                 add_unsaved(group, &row);
             } else if row.level() == SegmentLevel::L0 {
                 group.deletes.push(self.deletes(&row)?);

@@ -106,6 +106,7 @@ impl Solo {
             cluster: "by-dev".into(),
             storage: Arc::new(ObjectStorage::default()),
             quota: Arc::default(),
+            settings: self.settings,
             term: 1,
         });
         let settings = self.settings;
@@ -207,6 +208,16 @@ async fn only_finished_segments_can_be_compacted() {
     assert_eq!(solo.read().channels[0].groups[0].unsaved_from, TS);
     solo.write(5007, |segment, _| segment.importing = true);
     assert_eq!(solo.read().channels[0].groups[0].unsaved_from, 0, "imported rows have no position yet");
+}
+
+#[tokio::test]
+async fn deletes_stay_while_a_segment_of_storage_v3_may_have_their_rows() {
+    let solo = solo().await;
+    solo.write_deletes(6001);
+    for (storage_version, expected) in [(3, 0), (2, 1)] {
+        solo.write(5001, |segment, _| segment.storage_version = storage_version);
+        assert_eq!(policy::due(&solo.read(), solo.settings, u64::MAX).len(), expected);
+    }
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use roost_raft::kv::Read;
 
 use super::names::{JSON, OLD_JSON, TEXTS};
 use crate::builds::FOLDER as INDEXES;
+use crate::compaction::clustering::FOLDER as PARTITION_STATS;
 
 /// The folders whose files are checked.
 pub(super) const FOLDERS: [&str; 10] = [
@@ -27,7 +28,7 @@ pub(super) const FOLDERS: [&str; 10] = [
     JSON,
     OLD_JSON,
     INDEXES,
-    "part_stats",
+    PARTITION_STATS,
     "analyze_stats",
 ];
 /// Works that are read at once.
@@ -153,7 +154,7 @@ impl<'v> FileMatcher<'v> {
             TEXTS | OLD_JSON => 3,
             JSON => 4,
             INDEXES => return self.orphan_of_index(number(1), number(2), number(4)),
-            "part_stats" => return self.orphan_of_collection(number(1)),
+            PARTITION_STATS => return self.orphan_of_partition(&parts),
             "analyze_stats" => return self.orphan_of_collection(number(3)),
             _ => return Ok(None),
         };
@@ -169,8 +170,9 @@ impl<'v> FileMatcher<'v> {
             Record::Closed(files) => match (folder, made_by) {
                 ("stats_log", Some(log)) => files.stats.contains(&log),
                 ("delta_log", Some(log)) => files.deltas.contains(&log),
-                (TEXTS, Some(build)) => files.texts.contains(&build),
-                (JSON | OLD_JSON, Some(build)) => files.json.contains(&build),
+                // A new field makes a task build them all again, and query nodes may still read the earlier ones.
+                (TEXTS, Some(build)) => files.texts.last().is_some_and(|last| build <= *last),
+                (JSON | OLD_JSON, Some(build)) => files.json.last().is_some_and(|last| build <= *last),
                 // A manifest may name more files of the segment than its record.
                 _ => true,
             },
@@ -216,6 +218,24 @@ impl<'v> FileMatcher<'v> {
         let being_deleted = self.garbage.discarded_segment(segment)?.is_some()
             || !self.garbage.discarded_indexes_of(segment)?.is_empty();
         Ok((!being_deleted).then_some(0))
+    }
+
+    /// Statistics of a partition are needed from their clustering until two later ones have ended, as in Milvus.
+    fn orphan_of_partition(&self, parts: &[&str]) -> io::Result<Option<i64>> {
+        let [_, collection, partition, vchannel, version] = parts else { return Ok(None) };
+        let numbers = [collection, partition, version].map(|part| part.parse::<i64>().ok());
+        let [Some(collection), Some(partition), Some(version)] = numbers else { return Ok(None) };
+        let Some(row) = self.view.collection_by_id(collection)? else {
+            return self.orphan_of_collection(Some(collection));
+        };
+        if self.reserved.has(version) || !row.vchannels.iter().any(|own| own == vchannel) {
+            return Ok(None);
+        }
+        let builds = self.view.builds();
+        let is_new = builds.clusterings(Some(vchannel))?.iter().any(|clustering| clustering.version == version);
+        let stats = builds.partition_stats(vchannel)?.into_iter().find(|(id, _)| *id == partition);
+        let is_read = stats.is_some_and(|(_, stats)| [stats.version, stats.previous].contains(&version));
+        Ok((!is_new && !is_read).then_some(collection))
     }
 
     /// These files describe several segments, so they stay as long as their collection.

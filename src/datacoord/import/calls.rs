@@ -28,6 +28,7 @@ impl DataCoord {
         let request = &asked.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
+        options::check(&request.options)?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
             files = backup::segments(&self.storage, &files).await?;
@@ -95,7 +96,7 @@ impl DataCoord {
                     let (state, percent) = progress::outline(view, job)?;
                     found.job_i_ds.push(job.id.to_string());
                     found.states.push(state.into());
-                    found.reasons.push(job.reason.clone());
+                    found.reasons.push(progress::reason(job));
                     found.progresses.push(percent);
                     found.collection_names.push(job.collection_name.clone());
                 }

@@ -9,15 +9,16 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream;
 use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::process::backoff::Backoff;
-use roost_core::quota::{DISK_QUOTA_USED, disk_left};
+use roost_core::quota::DISK_QUOTA_USED;
 use roost_core::state::import::ImportView;
-use roost_core::state::{ImportCommand, ImportReply, View, pairs};
+use roost_core::state::{ImportCommand, ImportReply, View};
 use tokio::sync::Notify;
 
 use super::task::{Task, propose};
-use super::{options, order};
+use super::{order, space};
 use crate::work::drive::Shared;
 
 /// Tasks of one job that wait for a node or run at the same time.
@@ -67,11 +68,12 @@ impl Job {
         }
         match row.stage() {
             ImportStage::Announced => self.wait().await,
-            ImportStage::Writing if self.exceeds_quota(&row)? => {
+            ImportStage::Writing if space::exceeds_quota(&self.shared, &row)? => {
                 let reason = DISK_QUOTA_USED.reason().to_owned();
                 propose(&self.shared, ImportCommand::Fail { job: self.id, reason }).await?;
             }
             ImportStage::Scanning | ImportStage::Writing => {
+                self.choose_size(&row).await?;
                 self.execute_tasks(&row).await?;
                 // The stage ends with the last result, before its task was deleted on the node.
                 self.drop_finished_tasks().await;
@@ -87,20 +89,17 @@ impl Job {
         Ok(true)
     }
 
-    /// Whether the rows need more disk space than the quotas leave. Counts only before the first task has begun.
-    fn exceeds_quota(&self, row: &store::ImportJob) -> io::Result<bool> {
-        let view = self.shared.replica.view()?;
-        let imports = ImportView::new(view.as_ref());
-        let mut tasks = imports.tasks(self.id)?;
-        tasks.retain(|task| task.writes);
-        let is_free = options::skips_disk_quota(&pairs(&imports.input(self.id)?.options));
-        if is_free || tasks.iter().any(|task| task.attempt > 0) {
-            return Ok(false);
+    /// Sets the size of the job's segments. The log cannot do so by itself, because it must not depend on settings.
+    async fn choose_size(&self, row: &store::ImportJob) -> Result<(), CallError> {
+        if row.stage() != ImportStage::Scanning || row.segment_bytes != 0 {
+            return Ok(());
         }
-        let files = tasks.iter().flat_map(|task| &task.files);
-        let needed = files.map(|file| u64::try_from(file.memory_bytes).unwrap_or(0)).fold(0, u64::saturating_add);
-        let left = disk_left(view.as_ref(), &self.shared.quota, row.collection_id, &row.partitions)?;
-        Ok(left.is_some_and(|left| needed > left))
+        let segment_bytes = space::segment_bytes(&self.shared, row)?;
+        match propose(&self.shared, ImportCommand::Size { job: self.id, segment_bytes }).await {
+            // While the cluster is being upgraded, the size is Milvus' default.
+            Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the job, and why it cannot succeed.

@@ -2,7 +2,7 @@
 //! executes them.
 //!
 //! - `calls`: the calls of proxies and clients; `options`: the options of a request; `progress`: what users see of a
-//!   job; `backup`: finds the segments of a backup;
+//!   job; `backup`: finds the segments of a backup; `space`: the size of segments, and disk quotas;
 //! - `jobs`: the leader's task; `drive`: executes one job; `task`: executes one task of a job on data nodes;
 //! - `order`: the requests to a node, as Milvus' own coordinator sends them; `answer`: interprets its answers.
 
@@ -14,8 +14,10 @@ mod jobs;
 mod options;
 mod order;
 mod progress;
+mod space;
 mod task;
 #[cfg(test)]
 mod tests;
 
 pub(super) use jobs::run;
+pub(crate) use progress::reason;

@@ -2,6 +2,7 @@
 
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
+use roost_core::state::name::shown;
 
 /// Limits how long the job may take, as Go writes durations.
 const TIMEOUT: &str = "timeout";
@@ -10,6 +11,14 @@ const OF_BACKUP: &str = "backup";
 /// The files contain deletes of a backup.
 const OF_DELETES: &str = "l0_import";
 const WITHOUT_QUOTA: &str = "skip_disk_quota_check";
+/// With `false`, Milvus 3 hides the rows until a further call commits them.
+const AUTO_COMMIT: &str = "auto_commit";
+/// The key of an encrypted backup.
+const ENCRYPTION_KEY: &str = "ezk";
+/// The options that have an effect, here or on data nodes.
+const SERVED: [&str; 7] = [TIMEOUT, OF_BACKUP, OF_DELETES, WITHOUT_QUOTA, "sep", "nullkey", "storage_version"];
+/// Data nodes read these in any case of letters.
+const TIME_RANGE: [&str; 4] = ["start_ts", "startTs", "end_ts", "endTs"];
 
 /// Nanoseconds of each unit of Go's durations.
 const UNITS: [(&str, f64); 8] =
@@ -23,6 +32,22 @@ fn option<'o>(options: &'o [KeyValuePair], key: &str) -> Option<&'o str> {
 
 fn is_set(options: &[KeyValuePair], key: &str) -> bool {
     option(options, key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// Refuses options that neither Roost nor a data node would follow.
+pub(super) fn check(options: &[KeyValuePair]) -> Result<(), Rejection> {
+    for KeyValuePair { key, value } in options {
+        let why = match key.as_str() {
+            AUTO_COMMIT if value.eq_ignore_ascii_case("true") => continue,
+            ENCRYPTION_KEY if value.is_empty() => continue,
+            AUTO_COMMIT => "with a value other than true is not served by Roost: rows are visible when the job ends",
+            ENCRYPTION_KEY => "is not served by Roost, which cannot import an encrypted backup",
+            key if SERVED.contains(&key) || TIME_RANGE.iter().any(|known| known.eq_ignore_ascii_case(key)) => continue,
+            _ => &format!("is unknown; the options are {}, start_ts and end_ts", SERVED.join(", ")),
+        };
+        return Err(Rejection::invalid(format!("the import option {} {why}", shown(key))));
+    }
+    Ok(())
 }
 
 /// Returns the time limit in milliseconds, or 0 without one.

@@ -36,6 +36,16 @@ pub(super) fn outline(view: &ImportView<'_>, job: &store::ImportJob) -> io::Resu
     })
 }
 
+/// Returns why a job has failed, or why its tasks are tried again. Empty if neither is the case.
+pub(crate) fn reason(job: &store::ImportJob) -> String {
+    match job.failures {
+        count @ 1.. if !job.has_ended() => {
+            format!("tasks are tried again after {count} failures, last: {}", job.failure)
+        }
+        _ => job.reason.clone(),
+    }
+}
+
 pub(super) fn response(view: &ImportView<'_>, job: &store::ImportJob) -> io::Result<GetImportProgressResponse> {
     let (state, progress) = outline(view, job)?;
     let (input, mut tasks) = (view.input(job.id)?, view.tasks(job.id)?);
@@ -44,7 +54,7 @@ pub(super) fn response(view: &ImportView<'_>, job: &store::ImportJob) -> io::Res
     Ok(GetImportProgressResponse {
         status: Some(common::Status::default()),
         state: state.into(),
-        reason: job.reason.clone(),
+        reason: reason(job),
         progress,
         collection_name: job.collection_name.clone(),
         complete_time: if state == ImportJobState::Completed { time(job.ended_ms) } else { String::new() },

@@ -16,6 +16,7 @@ use super::answer::{Answer, answer};
 use super::order;
 use crate::work::drive::Shared;
 use crate::work::node::DataNode;
+use crate::work::nodes::Turn;
 use crate::work::poll::{Poll, Stopped};
 
 /// How often the progress of a task is committed, for users.
@@ -61,6 +62,9 @@ impl Task<'_> {
             let pause = backoff.pause();
             tracing::info!(job = self.job, id = self.id, %why, ?pause, "retrying a task of an import");
             is_given = matches!(why, Stopped::Log(_));
+            if let Err(error) = self.propose(ImportCommand::Retry { job: self.job, reason: why.to_string() }).await {
+                tracing::debug!(job = self.job, %error, "could not record the failure of an import's task");
+            }
             tokio::time::sleep(pause).await;
         }
     }
@@ -84,7 +88,8 @@ impl Task<'_> {
             return self.follow(&subject, &node).await;
         }
         let room = order::room(&subject);
-        let node = self.shared.nodes.take((place_of(WorkKind::Index).into(), self.id), room).await;
+        let turn = Turn { place: place_of(WorkKind::Index), collection_id: subject.job.collection_id, id: self.id };
+        let node = self.shared.nodes.take(turn, room).await;
         let give = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
         if !matches!(self.propose(ImportCommand::Give(give)).await?, ImportReply::Given { .. }) {
             return Ok(());

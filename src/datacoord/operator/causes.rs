@@ -6,6 +6,7 @@ use roost_core::client::data::Cause;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::build::is_compaction;
 use roost_core::state::param_key::AUTO_COMPACTION;
 use roost_core::state::tables::PARTITIONS;
 use roost_core::state::vector::vector_fields;
@@ -109,6 +110,9 @@ impl<'a> Explainer<'a> {
                 None => {}
             }
         }
+        let failures = self.view.builds().failures_of_segment(segment)?;
+        let of_statistics = failures.iter().filter(|failure| matches!(failure.kind(), WorkKind::Text | WorkKind::Json));
+        texts.extend(of_statistics.map(|failure| format!("its {} {failure}", tasks::name(failure))));
         Ok(texts)
     }
 
@@ -116,17 +120,23 @@ impl<'a> Explainer<'a> {
         if let Some(work) = tasks::of_segment(self.read, segment.id)?.iter().find(|work| !work.inputs.is_empty()) {
             return Ok(format!("compaction {} will replace it: {}", work.id, self.nodes.waits_for(&self.view, work)?));
         }
+        let failures = self.view.builds().failures_of_segment(segment)?;
+        let of_compactions = failures.iter().filter(|failure| is_compaction(failure.kind()));
+        if let Some(failure) = of_compactions.max_by_key(|failure| failure.at_ms) {
+            return Ok(format!("its {} {failure}", tasks::name(failure)));
+        }
         let mut properties = collection.properties.iter().filter(|pair| pair.key == AUTO_COMPACTION);
         let is_off = properties.any(|pair| switch(&pair.value) == Some(false));
         Ok(match segment.level() {
             _ if segment.state() != SegmentState::Flushed => "only flushed segments are merged",
+            _ if segment.is_v3() => "its files have the storage format V3, which Roost does not compact",
+            SegmentLevel::L0 => "its deletes will be written into the files of other segments when there are enough",
             _ if is_off => {
                 "its collection has `collection.autocompaction.enabled=false`; use `roostctl compaction run`"
             }
-            SegmentLevel::L0 => "its deletes will be written into the files of other segments when there are enough",
             _ if !segment.sorted => "only sorted segments are merged",
             _ if !self.view.builds().covered(collection.id)?.has(segment)? => "only indexed segments are merged",
-            _ => "it is large, or no other small segment is ready; `roostctl compaction run` rewrites it anyway",
+            _ => "it is large, or no others of a similar size are ready; `roostctl compaction run` rewrites it anyway",
         }
         .to_owned())
     }

@@ -69,10 +69,10 @@ fn state(job: &store::ImportJob) -> &'static str {
 fn line(job: store::ImportJob) -> ImportJob {
     ImportJob {
         state: state(&job).to_owned(),
+        reason: crate::import::reason(&job),
         id: job.id,
         collection_id: job.collection_id,
         collection: job.collection_name,
-        reason: job.reason,
         created_ms: job.created_ms,
         ended_ms: job.ended_ms,
         tasks_left: job.tasks_left,

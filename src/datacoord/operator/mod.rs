@@ -1,11 +1,12 @@
 //! The operators' API for data (`proto/roost/data.proto`), for `roostctl`.
 //!
 //! - `segments`, `indexes`, `compactions`, `imports`, `garbage`: lists and descriptions; `page`: their pages;
-//! - `causes`: explains the state of segments; `tasks`: explains what data nodes do.
+//! - `causes`: explains the state of segments; `tasks`: explains what data nodes do; `health`: tasks that fail.
 
 mod causes;
 mod compactions;
 mod garbage;
+mod health;
 mod imports;
 mod indexes;
 mod page;

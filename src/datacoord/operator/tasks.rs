@@ -47,17 +47,36 @@ impl DataNodes {
     /// Explains why a task is not finished.
     pub(super) fn waits_for(&self, view: &View<'_>, work: &store::Work) -> io::Result<String> {
         let store::Work { node, node_revision, attempt, .. } = work;
-        if self.0.iter().any(|worker| worker.id == *node && worker.created_revision == *node_revision) {
-            let errors = if *attempt > 1 { "; the leader's log has the errors of earlier attempts" } else { "" };
-            return Ok(format!("data node {node} works on it, in attempt {attempt}{errors}"));
-        }
+        let failure = view.builds().failure_of_work(work)?;
+        let has_it = |worker: &store::Worker| worker.id == *node && worker.created_revision == *node_revision;
         let is_open = |worker: &store::Worker| !worker.draining && !worker.frozen && !worker.stopping;
-        Ok(match self.0.is_empty() {
-            _ if view.builds().is_held(work)? => "it waits for another task on the same partition",
-            true => "no data node is registered, so start one",
-            false if self.0.iter().any(is_open) => "it waits for a free slot; start more data nodes if this lasts",
-            false => "all data nodes are frozen or draining (see `roostctl node list --role datanode`)",
-        }
-        .to_owned())
+        let now = if self.0.iter().any(has_it) {
+            &format!("data node {node} works on it, in attempt {attempt}")
+        } else if view.builds().is_held(work)? {
+            "it waits for another task on the same partition"
+        } else if self.0.is_empty() {
+            "no data node is registered, so start one"
+        } else if !self.0.iter().any(is_open) {
+            "all data nodes are frozen or draining (see `roostctl node list --role datanode`)"
+        } else if failure.is_some() {
+            "it is tried again after a pause"
+        } else {
+            "it waits for a free slot; start more data nodes if this lasts"
+        };
+        Ok(failure.map_or_else(|| now.to_owned(), |failure| format!("{now}; it {failure}")))
+    }
+}
+
+/// Names the task of a segment that has failed.
+pub(super) fn name(failure: &store::WorkFailure) -> &'static str {
+    match failure.kind() {
+        WorkKind::Sort => "sort",
+        WorkKind::Index => "index",
+        WorkKind::Text => "text index",
+        WorkKind::Json => "JSON statistics",
+        WorkKind::Deletes => "compaction of deletes",
+        WorkKind::Merge => "merge",
+        WorkKind::Cluster => "clustering",
+        WorkKind::Unspecified => "task",
     }
 }

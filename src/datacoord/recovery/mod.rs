@@ -10,6 +10,7 @@ mod later;
 mod tests;
 mod view;
 
+use std::collections::BTreeMap;
 use std::io;
 
 pub use later::later_deletes;
@@ -55,11 +56,19 @@ pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::
             dropped_segment_ids: still_listed(&lists.dropped, now_ms, seek_ts),
             level_zero_segment_ids: ids(&lists.deletes),
             delete_checkpoint,
+            partition_stats_versions: stats_versions(view, vchannel, partitions)?,
             ..data::VchannelInfo::default()
         });
         found.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(|row| outline(row, vchannel)));
     }
     Ok(found)
+}
+
+/// Returns the version of the statistics of each clustered partition, by which a delegator skips segments.
+fn stats_versions(view: &View<'_>, vchannel: &str, partitions: &[i64]) -> io::Result<BTreeMap<i64, i64>> {
+    let all = view.builds().partition_stats(vchannel)?.into_iter();
+    let asked = all.filter(|(partition_id, _)| partitions.is_empty() || partitions.contains(partition_id));
+    Ok(asked.map(|(partition_id, stats)| (partition_id, stats.version)).collect())
 }
 
 /// Returns what a streaming node needs to open the log of a vchannel, or `None` if the collection has no position in it

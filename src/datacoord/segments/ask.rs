@@ -103,7 +103,7 @@ impl DataCoord {
     ) -> Result<GetSegmentsByStatesResponse, CallError> {
         let GetSegmentsByStatesRequest { collection_id, partition_id, states, .. } = asked.message.clone();
         let read = move |view: &View<'_>| {
-            let partition = (partition_id >= 0).then_some(partition_id);
+            let partition = (partition_id > 0).then_some(partition_id);
             let shown = recovery::current(view, collection_id, partition)?;
             let segments = shown.into_iter().filter(|row| states.contains(&row.state)).map(|row| row.id).collect();
             Ok(GetSegmentsByStatesResponse { status: ok(), segments })

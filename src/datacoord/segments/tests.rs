@@ -1,6 +1,8 @@
 //! The calls of a streaming node of a Milvus 2.6.20 cluster about one vchannel, from its first row on, and the answers.
 //! Sizes, times and positions were recorded there.
 
+mod answers;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,6 +38,7 @@ const FLUSH_TS: u64 = 471_220_453_285_298_177;
 
 /// A leader, a registered streaming node, and a collection in its logs.
 struct Cluster {
+    replica: Arc<SoloReplica>,
     proposer: Arc<Proposer>,
     datacoord: DataCoord,
     node: i64,
@@ -97,7 +100,7 @@ impl Cluster {
             let partition = view.partitions(collection.id).unwrap()[0].id;
             (collection, partition)
         };
-        Cluster { proposer, datacoord, node, collection, partition }
+        Cluster { replica, proposer, datacoord, node, collection, partition }
     }
 
     /// Returns the service as other processes call it.

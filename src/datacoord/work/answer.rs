@@ -33,9 +33,15 @@ pub(super) fn answer(work: &store::Work, response: QueryTaskResponse) -> Answer 
         Some(JobState::Finished) => {
             made(work, &response.payload).unwrap_or_else(|why| Answer::Retry(format!("the result {why}")))
         }
-        Some(JobState::Failed) => Answer::Failed(reason),
+        Some(JobState::Failed) => Answer::Failed(explained(reason)),
+        Some(JobState::Retry) => Answer::Retry(explained(reason)),
         _ => Answer::Retry(format!("{state}: {reason}")),
     }
+}
+
+/// Milvus' data nodes give no reason for a failed compaction.
+fn explained(reason: String) -> String {
+    if reason.is_empty() { "the node gave no reason, which only its own log has".to_owned() } else { reason }
 }
 
 fn made(work: &store::Work, payload: &[u8]) -> Result<Answer, String> {

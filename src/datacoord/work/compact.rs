@@ -34,12 +34,11 @@ fn deletes(subject: &Subject, common: CompactionPlan) -> CompactionPlan {
     let target = |(segment, files): &Content| CompactionSegmentBinlogs {
         field_binlogs: Vec::new(),
         deltalogs: Vec::new(),
-        storage_version: 0,
-        manifest: String::new(),
         ..sort::input(segment, files)
     };
     let mut segments = common.segment_binlogs;
     segments.extend(subject.targets.iter().map(target));
+    segments.iter_mut().for_each(|segment| segment.storage_version = 0);
     CompactionPlan {
         r#type: CompactionType::Level0DeleteCompaction.into(),
         segment_binlogs: segments,

@@ -1,32 +1,28 @@
-//! Runs one task. It gives the task to a node, polls the node until the task has ended, and commits the result. Failed
-//! tasks are retried as new attempts with new files.
+//! Runs one attempt of a task. It gives the task to a node, polls the node until the task has ended, and commits the
+//! result or the failure. Each attempt has new files.
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{ObjectStorage, Quota};
+use roost_core::config::{Compaction, ObjectStorage, Quota};
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::process::backoff::Backoff;
-use roost_core::state::build::{AssignWork, FinishWork, place_of};
+use roost_core::state::build::{AssignWork, FailAttempt, FinishWork, is_compaction};
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
 use super::answer::{Answer, answer};
 use super::node::{DataNode, TaskName};
-use super::nodes::DataNodes;
+use super::nodes::{DataNodes, Turn};
 use super::poll::{Poll, Stopped};
+use super::queue::{Ended, Ticket};
 use super::subject::Subject;
 
-/// Pause before a failed task is given to a node again; doubles from the first to the second.
-const WORK_RETRY_MIN: Duration = Duration::from_millis(200);
-const WORK_RETRY_MAX: Duration = Duration::from_secs(60);
-/// Number of attempts to execute a compaction. Its segments are then free for another one. After as many attempts, a
-/// sort lets other works go first.
+/// Number of attempts to execute a compaction. Its segments are then free for another one.
 const COMPACTION_TRIES: u32 = 3;
+const NOT_NEEDED: &str = "it is no longer needed";
 
 /// Resources that all tasks of one leader term share.
 pub(crate) struct Shared {
@@ -37,44 +33,48 @@ pub(crate) struct Shared {
     pub(crate) cluster: String,
     pub(crate) storage: Arc<ObjectStorage>,
     pub(crate) quota: Arc<Quota>,
+    pub(crate) settings: Compaction,
     pub(crate) term: u64,
 }
 
-/// Returns when the task has ended, or must wait for another one. `given` means that a previous leader has given the
-/// task to a node.
-pub(super) async fn drive(shared: &Shared, id: i64, given: bool) {
-    let (mut backoff, mut given, mut tries) = (Backoff::new(WORK_RETRY_MIN, WORK_RETRY_MAX), given, 0_u32);
-    while let Err(why) = shared.attempt(id, given).await {
-        tries = tries.saturating_add(1);
-        if tries >= COMPACTION_TRIES && shared.give_up(id).await {
-            tracing::warn!(id, %why, "no data node has finished a compaction");
-            return;
+/// Makes one attempt, or follows that of a previous leader.
+pub(super) async fn drive(shared: &Shared, ticket: Ticket) -> Ended {
+    let attempt = shared.attempt(ticket).await;
+    if let Err(why) = &attempt {
+        tracing::warn!(id = ticket.id, kind = ?ticket.kind, %why, "an attempt of a data node's task has failed");
+        if let Err(error) = shared.record(ticket, why).await {
+            tracing::debug!(id = ticket.id, %error, "could not record the failure of a task");
         }
-        let pause = backoff.pause();
-        tracing::info!(id, %why, ?pause, "retrying a data node's task");
-        given = false;
-        tokio::time::sleep(pause).await;
+    }
+    match shared.work(ticket.id) {
+        Ok(None) => Ended::Gone,
+        Ok(Some(_)) if attempt.is_ok() => Ended::Again,
+        Ok(Some(_)) | Err(_) => Ended::Failed,
     }
 }
 
 impl Shared {
-    async fn attempt(&self, id: i64, given: bool) -> Result<(), Stopped> {
+    async fn attempt(&self, ticket: Ticket) -> Result<(), Stopped> {
+        let id = ticket.id;
         let Some(work) = self.work(id)? else { return Ok(()) };
-        if given {
+        if ticket.is_given && work.node != 0 {
             let node = self.nodes.find(work.node, work.node_revision)?.ok_or(Stopped::NodeGone)?;
             // A node reports an unknown compaction as failed. The previous leader may have died before it sent it.
-            let may_be_unknown = matches!(work.kind(), WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster);
-            return self.follow(&work, &node, may_be_unknown).await;
+            return self.follow(&work, &node, is_compaction(work.kind())).await;
         }
-        let Some(subject) = self.subject(&work)? else { return self.fail(&work, "it is no longer needed").await };
+        let Some(subject) = self.subject(&work)? else { return self.fail(&work, NOT_NEEDED).await };
         let room = subject.room(&work);
-        let node = self.nodes.take((place_of(work.kind()).into(), id), room).await;
+        let node = self.nodes.take(Turn { place: ticket.place(), collection_id: work.collection_id, id }, room).await;
         let give = AssignWork { id, node: node.id, node_revision: node.revision, logs: subject.logs(&work) };
         let BuildReply::Given { attempt } = self.propose(BuildCommand::Give(give)).await? else { return Ok(()) };
         // Read again, because the segment may have changed while the task waited for a node. A later attempt is that of
         // the next leader.
         let Some(work) = self.work(id)?.filter(|work| work.attempt == attempt) else { return Ok(()) };
-        let Some(subject) = self.subject(&work)? else { return self.fail(&work, "it is no longer needed").await };
+        let Some(subject) = self.subject(&work)? else { return self.fail(&work, NOT_NEEDED).await };
+        // The node would find no keys in these segments, and their deletes would be lost.
+        if work.kind() == WorkKind::Deletes && subject.has_v3() {
+            return Err(Stopped::Failed("the deletes concern a segment of storage V3".to_owned()));
+        }
         node.create(&subject.order(&work, room, &self.cluster, &self.storage), &name(&work)).await?;
         self.follow(&work, &node, false).await
     }
@@ -96,13 +96,7 @@ impl Shared {
                 }
                 Answer::Failed(reason) if !may_be_unknown => {
                     node.drop_task(&name(work)).await;
-                    tracing::warn!(id = work.id, node = node.id, reason, "data node failed a task");
-                    self.fail(work, &reason).await?;
-                    // Mandatory tasks remain in the state after a failure.
-                    return match self.work(work.id)? {
-                        Some(_) => Err(Stopped::Retry(reason)),
-                        None => Ok(()),
-                    };
+                    return Err(Stopped::Failed(reason));
                 }
                 Answer::Failed(reason) | Answer::Retry(reason) => {
                     node.drop_task(&name(work)).await;
@@ -111,7 +105,7 @@ impl Shared {
             }
             if !self.is_wanted(work)? {
                 node.drop_task(&name(work)).await;
-                return self.fail(work, "it is no longer needed").await;
+                return self.fail(work, NOT_NEEDED).await;
             }
         }
     }
@@ -120,7 +114,12 @@ impl Shared {
         View::new(self.replica.view()?.as_ref()).builds().work(id)
     }
 
+    /// Returns `None` if the task is not needed.
     fn subject(&self, work: &store::Work) -> io::Result<Option<Subject>> {
+        // The log queues statistics whatever the settings say, because it must not depend on them.
+        if work.kind() == WorkKind::Json && !self.settings.json_shredding {
+            return Ok(None);
+        }
         Subject::read(self.replica.view()?.as_ref(), work)
     }
 
@@ -128,16 +127,27 @@ impl Shared {
         Ok(View::new(self.replica.view()?.as_ref()).builds().wanted(work)?.is_some())
     }
 
-    /// Ends a compaction that has failed several times. Returns false for other tasks, which are required. A sort
-    /// returns to the queue, because deletes wait for the sorts that nodes have.
-    async fn give_up(&self, id: i64) -> bool {
-        let Ok(Some(work)) = self.work(id) else { return false };
-        let is_required = match work.kind() {
-            WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster => false,
-            WorkKind::Sort => true,
-            WorkKind::Index | WorkKind::Text | WorkKind::Json | WorkKind::Unspecified => return false,
-        };
-        self.propose(BuildCommand::GiveUp { id, attempt: work.attempt }).await.is_ok() && !is_required
+    /// Commits a failure, so that operators see it and the task holds back no other one during its pause.
+    async fn record(&self, ticket: Ticket, why: &Stopped) -> Result<(), CallError> {
+        let Some(store::Work { id, attempt, .. }) = self.work(ticket.id)? else { return Ok(()) };
+        let reason = why.to_string();
+        let is_final = matches!(why, Stopped::Failed(_));
+        let failed = FailAttempt { id, attempt, reason: reason.clone(), is_final };
+        match self.propose(BuildCommand::FailAttempt(failed)).await {
+            // The cluster is being upgraded. These commands do the same without counting the failure.
+            Err(CallError::Rejected(Rejection::NotSupported { .. })) if ticket.kind == WorkKind::Sort => {
+                self.propose(BuildCommand::GiveUp { id, attempt }).await?;
+            }
+            Err(CallError::Rejected(Rejection::NotSupported { .. })) if is_final => {
+                self.propose(BuildCommand::Fail { id, attempt, reason }).await?;
+            }
+            Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
+            Err(error) => return Err(error),
+        }
+        if is_compaction(ticket.kind) && ticket.failures.saturating_add(1) >= COMPACTION_TRIES {
+            self.propose(BuildCommand::GiveUp { id, attempt }).await?;
+        }
+        Ok(())
     }
 
     async fn fail(&self, work: &store::Work, reason: &str) -> Result<(), Stopped> {
@@ -146,7 +156,20 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) async fn propose(&self, command: BuildCommand) -> Result<BuildReply, CallError> {
+    /// Reads on a thread that may block.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let replica = self.replica.clone();
+        let reading = tokio::task::spawn_blocking(move || {
+            let view = replica.view()?;
+            read(&View::new(view.as_ref()))
+        });
+        reading.await.map_err(io::Error::other)?
+    }
+
+    pub(crate) async fn propose(&self, command: BuildCommand) -> Result<BuildReply, CallError> {
         match self.proposer.propose_internal(self.term, Command::Build(command)).await? {
             Reply::Build(reply) => Ok(reply),
             other => {

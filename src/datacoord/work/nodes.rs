@@ -1,5 +1,6 @@
 //! The registered data nodes, and the queue of tasks that wait for one. The node with the most free slots gets the
-//! first task in the queue. Nodes are asked for their free slots only while a task waits.
+//! first task in the queue, in which collections take turns. Nodes are asked for their free slots only while a task
+//! waits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,22 +29,32 @@ pub(crate) struct DataNodes {
     /// The cluster's name in Milvus.
     cluster: String,
     known: Mutex<BTreeMap<i64, DataNode>>,
-    waiting: Mutex<BTreeMap<Turn, Waiting>>,
+    waiting: Mutex<BTreeMap<Position, Waiting>>,
     /// Notified when a task starts to wait.
     asked: Notify,
 }
 
-/// The kind of a task and its id, which define the order of the queue.
-type Turn = (i32, i64);
+/// A task that wants a node.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// Tasks with a lower place go first.
+    pub(crate) place: u8,
+    pub(crate) collection_id: i64,
+    pub(crate) id: i64,
+}
+
+/// The place of a task, its round, and its id. In each round of a place, a collection has one task.
+type Position = (u8, u64, i64);
 
 struct Waiting {
+    collection_id: i64,
     /// The slots that the task needs.
     room: i64,
     given: oneshot::Sender<DataNode>,
 }
 
 /// Removes a task from the queue when it no longer waits.
-struct QueueGuard<'n>(&'n DataNodes, Turn);
+struct QueueGuard<'n>(&'n DataNodes, Position);
 
 impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
@@ -61,13 +72,24 @@ impl DataNodes {
     pub(crate) async fn take(&self, turn: Turn, room: i64) -> DataNode {
         loop {
             let (given, taken) = oneshot::channel();
-            self.waiting.lock().insert(turn, Waiting { room, given });
-            let _leaving = QueueGuard(self, turn);
+            let position = self.enter(turn, Waiting { collection_id: turn.collection_id, room, given });
+            let _leaving = QueueGuard(self, position);
             self.asked.notify_one();
             if let Ok(node) = taken.await {
                 return node;
             }
         }
+    }
+
+    /// Queues a task for the round after the last one of its collection, or else for the present round.
+    fn enter(&self, turn: Turn, task: Waiting) -> Position {
+        let mut waiting = self.waiting.lock();
+        let mut of_place = waiting.range((turn.place, 0, i64::MIN)..=(turn.place, u64::MAX, i64::MAX));
+        let present = of_place.clone().next().map_or(0, |((_, round, _), _)| *round);
+        let own = of_place.rfind(|(_, other)| other.collection_id == turn.collection_id);
+        let position = (turn.place, own.map_or(present, |((_, round, _), _)| round.saturating_add(1)), turn.id);
+        waiting.insert(position, task);
+        position
     }
 
     /// Returns the node with this id, if it is still the same process.

@@ -23,8 +23,11 @@ pub(crate) enum Stopped {
     /// The node still has the task.
     #[error(transparent)]
     Log(#[from] CallError),
-    #[error("the node did not finish it: {0}")]
+    #[error("{0}")]
     Retry(String),
+    /// Another attempt would fail too.
+    #[error("{0}")]
+    Failed(String),
     #[error("the node has left")]
     NodeGone,
 }

@@ -8,7 +8,7 @@ use roost_core::config::ObjectStorage;
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::param_key::METRIC_TYPE;
+use roost_core::state::vector::is_vector_field;
 use roost_core::state::{View, pairs};
 use roost_raft::kv::Read;
 
@@ -87,6 +87,11 @@ impl Subject {
         std::iter::once((&self.segment, &self.files)).chain(others)
     }
 
+    /// Whether any segment of the task has the storage format V3.
+    pub(super) fn has_v3(&self) -> bool {
+        self.inputs().any(|(segment, _)| segment.is_v3()) || self.targets.iter().any(|(segment, _)| segment.is_v3())
+    }
+
     /// Returns the number of deletes in the inputs.
     pub(super) fn deletes(&self) -> i64 {
         self.inputs().map(|(segment, _)| segment.deleted_rows).fold(0, i64::saturating_add)
@@ -108,7 +113,7 @@ impl Subject {
     }
 
     /// Returns the groups of logs that contain a field. A group with several columns lists its fields.
-    pub(super) fn logs_of(&self, field: i64) -> impl Iterator<Item = &FieldBinlog> {
+    fn logs_of(&self, field: i64) -> impl Iterator<Item = &FieldBinlog> {
         let holds = move |group: &&FieldBinlog| group.field_id == field || group.child_fields.contains(&field);
         self.files.binlogs.iter().filter(holds)
     }
@@ -126,7 +131,7 @@ impl Subject {
             Some(index) => self.logs_of(index.field_id).map(bytes).fold(0, u64::saturating_add),
             None => self.files.binlogs.iter().map(bytes).fold(0, u64::saturating_add),
         };
-        let of_vectors = self.index.as_ref().is_some_and(|index| index.param(METRIC_TYPE).is_some());
+        let of_vectors = self.field().is_some_and(is_vector_field);
         room(work.kind(), of_vectors, size)
     }
 

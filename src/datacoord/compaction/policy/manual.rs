@@ -7,16 +7,18 @@ use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::store::WorkKind;
 use roost_core::state::build::OrderCompaction;
 
-use super::{cluster, deletes, is_deleting, is_merging, merge, pack};
+use super::{cluster, deletes, is_merging, merge, pack};
 use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group, Segment};
 
 const MIB: u64 = 1 << 20;
+/// Maximum number of inputs of a merge, as in Milvus. A user wants few segments, even if they must be sorted again.
+const INPUTS_MAX: usize = 4096;
 
 /// What a request compacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::compaction) struct ManualRequest {
     pub effect: Effect,
-    /// 0: all partitions.
+    /// 0 or less: all partitions.
     pub partition_id: i64,
     /// Empty: all vchannels.
     pub vchannel: String,
@@ -24,6 +26,16 @@ pub(in crate::compaction) struct ManualRequest {
     pub segments: BTreeSet<i64>,
     /// Only segments with lower ids, because a compaction must not continue with its own results.
     pub below: i64,
+    pub room: Room,
+}
+
+/// What the nodes can take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::compaction) struct Room {
+    /// The size of the largest segment.
+    pub bytes: u64,
+    /// The query nodes for each shard of a replica.
+    pub nodes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +52,7 @@ pub(in crate::compaction) enum Effect {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::compaction) struct Chosen {
     pub orders: Vec<OrderCompaction>,
-    /// Others must wait until running compactions of the same partition have ended.
+    /// Further deletes must wait until the merges of their partition have ended.
     pub waits: bool,
 }
 
@@ -58,13 +70,14 @@ impl ManualRequest {
             vchannel: request.channel.clone(),
             segments: request.segment_ids.iter().copied().collect(),
             below: i64::MAX,
+            room: Room { bytes: u64::MAX, nodes: 1 },
         }
     }
 
     fn includes(&self, channel: &Channel, group: &Group) -> bool {
         !channel.truncating
             && (self.vchannel.is_empty() || self.vchannel == channel.name)
-            && (self.partition_id == 0 || self.partition_id == group.partition_id)
+            && (self.partition_id <= 0 || self.partition_id == group.partition_id)
     }
 
     fn has(&self, id: i64) -> bool {
@@ -74,7 +87,7 @@ impl ManualRequest {
 
 /// Returns the compactions for a request, or an error if it is invalid for this collection.
 pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &ManualRequest) -> Result<Chosen, Rejection> {
-    let target = target_bytes(collection, wanted.effect)?;
+    let target = target_bytes(collection, wanted.effect)?.min(wanted.room.bytes.max(collection.full_bytes));
     if wanted.effect == Effect::Cluster && collection.key == ClusteringKey::Vector {
         let detail = "clustering by a vector field is not served by Roost".into();
         return Err(Rejection::NotSupported { detail });
@@ -85,12 +98,10 @@ pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &ManualRequ
             let mut group = group.clone();
             group.segments.retain(|segment| wanted.has(segment.id) && is_usable(collection, wanted.effect, segment));
             group.deletes.retain(|deletes| wanted.has(deletes.id));
+            let target = shared_by_nodes(collection, &group, target, wanted.room.nodes);
             let orders = of_group(collection, channel, &group, wanted.effect, target);
-            let is_held = match wanted.effect {
-                Effect::Deletes => is_merging(channel, group.partition_id),
-                _ => is_deleting(channel, group.partition_id),
-            };
-            if is_held {
+            // A merge needs no such check, because it waits in the queue.
+            if wanted.effect == Effect::Deletes && is_merging(channel, group.partition_id) {
                 chosen.waits |= !orders.is_empty();
             } else {
                 chosen.orders.extend(orders);
@@ -110,6 +121,12 @@ fn target_bytes(collection: &Collection, effect: Effect) -> Result<u64, Rejectio
         return Err(Rejection::invalid(format!("target size {mib} MB is below the segment size {least} MB")));
     }
     Ok(target)
+}
+
+/// Returns a smaller size if query nodes would otherwise be left without a segment of a large group.
+fn shared_by_nodes(collection: &Collection, group: &Group, target: u64, nodes: u64) -> u64 {
+    let share = group.segments.iter().map(|segment| segment.bytes).fold(0, u64::saturating_add).div_ceil(nodes.max(1));
+    if nodes > 1 && share >= collection.full_bytes { target.min(share) } else { target }
 }
 
 /// Whether the request may use the segment.
@@ -133,12 +150,12 @@ fn of_group(
     let segments = || group.segments.clone();
     match effect {
         Effect::Rewrite => {
-            let (packs, _) = pack::rewrites(segments(), Vec::new(), collection.full_bytes);
+            let packs = pack::all(segments(), collection.full_bytes, INPUTS_MAX);
             packs.into_iter().map(|pack| merge::order(collection, channel, group, pack)).collect()
         }
         Effect::Merge(_) => {
             let order = |pack: pack::Pack| collection.order(channel, group, WorkKind::Merge, pack.ids(), target);
-            pack::towards(segments(), target).into_iter().map(order).collect()
+            pack::all(segments(), target, INPUTS_MAX).into_iter().filter(pack::Pack::has_several).map(order).collect()
         }
         Effect::Deletes => {
             let order = |inputs| collection.order(channel, group, WorkKind::Deletes, inputs, 0);

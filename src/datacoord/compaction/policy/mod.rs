@@ -28,11 +28,9 @@ pub(super) const USELESS_PERCENT: u64 = 20;
 /// Returns the compactions of a collection that are due.
 pub(super) fn due(collection: &Collection, settings: Compaction, now_ms: u64) -> Vec<OrderCompaction> {
     let mut orders = Vec::new();
-    if collection.automatic {
-        let is_idle = deletes::is_idle(collection, now_ms);
-        for channel in collection.channels.iter().filter(|channel| !channel.truncating) {
-            of_channel(collection, channel, settings, is_idle, now_ms, &mut orders);
-        }
+    let is_idle = deletes::is_idle(collection, now_ms);
+    for channel in collection.channels.iter().filter(|channel| !channel.truncating) {
+        of_channel(collection, channel, settings, is_idle, now_ms, &mut orders);
     }
     orders
 }
@@ -57,6 +55,9 @@ fn of_channel(
             let order = |inputs| collection.order(channel, group, WorkKind::Deletes, inputs, 0);
             orders.extend(batches.into_iter().map(order));
         }
+    }
+    if !collection.automatic {
+        return;
     }
     for group in &channel.groups {
         if deleting.iter().any(|partition| group.overlaps(*partition)) {

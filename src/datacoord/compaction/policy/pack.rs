@@ -1,4 +1,5 @@
-//! Chooses which segments of a group are merged together.
+//! Chooses which segments of a group are merged together. The leader takes a small segment only into a result that is
+//! full, or at least twice as large. So a row is rewritten a few times, however small the flushes are.
 
 use std::collections::VecDeque;
 
@@ -42,8 +43,16 @@ impl Pack {
         Pack { bytes: segment.bytes, segments: vec![segment] }
     }
 
+    pub(super) fn has_several(&self) -> bool {
+        self.segments.len() > 1
+    }
+
     fn fits(&self, segment: &Segment, limit: u64) -> bool {
-        self.segments.len() < INPUTS_MAX && self.bytes.saturating_add(segment.bytes) <= limit
+        self.fits_among(segment, limit, INPUTS_MAX)
+    }
+
+    fn fits_among(&self, segment: &Segment, limit: u64, inputs: usize) -> bool {
+        self.segments.len() < inputs && self.bytes.saturating_add(segment.bytes) <= limit
     }
 
     fn add(&mut self, segment: Segment) {
@@ -52,17 +61,24 @@ impl Pack {
     }
 
     /// Adds segments of a queue, which is in descending order: first large ones, then small ones for the gap.
-    fn fill(&mut self, queue: &mut VecDeque<Segment>, limit: u64) {
-        while queue.front().is_some_and(|next| self.fits(next, limit)) {
+    fn fill(&mut self, queue: &mut VecDeque<Segment>, limit: u64, inputs: usize) {
+        while queue.front().is_some_and(|next| self.fits_among(next, limit, inputs)) {
             queue.pop_front().into_iter().for_each(|next| self.add(next));
         }
-        while queue.back().is_some_and(|next| self.fits(next, limit)) {
+        while queue.back().is_some_and(|next| self.fits_among(next, limit, inputs)) {
             queue.pop_back().into_iter().for_each(|next| self.add(next));
         }
     }
 
+    /// Whether a segment is worth rewriting with these.
+    fn doubles(&self, segment: &Segment) -> bool {
+        segment.bytes <= self.bytes
+    }
+
     fn is_enough(&self, full: u64) -> bool {
-        self.segments.len() >= INPUTS_MIN || (self.segments.len() > 1 && self.bytes >= filled(full))
+        let largest = self.segments.first().map_or(0, |segment| segment.bytes);
+        let is_doubled = self.segments.len() >= INPUTS_MIN && largest <= self.bytes / 2;
+        is_doubled || (self.has_several() && self.bytes >= filled(full))
     }
 }
 
@@ -77,20 +93,22 @@ pub(super) fn rewrites(segments: Vec<Segment>, small: Vec<Segment>, full: u64) -
     let mut packs = Vec::new();
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::with(largest);
-        pack.fill(&mut queue, full);
-        pack.fill(&mut small, full);
+        pack.fill(&mut queue, full, INPUTS_MAX);
+        while small.back().is_some_and(|next| pack.doubles(next) && pack.fits(next, full)) {
+            small.pop_back().into_iter().for_each(|next| pack.add(next));
+        }
         packs.push(pack);
     }
     (packs, small.into())
 }
 
-/// Packs small segments. Leaves those that cannot fill a segment, unless there are several.
+/// Packs small segments. Leaves those that cannot fill a segment, unless there are several of similar sizes.
 pub(super) fn merges(small: Vec<Segment>, full: u64) -> Vec<Pack> {
     let mut queue = descending(small);
     let (mut packs, mut left) = (Vec::new(), Vec::new());
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::with(largest);
-        pack.fill(&mut queue, full);
+        pack.fill(&mut queue, full, INPUTS_MAX);
         while !pack.is_enough(full) && queue.back().is_some_and(|next| pack.fits(next, expanded(full))) {
             queue.pop_back().into_iter().for_each(|next| pack.add(next));
         }
@@ -98,25 +116,26 @@ pub(super) fn merges(small: Vec<Segment>, full: u64) -> Vec<Pack> {
             packs.push(pack);
             continue;
         }
-        // The others may still fit together without the largest one. There is at most one, from the front.
+        // The others may still fit together without the largest one.
         let mut segments = pack.segments.into_iter();
         left.extend(segments.next());
-        segments.rev().for_each(|segment| queue.push_front(segment));
+        for segment in segments.rev() {
+            queue.insert(queue.partition_point(|other| other.bytes > segment.bytes), segment);
+        }
     }
     take_leftovers(&mut packs, left, full);
     packs
 }
 
-/// Packs segments into as few as possible of a given size. Leaves those without a partner.
-pub(super) fn towards(segments: Vec<Segment>, bytes: u64) -> Vec<Pack> {
+/// Packs all segments into as few as possible of a given size, each of at most so many inputs.
+pub(super) fn all(segments: Vec<Segment>, bytes: u64, inputs: usize) -> Vec<Pack> {
     let mut queue = descending(segments);
     let mut packs = Vec::new();
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::with(largest);
-        pack.fill(&mut queue, bytes);
+        pack.fill(&mut queue, bytes, inputs);
         packs.push(pack);
     }
-    packs.retain(|pack| pack.segments.len() > 1);
     packs
 }
 
@@ -125,7 +144,7 @@ fn take_leftovers(packs: &mut [Pack], mut left: Vec<Segment>, full: u64) {
     packs.sort_unstable_by_key(|pack| pack.bytes);
     left.sort_unstable_by_key(|segment| segment.bytes);
     for (pack, segment) in packs.iter_mut().zip(left) {
-        if pack.fits(&segment, expanded(full)) {
+        if pack.doubles(&segment) && pack.fits(&segment, expanded(full)) {
             pack.add(segment);
         }
     }

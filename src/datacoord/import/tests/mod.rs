@@ -3,6 +3,7 @@
 mod answers;
 mod node;
 mod requests;
+mod space;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +13,7 @@ use prost::Message;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{ObjectStorage, StorageKind};
+use roost_core::config::{Compaction, ObjectStorage, Quota, StorageKind};
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::internal::ImportJobState;
 use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
@@ -44,6 +45,8 @@ struct Solo {
     proposer: Arc<Proposer>,
     collection: store::Collection,
     partition: i64,
+    quota: Quota,
+    settings: Compaction,
 }
 
 /// Returns a node that leads term 1, with a collection of two shards.
@@ -54,7 +57,15 @@ async fn solo() -> Solo {
     clock.settled_for(1);
     replica.lead(1);
     let (collection, partition) = (store::Collection::default(), 0);
-    let mut solo = Solo { replica: replica.clone(), clock, proposer, collection, partition };
+    let mut solo = Solo {
+        replica: replica.clone(),
+        clock,
+        proposer,
+        collection,
+        partition,
+        quota: Quota::default(),
+        settings: Compaction::default(),
+    };
     solo.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
     let create = CreateCollection { shards: 2, ..create_collection("", "c") };
     let Reply::CollectionCreated { collection_id, .. } = solo.run(Command::CreateCollection(create)).await else {
@@ -89,7 +100,8 @@ impl Solo {
             nodes: DataNodes::new(self.replica.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
             storage: Arc::new(storage()),
-            quota: Arc::default(),
+            quota: Arc::new(self.quota.clone()),
+            settings: self.settings,
             term,
         });
         tokio::spawn(async move {
@@ -221,10 +233,12 @@ async fn lost_tasks_are_given_to_another_node() {
     solo.until("the node has the tasks", |_| one.left() == 2).await;
     one.forget();
     solo.until("the node has them again", |_| one.left() == 2).await;
+    assert!(progress::reason(&solo.job(job)).contains("after 2 failures, last: the node answered 2101"));
     let (_, other) = solo.node().await;
     solo.run(Command::Worker(WorkerCommand::Leave { id })).await;
     solo.finish(job).await;
     assert_eq!((other.count("PreImport"), other.count("Import")), (2, 1));
+    assert_eq!(solo.job(job).failure, "");
     leading.abort();
 }
 

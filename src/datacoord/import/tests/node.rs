@@ -27,6 +27,8 @@ pub(super) struct FakeNode {
     pub(super) address: String,
     /// Its tasks do not end.
     pub(super) slow: AtomicBool,
+    /// Its tasks that write rows do not end.
+    pub(super) slow_writes: AtomicBool,
     /// It fails all tasks.
     pub(super) broken: AtomicBool,
     tasks: Mutex<BTreeMap<i64, Task>>,
@@ -45,6 +47,7 @@ impl FakeNode {
         let node = Arc::new(FakeNode {
             address: listener.local_addr().unwrap().to_string(),
             slow: AtomicBool::new(false),
+            slow_writes: AtomicBool::new(false),
             broken: AtomicBool::new(false),
             tasks: Mutex::default(),
             ordered: Mutex::default(),
@@ -126,6 +129,7 @@ impl IndexNode for Called {
         let tasks = self.0.tasks.lock();
         let (state, payload) = match tasks.get(&id) {
             Some(_) if self.0.slow.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
+            Some(Task::Write(_)) if self.0.slow_writes.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
             Some(_) if self.0.broken.load(Ordering::Relaxed) => ("JobStateFailed", Vec::new()),
             Some(Task::Scan(request)) => ("JobStateFinished", counted(request).encode_to_vec()),
             Some(Task::Write(request)) => ("JobStateFinished", written(request).encode_to_vec()),

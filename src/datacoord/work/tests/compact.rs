@@ -98,7 +98,8 @@ fn the_plan_for_deletes() {
         deltalogs: vec![group(100, 300, 7200, 471221559477342640)],
         ..store::SegmentFiles::default()
     };
-    let targets = [0, 10].map(|id| content(471221559477493695 + id, 400, [13_000, 12_850])).to_vec();
+    let mut targets = [0, 10].map(|id| content(471221559477493695 + id, 400, [13_000, 12_850])).to_vec();
+    targets[0].0.manifest_path = "manifest".into();
     let (plan, room, _) = plan(&work(WorkKind::Deletes), vec![(segment, files)], targets);
     assert_eq!((plan.r#type(), plan.total_rows, room), (CompactionType::Level0DeleteCompaction, 300, 2));
     assert_eq!((plan.collection_ttl, plan.max_size, plan.current_scalar_index_version), (0, 0, 0));
@@ -107,7 +108,8 @@ fn the_plan_for_deletes() {
     // Milvus' number of level 0 is 1, and that of level 1 is 2.
     assert_eq!((deletes.level, deletes.partition_id, deletes.deltalogs.len()), (1, -1, 1));
     assert_eq!((target.level, target.field_binlogs.len(), target.field2_statslog_paths.len()), (2, 0, 1));
-    assert!(target.is_sorted && target.storage_version == 0);
+    assert!(target.is_sorted && target.storage_version == 0 && deletes.storage_version == 0);
+    assert_eq!(target.manifest, "manifest");
 }
 
 #[test]
@@ -122,6 +124,10 @@ fn the_plan_of_a_clustering() {
 
 impl Solo {
     async fn compact(&self, kind: WorkKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
+        self.compact_for(0, kind, partition_id, inputs).await
+    }
+
+    async fn compact_for(&self, request: i64, kind: WorkKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
         let order = OrderCompaction {
             kind: kind.into(),
             collection_id: self.collection.id,
@@ -129,7 +135,7 @@ impl Solo {
             vchannel: self.collection.vchannels[0].clone(),
             inputs,
             max_bytes: 1 << 30,
-            request: 0,
+            request,
         };
         match self.run(Command::Build(BuildCommand::Compact(vec![order]))).await {
             Reply::Build(BuildReply::Ordered { works }) => works[0],
@@ -213,5 +219,37 @@ async fn a_compaction_that_nodes_refuse_is_given_up() {
     };
     solo.until("the segment is free", is_free).await;
     assert_eq!(solo.segments()[0].0.id, segment);
+    working.abort();
+}
+
+#[tokio::test]
+async fn a_users_merge_waits_for_the_deletes_of_its_partition() {
+    let solo = solo().await;
+    solo.add_sorted(&solo.collection, 5000..5002);
+    solo.delete(6000);
+    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
+    assert_eq!(solo.compact(WorkKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
+    let merge = solo.compact_for(9, WorkKind::Merge, 7, vec![5000, 5001]).await;
+    assert!(solo.view(|view| view.builds().is_held(&view.builds().work(merge)?.unwrap())));
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.done(1).await;
+    let input = solo.view(|view| view.segments().get(5000)).unwrap();
+    assert_eq!((input.deleted_rows, node.count("Compaction")), (5, 2));
+    working.abort();
+}
+
+#[tokio::test]
+async fn no_node_gets_deletes_for_a_segment_of_storage_v3() {
+    let solo = solo().await;
+    let (segment, files) = flushed(5000, &solo.collection, 10);
+    let segment = store::Segment { sorted: true, invisible: false, storage_version: 3, ..segment };
+    solo.replica.write(|txn| write(txn, &segment, &files));
+    solo.delete(6000);
+    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.until("the compaction has ended", |solo| solo.kinds().is_empty()).await;
+    assert_eq!((solo.segments().len(), node.count("Compaction")), (2, 0));
     working.abort();
 }

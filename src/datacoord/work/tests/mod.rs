@@ -1,8 +1,10 @@
 //! The leader's tasks with data nodes on real sockets that answer as Milvus' own do.
 
 mod compact;
+mod failing;
 mod node;
 mod orders;
+mod statistics;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +15,7 @@ use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::config::StorageKind;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::View;
 use roost_core::state::build::AssignWork;
 use roost_core::state::testing::create_collection;
 use roost_core::state::testing::segments::{flushed, write};
@@ -82,15 +85,13 @@ impl Solo {
     }
 
     fn work(&self) -> tokio::task::JoinHandle<()> {
+        self.work_with(Compaction::default())
+    }
+
+    fn work_with(&self, settings: Compaction) -> tokio::task::JoinHandle<()> {
         let (replica, proposer) = (self.replica.clone(), self.proposer.clone());
-        let task = WorkTask::new(
-            replica.clone(),
-            proposer,
-            "by-dev".into(),
-            Arc::new(storage()),
-            Arc::default(),
-            Default::default(),
-        );
+        let task =
+            WorkTask::new(replica.clone(), proposer, "by-dev".into(), Arc::new(storage()), Arc::default(), settings);
         tokio::spawn(leader::run(replica, vec![task]))
     }
 
@@ -131,6 +132,26 @@ impl Solo {
     fn flush(&self, id: i64, rows: i64) {
         let (segment, files) = flushed(id, &self.collection, rows);
         self.replica.write(|txn| write(txn, &segment, &files));
+    }
+
+    /// Writes sorted segments of 2000 rows.
+    fn add_sorted(&self, collection: &store::Collection, ids: std::ops::Range<i64>) {
+        self.replica.write(|txn| {
+            let add = |id| {
+                let (segment, files) = flushed(id, collection, 2000);
+                write(txn, &store::Segment { sorted: true, invisible: false, ..segment }, &files)
+            };
+            ids.flat_map(add).collect()
+        });
+    }
+
+    fn view<T>(&self, read: impl FnOnce(&View<'_>) -> std::io::Result<T>) -> T {
+        read(&View::new(self.replica.view().unwrap().as_ref())).unwrap()
+    }
+
+    /// Returns the kinds of all unfinished works.
+    fn kinds(&self) -> Vec<store::WorkKind> {
+        self.view(|view| view.builds().works(0, 100)).iter().map(store::Work::kind).collect()
     }
 
     /// Returns the flushed segments and the state of their index.

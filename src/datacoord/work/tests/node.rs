@@ -33,6 +33,8 @@ pub(super) struct FakeNode {
     pub(super) slow: AtomicBool,
     /// How many requests the node will reject.
     pub(super) refusals: AtomicU64,
+    /// The collection whose indexes the node never finishes.
+    pub(super) broken_collection: AtomicI64,
     tasks: Mutex<BTreeMap<i64, Task>>,
     /// The types of all accepted requests.
     ordered: Mutex<Vec<String>>,
@@ -55,6 +57,7 @@ impl FakeNode {
             room: AtomicI64::new(16),
             slow: AtomicBool::new(false),
             refusals: AtomicU64::new(0),
+            broken_collection: AtomicI64::new(0),
             tasks: Mutex::default(),
             ordered: Mutex::default(),
             builds: Mutex::default(),
@@ -176,6 +179,9 @@ impl IndexNode for Called {
         let tasks = self.0.tasks.lock();
         let (state, payload) = match tasks.get(&id) {
             Some(_) if self.0.slow.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
+            Some(Task::Index(job)) if job.collection_id == self.0.broken_collection.load(Ordering::Relaxed) => {
+                ("JobStateRetry", Vec::new())
+            }
             Some(Task::Compaction(plan)) => ("JobStateFinished", compacted(plan).encode_to_vec()),
             Some(Task::Index(job)) => ("JobStateFinished", built(job).encode_to_vec()),
             None if properties["task_type"] == "Compaction" => ("JobStateFailed", Vec::new()),
@@ -183,7 +189,8 @@ impl IndexNode for Called {
                 return Ok(Response::new(QueryTaskResponse { status: Some(refusal(5)), ..Default::default() }));
             }
         };
-        let properties = [("task_state".to_owned(), state.to_owned())].into();
+        let properties = [("task_state", state), ("task_reason", "m must divide dim")];
+        let properties = properties.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         Ok(Response::new(QueryTaskResponse { status: Some(common::Status::default()), payload, properties }))
     }
 

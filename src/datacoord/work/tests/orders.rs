@@ -117,6 +117,38 @@ fn the_order_of_an_index() {
 }
 
 #[test]
+fn indexes_on_disk_get_the_defaults_of_milvus() {
+    let params = |index_type: &str, own: (&str, &str)| {
+        let mut subject = subject(2000);
+        subject.versions.non_encoding = false;
+        let own = [("index_type", index_type), own]
+            .map(|(key, value)| store::Property { key: key.into(), value: value.into() });
+        subject.index.as_mut().unwrap().index_params = own.to_vec();
+        let job = build::request(&subject, &store::Work::default(), 1, "by-dev", &storage());
+        job.index_params.iter().skip(1).map(|pair| format!("{}={}", pair.key, pair.value)).collect::<Vec<_>>().join(" ")
+    };
+    let common = "pq_code_budget_gb_ratio=0.125 search_list_size=100";
+    assert_eq!(params("AISAQ", ("max_degree", "9")), format!("max_degree=9 {common} index.nonEncoding=false"));
+    let expected = format!("max_degree=56 {common} search_cache_budget_gb_ratio=0.100000 index.nonEncoding=false");
+    assert_eq!(params("DISKANN", ("search_cache_budget_gb_ratio", "0.9")), expected);
+}
+
+#[test]
+fn only_indexes_that_get_the_partition_key_are_isolated_by_it() {
+    for (data_type, expected) in
+        [(DataType::FloatVector, true), (DataType::Int8Vector, false), (DataType::Int64, false)]
+    {
+        let mut subject = subject(2000);
+        subject.schema.fields[0].set_data_type(data_type);
+        subject.schema.fields.push(FieldSchema { field_id: 100, is_partition_key: true, ..FieldSchema::default() });
+        subject.properties.push(store::Property { key: "partitionkey.isolation".into(), value: "True".into() });
+        let job = build::request(&subject, &store::Work::default(), 1, "by-dev", &storage());
+        let found = (job.partition_key_isolation, !job.optional_scalar_fields.is_empty());
+        assert_eq!(found, (expected, expected), "{data_type:?}");
+    }
+}
+
+#[test]
 fn access_keys_are_sent_to_nodes_but_never_displayed() {
     let storage = roost_core::config::ObjectStorage {
         access_key_id: roost_core::config::Secret::new("AKIDEXAMPLE"),

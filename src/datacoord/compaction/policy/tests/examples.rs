@@ -10,6 +10,10 @@ fn small_segments_are_merged_if_they_fill_a_segment_or_are_several() {
         (&[100], vec![]),
         (&[100, 100], vec![]),
         (&[100, 100, 100], vec![vec![1, 2, 3]]),
+        // A much larger one waits until the others have grown.
+        (&[400, 10, 10], vec![]),
+        (&[400, 10, 10, 10], vec![vec![2, 3, 4]]),
+        (&[200, 100, 100], vec![vec![1, 2, 3]]),
         (&[450, 450], vec![vec![1, 2]]),
         (&[420, 420], vec![]),
         (&[600, 600, 900, 1024], vec![]),
@@ -64,6 +68,8 @@ fn rewrites_take_small_segments_with_them() {
     let many = |segment: Segment| Segment { deleted_rows: 500, ..segment };
     let all = vec![many(segment(1, 800)), many(segment(2, 300)), segment(3, 100), segment(4, 900)];
     assert_eq!(planned(&collection(vec![group(7, all)])), [(Merge, 7, vec![1, 3]), (Merge, 7, vec![2])]);
+    let all = vec![many(segment(1, 1)), segment(2, 400)];
+    assert_eq!(planned(&collection(vec![group(7, all)])), [(Merge, 7, vec![1])], "but no much larger one");
     // Clustered rows stay with their neighbours.
     let all = vec![Segment { clustered: true, ..many(segment(1, 300)) }, segment(2, 100), segment(3, 100)];
     assert_eq!(planned(&collection(vec![group(7, all)])), [(Merge, 7, vec![1])]);
@@ -78,6 +84,13 @@ fn some_collections_are_left_alone() {
     let mut truncated = small();
     truncated.channels[0].truncating = true;
     assert_eq!(planned(&truncated), []);
+}
+
+#[test]
+fn deletes_are_compacted_although_merges_are_off() {
+    let group = Group { deletes: vec![deletes(9, 100, 1, 1)], ..Group::new(7) };
+    let collection = Collection { automatic: false, ..collection(vec![group]) };
+    assert_eq!(planned(&collection), [(WorkKind::Deletes, 7, vec![9])]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
 
-use super::super::manual::{Chosen, ManualRequest, chosen};
+use super::super::manual::{Chosen, ManualRequest, Room, chosen};
 use super::*;
 use WorkKind::{Cluster, Merge};
 
@@ -78,7 +78,7 @@ fn a_request_waits_for_what_excludes_it() {
     let mut all = full_collection();
     all.channels[0].groups[1].deleting = 1;
     let rewrite = ask(&all, ManualCompactionRequest::default()).unwrap();
-    assert_eq!((rewrite.orders.len(), rewrite.waits), (3, true));
+    assert_eq!((rewrite.orders.len(), rewrite.waits), (4, false), "merges wait in the queue");
     all.channels[0].groups[1].merging = 1;
     let deletes = ask(&all, ManualCompactionRequest { l0_compaction: true, ..Default::default() }).unwrap();
     assert_eq!(deletes, Chosen { orders: vec![], waits: true });
@@ -94,4 +94,28 @@ fn a_request_does_not_continue_with_its_own_results() {
         outline(&chosen(&full_collection(), &wanted).unwrap().orders),
         [(Merge, 7, vec![1]), (Merge, 7, vec![2])]
     );
+}
+
+#[test]
+fn many_small_segments_become_one() {
+    let all = collection(vec![group(7, segments(&[1; 100]))]);
+    for target_size in [0, 2048] {
+        let request = ManualCompactionRequest { target_size, partition_id: -1, ..Default::default() };
+        assert_eq!(done(&all, request), [(Merge, 7, (1..=100).collect())]);
+    }
+}
+
+#[test]
+fn the_nodes_limit_the_requested_size() {
+    let all = collection(vec![group(7, segments(&[500; 16]))]);
+    let sizes = |mib: u64, nodes| {
+        let request = ManualRequest::of(&ManualCompactionRequest { target_size: i64::MAX, ..Default::default() });
+        let orders = chosen(&all, &ManualRequest { room: Room { bytes: mib * MIB, nodes }, ..request }).unwrap().orders;
+        orders.iter().map(|order| order.max_bytes >> 20).collect::<Vec<_>>()
+    };
+    assert_eq!(sizes(16_384, 1), [16_384]);
+    assert_eq!(sizes(4096, 1), [4096; 2]);
+    assert_eq!(sizes(0, 0), [1024; 8], "a full segment is always allowed");
+    assert_eq!(sizes(16_384, 4), [2000; 4], "each query node gets a segment");
+    assert_eq!(sizes(16_384, 8), [16_384], "unless they would be small");
 }

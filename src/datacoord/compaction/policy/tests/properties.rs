@@ -64,7 +64,7 @@ fn of_partition(collection: &Collection, partition_id: i64) -> &Group {
     collection.groups().find(|group| group.partition_id == partition_id).unwrap()
 }
 
-/// Whether a rule requires a merge in the group: a segment must be rewritten, or small ones fit together.
+/// Whether a rule requires a merge in the group: a segment must be rewritten, or the smallest ones fit together.
 fn needs_merge(group: &Group) -> bool {
     let usable: Vec<&Segment> = group.segments.iter().filter(|segment| segment.indexed).collect();
     let must = |segment: &&Segment| has_many_deletes(segment) || (!segment.clustered && segment.expires_ms <= NOW_MS);
@@ -72,7 +72,8 @@ fn needs_merge(group: &Group) -> bool {
     let mut sizes: Vec<u64> = small.map(|segment| segment.bytes).collect();
     sizes.sort_unstable();
     let two_fill = sizes.iter().rev().take(2).sum::<u64>() * 100 >= FULL * 85;
-    let three_fit = sizes.len() >= 3 && sizes.iter().take(3).sum::<u64>() <= FULL * 5 / 4;
+    let fit = |three: &[u64]| three[2] <= three[0] + three[1] && three.iter().sum::<u64>() <= FULL;
+    let three_fit = sizes.windows(3).next().is_some_and(fit);
     usable.iter().any(must) || (sizes.len() >= 2 && two_fill) || three_fit
 }
 
@@ -132,6 +133,9 @@ proptest! {
                 let bytes = all.iter().map(|segment| segment.bytes).sum::<u64>();
                 prop_assert!(all.len() == 1 || bytes <= expanded(FULL));
                 prop_assert!(all.len() <= 30);
+                let must = |segment: &&Segment| has_many_deletes(segment) || segment.expires_ms <= NOW_MS;
+                let is_doubled = all.iter().all(|segment| must(segment) || segment.bytes <= bytes / 2);
+                prop_assert!(is_doubled || bytes >= FULL / 100 * 85, "not worth it: {all:?}");
                 prop_assert!(all.len() > 1 || has_many_deletes(all[0]) || all[0].expires_ms <= NOW_MS);
             }
         }
@@ -149,7 +153,7 @@ proptest! {
         let orders = due(&collection, Compaction::default(), NOW_MS);
         for group in collection.groups() {
             let is_merged = orders.iter().any(|order| order.partition_id == group.partition_id);
-            prop_assert_eq!(is_merged, needs_merge(group), "partition {}", group.partition_id);
+            prop_assert!(is_merged || !needs_merge(group), "partition {}", group.partition_id);
         }
     }
 
@@ -168,6 +172,35 @@ proptest! {
             rounds += 1;
             prop_assert!(rounds < 40, "{orders:?}");
         }
+    }
+}
+
+/// Returns the bytes that merges write for flushes of one size beside a first segment, and the segments that are left.
+fn after_flushes(first: u64, flushes: u64, flushed: u64) -> (u64, usize) {
+    let sized = |id, bytes| Segment { bytes, ..segment(id, 0) };
+    let mut collection = collection(vec![group(7, vec![sized(1, first)])]);
+    let mut next_id = 2;
+    let mut written = 0;
+    for _ in 0..flushes {
+        collection.channels[0].groups[0].segments.push(sized(next_id, flushed));
+        next_id += 1;
+        while let Some(order) = due(&collection, Compaction::default(), NOW_MS).pop() {
+            let all = of_partition(&collection, 7).segments.iter();
+            written += all.filter(|segment| order.inputs.contains(&segment.id)).map(|input| input.bytes).sum::<u64>();
+            collection = apply(collection, &order, &mut next_id);
+        }
+    }
+    (written, of_partition(&collection, 7).segments.len())
+}
+
+#[test]
+fn small_flushes_rewrite_each_row_a_few_times() {
+    const ROW: u64 = 1000;
+    for (flushes, rewrites_max, segments_max) in [(10, 2, 4), (1000, 7, 12), (10_000, 10, 16)] {
+        let (written, segments) = after_flushes(20_000 * ROW, flushes, 10 * ROW);
+        let inserted = flushes * 10 * ROW;
+        assert!(written <= rewrites_max * inserted, "{flushes} flushes: {written} bytes for {inserted}");
+        assert!(segments <= segments_max, "{flushes} flushes leave {segments} segments");
     }
 }
 

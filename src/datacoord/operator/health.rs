@@ -1,0 +1,90 @@
+//! Finds the tasks of data nodes that keep failing, for `roostctl health`.
+
+use std::io;
+
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::store;
+use roost_core::state::View;
+use roost_core::state::import::ImportView;
+use roost_raft::kv::Read;
+
+use super::tasks;
+use crate::DataCoord;
+
+/// A task that is tried again counts from this many failures on. A node that leaves causes one.
+const FAILURES_MIN: u32 = 3;
+/// A task that has ended in failure counts for this time. The leader repeats a compaction sooner if it is still due.
+const RECENT_MS: u64 = 10 * 60 * 1000;
+/// Maximum number of problems of each kind in one answer.
+const PROBLEMS_MAX: usize = 8;
+/// Maximum number of failures that are read for one collection.
+const FAILURES_READ: usize = 256;
+
+impl DataCoord {
+    /// Returns a sentence for each collection whose tasks fail, each failed index, and each import that is stuck.
+    pub async fn failing_tasks(&self, call: &Call) -> Result<Vec<String>, CallError> {
+        self.metastore.barrier(call).await?;
+        let metastore = self.metastore.clone();
+        let reading = tokio::task::spawn_blocking(move || -> Result<Vec<String>, CallError> {
+            let read = metastore.now()?;
+            let view = View::new(read.as_ref());
+            Ok([of_segments(&view)?, of_indexes(&view)?, of_imports(read.as_ref())?].concat())
+        });
+        reading.await.map_err(io::Error::other)?
+    }
+}
+
+fn of_segments(view: &View<'_>) -> io::Result<Vec<String>> {
+    let mut problems = Vec::new();
+    let mut after = 0;
+    while problems.len() < PROBLEMS_MAX {
+        let page = view.builds().failures(after, FAILURES_READ)?;
+        let Some(first) = page.first() else { break };
+        after = first.collection_id;
+        let Some(collection) = view.collection_by_id(after)? else { continue };
+        let mut failing = Vec::new();
+        for failure in page.iter().filter(|failure| failure.collection_id == after) {
+            failing.extend(is_failing(view, failure)?.then_some(failure));
+        }
+        if let Some(worst) = failing.iter().max_by_key(|failure| failure.count) {
+            let what = format!("the {} of segment {} {worst}", tasks::name(worst), worst.segment_id);
+            problems.push(match failing.len() {
+                1 => format!("collection {}: {what}", collection.name),
+                count => format!("collection {}: at least {count} tasks of segments fail; {what}", collection.name),
+            });
+        }
+    }
+    Ok(problems)
+}
+
+fn is_failing(view: &View<'_>, failure: &store::WorkFailure) -> io::Result<bool> {
+    Ok(match view.builds().work(failure.work_id)? {
+        Some(work) => failure.count >= FAILURES_MIN && view.builds().wanted(&work)?.is_some(),
+        None => view.clock_ms()?.saturating_sub(failure.at_ms) < RECENT_MS,
+    })
+}
+
+fn of_indexes(view: &View<'_>) -> io::Result<Vec<String>> {
+    let mut problems = Vec::new();
+    for (collection_id, index_id) in view.builds().failed_indexes()? {
+        let Some(collection) = view.collection_by_id(collection_id)? else { continue };
+        let Some(index) = view.indexes(collection_id)?.into_iter().find(|index| index.id == index_id) else { continue };
+        let reason = view.builds().index_totals(collection_id, index_id)?.fail_reason;
+        problems.push(format!("collection {}: index {} has failed for segment {reason}", collection.name, index.name));
+    }
+    problems.truncate(PROBLEMS_MAX);
+    Ok(problems)
+}
+
+fn of_imports(read: &dyn Read) -> io::Result<Vec<String>> {
+    let imports = ImportView::new(read);
+    let mut problems = Vec::new();
+    for id in imports.open()? {
+        if let Some(job) = imports.job(id)?.filter(|job| !job.has_ended() && job.failures >= FAILURES_MIN) {
+            problems.push(format!("import job {id}: {}", crate::import::reason(&job)));
+        }
+    }
+    problems.truncate(PROBLEMS_MAX);
+    Ok(problems)
+}

@@ -1,0 +1,50 @@
+//! Tasks that keep failing.
+
+use roost_core::state::testing::index_of;
+
+use super::*;
+
+impl Solo {
+    async fn other_collection(&self) -> store::Collection {
+        let created = self.run(Command::CreateCollection(create_collection("", "other"))).await;
+        let Reply::CollectionCreated { collection_id, .. } = created else { panic!("{created:?}") };
+        self.run(Command::Index(IndexCommand::Create(index_of(collection_id, 101, "v")))).await;
+        self.view(|view| view.collection_by_id(collection_id)).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn failing_tasks_do_not_stop_those_of_another_collection() {
+    // The tests of the queue have more tasks than places. Here each view of the state would take too long then.
+    const FAILING: usize = 300;
+    let solo = solo().await;
+    let other = solo.other_collection().await;
+    let node = solo.node().await;
+    node.broken_collection.store(other.id, Ordering::Relaxed);
+    solo.add_sorted(&other, 10_000..10_000 + FAILING as i64);
+    let working = solo.work();
+    solo.until("the builds fail", |_| node.count("Index") > 0).await;
+    solo.add_sorted(&solo.collection, 5000..5001);
+    solo.done(1).await;
+    let build_id = solo.segments().remove(0).1.unwrap().build_id;
+    let position = node.builds().iter().position(|(id, _)| *id == build_id).unwrap();
+    assert!(position < FAILING, "the collections take turns at the node");
+    working.abort();
+}
+
+#[tokio::test]
+async fn the_reason_is_recorded_until_the_task_succeeds() {
+    let solo = solo().await;
+    let node = solo.node().await;
+    node.broken_collection.store(solo.collection.id, Ordering::Relaxed);
+    solo.add_sorted(&solo.collection, 5000..5001);
+    let working = solo.work();
+    let failures = |solo: &Solo| solo.view(|view| view.builds().failures(0, 9));
+    solo.until("two attempts have failed", |solo| failures(solo).iter().any(|failure| failure.count >= 2)).await;
+    let failure = failures(&solo).remove(0);
+    assert_eq!((failure.reason.as_str(), failure.node), ("m must divide dim", node.id.load(Ordering::Relaxed)));
+    node.broken_collection.store(0, Ordering::Relaxed);
+    solo.done(1).await;
+    assert_eq!(failures(&solo), []);
+    working.abort();
+}
