@@ -68,7 +68,7 @@ impl Component {
         let outcome = match kind.as_str() {
             "Compaction" => work::compact(store, &CompactionPlan::decode(bytes).map_err(unreadable)?),
             "Index" => work::index(store, &CreateJobRequest::decode(bytes).map_err(unreadable)?),
-            "Stats" => work::statistics(&CreateStatsRequest::decode(bytes).map_err(unreadable)?),
+            "Stats" => work::statistics(store, &CreateStatsRequest::decode(bytes).map_err(unreadable)?),
             "PreImport" => import::scan(store, bytes)?,
             "Import" => import::import(store, bytes)?,
             other => return Err(Refusal(code::OTHER, format!("no simulated node does {other}"))),

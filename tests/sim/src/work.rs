@@ -1,9 +1,11 @@
 //! What simulated data nodes do with segments: rows and deletes come from the object store, and results go there.
 //!
 //! - `compaction`: sorts, merges, and deletes that move into the segments of their rows;
-//! - this file: indexes and statistics, and the form of all answers.
+//! - `statistics`: text indexes, and statistics of JSON fields;
+//! - this file: indexes, and the form of all answers.
 
 mod compaction;
+mod statistics;
 
 use prost::Message;
 
@@ -16,11 +18,13 @@ use roost::pb::data::{CompactionPlan, CompactionPlanResult, CompactionStateRespo
 use roost::pb::index::query_jobs_v2_response::Result as Job;
 use roost::pb::index::{
     CreateJobRequest, CreateStatsRequest, IndexJobResults, IndexTaskInfo, JobState, QueryJobsV2Response,
-    QueryTaskResponse, StatsResult, StatsResults,
+    QueryTaskResponse, StatsResult, StatsResults, StatsSubJob,
 };
+use roost::state::vector::has_vectors;
 
 const FINISHED: &str = "JobStateFinished";
 const FAILED: &str = "JobStateFailed";
+const RETRY: &str = "JobStateRetry";
 
 /// New segments from others. The plan must say everything right: Milvus' node fails otherwise, for ever.
 pub fn compact(store: &Store, plan: &CompactionPlan) -> Outcome {
@@ -60,6 +64,16 @@ pub fn lost_plan(id: &str) -> QueryTaskResponse {
 
 /// One file for each index.
 pub fn index(store: &Store, job: &CreateJobRequest) -> Outcome {
+    let mut groups = job.insert_logs.iter();
+    let has_field = groups.any(|group| group.field_id == job.field_id || group.child_fields.contains(&job.field_id));
+    // The engine fills in missing values only for scalars, and a node calls nearly every error of it temporary.
+    if has_vectors(job.field_type()) && !has_field {
+        return Outcome {
+            state: RETRY,
+            reason: "the segment has no vectors of the field".to_owned(),
+            payload: Vec::new(),
+        };
+    }
     let place = Place { collection_id: job.collection_id, partition_id: job.partition_id, segment_id: job.segment_id };
     let known = store.read(Kind::Insert, place, &job.insert_logs).is_ok_and(|rows| !rows.is_empty());
     let has_store = job.storage_config.is_some();
@@ -88,8 +102,26 @@ pub fn index(store: &Store, job: &CreateJobRequest) -> Outcome {
     told(&job.cluster_id, Job::IndexJobResults(IndexJobResults { results: vec![result] }), reason)
 }
 
-/// Statistics have no files here.
-pub fn statistics(job: &CreateStatsRequest) -> Outcome {
+/// The text indexes or the JSON statistics of a segment.
+pub fn statistics(store: &Store, job: &CreateStatsRequest) -> Outcome {
+    let place =
+        Place { collection_id: job.collection_id, partition_id: job.partition_id, segment_id: job.target_segment_id };
+    let retry = |reason: String| Outcome { state: RETRY, reason, payload: Vec::new() };
+    let (Some(schema), Some(storage)) = (&job.schema, &job.storage_config) else {
+        return retry("no schema, or no store".to_owned());
+    };
+    if let Err(reason) = store.read(Kind::Insert, place, &job.insert_logs) {
+        return retry(reason);
+    }
+    let root = &storage.root_path;
+    let build = statistics::Build { store, root, schema, place, id: job.task_id, version: job.task_version };
+    let mut built = StatsResult::default();
+    let wants_json = job.enable_json_key_stats && job.json_key_stats_data_format == statistics::JSON_FORMAT;
+    match job.sub_job_type() {
+        StatsSubJob::TextIndexJob => built.text_stats_logs = build.texts(job.current_scalar_index_version),
+        StatsSubJob::JsonKeyIndexJob if wants_json => built.json_key_stats_logs = build.json(),
+        _ => {}
+    }
     let result = StatsResult {
         task_id: job.task_id,
         state: JobState::Finished.into(),
@@ -98,7 +130,7 @@ pub fn statistics(job: &CreateStatsRequest) -> Outcome {
         segment_id: job.target_segment_id,
         channel: job.insert_channel.clone(),
         num_rows: job.num_rows,
-        ..StatsResult::default()
+        ..built
     };
     told(&job.cluster_id, Job::StatsJobResults(StatsResults { results: vec![result] }), String::new())
 }

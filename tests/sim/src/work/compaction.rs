@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use serde_json::json;
+
+use super::statistics;
 use crate::store::{Row, Store};
 use roost::datacoord::files::{Kind, Place, with_paths};
 use roost::pb::data::{
@@ -82,7 +85,21 @@ impl Task<'_> {
         if !is_key || self.plan.max_segment_rows <= 0 || self.plan.prefer_segment_rows <= 0 {
             return Err("a clustering needs a key and the size of segments".to_owned());
         }
-        self.rewrite(false)
+        let segments = self.rewrite(false)?;
+        self.write_partition_stats(&segments);
+        Ok(segments)
+    }
+
+    /// Names the unsorted segments, as Milvus' node does. The ranges of their keys are left out.
+    fn write_partition_stats(&self, segments: &[CompactionSegment]) {
+        let Some(first) = self.plan.segment_binlogs.first() else { return };
+        let of_segment = |segment: &CompactionSegment| {
+            (segment.segment_id, json!({ "fieldStats": [], "NumRows": segment.num_of_rows }))
+        };
+        let stats: BTreeMap<_, _> = segments.iter().map(of_segment).collect();
+        let CompactionPlan { channel, plan_id, .. } = self.plan;
+        let name = format!("part_stats/{}/{}/{channel}/{plan_id}", first.collection_id, first.partition_id);
+        self.store.put_text(&name, &json!({ "segmentStats": stats, "Version": plan_id }).to_string());
     }
 
     fn rewrite(&mut self, is_sorted: bool) -> Result<Vec<CompactionSegment>, String> {
@@ -172,7 +189,20 @@ impl Task<'_> {
         if self.logs.is_empty() {
             return Err("too few ids for logs".to_owned());
         }
+        let build = statistics::Build {
+            store: self.store,
+            root: &self.root,
+            schema: self.schema,
+            place,
+            id: self.plan.plan_id,
+            version: 0,
+        };
         Ok(CompactionSegment {
+            text_stats_logs: if is_sorted {
+                build.texts(self.plan.current_scalar_index_version)
+            } else {
+                BTreeMap::new()
+            },
             insert_logs: self.named(Kind::Insert, place, &files.inserts),
             field2_statslog_paths: self.named(Kind::Stats, place, &files.stats),
             ..common
