@@ -335,7 +335,8 @@ fn modules_used(text: &str) -> Vec<&str> {
 #[test]
 fn every_file_is_compiled() {
     let sources = sources();
-    let mut reached = BTreeSet::from(["src/core/build.rs", "raft/build.rs", "tests/sim/build.rs"].map(str::to_owned));
+    let build_scripts = ["src/build.rs", "src/core/build.rs", "raft/build.rs", "tests/sim/build.rs"];
+    let mut reached = BTreeSet::from(build_scripts.map(str::to_owned));
     let is_root = |path: &str| {
         path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())
             || matches!(path, "src/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")

@@ -1,18 +1,16 @@
 //! The entry point of calls. It removes metadata that only peers may send, stamps each call, and limits the calls in
 //! progress. Then it sends the call to the node that must execute it.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::Limited;
-use parking_lot::RwLock;
 use roost_core::access::{Guard, Rules};
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call::{self, Call, OpenRequest, Requests};
-use roost_core::cluster::peers::{CLUSTER, LEADER_KEY, Peers, SECRET};
+use roost_core::cluster::peers::{CLUSTER, Peers, SECRET};
 use roost_core::cluster::replica::Replica;
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
@@ -22,13 +20,13 @@ use roost_core::process::shutdown::Shutdown;
 use roost_core::quota::Gate;
 use roost_core::rpc::body;
 use roost_core::rpc::local;
-use roost_raft::types::Leadership;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tower::{Service, ServiceExt};
 
 use super::checked::{self, Checks, QuotaCheck};
+use super::leader_hint::LeaderHint;
 use super::methods::{Method, Methods, Route};
 use super::until_shutdown::UntilShutdown;
 use super::{etcd, inflate, proxied, unary};
@@ -42,9 +40,6 @@ const FORWARDED_STREAMS_MAX: usize = 1024;
 
 /// Maximum time by which we shorten the caller's deadline, so that our answer arrives before the caller stops waiting.
 const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
-
-/// How long replies repeat the leader's address without looking it up. A leader may move within its term.
-const LEADER_ADDRESS_KEPT: Duration = Duration::from_secs(1);
 
 /// The state that all listeners of a node share.
 pub struct Ingress {
@@ -67,8 +62,7 @@ pub struct Ingress {
     pub(super) stop: Shutdown,
     clients: ForClients,
     rules: Rules,
-    /// The leader's address in replies, by listener, and when it was looked up.
-    named: RwLock<HashMap<Side, (Leadership, Instant, HeaderValue)>>,
+    leader_hint: LeaderHint,
 }
 
 /// The parts that only the client listener uses.
@@ -117,7 +111,7 @@ impl Ingress {
             stop,
             clients,
             rules: Rules::known()?,
-            named: RwLock::default(),
+            leader_hint: LeaderHint::default(),
         }))
     }
 
@@ -172,7 +166,7 @@ impl Ingress {
             },
         };
         if method.route != Route::Here {
-            self.name_leader(side, response.headers_mut());
+            self.leader_hint.write(self.replica.as_ref(), side, response.headers_mut());
         }
         fit_for_clients(response.headers_mut());
         self.metrics.called(uri.path(), grpc_code(response.headers()), started.elapsed());
@@ -340,28 +334,6 @@ impl Ingress {
                 return Some(leader);
             }
             tokio::time::timeout_at(deadline.into(), leadership.changed()).await.ok()?.ok()?;
-        }
-    }
-
-    fn name_leader(&self, side: Side, headers: &mut HeaderMap) {
-        headers.remove(LEADER_KEY);
-        let seen = *self.replica.leadership().borrow();
-        let Some(id) = seen.leader else { return };
-        if let Some((of, looked_up, value)) = self.named.read().get(&side)
-            && *of == seen
-            && looked_up.elapsed() < LEADER_ADDRESS_KEPT
-        {
-            headers.insert(LEADER_KEY, value.clone());
-            return;
-        }
-        let member = self.replica.members().into_iter().find(|member| member.id == id);
-        let address = member.map(|member| match side {
-            Side::Client => member.client,
-            Side::Internal => member.internal,
-        });
-        if let Some(value) = address.and_then(|address| HeaderValue::try_from(address).ok()) {
-            self.named.write().insert(side, (seen, Instant::now(), value.clone()));
-            headers.insert(LEADER_KEY, value);
         }
     }
 }

@@ -17,6 +17,7 @@ mod etcd;
 mod inflate;
 mod json;
 mod layer;
+mod leader_hint;
 mod metered;
 mod methods;
 mod proxied;
