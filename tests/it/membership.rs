@@ -262,3 +262,31 @@ async fn clients_do_not_notice_a_leader_that_stops_gracefully() {
     }
     cluster.hash().await;
 }
+
+/// The released programs computed the state of the old disks, and today's computes that of the new node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_replays_a_released_log_to_the_same_state() {
+    for released in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../released")).unwrap() {
+        let archive = released.unwrap().path().join("data.tar.xz");
+        let mut cluster = Cluster::prepare(3, enabled());
+        for id in cluster.ids() {
+            let mut tar = std::process::Command::new("tar");
+            tar.arg("-xf").arg(&archive).arg("-C").arg(&cluster.node(id).home).arg("--strip-components=1");
+            assert!(tar.arg(format!("node{id}/data")).status().unwrap().success());
+        }
+        cluster.start_all();
+        cluster.ready().await;
+        cluster.start_stranger(4);
+        let to = address(&cluster, 4);
+        // The members are still moving to this test's addresses.
+        soon("the node is added", async || {
+            (cluster.ctl(&with_address(&["member", "add", "4"], &to)).await.code == 0).then_some(())
+        })
+        .await;
+        promote(&cluster, 4).await;
+        cluster.ready().await;
+        let status = ctl::run(&[cluster.at(4).internal], &["-o", "json", "snapshot", "status"]).await.json();
+        assert!(status["first_log_index"].as_u64().unwrap() <= 1, "{archive:?} was not replayed: {status}");
+        cluster.hash().await;
+    }
+}
