@@ -186,12 +186,12 @@ async fn a_channel_moves_and_its_log_stays() {
     let ((_one, first), (_two, second)) = (lab.node(7).await, lab.node(8).await);
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
-    assert_eq!(producer.append("dml_0_449v0").await.unwrap(), "0");
+    assert_eq!(producer.append("dml_0_449v0").await.unwrap(), crate::message::id(0).id);
     assert_eq!(producer.append("dml_1_449v0").await, Err(StreamingCode::InvaildArgument), "of another pchannel");
     first.remove(2).await.unwrap();
     assert_eq!(producer.append("dml_0_449v0").await, Err(StreamingCode::ChannelFenced));
     second.assign(3).await.unwrap();
-    assert_eq!(second.produce(3).await.unwrap().append("dml_0_450v0").await.unwrap(), "1");
+    assert_eq!(second.produce(3).await.unwrap().append("dml_0_450v0").await.unwrap(), crate::message::id(1).id);
     assert_eq!(streaming_code(&first.assign(2).await.unwrap_err()), Some(StreamingCode::IgnoredOperation));
     assert_eq!(streaming_code(&second.produce(2).await.err().unwrap()), Some(StreamingCode::UnmatchedChannelTerm));
 
@@ -208,7 +208,7 @@ async fn a_channel_moves_and_its_log_stays() {
     let consumed = within(answers.message()).await.unwrap().unwrap().response;
     let Some(Consumed::Consume(consumed)) = consumed else { panic!("{consumed:?}") };
     let read = consumed.message.unwrap();
-    assert_eq!((read.id.unwrap().id.as_str(), read.payload.as_slice()), ("0", b"row".as_slice()));
+    assert_eq!((read.id.unwrap().id.as_str(), read.payload.as_slice()), ("", b"row".as_slice()));
     assert!(u64::from_str_radix(&read.properties["_tt"], 36).unwrap() > 0);
     second.produce(3).await.unwrap().append("dml_0_449v0").await.unwrap();
     let consumed = within(answers.message()).await.unwrap().unwrap().response;
@@ -225,7 +225,7 @@ async fn a_paused_owner_that_comes_back_appends_nothing() {
     old.power(Power::Paused).await;
     let hanging = tokio::spawn(async move { producer.append("dml_0").await });
     second.assign(3).await.unwrap();
-    assert_eq!(second.produce(3).await.unwrap().append("dml_0").await.unwrap(), "1");
+    assert_eq!(second.produce(3).await.unwrap().append("dml_0").await.unwrap(), crate::message::id(1).id);
     assert!(!hanging.is_finished(), "a paused node answers nothing");
     old.power(Power::Running).await;
     assert_eq!(within(hanging).await.unwrap(), Err(StreamingCode::ChannelFenced));
