@@ -28,7 +28,7 @@ use super::work::drive::Shared;
 use changes::Changes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
-pub(crate) use read::full_bytes;
+pub(crate) use read::{full_bytes, merges_automatically};
 
 /// Maximum number of compactions in one log entry.
 const ORDERS_AT_ONCE: usize = 64;

@@ -40,12 +40,18 @@ pub(super) fn collection(view: &View<'_>, id: i64, settings: Compaction) -> io::
         Reader { view, covered: view.builds().covered(id)?, ttl_ms: ttl_s.map(|ttl| ttl.saturating_mul(1000)) };
     Ok(Some(Collection {
         id,
-        automatic: is_on(AUTO_COMPACTION).unwrap_or(true) && !is_on(TRUNCATING).unwrap_or(false),
+        automatic: merges_automatically(&row) && !is_on(TRUNCATING).unwrap_or(false),
         indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         key: clustering_key(&schema),
         full_bytes: full_bytes(&schema, &indexes, settings),
         channels: row.vchannels.iter().map(|vchannel| reader.channel(vchannel)).collect::<io::Result<_>>()?,
     }))
+}
+
+/// Whether the collection's property allows merges without a request. As in Milvus, an unreadable value does not.
+pub(crate) fn merges_automatically(collection: &store::Collection) -> bool {
+    let mut own = collection.properties.iter().filter(|pair| pair.key == AUTO_COMPACTION);
+    own.all(|pair| switch(&pair.value) == Some(true))
 }
 
 fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {

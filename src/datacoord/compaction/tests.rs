@@ -171,6 +171,8 @@ async fn the_leader_sees_when_a_collection_may_be_compacted_again() {
     solo.run(alter("c", &[("collection.autocompaction.enabled", "false")], &[])).await;
     (1..=3).for_each(|id| solo.write(5000 + id, |_, _| {}));
     assert!(!solo.read().automatic);
+    solo.run(alter("c", &[("collection.autocompaction.enabled", "off")], &[])).await;
+    assert!(!solo.read().automatic);
     let leading = solo.lead();
     solo.run(alter("c", &[("collection.autocompaction.enabled", "true")], &[])).await;
     solo.until(&[(WorkKind::Merge, vec![5001, 5002, 5003])]).await;

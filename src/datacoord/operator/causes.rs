@@ -6,15 +6,15 @@ use roost_core::client::data::Cause;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::View;
 use roost_core::state::build::is_compaction;
-use roost_core::state::param_key::AUTO_COMPACTION;
 use roost_core::state::tables::PARTITIONS;
 use roost_core::state::vector::vector_fields;
-use roost_core::state::{View, switch};
 use roost_raft::kv::Read;
 
 use super::garbage;
 use super::tasks::{self, DataNodes};
+use crate::compaction::merges_automatically;
 
 /// The missing states.
 const INDEXED: &str = "indexed";
@@ -125,13 +125,11 @@ impl<'a> Explainer<'a> {
         if let Some(failure) = of_compactions.max_by_key(|failure| failure.at_ms) {
             return Ok(format!("its {} {failure}", tasks::name(failure)));
         }
-        let mut properties = collection.properties.iter().filter(|pair| pair.key == AUTO_COMPACTION);
-        let is_off = properties.any(|pair| switch(&pair.value) == Some(false));
         Ok(match segment.level() {
             _ if segment.state() != SegmentState::Flushed => "only flushed segments are merged",
             _ if segment.is_v3() => "its files have the storage format V3, which Roost does not compact",
             SegmentLevel::L0 => "its deletes will be written into the files of other segments when there are enough",
-            _ if is_off => {
+            _ if !merges_automatically(collection) => {
                 "its collection has `collection.autocompaction.enabled=false`; use `roostctl compaction run`"
             }
             _ if !segment.sorted => "only sorted segments are merged",
