@@ -70,13 +70,13 @@ impl Config {
         for (section, keys) in sections.as_object().into_iter().flatten() {
             flatten(section, keys, &mut shown);
         }
+        shown.insert("quota.enabled".to_owned(), self.quota.is_on().to_string());
         let quota = milvus_quota::SAME.map(|(name, own)| (format!("{}{name}", milvus_quota::PREFIX), own));
         for (milvus, own) in MILVUS.map(|(name, own)| (name.to_owned(), own)).into_iter().chain(quota) {
             if let Some(value) = shown.get(own).cloned() {
                 shown.insert(milvus, value);
             }
         }
-        shown.insert("quotaAndLimits.enabled".to_owned(), self.quota.is_on().to_string());
         shown.insert("msgChannel.chanNamePrefix.cluster".to_owned(), self.names().cluster);
         shown.insert("proxy.maxNameLength".to_owned(), MAX_NAME_BYTES.to_string());
         shown
