@@ -43,8 +43,8 @@ impl Store {
         Self::open(&ObjectStorage { region, ..settings.clone() })
     }
 
-    /// Creates the client without any request.
-    pub(super) fn open(settings: &ObjectStorage) -> Result<Self, String> {
+    /// Creates the client without any request, and so without the region of the bucket.
+    fn open(settings: &ObjectStorage) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             let files = LocalFileSystem::new_with_prefix(settings.root()).map_err(|error| error.to_string())?;
             return Self::new(Box::new(files), "");

@@ -13,17 +13,19 @@ const SECRET: &str = "c2VjcmV0";
 fn remote(provider: &str) -> ObjectStorage {
     ObjectStorage {
         cloud_provider: provider.into(),
+        // Otherwise the store is asked for it.
+        region: "home".into(),
         secret_access_key: Secret::new(SECRET),
         ..ObjectStorage::default()
     }
 }
 
-#[test]
-fn every_provider_has_a_client() {
+#[tokio::test]
+async fn every_provider_has_a_client() {
     for provider in ["aws", "aliyun", "tencent", "gcp", "huawei", "azure"] {
         for ssl in [false, true] {
             let settings = ObjectStorage { ssl, virtual_host: ssl, ..remote(provider) };
-            let store = Store::open(&settings).map_err(|error| format!("{provider}: {error}")).unwrap();
+            let store = Store::connect(&settings).await.map_err(|error| format!("{provider}: {error}")).unwrap();
             let path = store.path("insert_log/1/2").unwrap();
             assert_eq!((path.as_ref(), store.name(&path)), ("files/insert_log/1/2", Some("insert_log/1/2")));
             assert_eq!(store.name(&Path::from("files2/insert_log")), None);
@@ -31,17 +33,17 @@ fn every_provider_has_a_client() {
     }
 }
 
-#[test]
-fn errors_contain_no_secrets() {
+#[tokio::test]
+async fn errors_contain_no_secrets() {
     let credential = Secret::new(format!("\"{SECRET}\""));
     let google = ObjectStorage { gcp_credential: credential, ..remote("gcpnative") };
     let azure = ObjectStorage { secret_access_key: Secret::new("no base64: !secret!"), ..remote("azure") };
     for settings in [google, azure] {
-        let error = Store::open(&settings).err().unwrap();
+        let error = Store::connect(&settings).await.err().unwrap();
         assert!(!error.contains("secret") && !error.contains(SECRET), "{error}");
     }
     let unreadable = ObjectStorage { ssl_ca_cert: "/none".into(), ..remote("aws") };
-    assert!(Store::open(&unreadable).err().unwrap().contains("ssl_ca_cert"));
+    assert!(Store::connect(&unreadable).await.err().unwrap().contains("ssl_ca_cert"));
 }
 
 #[tokio::test]
@@ -62,7 +64,7 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_seen_th
     let run = async || {
         let begin = GarbageCommand::Begin(Schedule { interval_ms: 0, scan_interval_ms: 0 });
         match propose(&site.proposer, site.term(), begin).await.unwrap() {
-            GarbageReply::Begun { run: Some(run) } => site.execute(run, Store::open(&settings).unwrap()).await,
+            GarbageReply::Begun { run: Some(run) } => site.execute(run, Store::connect(&settings).await.unwrap()).await,
             _ => None,
         }
     };
