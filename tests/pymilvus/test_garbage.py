@@ -166,7 +166,7 @@ def test_at_the_top_of_a_bucket_only_the_own_folders_are_cleaned(site: Site) -> 
     garbage, kept = "insert_log/1/2/3/0/4", {"wp/1/2/3.blk", "backup/insert_log/1/2/3/0/4", "insert_log/notes.txt"}
     for file in kept | {garbage}:
         site.store.request("PUT", f"{site.bucket}/{file}", CONTENT)
-    with site.running(root_path="/"):
+    with site.running(root_path=""):
         run = site.collect()
     assert (run["errors"], run["files"]) == ([], 1)
     assert site.store.existing(site.bucket, kept | {garbage}) == kept
