@@ -117,10 +117,13 @@ def test_what_there_is_of_data_is_nothing(create, client, orm, asynchronously, r
     client.flush_all(timeout=CALL_SECONDS)
     utility.flush_all(using=orm, timeout=CALL_SECONDS)
     Collection(name, using=orm).flush(timeout=CALL_SECONDS)
+    # A collection can be flushed once in ten seconds.
+    other = f"{name}_other"
+    create(other)
 
     async def work(call):
         assert await call("list_persistent_segments", name) == []
-        await call("flush", name)
+        await call("flush", other)
 
     asynchronously(work)
 
