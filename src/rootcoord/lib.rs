@@ -2,6 +2,7 @@
 //! same catalog to clients.
 
 mod alias;
+mod announced;
 mod cache;
 mod catalog;
 mod channel;

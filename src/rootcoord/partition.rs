@@ -63,6 +63,15 @@ impl Catalog {
         asked: &CallContext<ShowPartitionsRequest>,
         which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
+        Ok(self.partitions_with_id(asked, which).await?.1)
+    }
+
+    /// Also returns the id of the collection.
+    pub(super) async fn partitions_with_id(
+        &self,
+        asked: &CallContext<ShowPartitionsRequest>,
+        which: Lookup,
+    ) -> Result<(i64, ShowPartitionsResponse), CallError> {
         let ShowPartitionsRequest { collection_name, collection_id, r#type, partition_names, .. } = &asked.message;
         schema::not_too_many(partition_names)?;
         let (name, id) = (collection_name.clone(), *collection_id);
@@ -80,7 +89,7 @@ impl Catalog {
                     .into_iter()
                     .for_each(|partition| describe::list_partition(&mut list, partition));
             }
-            Ok(list)
+            Ok((row.id, list))
         };
         self.metastore.list(&asked.call, read).await
     }

@@ -46,6 +46,7 @@ use roost_querycoord::QueryCoord;
 use tonic::{Request, Response, Status};
 
 use super::{Catalog, Listing, Lookup, allocate_after};
+use crate::announced::Reader;
 
 #[derive(Clone)]
 pub struct RootCoordService {
@@ -86,7 +87,11 @@ impl RootCoordService {
         &self,
         asked: &CallContext<DescribeCollectionRequest>,
     ) -> Result<DescribeCollectionResponse, CallError> {
-        let described = self.catalog.describe_collection(asked, Lookup::Existing).await?;
+        let read = || async {
+            let described = self.catalog.describe_collection(asked, Lookup::Existing).await?;
+            Ok((described.collection_id, described))
+        };
+        let described = self.catalog.announced(&asked.call, Reader::Proxy, read).await?;
         if !asked.message.collection_name.is_empty() {
             self.accounts.sight_of_process(&self.policy, &asked.call)?.check(&described)?;
         }
@@ -112,7 +117,12 @@ impl RootCoordService {
         which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
         let message = ShowPartitionsRequest { r#type: ShowType::All.into(), ..asked.message.clone() };
-        self.catalog.show_partitions(&asked.about(message), which).await
+        let asked = &asked.about(message);
+        if which == Lookup::AnyState {
+            // Streaming nodes ask while they open the logs that a broadcast waits for.
+            return self.catalog.show_partitions(asked, which).await;
+        }
+        self.catalog.announced(&asked.call, Reader::Proxy, || self.catalog.partitions_with_id(asked, which)).await
     }
 
     /// Returns the encoded reply if the caller may see all collections.

@@ -19,6 +19,7 @@ use roost_core::state::View;
 use roost_datacoord::statistics::row_count;
 
 use crate::Lookup;
+use crate::announced::Reader;
 use crate::cache::Described;
 use crate::catalog::Catalog;
 
@@ -65,7 +66,11 @@ impl Catalog {
         database: &str,
         name: &str,
     ) -> Result<DescribeCollectionResponse, CallError> {
-        Ok(self.described(call, database, name).await?.client().clone())
+        let read = || async {
+            let found = self.described(call, database, name).await?;
+            Ok((found.internal().collection_id, found))
+        };
+        Ok(self.announced(call, Reader::Client, read).await?.client().clone())
     }
 
     /// Returns the name of the collection with this id.

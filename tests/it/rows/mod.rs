@@ -3,12 +3,13 @@
 //!
 //! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
 //! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
-//! - `flush`: flushes by clients of Roost's own port;
+//! - `flush`: flushes by clients of Roost's own port; `announced`: what proxies see of changes;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `root_path`: the names of files in a bucket;
 //! - `tasks`: failing tasks of data nodes, and those that follow from added fields;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
+mod announced;
 mod files;
 mod flush;
 mod leader;

@@ -1,0 +1,56 @@
+//! Proxies write rows according to what they read, so they must not see a change before the logs have it.
+
+use prost::Message;
+use roost::pb::milvus::{
+    AddCollectionFieldRequest, CreatePartitionRequest, DescribeCollectionRequest, ShowPartitionsRequest,
+};
+use roost::pb::schema::{DataType, FieldSchema};
+use roost::pb::sim::Knobs;
+
+use super::leader::ask;
+use super::life::{Life, NAME};
+use crate::support::soon;
+
+/// Longer than a look at the broadcasts takes.
+const APPEND_MS: u32 = 2000;
+
+async fn pending_broadcasts(life: &Life) -> u64 {
+    life.cluster.ctl(&["-o", "json", "broadcast", "list"]).await.json()["pending"].as_u64().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_sees_a_field_or_a_partition_only_when_the_logs_have_it() {
+    let mut life = Life::begin().await;
+    life.cluster.broadcasts_finished().await;
+    for streaming_node in [1, 2] {
+        life.sim.turn(streaming_node, Knobs { slow_ms: APPEND_MS, ..Knobs::default() }).await.unwrap();
+    }
+
+    let field =
+        FieldSchema { name: "added".into(), data_type: DataType::Int64.into(), nullable: true, ..Default::default() };
+    let schema = field.encode_to_vec();
+    let request = AddCollectionFieldRequest { collection_name: NAME.into(), schema, ..Default::default() };
+    let mut client = life.client();
+    let adding = tokio::spawn(async move { client.milvus.add_collection_field(request).await });
+    soon("a proxy sees the field", async || {
+        let request = DescribeCollectionRequest { collection_id: life.collection_id, ..Default::default() };
+        let schema = ask!(life, rootcoord.describe_collection(request)).schema?;
+        schema.fields.iter().any(|field| field.name == "added").then_some(())
+    })
+    .await;
+    assert_eq!(pending_broadcasts(&life).await, 0, "the field");
+    adding.await.unwrap().unwrap();
+
+    let request =
+        CreatePartitionRequest { collection_name: NAME.into(), partition_name: "new".into(), ..Default::default() };
+    let mut client = life.client();
+    let creating = tokio::spawn(async move { client.milvus.create_partition(request).await });
+    soon("a proxy sees the partition", async || {
+        let request = ShowPartitionsRequest { collection_id: life.collection_id, ..Default::default() };
+        ask!(life, rootcoord.show_partitions(request)).partition_names.contains(&"new".to_owned()).then_some(())
+    })
+    .await;
+    assert_eq!(pending_broadcasts(&life).await, 0, "the partition");
+    creating.await.unwrap().unwrap();
+    life.end().await;
+}
