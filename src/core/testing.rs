@@ -111,10 +111,14 @@ impl SoloReplica {
 
     /// Makes the tables those of a cluster that began with an older apply version.
     pub fn upgrade_from(&self, older: u32) {
+        self.raise_apply_version(older);
+        self.raise_apply_version(Roost::APPLY_VERSION);
+    }
+
+    /// Records the version in the tables. Proposals are applied with the newest one all the same.
+    pub fn raise_apply_version(&self, version: u32) {
         self.write(|txn| {
-            for version in [older, Roost::APPLY_VERSION] {
-                system::apply(&SystemCommand::RaiseApplyVersion { version }, txn).unwrap();
-            }
+            system::apply(&SystemCommand::RaiseApplyVersion { version }, txn).unwrap();
             Vec::new()
         });
     }

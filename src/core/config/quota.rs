@@ -64,9 +64,9 @@ pub struct Quota {
     /// The main switch: if it is off, the other settings have no effect (enabled). Unset, it is on, but a cluster with
     /// old defaults then has only the protections and the denials of properties.
     pub enabled: Option<bool>,
-    /// Whether collections' properties set no rates. Only [`Quota::in_force`] sets it.
+    /// Whether properties set no rates, and proxies keep those of their own settings. Only [`Quota::in_force`] sets it.
     #[serde(skip)]
-    pub ignores_rate_properties: bool,
+    pub only_protects: bool,
     /// Interval between updates of the proxies' rates (quotaCenterCollectInterval).
     pub collect_interval_ms: u64,
     /// Denies all DDL calls (forceDenyAllDDL).
@@ -99,7 +99,7 @@ impl Default for Quota {
     fn default() -> Self {
         Self {
             enabled: None,
-            ignores_rate_properties: false,
+            only_protects: false,
             collect_interval_ms: 3000,
             force_deny_ddl: false,
             force_deny_writing: false,
@@ -127,13 +127,18 @@ impl Quota {
         self.is_on() && self.protections.is_any_enabled()
     }
 
+    /// Whether proxies get limits. While a node of 0.2 may lead, the default sends none: it would never lift a denial.
+    pub fn reaches_proxies(&self, view: &View<'_>) -> io::Result<bool> {
+        self.enabled.map_or_else(|| view.may_run_old_nodes().map(|may| !may), Ok)
+    }
+
     /// Returns the settings that apply to this cluster. One with old defaults gets no limit that it did not have.
     pub fn in_force(&self, view: &View<'_>) -> io::Result<Cow<'_, Quota>> {
         if self.enabled.is_some() || !view.has_old_defaults()? {
             return Ok(Cow::Borrowed(self));
         }
         Ok(Cow::Owned(Quota {
-            ignores_rate_properties: true,
+            only_protects: true,
             collect_interval_ms: self.collect_interval_ms,
             flush: Flush { enabled: false, ..Flush::default() },
             protections: self.protections.clone(),

@@ -196,10 +196,17 @@ impl<'t> LeaderState<'t> {
             // The new leader has no load reports yet, and sending rates now could lift denials for a moment.
             return;
         }
+        if self.sends_rates().is_ok_and(|sends| !sends) {
+            return;
+        }
         match self.rates().await {
             Ok(rates) => self.links.values().for_each(|(link, _)| link.set_rates(rates.clone())),
             Err(error) => tracing::error!(%error, "cannot read the limits"),
         }
+    }
+
+    fn sends_rates(&self) -> io::Result<bool> {
+        self.task.quota.reaches_proxies(&View::new(self.task.shared.replica.view()?.as_ref()))
     }
 
     /// Computes each proxy's share of the rates.

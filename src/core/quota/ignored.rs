@@ -77,7 +77,7 @@ impl LeaderTask for IgnoredQuotas {
 fn has_ignored_settings(set: &Quota, in_force: &Quota) -> bool {
     let mut usual = Quota { enabled: set.enabled, ..Quota::default() };
     if in_force.is_on() {
-        if !in_force.ignores_rate_properties {
+        if !in_force.only_protects {
             return false;
         }
         usual.protections = set.protections.clone();
@@ -90,7 +90,7 @@ fn has_ignored_settings(set: &Quota, in_force: &Quota) -> bool {
 fn is_ignored(key: &str, in_force: &Quota) -> bool {
     let is_rate = key.starts_with("collection.") && key.contains("Rate.");
     if in_force.is_on() {
-        return is_rate && in_force.ignores_rate_properties;
+        return is_rate && in_force.only_protects;
     }
     is_rate || key.starts_with("database.force.deny.") || key.contains(".diskQuota.")
 }

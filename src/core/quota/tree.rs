@@ -100,8 +100,7 @@ pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &Quota) -> io::Res
                         break;
                     }
                     let partitions = partitions.into_iter().map(|partition| partition.id).collect();
-                    let rates =
-                        if quota.ignores_rate_properties { BTreeMap::new() } else { overrides(&row.properties) };
+                    let rates = if quota.only_protects { BTreeMap::new() } else { overrides(&row.properties) };
                     let least = least(&row.properties);
                     found.collections.insert(*id, CollectionLimits { rates, least, partitions });
                 }
@@ -228,7 +227,11 @@ fn node(
         let r = if denied { 0.0 } else { set.map_or(UNLIMITED, share) };
         Rate { rt: kind.into(), r }
     };
-    let rates = KINDS.into_iter().filter(|kind| has_rate(*kind, level)).map(rate).collect();
+    let mut rates: Vec<Rate> = KINDS.into_iter().filter(|kind| has_rate(*kind, level)).map(rate).collect();
+    if now.quota.only_protects {
+        // A proxy uses its own setting for a rate that is left out, as it did before the upgrade.
+        rates.retain(|rate| rate.r < UNLIMITED);
+    }
     // Each state is listed once, with its first reason. A single denied kind of DDL has a rate of 0 but no state.
     let mut states: Vec<Denial> = Vec::new();
     for denial in denials.iter().filter(|denial| !matches!(denial.what, Denied::OneDdl(_))) {

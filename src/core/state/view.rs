@@ -21,6 +21,9 @@ use super::{
 };
 use crate::pb::store::{self, WorkerRole};
 
+/// The apply version of Roost 0.3.
+const STRICT_DEFAULTS_SINCE: u32 = 10;
+
 /// Queries over `kv::Read`. An `Err` is a storage failure, never "not found".
 #[derive(Clone, Copy)]
 pub struct View<'a> {
@@ -297,8 +300,17 @@ impl<'a> View<'a> {
 
     /// Whether the cluster was made by Roost 0.2 or older. Stricter defaults must not lock its users out.
     pub fn has_old_defaults(&self) -> io::Result<bool> {
-        const STRICT_DEFAULTS_SINCE: u32 = 10;
         Ok(!roost_raft::system::is_founded_since(self.read, STRICT_DEFAULTS_SINCE)?)
+    }
+
+    /// Returns the apply version that all members support.
+    pub fn apply_version(&self) -> io::Result<u32> {
+        roost_raft::system::apply_version(self.read)
+    }
+
+    /// Whether such a cluster may still have a node of Roost 0.2 or older, or be downgraded to one.
+    pub fn may_run_old_nodes(&self) -> io::Result<bool> {
+        Ok(self.has_old_defaults()? && roost_raft::system::apply_version(self.read)? < STRICT_DEFAULTS_SINCE)
     }
 
     /// Returns 0 until the first leader has set the bound.

@@ -241,10 +241,26 @@ async fn an_upgraded_cluster_gets_the_denials_but_no_rate_until_its_operator_swi
         site.propose(crate::state::testing::alter("a", &[("collection.insertRate.max.mb", "1")], &[])).await;
         let view = site.replica.view().unwrap();
         let view = View::new(view.as_ref());
-        let catalogue = tree::read(&view, &settings(yaml).in_force(&view).unwrap()).unwrap();
+        let set = settings(yaml);
+        let quota = &set.in_force(&view).unwrap();
+        let catalogue = tree::read(&view, quota).unwrap();
+        let input = tree::TreeInput { quota, disk_full: false, proxies: 1, factors: &Default::default() };
+        let overridden = tree::build(input, &catalogue).limiter.unwrap().rates;
+        assert_eq!(overridden.is_empty(), second_flush == 0, "{yaml}: proxies keep their own rates");
         let mut collections = catalogue.values().flat_map(|database| database.collections.values());
         assert_eq!(collections.any(|collection| !collection.rates.is_empty()), second_flush == 8, "{yaml}");
     }
+}
+
+#[test]
+fn by_default_proxies_get_limits_only_when_no_older_node_can_lead() {
+    let replica = SoloReplica::new();
+    let reaches = |yaml: &str| settings(yaml).reaches_proxies(&View::new(replica.view().unwrap().as_ref())).unwrap();
+    assert!(reaches("{}") && !reaches("{enabled: false}"));
+    replica.raise_apply_version(9);
+    assert!(!reaches("{}") && reaches("{enabled: true}"));
+    replica.raise_apply_version(10);
+    assert!(reaches("{}"));
 }
 
 #[tokio::test]
