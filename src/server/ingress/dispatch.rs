@@ -52,7 +52,9 @@ pub struct Ingress {
     others: Semaphore,
     pub(super) listings: Semaphore,
     pub(super) bytes: Arc<Semaphore>,
-    inflating: Arc<Semaphore>,
+    /// Budgets for compressed requests. Large inserts must not use up that of Milvus' processes.
+    client_inflating: Arc<Semaphore>,
+    internal_inflating: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     pub(super) etcd_calls: Semaphore,
     pub(super) etcd_streams: Arc<Semaphore>,
@@ -102,7 +104,8 @@ impl Ingress {
             others: Semaphore::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
             bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
-            inflating: Arc::new(Semaphore::new(inflate::BYTES_IN_FLIGHT_MAX)),
+            client_inflating: Arc::new(Semaphore::new(inflate::BYTES_IN_FLIGHT_MAX)),
+            internal_inflating: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
             etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
             etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
@@ -143,7 +146,8 @@ impl Ingress {
             return plain(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
         }
         let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
-        let request = match inflate::plain(request, most, &self.inflating) {
+        let budget = if side == Side::Client { &self.client_inflating } else { &self.internal_inflating };
+        let request = match inflate::plain(request, most, budget) {
             Ok(request) => request,
             Err(status) => return status.into_http(),
         };

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 
-/// Maximum number of bytes, compressed and plain, of the messages that one node is inflating.
+/// Maximum number of bytes, compressed and plain, of clients' messages that one node is inflating.
 pub(super) const BYTES_IN_FLIGHT_MAX: usize = 768 << 20;
 /// Plain bytes that are produced between two looks at the limits.
 const STEP_BYTES: u64 = 64 << 10;
