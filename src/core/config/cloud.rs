@@ -114,8 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_garbage_collection_name_no_store() {
+    fn only_a_place_or_credentials_name_a_store() {
         assert!(!storage(&[("GC_INTERVAL_MS", "1000"), ("GC_ENABLED", "false")]).unwrap().is_configured());
-        assert!(storage(&[("BUCKET", "own")]).unwrap().is_configured());
+        for setting in [("SSL", "true"), ("KIND", "minio"), ("REGION", "r"), ("REQUEST_TIMEOUT_MS", "500")] {
+            assert!(!storage(&[setting]).unwrap().is_configured(), "{setting:?}");
+        }
+        for key in ["BUCKET", "ROOT_PATH", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "GCP_CREDENTIAL"] {
+            assert!(storage(&[(key, "own")]).unwrap().is_configured(), "{key}");
+        }
+        assert!(storage(&[("ADDRESS", "localhost:9001")]).unwrap().is_configured());
     }
 }

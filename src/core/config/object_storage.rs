@@ -208,7 +208,14 @@ impl ObjectStorage {
 
     /// Whether the operator has named a store. Otherwise there may be none, as for a cluster without Milvus' nodes.
     pub fn is_configured(&self) -> bool {
-        self.to_wire() != Self::default().to_wire()
+        let default = Self::default();
+        self.kind == StorageKind::Local
+            || self.address != default.address
+            || self.bucket != default.bucket
+            || self.root_path != default.root_path
+            || self.access_key_id != default.access_key_id
+            || self.secret_access_key != default.secret_access_key
+            || self.gcp_credential != default.gcp_credential
     }
 
     /// The root path without a trailing `/`. It is empty for the top of a bucket.
