@@ -50,6 +50,7 @@ use roost_core::pb::milvus::{
 use roost_core::pb::{feder, store};
 use roost_core::quota::Gate;
 use roost_core::rpc::handler::{CallContext, handlers};
+use roost_core::schema::Origin;
 use roost_core::{MILVUS_VERSION, VERSION};
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
@@ -201,9 +202,9 @@ impl MilvusService for Gateway {
         add_collection_field(AddCollectionFieldRequest) -> common::Status =
             |this, asked| this.add_collection_field(asked);
         add_collection_function(AddCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.add_collection_function(asked);
+            |this, asked| this.catalog.add_collection_function(asked, Origin::Client);
         alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.alter_collection_function(asked);
+            |this, asked| this.catalog.alter_collection_function(asked, Origin::Client);
         drop_collection_function(DropCollectionFunctionRequest) -> common::Status =
             |this, asked| this.catalog.drop_collection_function(asked);
         truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse =

@@ -39,7 +39,7 @@ impl CatalogService {
             num_partitions: wanted.num_partitions,
             ..Default::default()
         };
-        self.catalog.create_collection_at(&asked.about(request), wanted.if_revision).await
+        self.catalog.create_collection_at(&asked.about(request), wanted.if_revision, schema::Origin::Client).await
     }
 
     /// Must run on the leader.

@@ -41,6 +41,7 @@ use roost_core::pb::rootcoord::{
 use roost_core::pb::{common, store};
 use roost_core::proxies::{ProxyStatuses, QuotaReports};
 use roost_core::rpc::handler::{CallContext, handlers};
+use roost_core::schema::Origin;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::{Request, Response, Status};
@@ -194,7 +195,7 @@ impl RootCoord for RootCoordService {
 
         // Collections.
         create_collection(CreateCollectionRequest) -> common::Status =
-            |this, asked| this.catalog.create_collection(asked);
+            |this, asked| this.catalog.create_collection_at(asked, None, Origin::Proxy);
         drop_collection(DropCollectionRequest) -> common::Status = |this, asked| this.catalog.drop_collection(asked);
         has_collection(HasCollectionRequest) -> BoolResponse = |this, asked| this.catalog.has_collection(asked);
         describe_collection(DescribeCollectionRequest) -> DescribeCollectionResponse =
@@ -211,9 +212,9 @@ impl RootCoord for RootCoordService {
         add_collection_field(AddCollectionFieldRequest) -> common::Status =
             |this, asked| this.catalog.add_collection_field(asked);
         add_collection_function(AddCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.add_collection_function(asked);
+            |this, asked| this.catalog.add_collection_function(asked, Origin::Proxy);
         alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.alter_collection_function(asked);
+            |this, asked| this.catalog.alter_collection_function(asked, Origin::Proxy);
         drop_collection_function(DropCollectionFunctionRequest) -> common::Status =
             |this, asked| this.catalog.drop_collection_function(asked);
         truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse =

@@ -60,6 +60,14 @@ pub struct NewCollection {
     pub partition_names: Vec<String>,
 }
 
+/// Who has sent a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Client,
+    /// A proxy has tried the embedding functions, and may know more providers than Roost.
+    Proxy,
+}
+
 /// A request that Milvus' proxy accepts.
 #[derive(Debug)]
 pub struct Declared {
@@ -73,6 +81,7 @@ pub fn declared(
     req: &CreateCollectionRequest,
     mut schema: CollectionSchema,
     limits: &Limits,
+    origin: Origin,
 ) -> Result<Declared, Rejection> {
     unsupported::check_schema(&schema)?;
     unsupported::check_properties(&req.properties)?;
@@ -80,7 +89,7 @@ pub fn declared(
     structs::shorten(&mut schema);
     let trusts_functions = properties::trusts_functions(&req.properties)?;
     functions::check(&mut schema)?;
-    if !trusts_functions {
+    if origin == Origin::Client && !trusts_functions {
         schema.functions.iter().try_for_each(|function| embeddings::check(function, &schema))?;
     }
     if req.shards_num > 0 && req.shards_num.unsigned_abs() > limits.max_shards {

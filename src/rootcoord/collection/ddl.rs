@@ -13,7 +13,7 @@ use roost_core::pb::milvus::{
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
-use roost_core::schema::{self, Alteration, Altered};
+use roost_core::schema::{self, Alteration, Altered, Origin};
 use roost_core::state::vector::is_vector;
 use roost_core::state::{
     self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, Conditional, ConditionalChange,
@@ -25,7 +25,7 @@ use crate::catalog::Catalog;
 impl Catalog {
     /// Must run on the leader. Creating an identical collection again is a success.
     pub async fn create_collection(&self, asked: &CallContext<CreateCollectionRequest>) -> Result<(), CallError> {
-        self.create_collection_at(asked, None).await
+        self.create_collection_at(asked, None, Origin::Client).await
     }
 
     /// Creates the collection only if it is at this revision; 0 means that it must not exist.
@@ -33,10 +33,11 @@ impl Catalog {
         &self,
         asked: &CallContext<CreateCollectionRequest>,
         revision: Option<u64>,
+        origin: Origin,
     ) -> Result<(), CallError> {
         let limits = &self.metastore.limits;
         let database = asked.database(&asked.message.db_name);
-        let declared = schema::declared(&asked.message, schema::decoded(&asked.message.schema)?, limits)?;
+        let declared = schema::declared(&asked.message, schema::decoded(&asked.message.schema)?, limits, origin)?;
         let wanted = match schema::completed(&asked.message, declared, limits) {
             Ok(wanted) => wanted,
             Err(refusal) => {

@@ -11,7 +11,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::schema::FunctionSchema;
 use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
+use roost_core::schema::{self, Origin};
 use roost_core::state::{
     AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits,
 };
@@ -66,21 +66,23 @@ impl Catalog {
     pub async fn add_collection_function(
         &self,
         asked: &CallContext<AddCollectionFunctionRequest>,
+        origin: Origin,
     ) -> Result<(), CallError> {
         let AddCollectionFunctionRequest { db_name, collection_name, function_schema, .. } = &asked.message;
         let database = asked.database(db_name);
-        self.set_function(&asked.call, database, collection_name, None, function_schema.as_ref()).await
+        self.set_function(&asked.call, database, collection_name, None, function_schema.as_ref(), origin).await
     }
 
     /// Must run on the leader.
     pub async fn alter_collection_function(
         &self,
         asked: &CallContext<AlterCollectionFunctionRequest>,
+        origin: Origin,
     ) -> Result<(), CallError> {
         let AlterCollectionFunctionRequest { db_name, collection_name, function_name, function_schema, .. } =
             &asked.message;
         let (database, name) = (asked.database(db_name), Some(function_name.as_str()));
-        self.set_function(&asked.call, database, collection_name, name, function_schema.as_ref()).await
+        self.set_function(&asked.call, database, collection_name, name, function_schema.as_ref(), origin).await
     }
 
     /// Must run on the leader. Dropping a missing function is a success. Its output fields remain as ordinary fields.
@@ -106,10 +108,12 @@ impl Catalog {
         collection: &str,
         replaced: Option<&str>,
         function: Option<&FunctionSchema>,
+        origin: Origin,
     ) -> Result<(), CallError> {
         let function = schema::named_function(replaced, function)?;
         let (row, schema) = self.schema(call, database, collection).await?;
-        self.judged(call, schema::changed_functions(&schema, replaced, function).map_err(CallError::from)).await?;
+        let checked = schema::changed_functions(&schema, replaced, function, origin);
+        self.judged(call, checked.map_err(CallError::from)).await?;
         let change = match replaced {
             Some(_) => FunctionChange::Alter(function.encode_to_vec()),
             None => FunctionChange::Add(function.encode_to_vec()),
@@ -220,9 +224,9 @@ mod tests {
         let (collection_name, function_schema) = ("books".to_owned(), Some(function));
         let add = AddCollectionFunctionRequest { collection_name, function_schema, ..Default::default() };
         for _ in 0..2 {
-            catalog.add_collection_function(&asked(4, add.clone())).await.unwrap();
+            catalog.add_collection_function(&asked(4, add.clone()), Origin::Client).await.unwrap();
         }
-        let refused = catalog.add_collection_function(&asked(5, add)).await.unwrap_err();
+        let refused = catalog.add_collection_function(&asked(5, add), Origin::Client).await.unwrap_err();
         assert!(refused.to_string().starts_with("duplicate function name: embed"), "{refused}");
     }
 }

@@ -10,7 +10,9 @@ use crate::pb::store;
 use crate::state::param_key::{ISOLATION, MMAP, REPLICATE_ID};
 use crate::state::{FieldLimits, check_added_field, check_free_name, pairs};
 
-use super::{analyzers, defaults, embeddings, fields, functions, names, params, properties, times, types, unsupported};
+use super::{
+    Origin, analyzers, defaults, embeddings, fields, functions, names, params, properties, times, types, unsupported,
+};
 
 /// Sent as a property, but stored in the schema.
 const DESCRIPTION: &str = "collection.description";
@@ -223,6 +225,7 @@ pub fn changed_functions(
     schema: &CollectionSchema,
     name: Option<&str>,
     function: &FunctionSchema,
+    origin: Origin,
 ) -> Result<(), Rejection> {
     let mut wanted = schema.clone();
     match name {
@@ -237,7 +240,10 @@ pub fn changed_functions(
         }
     }
     functions::check(&mut wanted)?;
-    embeddings::check(function, &wanted)
+    match origin {
+        Origin::Client => embeddings::check(function, &wanted),
+        Origin::Proxy => Ok(()),
+    }
 }
 
 fn is_bm25(function: &FunctionSchema) -> bool {

@@ -217,7 +217,8 @@ fn functions_are_checked_against_the_schema() {
         ..FunctionSchema::default()
     };
     let judged = |schema: &CollectionSchema, name, function| {
-        let judged = named_function(name, function).and_then(|function| changed_functions(schema, name, function));
+        let judged = named_function(name, function)
+            .and_then(|function| changed_functions(schema, name, function, Origin::Client));
         judged.map_err(|rejection| rejection.reason())
     };
     assert_eq!(judged(&schema(), None, Some(&embed)), Ok(()));

@@ -142,7 +142,10 @@ fn embedding_functions_are_checked_without_their_provider() {
         let function = function(output, params);
         let refusal = create(&asking(function.clone())).unwrap_err();
         assert!(refusal.reason().contains(why), "{refusal}");
-        assert_eq!(changed_functions(&plain, None, &function), Err(refusal));
+        assert_eq!(changed_functions(&plain, None, &function, Origin::Client), Err(refusal));
+        changed_functions(&plain, None, &function, Origin::Proxy).unwrap();
+        let of_proxy = asking(function.clone());
+        declared(&of_proxy, decoded(&of_proxy.schema).unwrap(), &Limits::default(), Origin::Proxy).unwrap();
         let properties = pairs(&[("disable_func_runtime_check", "true")]);
         create(&CreateCollectionRequest { properties, ..asking(function) }).unwrap();
     }

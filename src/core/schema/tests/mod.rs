@@ -3,7 +3,7 @@
 mod features;
 mod random;
 
-use super::{NewCollection, client_schema, completed, declared, decoded};
+use super::{NewCollection, Origin, client_schema, completed, declared, decoded};
 use crate::error::Rejection;
 use crate::limits::{Limits, MAX_SCHEMA_BYTES};
 use crate::pb::common::KeyValuePair;
@@ -15,7 +15,7 @@ use crate::pb::schema::{
 use prost::Message;
 
 fn create_collection(req: &CreateCollectionRequest, limits: &Limits) -> Result<NewCollection, Rejection> {
-    completed(req, declared(req, decoded(&req.schema)?, limits)?, limits)
+    completed(req, declared(req, decoded(&req.schema)?, limits, Origin::Client)?, limits)
 }
 
 fn pairs(given: &[(&str, &str)]) -> Vec<KeyValuePair> {
