@@ -234,11 +234,8 @@ impl DataCoord {
             if present.is_empty() {
                 return Err(Rejection::IndexNotFound { index: name }.into());
             }
-            let described = |index: store::Index| {
-                let progress = Progress::for_clients(view, &index, counting)?;
-                Ok(info(index, progress))
-            };
-            present.into_iter().map(described).collect()
+            let progress = Progress::for_clients(view, &present, counting)?;
+            Ok(present.into_iter().zip(progress).map(|(index, progress)| info(index, progress)).collect())
         };
         self.metastore.list(&asked.call, read).await
     }

@@ -13,6 +13,8 @@ use roost_core::state::View;
 const REASONS_MAX: usize = 16;
 /// The number of a collection's failures that are searched for one of a sort.
 const FAILURES_READ: usize = 100;
+/// The `last_expire_ts` of imported segments and of their sorted successors.
+const IMPORTED_TS: u64 = u64::MAX;
 
 /// How a client's call counts the results of merges that lack the index.
 #[derive(Clone, Copy, Debug)]
@@ -47,31 +49,47 @@ impl Progress {
         Ok(progress)
     }
 
-    /// Returns the progress that clients see. Reads the segments only while some lack the index.
-    pub(super) fn for_clients(view: &View<'_>, index: &store::Index, counting: Counting) -> io::Result<Self> {
-        let totals = Self::of(view, index)?;
-        if totals.state == IndexState::Finished {
-            return Ok(totals);
+    /// Returns the progress that clients see for indexes of one collection. Reads the segments once, and only while
+    /// some lack an index.
+    pub(super) fn for_clients(view: &View<'_>, indexes: &[store::Index], counting: Counting) -> io::Result<Vec<Self>> {
+        let mut channels = None;
+        let mut all = Vec::with_capacity(indexes.len());
+        for index in indexes {
+            let totals = Self::of(view, index)?;
+            if totals.state == IndexState::Finished {
+                all.push(totals);
+                continue;
+            }
+            if channels.is_none() {
+                channels = Some(segments_by_channel(view, index.collection_id)?);
+            }
+            let mut lacking = Lacking::default();
+            for segments in channels.iter().flatten() {
+                lacking.add_channel(view, index, counting, segments)?;
+            }
+            all.push(totals.judged_by(lacking, view, index)?);
         }
-        let mut lacking = Lacking::default();
-        for vchannel in view.collection_by_id(index.collection_id)?.unwrap_or_default().vchannels {
-            lacking.add_channel(view, index, counting, &view.segments().outlines(&vchannel)?)?;
-        }
+        Ok(all)
+    }
+
+    fn judged_by(self, lacking: Lacking, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
         let (state, fail_reason) = match lacking {
             Lacking { failed: 1.., .. } => (IndexState::Failed, lacking.reasons),
             Lacking { is_awaited: true, .. } => (IndexState::InProgress, retried(view, index)?),
             _ => (IndexState::Finished, String::new()),
         };
         // Inputs still contain the rows that the merge has removed.
-        let indexed_rows = totals.indexed_rows.saturating_add(lacking.rows_of_inputs).min(totals.total_rows);
-        Ok(Progress { state, fail_reason, indexed_rows, ..totals })
+        let indexed_rows = self.indexed_rows.saturating_add(lacking.rows_of_inputs).min(self.total_rows);
+        Ok(Progress { state, fail_reason, indexed_rows, ..self })
     }
 
     fn between(flushed: &store::FlushedTotals, built: store::IndexTotals) -> Self {
         let state = match built {
             _ if built.failed_segments > 0 => IndexState::Failed,
-            // Segments that are not sorted yet have no row for the index at all.
-            _ if built.finished_segments < flushed.segments => IndexState::InProgress,
+            // Segments that are not sorted yet have no row for the index at all. Those without rows never get one.
+            _ if built.finished_segments < flushed.segments && built.finished_rows < flushed.rows => {
+                IndexState::InProgress
+            }
             _ => IndexState::Finished,
         };
         let versions = || built.engine_versions.keys();
@@ -84,6 +102,21 @@ impl Progress {
             fail_reason: built.fail_reason,
         }
     }
+}
+
+fn segments_by_channel(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Vec<store::Segment>>> {
+    let vchannels = view.collection_by_id(collection_id)?.unwrap_or_default().vchannels;
+    vchannels.iter().map(|vchannel| view.segments().outlines(vchannel)).collect()
+}
+
+/// Whether the segment gets indexes. One of storage V3 may be flushed although its logs count no rows.
+fn is_indexable(row: &store::Segment) -> bool {
+    row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0 && row.rows > 0
+}
+
+/// Whether the segment had all its rows at this time. An imported one has no such time, and counts once it is visible.
+fn is_older(row: &store::Segment, ts: u64) -> bool {
+    if row.last_expire_ts == IMPORTED_TS { !row.importing } else { row.last_expire_ts <= ts }
 }
 
 /// Returns why a build of the index, or else a sort that precedes it, is tried again. Empty if none is.
@@ -117,16 +150,15 @@ impl Lacking {
         segments: &[store::Segment],
     ) -> io::Result<()> {
         let mut inputs = Vec::new();
-        for row in segments.iter().filter(|row| row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0)
-        {
+        for row in segments.iter().filter(|row| is_indexable(row)) {
             let built = view.builds().index(row.id, index.id)?;
             if built.as_ref().is_some_and(|built| built.state() == IndexState::Finished) {
                 continue;
             }
             let counts = match counting {
-                Counting::Now => built.is_some() || row.last_expire_ts <= index.created_ts,
-                Counting::Until(0) => row.last_expire_ts <= index.created_ts,
-                Counting::Until(ts) => row.last_expire_ts <= ts,
+                Counting::Now => built.is_some() || is_older(row, index.created_ts),
+                Counting::Until(0) => is_older(row, index.created_ts),
+                Counting::Until(ts) => is_older(row, ts),
             };
             if counts {
                 self.add(built);

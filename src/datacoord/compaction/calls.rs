@@ -16,7 +16,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::store::{self, CompactionPlanState, WorkKind};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::build::{OrderCompaction, QUEUED_MERGES_SINCE};
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
 use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};
@@ -25,7 +25,7 @@ use crate::DataCoord;
 
 /// Milvus returns this id if there is nothing to compact, and as the result of an unfinished compaction.
 const NOTHING: i64 = -1;
-/// How long a request to write deletes waits for the merges that prevent it.
+/// How long a request waits for the compactions that prevent it.
 const HELD_MAX: Duration = Duration::from_secs(5);
 const HELD_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -139,6 +139,8 @@ impl DataCoord {
             {
                 return Ok(Next::Running(id));
             }
+            let wanted =
+                ManualRequest { queues_merges: view.apply_version()? >= QUEUED_MERGES_SINCE, ..wanted.clone() };
             let known = read::collection(view, collection_id, settings)?;
             Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted)).transpose()?.unwrap_or_default()))
         };

@@ -28,7 +28,7 @@ impl DataCoord {
         let request = &asked.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
-        options::check(&request.options)?;
+        options::check(&request.options, &self.storage.bucket)?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
             files = backup::segments(&self.storage, &files).await?;

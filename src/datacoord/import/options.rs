@@ -15,6 +15,11 @@ const WITHOUT_QUOTA: &str = "skip_disk_quota_check";
 const AUTO_COMMIT: &str = "auto_commit";
 /// The key of an encrypted backup.
 const ENCRYPTION_KEY: &str = "ezk";
+/// pymilvus may name the bucket, but data nodes read only their own.
+const BUCKET: &str = "bucket";
+/// These change nothing in Milvus either. Older releases of milvus-backup send `end_time`, and pymilvus sends the
+/// others for row-level security, which no collection has.
+const HARMLESS: [&str; 3] = ["end_time", "rls_principal", "skip_rls"];
 /// The options that have an effect, here or on data nodes.
 const SERVED: [&str; 7] = [TIMEOUT, OF_BACKUP, OF_DELETES, WITHOUT_QUOTA, "sep", "nullkey", "storage_version"];
 /// Data nodes read these in any case of letters.
@@ -35,11 +40,16 @@ fn is_set(options: &[KeyValuePair], key: &str) -> bool {
 }
 
 /// Refuses options that neither Roost nor a data node would follow.
-pub(super) fn check(options: &[KeyValuePair]) -> Result<(), Rejection> {
+pub(super) fn check(options: &[KeyValuePair], bucket: &str) -> Result<(), Rejection> {
     for KeyValuePair { key, value } in options {
         let why = match key.as_str() {
             AUTO_COMMIT if value.eq_ignore_ascii_case("true") => continue,
             ENCRYPTION_KEY if value.is_empty() => continue,
+            BUCKET if value.is_empty() || value == bucket => continue,
+            BUCKET => {
+                "must be empty or name the cluster's own bucket (object_storage.bucket), the only one that is read"
+            }
+            key if HARMLESS.contains(&key) => continue,
             AUTO_COMMIT => "with a value other than true is not served by Roost: rows are visible when the job ends",
             ENCRYPTION_KEY => "is not served by Roost, which cannot import an encrypted backup",
             key if SERVED.contains(&key) || TIME_RANGE.iter().any(|known| known.eq_ignore_ascii_case(key)) => continue,

@@ -14,9 +14,9 @@ use roost_core::state::build::{AssignWork, FailAttempt, FinishWork, is_compactio
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
 use super::answer::{Answer, answer};
-use super::node::{DataNode, TaskName};
+use super::node::{DataNode, Error, TaskName};
 use super::nodes::{DataNodes, Turn};
-use super::poll::{Poll, Stopped};
+use super::poll::{NOT_READY, Poll, Stopped};
 use super::queue::{Ended, Ticket};
 use super::subject::Subject;
 
@@ -49,7 +49,8 @@ pub(super) async fn drive(shared: &Shared, ticket: Ticket) -> Ended {
     match shared.work(ticket.id) {
         Ok(None) => Ended::Gone,
         Ok(Some(_)) if attempt.is_ok() => Ended::Again,
-        Ok(Some(_)) | Err(_) => Ended::Failed,
+        _ if attempt.is_err_and(|why| why.is_fault_of_task()) => Ended::Failed,
+        _ => Ended::Interrupted,
     }
 }
 
@@ -83,7 +84,12 @@ impl Shared {
     async fn follow(&self, work: &store::Work, node: &DataNode, may_be_unknown: bool) -> Result<(), Stopped> {
         let mut poll = Poll::new(&self.nodes, node, name(work));
         loop {
-            match answer(work, poll.next().await?) {
+            let response = poll.next().await?;
+            if let Some(status) = response.status.as_ref().filter(|status| status.code == NOT_READY) {
+                node.drop_task(&name(work)).await;
+                return Err(Error::Refused(node.id, status.code, status.reason.clone()).into());
+            }
+            match answer(work, response) {
                 Answer::Running => {}
                 Answer::Finished(made) => {
                     let finish = FinishWork { id: work.id, attempt: work.attempt, made };

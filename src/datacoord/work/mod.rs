@@ -9,9 +9,10 @@
 //! - `subject`: the input of a task; `sort`, `compact`, `build`, `statistics`: the requests, as Milvus' own
 //!   coordinator sends them;
 //! - `room`: the slots that a task needs; `versions`: index versions that query nodes can load;
-//! - `starts`: indexes for existing segments; `inspect`: statistics for them.
+//! - `starts`: indexes for existing segments; `inspect`, `backlog`: statistics for them.
 
 mod answer;
+mod backlog;
 mod build;
 mod compact;
 pub(crate) mod drive;

@@ -14,6 +14,8 @@ use super::nodes::DataNodes;
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).growing_by(50);
 /// How long a registered data node may be silent before its tasks are given to another node.
 const SILENT_MAX: Duration = Duration::from_secs(30);
+/// The error code of a node that is starting or stopping.
+pub(super) const NOT_READY: i32 = 1;
 
 /// Why an attempt did not finish a task.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +32,17 @@ pub(crate) enum Stopped {
     Failed(String),
     #[error("the node has left")]
     NodeGone,
+}
+
+impl Stopped {
+    /// Whether a node has blamed the task. Otherwise any other task would have stopped too.
+    pub(super) fn is_fault_of_task(&self) -> bool {
+        match self {
+            Stopped::Retry(_) | Stopped::Failed(_) => true,
+            Stopped::Node(Error::Refused(_, code, _)) => *code != NOT_READY,
+            Stopped::Node(Error::Unreachable(..)) | Stopped::Log(_) | Stopped::NodeGone => false,
+        }
+    }
 }
 
 impl From<io::Error> for Stopped {
@@ -70,6 +83,23 @@ impl<'n> Poll<'n> {
                 Err(error) if self.last_answer.elapsed() > SILENT_MAX => return Err(error.into()),
                 Err(_) => {}
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_of_the_node_is_no_fault_of_the_task() {
+        let refused = |code| Stopped::Node(Error::Refused(7, code, String::new()));
+        let silent = Stopped::Node(Error::Unreachable(7, String::new()));
+        for why in [Stopped::NodeGone, silent, refused(NOT_READY), io::Error::other("unread").into()] {
+            assert!(!why.is_fault_of_task(), "{why}");
+        }
+        for why in [Stopped::Retry(String::new()), Stopped::Failed(String::new()), refused(1100)] {
+            assert!(why.is_fault_of_task(), "{why}");
         }
     }
 }

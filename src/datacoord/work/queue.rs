@@ -28,6 +28,8 @@ pub(super) struct Ticket {
     pub is_given: bool,
     /// The attempts that have failed in this term.
     pub failures: u32,
+    /// Those of them for which a node has blamed the task.
+    pub faults: u32,
 }
 
 impl Ticket {
@@ -38,12 +40,13 @@ impl Ticket {
             kind: work.kind(),
             is_given: work.node != 0,
             failures: 0,
+            faults: 0,
         }
     }
 
     /// Returns the task's rank; lower ones go first. Tasks that keep failing get the slots that no other task wants.
     pub fn place(&self) -> u8 {
-        match self.failures {
+        match self.faults {
             _ if self.is_given => GIVEN,
             // Sorts may wait for a compaction, and it is given up after a few attempts.
             _ if is_compaction(self.kind) => place_of(self.kind),
@@ -65,6 +68,9 @@ pub(super) enum Ended {
     Gone,
     /// It needs another attempt, without a failure.
     Again,
+    /// The node or the log was unavailable, so the task keeps its rank.
+    Interrupted,
+    /// A node has reported a failure.
     Failed,
 }
 
@@ -108,8 +114,9 @@ impl Queue {
         match ended {
             Ended::Gone => {}
             Ended::Again => self.add(ticket),
-            Ended::Failed => {
-                let ticket = Ticket { failures: ticket.failures.saturating_add(1), ..ticket };
+            Ended::Interrupted | Ended::Failed => {
+                let faults = ticket.faults.saturating_add(u32::from(ended == Ended::Failed));
+                let ticket = Ticket { failures: ticket.failures.saturating_add(1), faults, ..ticket };
                 self.paused.insert((now + ticket.pause(), ticket.id), ticket);
             }
         }
@@ -191,7 +198,7 @@ mod tests {
     use super::*;
 
     fn ticket(id: i64, collection_id: i64, kind: WorkKind) -> Ticket {
-        Ticket { id, collection_id, kind, is_given: false, failures: 0 }
+        Ticket { id, collection_id, kind, is_given: false, failures: 0, faults: 0 }
     }
 
     fn take_all(queue: &mut Queue, now: Instant) -> Vec<Ticket> {
@@ -228,6 +235,21 @@ mod tests {
         queue.add(ticket(2, 1, WorkKind::Json));
         assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.id).collect::<Vec<_>>(), [2, 1]);
         assert_eq!(Ticket { failures: u32::MAX, ..ticket(1, 1, WorkKind::Sort) }.pause(), PAUSE_MAX);
+    }
+
+    #[test]
+    fn an_interrupted_task_pauses_and_keeps_its_rank() {
+        let mut queue = Queue::default();
+        let mut now = Instant::now();
+        queue.add(ticket(2, 1, WorkKind::Sort));
+        for _ in 0..3 {
+            let interrupted = queue.next(now).unwrap();
+            queue.end(interrupted, Ended::Interrupted, now);
+            assert_eq!(queue.next(now), None);
+            now = queue.pause_ends().unwrap();
+        }
+        queue.add(ticket(1, 1, WorkKind::Index));
+        assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.id).collect::<Vec<_>>(), [2, 1]);
     }
 
     #[test]

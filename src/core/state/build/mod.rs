@@ -39,7 +39,7 @@ pub use failure::FailAttempt;
 pub(super) use failure::{segment_dropped, shortened};
 pub(super) use needs::follow;
 pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
-pub use order::OrderCompaction;
+pub use order::{OrderCompaction, QUEUED_MERGES_SINCE};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 pub use queue::{GIVEN, SORTS, is_compaction, place_of};
 pub(super) use starts::index_created;

@@ -22,7 +22,7 @@ const INPUTS_AT_ONCE: usize = 4096;
 /// Milvus returns this id if there is nothing to compact.
 const NOTHING: i64 = -1;
 /// The first apply version in which a user's merge is queued behind deletes.
-const QUEUED_MERGES_SINCE: u32 = 10;
+pub const QUEUED_MERGES_SINCE: u32 = 10;
 
 /// A compaction of segments of one vchannel that the leader plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

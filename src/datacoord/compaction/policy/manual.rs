@@ -7,7 +7,7 @@ use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::store::WorkKind;
 use roost_core::state::build::OrderCompaction;
 
-use super::{cluster, deletes, is_merging, merge, pack};
+use super::{cluster, deletes, is_deleting, is_merging, merge, pack};
 use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group, Segment};
 
 const MIB: u64 = 1 << 20;
@@ -27,6 +27,8 @@ pub(in crate::compaction) struct ManualRequest {
     /// Only segments with lower ids, because a compaction must not continue with its own results.
     pub below: i64,
     pub room: Room,
+    /// Whether the log queues a merge behind deletes. During an upgrade it still discards the merge.
+    pub queues_merges: bool,
 }
 
 /// What the nodes can take.
@@ -52,7 +54,7 @@ pub(in crate::compaction) enum Effect {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::compaction) struct Chosen {
     pub orders: Vec<OrderCompaction>,
-    /// Further deletes must wait until the merges of their partition have ended.
+    /// Others must wait until running compactions of the same partition have ended.
     pub waits: bool,
 }
 
@@ -71,6 +73,7 @@ impl ManualRequest {
             segments: request.segment_ids.iter().copied().collect(),
             below: i64::MAX,
             room: Room { bytes: u64::MAX, nodes: 1 },
+            queues_merges: true,
         }
     }
 
@@ -100,8 +103,11 @@ pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &ManualRequ
             group.deletes.retain(|deletes| wanted.has(deletes.id));
             let target = shared_by_nodes(collection, &group, target, wanted.room.nodes);
             let orders = of_group(collection, channel, &group, wanted.effect, target);
-            // A merge needs no such check, because it waits in the queue.
-            if wanted.effect == Effect::Deletes && is_merging(channel, group.partition_id) {
+            let is_held = match wanted.effect {
+                Effect::Deletes => is_merging(channel, group.partition_id),
+                _ => !wanted.queues_merges && is_deleting(channel, group.partition_id),
+            };
+            if is_held {
                 chosen.waits |= !orders.is_empty();
             } else {
                 chosen.orders.extend(orders);

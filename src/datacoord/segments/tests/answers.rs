@@ -146,6 +146,12 @@ async fn import_options_without_an_effect_are_refused_by_name() {
         ("auto_commit", "True", false),
         ("ENDTS", "5", false),
         ("sep", ";", false),
+        ("bucket", "other", true),
+        ("bucket", "", false),
+        ("bucket", "a-bucket", false),
+        ("end_time", "5", false),
+        ("rls_principal", "alice", false),
+        ("skip_rls", "true", false),
     ] {
         let request = ImportRequestInternal {
             schema: Some(cluster.collection.decoded_schema().unwrap()),

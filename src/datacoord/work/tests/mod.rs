@@ -4,6 +4,7 @@ mod compact;
 mod failing;
 mod node;
 mod orders;
+mod progress;
 mod statistics;
 
 use std::sync::Arc;

@@ -79,6 +79,9 @@ fn a_request_waits_for_what_excludes_it() {
     all.channels[0].groups[1].deleting = 1;
     let rewrite = ask(&all, ManualCompactionRequest::default()).unwrap();
     assert_eq!((rewrite.orders.len(), rewrite.waits), (4, false), "merges wait in the queue");
+    let upgrading = ManualRequest { queues_merges: false, ..ManualRequest::of(&ManualCompactionRequest::default()) };
+    let rewrite = chosen(&all, &upgrading).unwrap();
+    assert_eq!((rewrite.orders.len(), rewrite.waits), (3, true), "the log would discard the merge");
     all.channels[0].groups[1].merging = 1;
     let deletes = ask(&all, ManualCompactionRequest { l0_compaction: true, ..Default::default() }).unwrap();
     assert_eq!(deletes, Chosen { orders: vec![], waits: true });
