@@ -1,6 +1,8 @@
 //! Text analyzers run in Milvus' nodes. Any query node inside a streaming node can validate and run them. The analyzer
 //! of a field runs only on the delegators of a loaded collection.
 
+use std::time::{Duration, Instant};
+
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::Metastore;
@@ -14,30 +16,57 @@ use roost_core::pb::query::{
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
+use tokio::task::JoinSet;
 use tonic::Request;
 
 use super::QueryCoord;
 use super::built_in::is_built_in;
+use super::release::until;
 use super::serving::{NodeError, connect, live};
 
-/// Calls one node after the other, and returns the first answer that is not about the node's own state.
+/// The next node is asked too if no answer has come after this time.
+const NEXT_NODE_PAUSE: Duration = Duration::from_millis(200);
+
+/// Returns the first answer of a streaming node that is not about the node's own state.
 macro_rules! ask_any {
-    ($metastore:expr, $cluster:expr, $call:expr, $method:ident($request:expr)) => {{
-        let mut why = "no streaming node is there".to_owned();
-        for worker in streaming_nodes($metastore, $call).await? {
-            let Some(mut client) = connect($cluster, &worker) else { continue };
-            let call = client.$method(Request::new($request.clone()));
-            match tokio::time::timeout(limits::QUERY_NODE_CALL_WAIT, call).await {
-                Ok(Ok(answer)) => match &answer.get_ref().status {
-                    Some(status) if is_not_serving(status) => why.clone_from(&status.reason),
-                    _ => return Ok(answer.into_inner()),
-                },
-                Ok(Err(status)) => why = NodeError::Unreachable(status.message().to_owned()).to_string(),
-                Err(_) => why = format!("node {} did not answer", worker.id),
+    ($metastore:expr, $cluster:expr, $call:expr, $until:expr, $method:ident($request:expr)) => {{
+        let workers = streaming_nodes($metastore, $call).await?;
+        let calls = workers.iter().filter_map(|worker| connect($cluster, worker)).map(|mut client| {
+            let request = Request::new($request.clone());
+            async move {
+                let answer = client.$method(request).await;
+                let answer =
+                    answer.map_err(|status| NodeError::Unreachable(status.message().to_owned()).to_string())?;
+                match &answer.get_ref().status {
+                    Some(status) if is_not_serving(status) => Err(status.reason.clone()),
+                    _ => Ok(answer.into_inner()),
+                }
             }
-        }
-        Err(unchecked(&why).into())
+        });
+        first_answer(calls, $until).await.map_err(|why| unchecked(&why).into())
     }};
+}
+
+/// Starts one call after the other, without ending the earlier ones. Returns the first answer, or why there is none.
+async fn first_answer<T: Send + 'static>(
+    mut calls: impl Iterator<Item = impl Future<Output = Result<T, String>> + Send + 'static>,
+    until: Instant,
+) -> Result<T, String> {
+    let mut running = JoinSet::new();
+    let mut why = "no streaming node is there".to_owned();
+    while Instant::now() < until {
+        if let Some(call) = calls.next() {
+            running.spawn(call);
+        }
+        let next_at = until.min(Instant::now() + NEXT_NODE_PAUSE);
+        match tokio::time::timeout_at(next_at.into(), running.join_next()).await {
+            Ok(Some(Ok(Ok(answer)))) => return Ok(answer),
+            Ok(Some(Ok(Err(failure)))) => why = failure,
+            Ok(None) => return Err(why),
+            Ok(Some(Err(_))) | Err(_) => {}
+        }
+    }
+    Err("no streaming node answered in time".to_owned())
 }
 
 /// Fails unless nodes can create all of these analyzers. A streaming node ends if a collection has an invalid one. If
@@ -66,7 +95,10 @@ async fn ask_to_validate(
     call: &Call,
     request: &ValidateAnalyzerRequest,
 ) -> Result<ValidateAnalyzerResponse, CallError> {
-    ask_any!(metastore, cluster, call, validate_analyzer(request))
+    // The change that follows needs time too.
+    let half = call.deadline.saturating_duration_since(Instant::now()) / 2;
+    let until = until(call, Some(half.min(limits::QUERY_NODE_CALL_WAIT)));
+    ask_any!(metastore, cluster, call, until, validate_analyzer(request))
 }
 
 fn verdict(status: &common::Status) -> Result<(), Rejection> {
@@ -106,7 +138,8 @@ impl QueryCoord {
         &self,
         asked: &CallContext<RunAnalyzerRequest>,
     ) -> Result<RunAnalyzerResponse, CallError> {
-        ask_any!(&self.metastore, &self.serving.cluster, &asked.call, run_analyzer(asked.message))
+        let until = until(&asked.call, Some(limits::QUERY_NODE_CALL_WAIT));
+        ask_any!(&self.metastore, &self.serving.cluster, &asked.call, until, run_analyzer(asked.message))
     }
 
     /// Runs an analyzer for a client: the given one, or that of a field.

@@ -120,6 +120,7 @@ impl QueryCoord {
         call: &Call,
         name: &str,
     ) -> Result<(query::ResourceGroupInfo, BTreeMap<i64, String>), CallError> {
+        self.wait_for_first_round(call).await?;
         let (this, name) = (self.clone(), name.to_owned());
         let read = move |view: &View<'_>| {
             let mut info = describe(view, &name)?;

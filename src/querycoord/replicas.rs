@@ -37,6 +37,7 @@ impl QueryCoord {
         asked: &CallContext<GetReplicasRequest>,
     ) -> Result<GetReplicasResponse, CallError> {
         let GetReplicasRequest { collection_id, with_shard_nodes, .. } = asked.message;
+        self.wait_for_first_round(&asked.call).await?;
         let view = self.metastore.view(&asked.call).await?;
         let view = View::new(view.as_ref());
         let mut list = GetReplicasResponse { status: Some(common::Status::default()), replicas: Vec::new() };
@@ -55,7 +56,7 @@ impl QueryCoord {
                 })
             };
             let mut num_outbound_node = BTreeMap::new();
-            for group in self.outside(&served, replica, &groups).into_iter().flatten() {
+            for group in self.outside(collection_id, replica, &groups).into_iter().flatten() {
                 *num_outbound_node.entry(group).or_default() += 1;
             }
             list.replicas.push(ReplicaInfo {

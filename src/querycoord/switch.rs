@@ -33,14 +33,7 @@ impl QueryCoord {
     async fn switch_all(&self, call: &Call, collection: i64) -> Result<(), CallError> {
         let term = self.serving.ask(|state| state.term()).await?;
         let Some(version) = self.new_target(call, collection).await? else { return Ok(()) };
-        let board = &self.serving.board;
-        // A silent delegator counts too, because proxies may still reach it.
-        let lagging = || {
-            let held = board.target(collection).map(|_| board.of(collection))?;
-            held.delegators.iter().find(|one| one.shard.target < version).map(|one| one.node)
-        };
-        board.wait(until(call, None), || lagging().is_none()).await;
-        if let Some(node) = lagging() {
+        if let Some(node) = self.wait_for_delegators(call, collection, version).await? {
             let detail = format!("the rows are deleted, but searches may find them until node {node} has heard of it");
             return Err(Rejection::OutcomeUnknown { detail }.into());
         }
@@ -51,12 +44,41 @@ impl QueryCoord {
         Ok(())
     }
 
+    /// Returns a delegator that may still search an older target at the end of the call's time. A silent one counts
+    /// too, because proxies may still reach it.
+    async fn wait_for_delegators(&self, call: &Call, collection: i64, version: i64) -> Result<Option<i64>, CallError> {
+        while let Some(node) = self.serving.ask(move |state| state.unheard_delegator(collection)).await? {
+            if Instant::now() > until(call, None) {
+                return Ok(Some(node));
+            }
+            tokio::time::sleep(limits::HELD_INTERVAL_AWAITED).await;
+        }
+        let board = &self.serving.board;
+        let lagging = || {
+            let held = board.target(collection).map(|_| board.of(collection))?;
+            held.delegators.iter().find(|one| one.shard.target < version).map(|one| one.node)
+        };
+        board.wait(until(call, None), || lagging().is_none()).await;
+        Ok(lagging())
+    }
+
     /// Returns the version of a target that is read after this call began, or `None` if nothing is searched.
     async fn new_target(&self, call: &Call, collection: i64) -> Result<Option<i64>, CallError> {
         loop {
+            self.wait_for_first_round(call).await?;
+            // The term may have changed meanwhile.
             let read = self.serving.ask(move |state| state.has_seen_all.then(|| state.read_target(collection)));
             if let Some(version) = read.await? {
                 return Ok(version?);
+            }
+        }
+    }
+
+    /// Waits until a new leader has asked all query nodes and has checked all collections.
+    pub(super) async fn wait_for_first_round(&self, call: &Call) -> Result<(), CallError> {
+        loop {
+            if self.serving.ask(|state| state.has_seen_all).await? {
+                return Ok(());
             }
             if Instant::now() > until(call, None) {
                 return Err(replica::Error::NotLeader.into());

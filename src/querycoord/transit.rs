@@ -1,7 +1,7 @@
 //! Nodes that still serve a replica although they are not in its resource group. After a transfer of nodes or replicas,
 //! operators wait until there are none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 
 use roost_core::pb::{query, store};
@@ -12,24 +12,10 @@ use super::QueryCoord;
 type Groups = BTreeMap<String, store::ResourceGroup>;
 
 impl QueryCoord {
-    /// Returns the group of each such node of a replica; `None` for a node that is in no group. Must run on the leader.
-    pub(super) fn outside(
-        &self,
-        served: &store::Serving,
-        replica: &store::Replica,
-        groups: &Groups,
-    ) -> Vec<Option<String>> {
-        let held = self.serving.board.of(served.collection_id);
-        let published = served.replicas.iter().filter(|one| one.id == replica.id).flat_map(|one| &one.delegators);
-        let mut workers = BTreeSet::new();
-        for own in published {
-            let routes = held.delegators_of(&own.channel).filter(|one| one.node == own.node);
-            for (segment, worker) in routes.flat_map(|one| one.shard.routes.iter()) {
-                if !workers.contains(worker) && held.find(*segment, *worker).is_some() {
-                    workers.insert(*worker);
-                }
-            }
-        }
+    /// Returns the group of each such node of a replica; `None` for a node that is in no group. Must run on the leader,
+    /// after its first round.
+    pub(super) fn outside(&self, collection: i64, replica: &store::Replica, groups: &Groups) -> Vec<Option<String>> {
+        let workers = self.serving.board.workers(collection, replica.id);
         let home =
             |node: i64| groups.values().find(|group| group.nodes.contains(&node)).map(|group| group.name.clone());
         workers.into_iter().map(home).filter(|home| home.as_ref() != Some(&replica.resource_group)).collect()
@@ -40,9 +26,8 @@ impl QueryCoord {
         let groups = view.resource_groups()?;
         for id in self.serving.board.collections() {
             let Some(load) = view.load(id)? else { continue };
-            let served = view.serving(id)?;
             for replica in &load.replicas {
-                for home in self.outside(&served, replica, &groups) {
+                for home in self.outside(id, replica, &groups) {
                     if replica.resource_group == info.name {
                         *info.num_outgoing_node.entry(id).or_default() += 1;
                     } else if home.as_ref() == Some(&info.name) {

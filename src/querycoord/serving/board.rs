@@ -42,6 +42,8 @@ struct ServingSnapshot {
     targets: BTreeMap<i64, Arc<Target>>,
     /// For each vchannel the last target that a delegator has searched.
     searched: BTreeMap<i64, BTreeMap<Arc<str>, Arc<Target>>>,
+    /// The nodes that each replica's searches use, as pairs of replica and node.
+    workers: BTreeMap<i64, Vec<(i64, i64)>>,
 }
 
 impl ServingSnapshot {
@@ -118,10 +120,22 @@ impl ServingStatus {
             picture.targets.remove(&collection);
             picture.searched.remove(&collection);
             picture.refreshes.remove(&collection);
+            picture.workers.remove(&collection);
             return;
         };
         picture.targets.insert(collection, target);
         picture.follow(collection);
+    }
+
+    pub fn set_workers(&self, collection: i64, workers: Vec<(i64, i64)>) {
+        self.picture.lock().workers.insert(collection, workers);
+    }
+
+    /// Returns the nodes that the searches of a replica use, according to the last check.
+    pub fn workers(&self, collection: i64, replica: i64) -> Vec<i64> {
+        let picture = self.picture.lock();
+        let all = picture.workers.get(&collection).into_iter().flatten();
+        all.filter(|(id, _)| *id == replica).map(|(_, node)| *node).collect()
     }
 
     /// Returns the sealed segments that searches read: the inputs of a compaction until its result replaces them.

@@ -29,11 +29,6 @@ impl Parts {
     pub fn has_index(&self, id: i64) -> bool {
         self.indexes.iter().any(|index| index.id == id)
     }
-
-    /// Returns the indexes that are not among the `existing` ones.
-    pub fn dropped(&self, existing: &[i64]) -> impl Iterator<Item = LoadedIndex> {
-        self.indexes.iter().copied().filter(|index| !existing.contains(&index.id))
-    }
 }
 
 /// The data on one node.
@@ -128,6 +123,20 @@ impl Distribution {
 
     pub fn delegators_of<'d>(&'d self, channel: &'d str) -> impl Iterator<Item = &'d Delegator> {
         self.delegators.iter().filter(move |delegator| *delegator.channel == *channel)
+    }
+
+    /// Returns the nodes whose copies these delegators use. Each is given as its vchannel and its node.
+    pub fn workers_of<'d>(&'d self, delegators: impl Iterator<Item = (&'d str, i64)>) -> BTreeSet<i64> {
+        let mut workers = BTreeSet::new();
+        for (channel, node) in delegators {
+            let found = self.delegators_of(channel).filter(|one| one.node == node);
+            for (segment, worker) in found.flat_map(|one| one.shard.routes.iter()) {
+                if !workers.contains(worker) && self.find(*segment, *worker).is_some() {
+                    workers.insert(*worker);
+                }
+            }
+        }
+        workers
     }
 
     pub fn segments_on(&self, node: i64) -> impl Iterator<Item = i64> {

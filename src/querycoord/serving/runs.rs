@@ -9,6 +9,7 @@ use roost_core::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
 use super::order::{Order, OrderKey, Purpose};
+use super::target::Target;
 
 /// Pause before an order is repeated if the node has executed it without the expected result.
 const SERVING_REPEATED: Duration = Duration::from_secs(1);
@@ -58,6 +59,7 @@ struct Failure {
     retry_at: Instant,
     count: u32,
     error: String,
+    is_upkeep: bool,
 }
 
 #[derive(Default)]
@@ -83,6 +85,17 @@ impl Runs {
 
     pub fn concerns(&self, collection: i64) -> bool {
         of(&self.open, collection).next().is_some()
+    }
+
+    /// Whether an open order changes which data the nodes have. Upkeep counts only if it delays a segment's release.
+    pub fn holds_up(&self, collection: i64, target: &Target) -> bool {
+        let is_spare = |matter: &OrderKey| matches!(matter, OrderKey::Segment(segment, _) if !target.has(*segment));
+        of(&self.open, collection).any(|(matter, run)| !run.order.is_upkeep() || is_spare(matter))
+    }
+
+    /// Whether an order other than upkeep waits for its next attempt.
+    pub fn is_retrying(&self, collection: i64) -> bool {
+        of(&self.failed, collection).any(|(_, failure)| !failure.is_upkeep && failure.retry_at > Instant::now())
     }
 
     /// Whether a load of the collection waits for its node.
@@ -206,7 +219,8 @@ impl Runs {
         let (mut backoff, count) = self.failed.remove(&key).map_or(first, |last| (last.backoff, last.count));
         if let Err(error) = outcome {
             let (retry_at, error) = (now + backoff.pause(), format!("{order}: {error}"));
-            self.failed.insert(key, Failure { backoff, retry_at, count: count.saturating_add(1), error });
+            let is_upkeep = order.is_upkeep();
+            self.failed.insert(key, Failure { backoff, retry_at, count: count.saturating_add(1), error, is_upkeep });
             return;
         }
         if order.is_upkeep() {

@@ -12,7 +12,7 @@ use roost_core::pb::store;
 use roost_core::state::segment::is_seekable;
 use roost_datacoord::recovery::Recovery;
 
-use super::node_data::Ids;
+use super::node_data::{Ids, LoadedIndex, Parts};
 
 /// The target of a collection at one moment.
 #[derive(Clone, Debug)]
@@ -26,6 +26,10 @@ pub struct Target {
     pub indexes: Vec<i64>,
     /// The newest index of vectors that was created after the load began.
     pub late_index: Option<i64>,
+    /// The ids of all vector fields.
+    pub vector_fields: Ids,
+    /// When the load was created, in the unit of versions. Its orders have greater versions.
+    pub load_began: i64,
     pub made: Instant,
 }
 
@@ -91,6 +95,8 @@ impl Target {
             partitions,
             indexes: Vec::new(),
             late_index: None,
+            vector_fields: Ids::new(),
+            load_began: 0,
             made: Instant::now(),
         })
     }
@@ -145,6 +151,19 @@ impl Target {
     /// Whether searches are to read this segment from files.
     pub fn has(&self, segment: i64) -> bool {
         self.channels.values().any(|channel| channel.sealed.contains_key(&segment))
+    }
+
+    /// Returns the dropped indexes that a node can remove from a copy. The engine refuses that for vectors.
+    pub fn removable(&self, parts: &Parts) -> impl Iterator<Item = LoadedIndex> {
+        let is_dropped = |index: &LoadedIndex| !self.indexes.contains(&index.id);
+        parts.indexes.iter().copied().filter(is_dropped).filter(|index| !self.vector_fields.contains(&index.field))
+    }
+
+    /// Whether a copy has a dropped index of vectors. An index with a greater id than all may be newer than the target.
+    pub fn has_replaced(&self, parts: &Parts) -> bool {
+        let of_vectors = parts.indexes.iter().filter(|index| self.vector_fields.contains(&index.field));
+        let mut unknown = of_vectors.filter(|index| !self.indexes.contains(&index.id));
+        unknown.any(|index| self.indexes.iter().any(|id| *id > index.id))
     }
 
     pub fn change_to(&self, new: &Target) -> Change {

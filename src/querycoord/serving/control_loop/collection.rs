@@ -10,6 +10,7 @@ use roost_core::pb::store;
 use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, ServingCommand, View, Waiting};
 
 use super::super::layout::Share;
+use super::super::node_data::Ids;
 use super::super::plan::{Pins, Plan, PlanInput, plan};
 use super::super::replica_nodes::{ReplicaNodes, teams};
 use super::super::target::{Change, Target};
@@ -39,12 +40,27 @@ pub(super) struct Known {
     /// An operator's transfers, and when they expire.
     pub pins: Option<(Pins, Instant)>,
     pub health: CollectionHealth,
+    /// The delegators that an earlier leader has published. The first plan removes silent ones from the record.
+    inherited: Ids,
 }
 
 impl Known {
     fn new() -> Self {
         let (now, (facts, target, load, rest, shares, pins, health)) = (Instant::now(), Default::default());
-        Known { facts, target, stale: true, load, read_at: now, rest, done: 0, moved_at: now, shares, pins, health }
+        Known {
+            facts,
+            target,
+            stale: true,
+            load,
+            read_at: now,
+            rest,
+            done: 0,
+            moved_at: now,
+            shares,
+            pins,
+            health,
+            inherited: Ids::new(),
+        }
     }
 
     pub fn outdate(&mut self) {
@@ -62,6 +78,7 @@ impl LeaderState<'_> {
         let (teams, made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
         let recorded = self.record(&facts, &target, &teams, &made);
         self.count(id, made.shares());
+        self.show_workers(id, &teams, &made);
         self.give(id, target.version, &made.orders);
         self.give_upkeep(id, target.version, &made.upkeep);
         task.board.set_wait(id, self.awaited(id, &made));
@@ -75,13 +92,30 @@ impl LeaderState<'_> {
         let (is_loaded, replicas, answering) = (facts.recorded.target_version != 0, teams.len(), made.answering);
         known.health = CollectionHealth { is_loaded, replicas, answering, failure, time_ms, took: began.elapsed() };
         known.pins.take_if(|(_, until)| *until < began);
-        let settled = made.settled && !known.stale && !recorded && !self.runs.concerns(id);
+        let settled = made.settled && !known.stale && !recorded && !self.runs.holds_up(id, &target);
         task.board.set_settled(id, settled);
         if !settled || made.deferred || self.runs.has_failed(id) {
             self.check_later(id);
         }
         let able = teams.iter().any(|team| !team.workers.is_empty() && !team.streamers.is_empty());
         self.give_up_stalled(id, &facts, &target, &made, able)
+    }
+
+    /// Tells operators which nodes each replica uses.
+    fn show_workers(&self, id: i64, teams: &[ReplicaNodes], made: &Plan) {
+        let held = self.task.board.of(id);
+        let mut workers = Vec::new();
+        for (team, delegators) in teams.iter().zip(&made.delegators) {
+            let delegators = delegators.iter().map(|(channel, node, _)| (channel.as_str(), *node));
+            workers.extend(held.workers_of(delegators).into_iter().map(|node| (team.replica, node)));
+        }
+        self.task.board.set_workers(id, workers);
+    }
+
+    /// Returns a live delegator of an earlier term that has not reported to this leader.
+    pub fn unheard_delegator(&self, id: i64) -> Option<i64> {
+        let is_unheard = |node: &i64| self.views.get(node).is_some_and(|view| view.unknown);
+        self.known.get(&id)?.inherited.iter().copied().find(is_unheard)
     }
 
     /// Returns what a plan waits for that no order can bring about.
@@ -165,10 +199,16 @@ impl LeaderState<'_> {
 
     /// Reads the target again if it may have changed. Delegators get a new version only if the change affects searches.
     fn renew_target(&mut self, view: &View<'_>, id: i64, facts: &Arc<Facts>) -> io::Result<Option<Arc<Target>>> {
+        // Timestamps may be ahead of this node's clock.
+        self.version = self.version.max(facts.load_began());
         let (began, version) = (Instant::now(), self.next_version());
         let known = self.known.entry(id).or_insert_with(Known::new);
         known.facts = Some(facts.clone());
         let old = known.target.clone();
+        if old.is_none() {
+            let published = facts.recorded.replicas.iter().flat_map(|replica| &replica.delegators);
+            known.inherited = published.map(|delegator| delegator.node).collect();
+        }
         // A target that lacks a requested partition would report it as loaded.
         let fits = |old: &Arc<Target>| {
             known.load == facts.load && waiting(old, &facts.recorded.partitions) >= facts.recorded.waiting
@@ -228,7 +268,7 @@ impl LeaderState<'_> {
             busy: &self.runs.busy(id),
             pins: pins.unwrap_or(&Pins::default()),
             policy,
-            balances: balances && pins.is_none(),
+            balances: balances && pins.is_none() && !self.runs.holds_up(id, target) && !self.runs.is_retrying(id),
         });
         (teams, made)
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::store;
-use roost_core::state::View;
 use roost_core::state::vector::is_vector_field;
+use roost_core::state::{View, physical_ms};
 
 use super::super::node_data::Distribution;
 use super::super::sources;
@@ -40,6 +41,11 @@ impl Facts {
         Ok(Facts { load, recorded: view.serving(row.id)?, owners, vector_fields, json_fields })
     }
 
+    /// Returns when the load was created, in the unit of versions.
+    pub fn load_began(&self) -> i64 {
+        i64::try_from(Duration::from_millis(physical_ms(self.load.created_ts)).as_nanos()).unwrap_or_default()
+    }
+
     /// Returns the target without a version, or `None` while the collection's creation is not in the logs.
     pub fn target(&self, view: &View<'_>, old: Option<&Target>, held: &Distribution) -> io::Result<Option<Target>> {
         let id = self.load.collection_id;
@@ -49,6 +55,8 @@ impl Facts {
         let indexes = view.indexes(id)?;
         let of_vectors = indexes.iter().filter(|index| self.vector_fields.contains(&index.field_id));
         new.late_index = of_vectors.filter(|index| index.created_ts > self.load.created_ts).map(|index| index.id).max();
+        new.vector_fields = self.vector_fields.as_slice().into();
+        new.load_began = self.load_began();
         let indexes = indexes.iter().map(|index| index.id).collect();
         new.add_indexes(indexes, old, |segment, index| view.builds().index(segment, index))?;
         new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;

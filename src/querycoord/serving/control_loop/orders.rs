@@ -120,7 +120,7 @@ impl LeaderState<'_> {
 
     fn has_dropped_index(&self, id: i64, target: &Target, segment: i64, worker: i64) -> bool {
         let held = self.task.board.of(id);
-        held.find(segment, worker).is_some_and(|at| held.copies[at].parts.dropped(&target.indexes).next().is_some())
+        held.find(segment, worker).is_some_and(|at| target.removable(&held.copies[at].parts).next().is_some())
     }
 
     /// Makes all nodes release their data of a load that has ended. Returns whether all that answer have done so.

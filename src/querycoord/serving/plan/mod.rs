@@ -5,9 +5,10 @@
 //! the target is released last, when no delegator uses it.
 //!
 //! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed;
-//! - `upkeep`: indexes and statistics of loaded data.
+//! - `upkeep`: indexes and statistics of loaded data; `leftovers`: data of an earlier load.
 
 mod channels;
+mod leftovers;
 mod release;
 mod segments;
 mod upkeep;
@@ -24,6 +25,7 @@ use super::node_data::{Delegator, Distribution};
 use super::order::{Order, OrderKey};
 use super::replica_nodes::ReplicaNodes;
 use super::target::Target;
+use leftovers::Leftovers;
 
 /// A live query node as the planner sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,7 +83,7 @@ pub struct PlanInput<'s> {
     pub busy: &'s BTreeMap<OrderKey, Option<i64>>,
     pub pins: &'s Pins,
     pub policy: SegmentPolicy,
-    /// Whether completely served data may be moved for balance.
+    /// Whether completely served data may be moved for balance. It must not while other moves are open.
     pub balances: bool,
 }
 
@@ -164,6 +166,14 @@ struct Planner<'s> {
 }
 
 pub fn plan(scene: &PlanInput<'_>) -> Plan {
+    match Leftovers::find(scene) {
+        Some(leftovers) => leftovers.plan_around(scene),
+        None => plan_own(scene),
+    }
+}
+
+/// Plans with data that all belongs to the present load.
+fn plan_own(scene: &PlanInput<'_>) -> Plan {
     let (used, answering) = (vec![false; scene.held.copies.len()], vec![0; scene.target.channels.len()]);
     let mut planner = Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0 };
     let mut replicas = Vec::with_capacity(scene.teams.len());
@@ -177,7 +187,7 @@ pub fn plan(scene: &PlanInput<'_>) -> Plan {
     planner.define_late_index();
     planner.judge();
     for (lanes, mut layout) in replicas {
-        if scene.balances && planner.plan.settled && scene.busy.is_empty() && !planner.follow_logs(&lanes) {
+        if scene.balances && planner.plan.settled && !planner.follow_logs(&lanes) {
             planner.balance(&lanes, &mut layout);
         }
         planner.plan.layouts.push(layout);

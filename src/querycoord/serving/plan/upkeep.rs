@@ -17,7 +17,7 @@ impl Planner<'_> {
         let copy = &self.scene.held.copies[at];
         let (segment, worker, replica) = (copy.segment, copy.node, lane.team.replica);
         let complete = |lack| Order::Complete { segment, channel: lane.name.into(), worker, delegator, replica, lack };
-        let dropped: Vec<_> = copy.parts.dropped(&self.scene.target.indexes).collect();
+        let dropped: Vec<_> = self.scene.target.removable(&copy.parts).collect();
         let indexes: Ids = sealed.indexes.iter().copied().filter(|id| !copy.parts.has_index(*id)).collect();
         // The engine refuses a second index of a field, and drops all indexes of a JSON path together.
         if !dropped.is_empty() {

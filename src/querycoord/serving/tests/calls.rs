@@ -9,7 +9,7 @@ use roost_core::pb::milvus::{
     DescribeResourceGroupRequest, GetLoadingProgressRequest, GetQuerySegmentInfoRequest, GetReplicasRequest,
     LoadCollectionRequest, LoadPartitionsRequest,
 };
-use roost_core::pb::query::{LoadScope, ShowPartitionsRequest};
+use roost_core::pb::query::{AnalyzerInfo, LoadScope, ShowPartitionsRequest};
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::testing::{TS, create_partition, field, index_of, load_of};
@@ -20,20 +20,20 @@ use super::bench::{Bench, until};
 
 const NAME: &str = "books";
 
-fn call(time: Duration) -> Call {
+pub fn call(time: Duration) -> Call {
     static SEQUENCE: AtomicU64 = AtomicU64::new(1);
     let request = RequestId { node: 9, boot: 1, sequence: SEQUENCE.fetch_add(1, Ordering::Relaxed), acked_below: 0 };
     Call { request: Some(request), principal: String::new(), source: String::new(), deadline: Instant::now() + time }
 }
 
-fn ask<T>(message: T) -> CallContext<T> {
+pub fn ask<T>(message: T) -> CallContext<T> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(call(Duration::from_secs(20)));
     CallContext::of(request).unwrap()
 }
 
 impl Bench {
-    async fn loaded_with(segment: i64) -> Self {
+    pub async fn loaded_with(segment: i64) -> Self {
         let bench = Bench::new().await;
         bench.flush(segment, 10);
         bench.load().await;
@@ -74,7 +74,7 @@ impl Bench {
         });
     }
 
-    fn loads_with(&self, scope: LoadScope) -> usize {
+    pub fn loads_with(&self, scope: LoadScope) -> usize {
         self.nodes.load_requests.lock().iter().filter(|request| request.load_scope() == scope).count()
     }
 }
@@ -221,4 +221,23 @@ async fn a_node_of_another_group_is_counted_while_it_serves_a_replica() {
     assert_eq!(group(DEFAULT_GROUP).await, (None, Some(1)));
     let replicas = bench.querycoord.replicas(&ask(GetReplicasRequest { collection_id, ..Default::default() })).await;
     assert_eq!(replicas.unwrap().replicas[0].num_outbound_node, [(DEFAULT_GROUP.to_owned(), 1)].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hung_streaming_node_does_not_keep_analyzers_from_their_verdict() {
+    let mut bench = Bench::new().await;
+    let metastore = bench.querycoord.metastore.clone();
+    let check = async |params: &str, seconds| {
+        let call = call(Duration::from_secs(seconds));
+        let infos = vec![AnalyzerInfo { params: params.into(), ..Default::default() }];
+        let verdict = crate::validate_analyzers(&metastore, "by-dev", &call, infos).await;
+        assert!(Instant::now() < call.deadline, "no time is left for the change");
+        verdict
+    };
+    let special = r#"{"tokenizer": {"type": "lindera"}}"#;
+    bench.nodes.hung.lock().insert(1);
+    check(r#"{"type": "standard"}"#, 4).await.unwrap();
+    assert!(check(special, 4).await.unwrap_err().to_string().contains("no node can check analyzers"));
+    bench.start(4, true).await;
+    check(special, 9).await.unwrap();
 }

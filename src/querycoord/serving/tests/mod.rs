@@ -3,7 +3,9 @@
 mod bench;
 mod calls;
 mod left;
+mod leftovers;
 mod model;
+mod new_leader;
 mod node;
 mod over_sockets;
 mod policies;

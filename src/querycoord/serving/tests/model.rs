@@ -182,6 +182,12 @@ impl World {
         }
     }
 
+    pub fn copy_data(&mut self, from: i64, to: i64) {
+        let place = self.nodes[&to].place;
+        let Node { held, reads, .. } = &self.nodes[&from];
+        self.nodes.insert(to, Node { place, held: held.clone(), reads: reads.clone() });
+    }
+
     /// Adds the nodes that each replica needs, and ends the sessions of silent ones.
     pub fn heal(&mut self) {
         self.nodes.retain(|_, node| !node.place.silent);
@@ -191,7 +197,7 @@ impl World {
         }
     }
 
-    fn target(&self) -> Target {
+    pub fn target(&self) -> Target {
         let channel = |(name, log): (&String, &Log)| {
             let sealed = log
                 .sealed
@@ -208,6 +214,8 @@ impl World {
             partitions: vec![1],
             indexes: Vec::new(),
             late_index: None,
+            vector_fields: [101].as_slice().into(),
+            load_began: 0,
             made: Instant::now(),
         }
     }
@@ -236,7 +244,7 @@ impl World {
             busy: &self.busy,
             pins: &self.pins,
             policy: self.policy,
-            balances: true,
+            balances: self.busy.is_empty(),
         };
         let made = plan(&scene);
         let mut done = Vec::new();

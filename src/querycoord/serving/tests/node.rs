@@ -30,6 +30,8 @@ pub struct Nodes {
     pub syncs: tokio::sync::Mutex<()>,
     pub unwatches: tokio::sync::Mutex<()>,
     pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
+    /// Nodes that answer neither requests for reports nor those about analyzers.
+    pub hung: Mutex<BTreeSet<i64>>,
     /// Segments whose loads fail.
     pub broken: Mutex<BTreeSet<i64>>,
     /// For each switch, the timestamp before which the delegator may forget deletes.
@@ -156,6 +158,12 @@ impl Nodes {
 }
 
 impl Node {
+    async fn hang(&self) {
+        while self.nodes.hung.lock().contains(&self.id) {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    }
+
     /// Rejects calls that are meant for another process.
     fn check<T>(&self, request: &Request<T>, words: impl Into<String>) -> Result<(), Status> {
         let meant = request.metadata().get("serverid").and_then(|id| id.to_str().ok()?.parse::<i64>().ok());
@@ -192,6 +200,7 @@ impl QueryNode for Node {
         if request.metadata().get("serverid").and_then(|id| id.to_str().ok()?.parse::<i64>().ok()) != Some(self.id) {
             return Err(Status::unknown("node not match"));
         }
+        self.hang().await;
         let since = request.get_ref().last_update_ts;
         let held = self.nodes.held.lock();
         let own = held.get(&self.id).ok_or_else(|| Status::unavailable("dying"))?;
@@ -337,6 +346,14 @@ impl QueryNode for Node {
         Ok(Response::new(answer))
     }
 
+    async fn validate_analyzer(
+        &self,
+        _: Request<query::ValidateAnalyzerRequest>,
+    ) -> Answer<query::ValidateAnalyzerResponse> {
+        self.hang().await;
+        Ok(Response::new(query::ValidateAnalyzerResponse::default()))
+    }
+
     uncalled! {
         get_component_states(milvus::GetComponentStatesRequest) -> milvus::ComponentStates;
         get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse;
@@ -352,6 +369,5 @@ impl QueryNode for Node {
         update_schema(query::UpdateSchemaRequest) -> common::Status;
         run_analyzer(query::RunAnalyzerRequest) -> milvus::RunAnalyzerResponse;
         drop_index(query::DropIndexRequest) -> common::Status;
-        validate_analyzer(query::ValidateAnalyzerRequest) -> query::ValidateAnalyzerResponse;
     }
 }

@@ -7,7 +7,7 @@ use super::super::target::Target;
 use super::model::{Deed, World};
 
 /// Returns delegator 1 with segment 101 on worker 2.
-fn loaded() -> World {
+pub fn loaded() -> World {
     let mut world = World::new(1, 1, 1);
     world.happen(Deed::Insert);
     world.happen(Deed::Flush);
@@ -15,7 +15,7 @@ fn loaded() -> World {
     world
 }
 
-fn parts(world: &mut World) -> &mut Parts {
+pub fn parts(world: &mut World) -> &mut Parts {
     &mut world.nodes.get_mut(&2).unwrap().held.sealed.get_mut(&101).unwrap().parts
 }
 
@@ -80,4 +80,20 @@ fn upkeep_without_effect_is_repeated_less_and_less_often() {
     assert_eq!(runs.rests_until(7, &order(lack(104))), None, "other statistics are loaded at once");
     runs.forget_upkeep(7);
     assert_eq!(runs.rests_until(7, &ignored), None);
+}
+
+#[test]
+fn upkeep_holds_up_only_the_release_of_its_segment() {
+    let target = loaded().target();
+    let drop = |segment| Order::DropIndexes { segment, worker: 2, delegator: 1, indexes: Vec::new() };
+    let mut runs = Runs::default();
+    runs.add(7, &drop(101));
+    assert!(!runs.holds_up(7, &target));
+    runs.take().unwrap();
+    runs.ended(7, &drop(101), Err("no memory".into()));
+    assert!(!runs.is_retrying(7));
+    runs.add(7, &drop(99));
+    assert!(runs.holds_up(7, &target));
+    runs.add(8, &Order::Unwatch { channel: "0".into(), node: 1 });
+    assert!(runs.holds_up(8, &target));
 }
