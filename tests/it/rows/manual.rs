@@ -56,6 +56,8 @@ impl Life {
                 return;
             }
             assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
+            // The last attempt alone does not show what has used up the time.
+            eprintln!("repeating {line}: {ran:?}");
             if ran.stdout.contains("syncs its log in") {
                 self.sync_more().await;
             }
