@@ -13,12 +13,15 @@ use roost::pb::internal::RateType;
 use roost::pb::milvus::QuotaState;
 use roost::pb::proxy::{Limiter, LimiterNode};
 
+/// Names a limiter by its kind and the ids of its path.
+type LimiterKey = (RateType, Vec<i64>);
+
 /// The tree of limits, and what was taken from them.
 #[derive(Default)]
 pub struct Rates {
     tree: Mutex<LimiterNode>,
-    /// The tokens of each limiter that was used, and their time. Keyed by kind and by the ids of its path.
-    tokens: Mutex<BTreeMap<(RateType, Vec<i64>), (f64, Instant)>>,
+    /// The tokens of each limiter that was used, and their time.
+    tokens: Mutex<BTreeMap<LimiterKey, (f64, Instant)>>,
 }
 
 impl Rates {
