@@ -138,7 +138,7 @@ impl Producer {
         match answer {
             Produced::Produce(answer) => match answer.response {
                 Some(Appended::Result(result)) => {
-                    let offset = result.id.as_ref().and_then(offset_of);
+                    let offset = result.id.as_ref().and_then(roost_sim::message_offset);
                     offset.ok_or_else(|| lost("an invalid message id"))
                 }
                 Some(Appended::Error(error)) => Err(NotAppended::Refused(error.code())),
@@ -147,18 +147,4 @@ impl Producer {
             other => Err(lost(&format!("{other:?}"))),
         }
     }
-}
-
-/// Returns the number of a message in its simulated log, whose ids are those of Woodpecker with 100 entries a segment.
-fn offset_of(id: &roost::pb::common::MessageId) -> Option<u64> {
-    #[derive(prost::Message)]
-    struct LogMessageId {
-        #[prost(uint64, tag = "1")]
-        segment: u64,
-        #[prost(uint64, tag = "2")]
-        entry: u64,
-    }
-    let bytes = base64::Engine::decode(&base64::prelude::BASE64_STANDARD, &id.id).ok()?;
-    let id: LogMessageId = prost::Message::decode(bytes.as_slice()).ok()?;
-    Some(id.segment * 100 + id.entry)
 }

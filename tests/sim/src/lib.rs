@@ -74,6 +74,7 @@ use roost::pb::sim::sim_server::SimServer;
 use roost::process::{shutdown, telemetry};
 
 pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_of};
+pub use message::offset as message_offset;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
