@@ -335,7 +335,8 @@ async fn the_served_versions_apply_to_nodes_that_are_already_there() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_of_the_first_streaming_nodes_becomes_the_setting_of_all() {
     let solo = solo(Publish::Always).await;
-    solo.submit(Command::PChannel(PChannelCommand::Add { names: vec!["dml_0".into(), "dml_1".into()] })).await;
+    let (first, second) = ("by-dev-rootcoord-dml_0", "by-dev-rootcoord-dml_1");
+    solo.submit(Command::PChannel(PChannelCommand::Add { names: vec![first.into(), second.into()] })).await;
     let open = async |pchannel: &str, kind: WalName| {
         let mut value = Vec::new();
         prost::encoding::message::encode(1, &MessageId { id: "1".into(), wal_name: kind.into() }, &mut value);
@@ -343,9 +344,9 @@ async fn the_log_of_the_first_streaming_nodes_becomes_the_setting_of_all() {
         solo.keyspace(KeyspaceCommand::Put(PutRequest { key, value, ..PutRequest::default() }.encode_to_vec())).await;
         wal_kind::disagreement(solo.replica.view().unwrap().as_ref(), "by-dev").unwrap()
     };
-    assert_eq!(open("dml_0", WalName::WoodPecker).await, None);
+    assert_eq!(open(first, WalName::WoodPecker).await, None);
     solo.until("mq.type is stored", |_| solo.key("by-dev/config/mqtype").is_some()).await;
-    let complaint = open("dml_1", WalName::Kafka).await.unwrap();
-    assert!(complaint.ends_with("dml_1 is in kafka, dml_0 is in woodpecker"), "{complaint}");
+    let complaint = open(second, WalName::Kafka).await.unwrap();
+    assert!(complaint.ends_with(&format!("{second} is in kafka, {first} is in woodpecker")), "{complaint}");
     assert_eq!(solo.key("by-dev/config/mqtype").unwrap().value, b"woodpecker");
 }
