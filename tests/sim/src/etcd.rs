@@ -58,6 +58,17 @@ struct Session<'a> {
     lease_id: i64,
     host_name: &'a str,
     server_labels: &'a BTreeMap<String, String>,
+    index_engine_version: EngineVersion,
+    scalar_index_engine_version: EngineVersion,
+    index_non_encoding: bool,
+}
+
+/// The format in which an engine writes indexes, and the newest one that it reads.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct EngineVersion {
+    current_index_version: i32,
+    maximum_index_version: i32,
 }
 
 impl Etcd {
@@ -125,6 +136,10 @@ impl Etcd {
             lease_id,
             host_name: &registration.hostname,
             server_labels: &registration.labels,
+            // Those of Milvus 2.6.20.
+            index_engine_version: EngineVersion { current_index_version: 8, maximum_index_version: 10 },
+            scalar_index_engine_version: EngineVersion { current_index_version: 3, maximum_index_version: 3 },
+            index_non_encoding: true,
         };
         let value = serde_json::to_vec(&session).map_err(|error| Status::internal(error.to_string()))?;
         let key = format!("{}/meta/session/{role}-{server_id}", self.root).into_bytes();
