@@ -45,7 +45,9 @@ workers_find() {
     # Where there is none, the system knows it.
     WORKER_LIBRARIES=$(first_with 'libmilvus_core.so*' "$beside/lib" "$beside/../lib" "$beside/../lib/milvus") || true
     WORKER_LIBRARIES+=${LD_LIBRARY_PATH:+${WORKER_LIBRARIES:+:}$LD_LIBRARY_PATH}
-    missing=$(LD_LIBRARY_PATH=$WORKER_LIBRARIES ldd "$WORKER_PROGRAM" 2>/dev/null | awk '/not found/ { print $1 }' | xargs)
+    # ldd fails for a script that starts the program.
+    missing=$(LD_LIBRARY_PATH=$WORKER_LIBRARIES ldd "$WORKER_PROGRAM" 2>/dev/null | awk '/not found/ { print $1 }' |
+        xargs) || true
     [[ -z $missing ]] || die "$1 lacks these libraries: $missing; their folder belongs into LD_LIBRARY_PATH"
 }
 
