@@ -40,7 +40,8 @@ def schema() -> Any:
     declared.add_field("id", DataType.INT64, is_primary=True)
     declared.add_field("tenant", DataType.INT64, is_partition_key=True)
     declared.add_field("year", DataType.INT64)
-    declared.add_field("text", DataType.VARCHAR, max_length=200, enable_analyzer=True, enable_match=True)
+    analyzed = {"enable_analyzer": True, "analyzer_params": {"type": "standard"}, "enable_match": True}
+    declared.add_field("text", DataType.VARCHAR, max_length=200, **analyzed)
     declared.add_field("details", DataType.JSON)
     declared.add_field("dense", DataType.FLOAT_VECTOR, dim=DIMENSION)
     declared.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
@@ -67,7 +68,7 @@ def book(key: int) -> Row:
 
 def newer_book(key: int) -> Row:
     """A row with the fields that are added later."""
-    return book(key) | {"notes": {"stars": key % 5}, "cover": vector(-key)}
+    return book(key) | {"review": f"{key % 5} stars", "cover": vector(-key)}
 
 
 def create_index(client: MilvusClient, collection: str, **index: object) -> None:

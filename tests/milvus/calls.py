@@ -79,8 +79,8 @@ class Connection:
 
 
 def is_metadata(header: str) -> bool:
-    """Whether the caller set this header, and not its gRPC library."""
-    return not header.startswith((":", "grpc-")) and header not in ("content-type", "te", "user-agent")
+    """Whether the caller set this header, and not its library for gRPC or for traces."""
+    return not header.startswith((":", "grpc-")) and header not in ("content-type", "te", "traceparent", "user-agent")
 
 
 def save(calls: list[Call], file: Path) -> None:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,8 @@ def cluster(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     # With a second streaming node, channels can move. Without the setting, a flush would wait 10 s after another.
     roles = (*ROLES, "streamingnode")
     home = tmp_path_factory.mktemp(milvus.log)
+    # Under its own coordinators too, Milvus 2.6.20 panics at a batch of inserts with and without an added field.
+    milvus = replace(milvus, settings={"QUERYNODE_DATASYNC_DMLMICROBATCH_MAXMSGNUM": "1"})
     with under_roost(milvus, home, roles, ROOST_QUOTA_FLUSH="{enabled: false}") as running:
         yield running
 

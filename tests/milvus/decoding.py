@@ -21,6 +21,8 @@ BODIES = {
     "CreateCollection": "milvus.proto.msg.CreateCollectionRequest",
     "DropCollection": "milvus.proto.msg.DropCollectionRequest",
 }
+# The end of a range of ids is no id.
+RANGES = [("begin", "end"), ("startLogID", "endLogID")]
 # Where requests of the same method say what they are for. The fields of different kinds are not compared.
 KINDS = {
     "LoadSegments": ["load_scope"],
@@ -33,7 +35,7 @@ KINDS = {
 
 @dataclass(frozen=True)
 class Request:
-    kind: str  # such as: streamingnode LoadSegments Index
+    kind: str  # such as: datanode CreateTask Compaction MixCompaction
     fields: Tree
 
 
@@ -46,6 +48,10 @@ def decode(call: Call) -> Request:
     if method == "Produce" and fields["produce"]:
         unpack_log_message(fields["produce"]["message"])
     purposes = [find(fields, path) for path in KINDS.get(method, [])]
+    if method == "LoadSegments":
+        # Timing decides which scopes are needed before and after a change of the schema.
+        purposes.append(f"schema{find(fields, 'schema.version') or 0}")
+        purposes.append(None if find(fields, "infos.0.segmentID") else "without a segment")
     kind = " ".join([call.role, method, *filter(None, purposes)])
     return Request(kind, fields | {"metadata": dict(call.metadata)})
 
@@ -82,6 +88,9 @@ def tree(message: Any) -> Tree:
             fields[field.name] = enum_name(field.enum_type, 0)
         else:
             fields[field.name] = None
+    for begin, end in RANGES:
+        if fields.get(end):
+            fields[end] = f"{begin} + {fields[end] - (fields[begin] or 0)}"
     for unknown in UnknownFieldSet(message):
         fields.setdefault(f"#{unknown.field_number}", []).append(unknown.data)
     return fields

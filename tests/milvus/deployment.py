@@ -7,7 +7,7 @@ authorization, Milvus has the settings of its own milvus.yaml.
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -39,6 +39,7 @@ class Milvus:
     configs: Path
     libraries: str
     log: str
+    settings: dict[str, str] = field(default_factory=dict)  # further environment variables
 
 
 class Node(Process):
@@ -51,7 +52,7 @@ class Node(Process):
         self.query_port = self.port + 1
         monitoring_port = FIRST_MONITORING_PORT + number
         name = f"{role}{number}"
-        settings = {
+        settings = milvus.settings | {
             "MILVUSCONF": str(milvus.configs),
             "LD_LIBRARY_PATH": milvus.libraries,
             "AWS_EC2_METADATA_DISABLED": "true",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from calls import Call
 from decoding import decode
-from fields import PRESENT, Collector, Field
+from fields import PRESENT, Collector, Field, row_counts
 
 RECORDED = Path(__file__).parent / "recorded"
 MILVUS_CALLS = RECORDED / "milvus.jsonl.xz"
@@ -45,8 +45,10 @@ def matches(text: str, patterns: list[str]) -> bool:
 
 
 def compare(milvus_calls: list[Call], roost_calls: list[Call], exact_rows: bool) -> list[Difference]:
-    milvus = Collector([decode(call) for call in milvus_calls], exact_rows).values
-    roost = Collector([decode(call) for call in roost_calls], exact_rows).values
+    of_milvus = [decode(call) for call in milvus_calls]
+    of_roost = [decode(call) for call in roost_calls]
+    milvus = Collector(of_milvus, row_counts(of_roost) if exact_rows else None).values
+    roost = Collector(of_roost, row_counts(of_milvus) if exact_rows else None).values
 
     def is_comparable(path: Field) -> bool:
         """What only one side sends is one difference, and not one for each of its fields."""

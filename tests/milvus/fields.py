@@ -20,9 +20,11 @@ PRESENT = "present"
 ID_FIELD = re.compile(r"(collection|partition|segment|index|build|log|replica|db)_?ids?$", re.IGNORECASE)
 NODE_FIELD = re.compile(r"(source|target|node)_?id$|serverid", re.IGNORECASE)
 SIZE_FIELDS = {"log_size", "memory_size", "index_size", "segment_size", "serialized_size", "mem_size"}
-ROW_FIELDS = {"entries_num", "num_of_rows", "num_rows", "total_rows", "sealed_segment_row_count", "lack_binlog_rows"}
+ROW_FIELD = re.compile(r"entries_num|(num|num_of|total|lack_binlog)_rows?|sealed_segment_row_count|field_null_counts")
+# Timing decides which segments get these requests. Any shard will do, and any number of rows that both sides have.
+FOR_SOME_SEGMENTS = re.compile(r"LoadSegments|SyncDistribution|JsonKeyIndexJob")
 # Their values differ in each run.
-OPAQUE_FIELDS = {"request_id", "create-producer", "address", "encrypted_password"}
+OPAQUE_FIELDS = {"msgID", "request_id", "create-producer", "address", "encrypted_password", "sha256_password"}
 # The first of these fields tells the elements of a list apart.
 NAMING_FIELDS = ("name", "index_name", "fieldID", "field_id", "rt", "domain")
 LARGE = 10**9
@@ -34,7 +36,7 @@ UNITS = {"seconds": 1e-3, "milliseconds": 1, "nanoseconds": 1e6, "timestamp": 2*
 def leaves(value: Any, name: str = "") -> Iterator[tuple[str, Any]]:
     if isinstance(value, dict):
         for key, item in value.items():
-            yield from leaves(item, key)
+            yield from leaves(item, name if key.isdigit() else key)
     elif isinstance(value, list):
         for item in value:
             yield from leaves(item, name)
@@ -52,13 +54,19 @@ def subjects(requests: list[Request]) -> dict[int, set[str]]:
     return dict(found)
 
 
+def row_counts(requests: list[Request]) -> set[int]:
+    found = (leaf for request in requests for leaf in leaves(request.fields))
+    return {int(value) for name, value in found if value and ROW_FIELD.fullmatch(name)}
+
+
 class Collector:
-    def __init__(self, requests: list[Request], exact_rows: bool) -> None:
-        """Without `exact_rows`, all numbers of rows count as equal."""
+    def __init__(self, requests: list[Request], other_rows: set[int] | None) -> None:
+        """`other_rows` are the numbers of rows in the other cluster. Without them, all such numbers count as equal."""
         self.values: Values = defaultdict(set)
         self._subjects = subjects(requests)
-        self._exact_rows = exact_rows
+        self._other_rows = other_rows
         for request in requests:
+            self._kind = request.kind
             self._receiver = request.fields["metadata"].get("serverid")
             self._add((request.kind,), "", request.fields)
 
@@ -85,11 +93,14 @@ class Collector:
             return "<opaque>"
         if name in SIZE_FIELDS:
             return "<size>"
-        if name in ROW_FIELDS and not self._exact_rows:
+        if ROW_FIELD.fullmatch(name) and int(value) and self._is_any_count(int(value)):
             return "<rows>"
         if NODE_FIELD.search(name) and int(value) > 0:
             return "<receiver>" if str(value) == self._receiver else "<node>"
         return self._text(str(value))
+
+    def _is_any_count(self, rows: int) -> bool:
+        return self._other_rows is None or bool(FOR_SOME_SEGMENTS.search(self._kind) and rows in self._other_rows)
 
     def _list(self, name: str, items: list[Any]) -> str:
         shown = [self._shown(name, item) for item in items]
@@ -100,6 +111,8 @@ class Collector:
 
     def _text(self, text: str) -> str:
         text = re.sub(r"(?<=-dml_)\d+", "N", text)
+        if FOR_SOME_SEGMENTS.search(self._kind):
+            text = re.sub(r"(?<=\d)v\d+$", "vN", text)
         return re.sub(r"\d{10,}", lambda digits: self._number(int(digits[0])), text)
 
     def _number(self, number: int) -> str:

@@ -15,6 +15,11 @@ from pymilvus import DataType, MilvusClient
 # Coordinators send these all the time.
 POLLS = ("GetDataDistribution", "GetMetrics", "GetProxyMetrics", "GetComponentStates", "CollectStatus", "QuerySlot")
 PERIODIC = (*POLLS, "SetRates", "SyncDistribution")
+CHANNELS = 16
+SHARDS = 2
+PARTITIONS = 2
+# Of each flush.
+SEGMENTS = SHARDS * PARTITIONS
 READER = ("reader", "a password")
 WAITING = {"timeout": PATIENCE_SECONDS}
 
@@ -28,6 +33,7 @@ class Step:
 
 class Life(ABC):
     rows: int
+    newer_rows: int
     # How long nothing may happen before the background work of a step counts as done.
     quiet_seconds: float
 
@@ -35,8 +41,7 @@ class Life(ABC):
         self.client = client
         self.steps: list[Step] = []
         self.keys: set[int] = set()
-        self._kinds: list[str] = []
-        self._settled = 0
+        self._kinds: list[str | None] = []
 
     @abstractmethod
     def calls(self) -> list[Call]:
@@ -58,26 +63,28 @@ class Life(ABC):
         print(f"{name}: {self.steps[-1].seconds:.2f} s", flush=True)
         return result
 
-    def settle(self, *awaited: str) -> None:
-        """Waits for the requests that follow a step in the background, so that the next one starts alike everywhere."""
-        for kind in awaited:
-            self._await(kind)
-        count = -1
-        while count != len(self._orders()):
-            count = len(self._orders())
+    def settle(self, awaited: dict[str, int] | None = None) -> None:
+        """Waits for the work that follows a step in the background, so that the next step starts alike everywhere.
+
+        `awaited` has parts of kinds of requests, and how many of them the whole life must have caused by now.
+        """
+        for kind, count in (awaited or {}).items():
+            self._await(kind, count)
+        sent = -1
+        while sent != self._count(""):
+            sent = self._count("")
             time.sleep(self.quiet_seconds)
-        self._settled = len(self._kinds)
 
-    def _await(self, kind: str) -> None:
-        eventually(f"a request {kind}", lambda: any(kind in sent for sent in self._orders()))
+    def _await(self, kind: str, count: int) -> None:
+        eventually(f"{count} requests {kind}", lambda: self._count(kind) >= count)
 
-    def _orders(self) -> list[str]:
-        """Returns the kinds of requests since the last step has settled."""
+    def _count(self, kind: str) -> int:
         for call in self.calls()[len(self._kinds) :]:
-            self._kinds.append("" if call.method.endswith(PERIODIC) else decode(call).kind)
-        return [kind for kind in self._kinds[self._settled :] if kind]
+            self._kinds.append(None if call.method.endswith(PERIODIC) else decode(call).kind)
+        return sum(sent is not None and kind in sent for sent in self._kinds)
 
     def live(self) -> None:
+        self.settle({"Assign": CHANNELS})
         self.step("create a user", self.create_user)
         self.step("create", self.create)
         self.fill()
@@ -86,40 +93,49 @@ class Life(ABC):
         self.step("load", self.load)
         self.settle()
         self.read("")
-        self.step("replace an index", self.replace_index)
-        self.settle("node DropIndex", "LoadSegments Index")
+        self.replace_index()
         self.read(" with the new index")
         self.step("add fields", self.add_fields)
-        self.settle("LoadSegments Stats")
+        self.settle({"TextIndexJob": SEGMENTS})
         self.change_rows()
         self.step("compact deletes", lambda: self.compact(is_l0=True))
-        self.settle("Level0DeleteCompaction")
+        eventually("all deletes are compacted", lambda: "L0" not in self.levels())
+        self.settle({"Level0DeleteCompaction": SHARDS})
         self.step("compact", self.compact)
-        self.settle("MixCompaction", "ReleaseSegments")
+        self.settle({"MixCompaction": SEGMENTS, "Index cover": 2 * SEGMENTS, "ReleaseSegments": 3 * SEGMENTS})
         self.read(" after the compaction")
         self.step("drop", self.drop)
-        self.settle("UnsubDmChannel")
+        self.settle({"UnsubDmChannel": 2 * SHARDS})
 
     def fill(self) -> None:
         self.insert("insert", range(self.rows), books.book)
         self.keys.update(range(self.rows))
         self.step("flush", self.flush)
-        self.settle("SortCompaction", "JsonKeyIndexJob")
+        self.settle({"SortCompaction": SEGMENTS, "JsonKeyIndexJob": SEGMENTS})
+
+    def replace_index(self) -> None:
+        self.step("drop an index", lambda: self.client.drop_index(NAME, "year", **WAITING))
+        # If the successor is built first, Milvus 2.6.20 tries to load it for ever, and never drops the old index.
+        self.settle({"node DropIndex": SEGMENTS})
+        self.step("build its successor", self.index_again)
+        self.settle({"LoadSegments Index": SEGMENTS})
 
     def change_rows(self) -> None:
         """The new segments are large enough for indexes. They still grow when the collection is loaded again."""
-        newer = range(self.rows, self.rows + 6000)
+        newer = range(self.rows, self.rows + self.newer_rows)
         self.insert("insert with the new fields", newer, books.newer_book)
         self.keys.update(newer)
-        deleted = range(0, self.rows, 100)
+        deleted = range(0, self.rows, 99)
         self.delete(deleted)
         self.keys.difference_update(deleted)
         self.step("release", lambda: self.client.release_collection(NAME, **WAITING))
-        self.settle("UnsubDmChannel")
+        self.settle({"UnsubDmChannel": SHARDS})
         self.step("load again", self.load)
         self.read(" after the changes")
         self.step("flush again", self.flush)
-        self.settle("SortCompaction", "CreateTask Index cover", "LoadSegments Full")
+        self.settle({"Index cover": SEGMENTS, "JsonKeyIndexJob": 2 * SEGMENTS, "LoadSegments Full": 3 * SEGMENTS})
+        # A compaction leaves out segments whose indexes are not ready.
+        eventually("all rows are indexed", lambda: not any(index["pending_index_rows"] for index in self.indexes()))
 
     def create_user(self) -> object:
         user, password = READER
@@ -130,7 +146,8 @@ class Life(ABC):
         return list(self.client.describe_user(user, **WAITING)["roles"])
 
     def create(self) -> object:
-        self.client.create_collection(NAME, schema=books.schema(), num_shards=2, num_partitions=2, **WAITING)
+        layout = {"num_shards": SHARDS, "num_partitions": PARTITIONS}
+        self.client.create_collection(NAME, schema=books.schema(), **layout, **WAITING)
         return self.fields()
 
     def fields(self) -> object:
@@ -144,21 +161,24 @@ class Life(ABC):
             create_index(self.client, NAME, **index)
         return self.indexes()
 
-    def indexes(self) -> object:
+    def indexes(self) -> list[books.Row]:
         names = sorted(self.client.list_indexes(NAME, **WAITING))
         return [self.client.describe_index(NAME, name, **WAITING) for name in names]
+
+    def levels(self) -> set[str]:
+        return {segment.level_name for segment in self.client.list_persistent_segments(NAME, **WAITING)}
 
     def load(self) -> object:
         self.client.load_collection(NAME, **WAITING)
         return self.client.get_load_state(NAME, **WAITING)
 
-    def replace_index(self) -> object:
-        self.client.drop_index(NAME, "year", **WAITING)
+    def index_again(self) -> object:
         create_index(self.client, NAME, field_name="year", index_type="BITMAP")
         return self.indexes()
 
     def add_fields(self) -> object:
-        self.client.add_collection_field(NAME, "notes", DataType.JSON, nullable=True, **WAITING)
+        review = {"max_length": 100, "enable_analyzer": True, "enable_match": True, "nullable": True}
+        self.client.add_collection_field(NAME, "review", DataType.VARCHAR, **review, **WAITING)
         cover = {"dim": books.DIMENSION, "nullable": True}
         self.client.add_collection_field(NAME, "cover", DataType.FLOAT_VECTOR, **cover, **WAITING)
         create_index(self.client, NAME, field_name="cover", index_type="AUTOINDEX", metric_type="L2")

@@ -63,22 +63,23 @@ def test_a_typo_in_an_analyzer_is_refused_and_harms_no_node(client: MilvusClient
 
 
 def test_a_replaced_index_leaves_the_nodes(cluster: UnderRoost, client: MilvusClient) -> None:
-    def wait_for_indexes(*names: str) -> None:
+    def wait_for_indexes(*types: str) -> None:
         def has_them(segment: Any) -> bool:
-            return {index.index_name for index in segment.index_info.values()} - {"vector"} == set(names)
+            params = [pair for index in segment.index_info.values() for pair in index.index_params]
+            return {pair.value for pair in params if pair.key == "index_type"} - {"FLAT"} == set(types)
 
-        wait_for_segments(cluster, client, f"have the scalar indexes {names}", has_them)
+        wait_for_segments(cluster, client, f"have the scalar indexes {types}", has_them)
 
     table.create(client)
     table.insert(client, range(INDEXED_ROWS))
     table.flush_and_sort(client)
-    create_index(client, NAME, field_name="version", index_name="first", index_type="INVERTED")
+    create_index(client, NAME, field_name="version", index_type="INVERTED")
     table.load(client)
-    wait_for_indexes("first")
-    client.drop_index(NAME, "first", **WAITING)
-    create_index(client, NAME, field_name="version", index_name="second", index_type="BITMAP")
-    create_index(client, NAME, field_name="id", index_name="third", index_type="STL_SORT")
-    wait_for_indexes("second", "third")
+    wait_for_indexes("INVERTED")
+    client.drop_index(NAME, "version", **WAITING)
+    create_index(client, NAME, field_name="version", index_type="BITMAP")
+    create_index(client, NAME, field_name="id", index_type="STL_SORT")
+    wait_for_indexes("BITMAP", "STL_SORT")
     assert table.count(client, "version == 3") == INDEXED_ROWS // 10
 
 
@@ -121,7 +122,9 @@ def test_added_fields_get_text_indexes_and_json_statistics(cluster: UnderRoost, 
     eventually("JSON statistics are ordered", lambda: tasks(cluster, "Stats JsonKeyIndexJob", collection))
     table.load(client)
     table.insert(client, [INDEXED_ROWS], text="a word", details={"shelf": 1})
-    assert table.count(client, 'TEXT_MATCH(text, "word") and details["shelf"] == 1') == 1
+    # The text index of a growing segment lags behind its rows.
+    matching = 'TEXT_MATCH(text, "word") and details["shelf"] == 1'
+    eventually("the new row matches", lambda: table.count(client, matching) == 1)
 
 
 def test_delegators_get_the_statistics_of_a_clustering(cluster: UnderRoost, client: MilvusClient) -> None:

@@ -17,6 +17,7 @@ BATCH = 10_000
 
 class RealLife(Life):
     rows = 100_000
+    newer_rows = 6000
     # Milvus' slowest checker runs every 10 s.
     quiet_seconds = 12.0
 

@@ -1,0 +1,45 @@
+"""The comparison of requests ignores what two clusters cannot share, and finds everything else."""
+
+from calls import Call
+from differences import Accepted, compare, complaints
+from protocol import request_type
+
+METHOD = "milvus.proto.query.QueryNode/LoadSegments"
+# Field 99 with the value 1.
+UNKNOWN_FIELD = bytes([0x98, 0x06, 0x01])
+
+
+def load(first_id: int, node: int = 1, appended: bytes = b"", **changed: object) -> list[Call]:
+    collection, partition, segment = range(first_id, first_id + 3)
+    log = {"log_path": f"files/insert_log/{collection}/{partition}/{segment}", "log_size": first_id % 1000}
+    info = {"segmentID": segment, "partitionID": partition, "binlog_paths": [{"binlogs": [log]}], "num_of_rows": 5}
+    request = request_type(METHOD)(collectionID=collection, dst_nodeID=node, infos=[info | changed])
+    return [Call("querynode", METHOD, {"serverid": str(node)}, request.SerializeToString() + appended)]
+
+
+MILVUS = load(471221559477142620)
+ID = 471300000000000100
+
+
+def differing(roost: list[Call]) -> list[str]:
+    return [difference.field for difference in compare(MILVUS, roost, exact_rows=True)]
+
+
+def test_ids_nodes_and_sizes_may_differ() -> None:
+    assert differing(load(ID, node=7)) == []
+
+
+def test_each_other_change_is_a_difference() -> None:
+    assert differing(load(ID, num_of_rows=6)) == ["infos.each.num_of_rows"]
+    assert differing(load(ID, is_sorted=True)) == ["infos.each.is_sorted"]
+    assert differing(load(ID, binlog_paths=[])) == ["infos.each.binlog_paths"]
+    assert differing(load(ID, appended=UNKNOWN_FIELD)) == ["#99"]
+    assert "infos.each.partitionID" in differing(load(ID, partitionID=ID))
+    assert differing([]) == [""]
+
+
+def test_an_entry_accepts_only_its_values_and_must_be_needed() -> None:
+    entry = Accepted("a reason", ["* LoadSegments *"], ["*.num_of_rows"], milvus=["5"], roost=["6"])
+    assert complaints(compare(MILVUS, load(ID, num_of_rows=6), exact_rows=True), [entry]) == []
+    assert len(complaints(compare(MILVUS, load(ID, num_of_rows=7), exact_rows=True), [entry])) == 1
+    assert complaints([], [entry]) == ["differs no more: a reason"]
