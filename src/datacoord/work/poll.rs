@@ -10,8 +10,8 @@ use roost_core::process::backoff::Backoff;
 use super::node::{DataNode, Error, TaskName};
 use super::nodes::DataNodes;
 
-/// Pauses between polls. They grow by half, so that the end of a task is noticed after at most half of its run time.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).growing_by(50);
+/// Pauses between polls. They grow by a tenth, so noticing a task's end adds about a tenth to its run time.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).growing_by(10);
 /// How long a registered data node may be silent before its tasks are given to another node.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 /// The error code of a node that is starting or stopping.
@@ -90,6 +90,16 @@ impl<'n> Poll<'n> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_end_of_a_task_is_noticed_soon() {
+        let (mut pauses, mut run_time) = (PAUSES, Duration::ZERO);
+        while run_time < Duration::from_secs(60) {
+            let pause = pauses.pause();
+            assert!(pause <= run_time / 10 + Duration::from_millis(60), "{pause:?} after {run_time:?}");
+            run_time += pause;
+        }
+    }
 
     #[test]
     fn a_restart_of_the_node_is_no_fault_of_the_task() {
