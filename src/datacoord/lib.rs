@@ -9,6 +9,7 @@
 //! - `automatic`: the index that the server chooses;
 //! - `work`: the tasks of data nodes;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
+//! - `restored`: prepares Milvus' logs after a restore;
 //! - `operator`: the operators' API; `pages`: Milvus' web pages.
 
 mod automatic;
@@ -29,6 +30,7 @@ mod params;
 mod path;
 mod progress;
 pub mod recovery;
+mod restored;
 mod rules;
 mod scalar;
 pub mod segments;
@@ -55,6 +57,7 @@ pub use automatic::index_problems;
 pub use index_calls::definition;
 use objects::StoreProbe;
 use operator::OperatorService;
+use restored::QuarantineTask;
 pub use work::WorkTask;
 
 /// The DataCoord service. Cheap to clone.
@@ -66,6 +69,7 @@ pub struct DataCoord {
     /// The object store of Milvus' nodes.
     storage: Arc<ObjectStorage>,
     probe: Arc<StoreProbe>,
+    quarantine: Arc<QuarantineTask>,
     index: Arc<Index>,
     works: Arc<WorkTask>,
 }
@@ -79,7 +83,8 @@ impl DataCoord {
         works: Arc<WorkTask>,
     ) -> Self {
         let probe = StoreProbe::new(storage.clone());
-        DataCoord { metastore, logs, operations, storage, probe, index: Arc::default(), works }
+        let quarantine = QuarantineTask::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
+        DataCoord { metastore, logs, operations, storage, probe, quarantine, index: Arc::default(), works }
     }
 
     /// Replaces Milvus' default settings of indexes.
@@ -102,7 +107,8 @@ impl Component for DataCoord {
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         let (replica, proposer) = (self.logs.service.replica.clone(), self.logs.proposer.clone());
-        vec![self.works.clone(), self.probe.clone(), Arc::new(segments::Sweeper { replica, proposer })]
+        let sweeper = Arc::new(segments::Sweeper { replica, proposer });
+        vec![self.works.clone(), self.probe.clone(), self.quarantine.clone(), sweeper]
     }
 
     fn register(&self, registry: &mut Registry) {

@@ -68,6 +68,9 @@ pub const LEADER_CHANGED: Refusal = refusal(Code::Unavailable, "etcdserver: lead
 pub const BAD_TRANSFEREE: Refusal = refusal(Code::FailedPrecondition, "etcdserver: bad leader transferee");
 pub const STOPPED: Refusal = refusal(Code::Unavailable, "etcdserver: server stopped");
 pub const TIMEOUT: Refusal = refusal(Code::Unavailable, "etcdserver: request timed out");
+/// etcd has no such error. Clients repeat the call.
+pub const QUARANTINE: Refusal =
+    refusal(Code::Unavailable, "etcdserver: the cluster was restored, and streaming nodes may not write yet");
 
 pub const USER_EMPTY: Refusal = refusal(Code::InvalidArgument, "etcdserver: user name is empty");
 pub const USER_NOT_FOUND: Refusal = refusal(Code::FailedPrecondition, "etcdserver: user name not found");

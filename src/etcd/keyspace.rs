@@ -11,12 +11,12 @@ use roost_core::limits;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, QueryError};
-use roost_core::state::{Command, Reply};
+use roost_core::state::{Command, Reply, quarantine};
 use roost_raft::kv::Read;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use super::error::{self, REQUEST_TOO_LARGE, TIMEOUT, refused, unread};
+use super::error::{self, QUARANTINE, REQUEST_TOO_LARGE, TIMEOUT, refused, unread};
 use super::{Headers, validate};
 
 /// Bytes that etcd counts in addition to the request, for its own log entry around it.
@@ -76,6 +76,7 @@ impl Keyspace {
 
     pub async fn put(&self, call: &Call, request: api::PutRequest) -> Result<api::PutResponse, Status> {
         validate::put(&request)?;
+        self.check_quarantine(quarantine::covers(&request.key))?;
         let mut response: api::PutResponse = self.write(call, KeyspaceCommand::Put, &request).await?;
         self.complete(&mut response.header);
         Ok(response)
@@ -87,6 +88,7 @@ impl Keyspace {
         request: api::DeleteRangeRequest,
     ) -> Result<api::DeleteRangeResponse, Status> {
         validate::delete_range(&request)?;
+        self.check_quarantine(quarantine::covers(&request.key))?;
         let mut response: api::DeleteRangeResponse = self.write(call, KeyspaceCommand::DeleteRange, &request).await?;
         self.complete(&mut response.header);
         Ok(response)
@@ -95,6 +97,7 @@ impl Keyspace {
     /// Executes a transaction. One that cannot change anything is read here and never reaches the log.
     pub async fn txn(&self, call: &Call, request: api::TxnRequest) -> Result<api::TxnResponse, Status> {
         validate::txn(&request)?;
+        self.check_quarantine(changes_quarantined(&request))?;
         let mut response: api::TxnResponse = match keyspace::reads_only(&request) {
             true => {
                 let (barrier, reach) = (!all_serializable(&request), Reach::of_many(reads_many(&request)));
@@ -164,6 +167,16 @@ impl Keyspace {
         read.map_err(unread)
     }
 
+    /// Rejects a change of `covered` keys while a restored cluster is in quarantine. A node that lags only rejects for
+    /// longer, because the quarantine is in the first state of the cluster and never begins again.
+    fn check_quarantine(&self, covered: bool) -> Result<(), Status> {
+        if !covered {
+            return Ok(());
+        }
+        let length = self.replica.view().and_then(|view| quarantine::length(view.as_ref()));
+        length.map_err(|failed| unread(failed.into()))?.map_or(Ok(()), |_| Err(QUARANTINE.status()))
+    }
+
     async fn write<M, R>(&self, call: &Call, command: fn(Vec<u8>) -> KeyspaceCommand, request: &M) -> Result<R, Status>
     where
         M: Message,
@@ -212,6 +225,16 @@ pub(super) fn unexpected_reply() -> Status {
 fn all_serializable(request: &api::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
+}
+
+/// Returns whether the transaction may change a key that a quarantine covers.
+fn changes_quarantined(request: &api::TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).any(|op| match &op.request {
+        Some(Op::RequestPut(put)) => quarantine::covers(&put.key),
+        Some(Op::RequestDeleteRange(delete)) => quarantine::covers(&delete.key),
+        Some(Op::RequestTxn(nested)) => changes_quarantined(nested),
+        Some(Op::RequestRange(_)) | None => false,
+    })
 }
 
 /// Returns whether the transaction may read more than a bounded number of keys.

@@ -103,6 +103,7 @@ impl Monitor {
         let (state, message) = self.metastore.list(&asked.call, channels).await?;
         let view = self.metastore.now()?;
         let mut problems = Vec::from_iter(wal_kind::disagreement(view.as_ref(), &self.root)?);
+        problems.extend(self.datacoord.quarantine()?);
         let replication = View::new(view.as_ref()).broadcasts().replication()?.map(|row| row.decoded()).transpose()?;
         if replication.is_some_and(|stored| !stored.cross_cluster_topology.is_empty()) {
             problems.push("replication between clusters is configured, but Roost replicates no data".to_owned());

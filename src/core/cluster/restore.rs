@@ -12,7 +12,8 @@
 //!   old cluster, which may still run, would be assigned channels and would fence out its own coordinator. Other leases
 //!   stay.
 //! - Events are deleted and their ids skipped, so that subscribers learn that they missed some.
-//! - Physical channels have no owner, and their next terms are beyond any that the old cluster assigned.
+//! - Physical channels have no owner, and their next terms are beyond any that the old cluster assigned. They
+//!   get one after a quarantine, which outlasts the old streaming nodes.
 //! - No files are deleted until an operator releases garbage collection, because the object store may have files that
 //!   are newer than the backup.
 
@@ -26,7 +27,7 @@ use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
 use crate::state::tables::{CLOCK, ID_COUNTER, REPLIES, REPLY_PAGES, RETIRED, SESSIONS};
-use crate::state::{View, garbage, journal, keyspace, pchannel, worker};
+use crate::state::{View, garbage, journal, keyspace, pchannel, quarantine, worker};
 
 /// Number of ids to skip: more than any cluster assigns between its last backup and its loss.
 const ID_MARGIN: i64 = 1 << 40;
@@ -57,6 +58,7 @@ pub fn restore(request: &Restore) -> io::Result<Restored> {
 
 fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
     skip_ids(txn)?;
+    quarantine::begin(txn)?;
     worker::forget_all(txn)?;
     worker::skip_revisions(txn, REVISION_MARGIN.unsigned_abs())?;
     keyspace::skip_revisions(txn, REVISION_MARGIN)?;

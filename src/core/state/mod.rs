@@ -157,6 +157,7 @@ pub mod param_key;
 mod partition;
 pub mod pchannel;
 mod property;
+pub mod quarantine;
 mod reply;
 mod reply_gc;
 mod schema;

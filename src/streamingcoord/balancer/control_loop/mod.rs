@@ -17,7 +17,7 @@ use roost_core::nodes::streaming::NodeError;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::{self, PChannelState};
 use roost_core::state::limits::{MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED};
-use roost_core::state::{Command, Event, PChannelCommand, PChannelReply, Reply, View};
+use roost_core::state::{Command, Event, PChannelCommand, PChannelReply, Reply, View, quarantine};
 use roost_raft::apply::AppliedEvents;
 use roost_raft::mutation;
 use tokio::sync::broadcast::error::RecvError;
@@ -42,6 +42,8 @@ use crate::policy::Policy;
 const BALANCER_GATHER: Duration = Duration::from_millis(5);
 /// How long the balancer collects changes of collections before it plans for their vchannels.
 const BALANCER_VCHANNELS_GATHER: Duration = Duration::from_secs(1);
+/// How often the balancer of a restored cluster checks whether it may begin.
+const BALANCER_QUARANTINE_CHECK: Duration = Duration::from_millis(200);
 
 /// An operator's request.
 pub(super) struct PlanOrder {
@@ -177,6 +179,10 @@ impl<'b> LeaderState<'b> {
 
     /// Makes a plan, and executes it if `execute` is set. Returns `None` if there is nothing to plan.
     async fn round(&mut self, force: bool, execute: bool) -> Result<Option<Planned>, CallError> {
+        if execute && quarantine::length(self.balancer.replica.view()?.as_ref())?.is_some() {
+            self.retry_at = Some(Instant::now() + BALANCER_QUARANTINE_CHECK);
+            return Ok(None);
+        }
         if execute && !(self.name_channels().await? && self.add_channels().await?) {
             return Ok(None);
         }

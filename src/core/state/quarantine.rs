@@ -1,0 +1,65 @@
+//! The quarantine with which a restored cluster begins.
+//!
+//! Streaming nodes of the old cluster end only some time after their sessions. Until then they append to Milvus' logs,
+//! and write their recovery state without a lease, so nothing tells their writes from those of new nodes. A restored
+//! cluster therefore assigns no pchannel and keeps these keys as the backup has them, until no such node can be left.
+//!
+//! The quarantine is a key of the etcd API, so that it needs no command and works at every apply version.
+
+use std::io;
+use std::time::Duration;
+
+use prost::Message;
+use roost_raft::kv::{Read, Txn};
+
+use super::keyspace::{self, KeyspaceCommand};
+use super::{Command, pchannel, worker};
+use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
+use crate::pb::store::WorkerRole;
+
+/// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
+pub const WOODPECKER: &str = "woodpecker/";
+/// The folder of the streaming nodes' recovery state, below Milvus' root path.
+const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
+/// Its value is the length of the quarantine in seconds.
+const KEY: &[u8] = b"roost/quarantine";
+/// Milvus' shipped `common.session.ttl`, for a backup without a session of a streaming node.
+const SHIPPED_TTL_S: i64 = 15;
+
+/// Begins the quarantine if streaming nodes have ever used the cluster. Their sessions must still exist.
+pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
+    if pchannel::all(txn)?.is_empty() && !keyspace::has_below(txn, WOODPECKER.as_bytes())? {
+        return Ok(());
+    }
+    // A node misses its keep-alives for one TTL, and then asks for its lease for another one before it ends.
+    let seconds = longest_ttl_s(txn)?.saturating_mul(2).saturating_add(1);
+    let put = PutRequest { key: KEY.to_vec(), value: seconds.to_string().into_bytes(), ..PutRequest::default() };
+    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put]).map_err(io::Error::other)
+}
+
+fn longest_ttl_s(read: &dyn Read) -> io::Result<i64> {
+    let mut longest = None;
+    for node in worker::all(read)?.iter().filter(|worker| worker.role() == WorkerRole::StreamingNode) {
+        longest = longest.max(keyspace::lease(read, node.lease)?.map(|lease| lease.granted_ttl_s));
+    }
+    Ok(longest.unwrap_or(SHIPPED_TTL_S))
+}
+
+/// Returns for how long a leader must wait before it ends the quarantine, or `None` if there is none.
+pub fn length(read: &dyn Read) -> io::Result<Option<Duration>> {
+    let seconds = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
+    Ok(keyspace::get(read, KEY)?.map(|row| Duration::from_secs(seconds(&row.value).unwrap_or_default())))
+}
+
+/// Whether clients may not change this key during a quarantine.
+pub fn covers(key: &[u8]) -> bool {
+    key == KEY
+        || key.starts_with(WOODPECKER.as_bytes())
+        || key.windows(RECOVERY_STATE.len()).any(|part| part == RECOVERY_STATE)
+}
+
+/// Returns the command that ends the quarantine.
+pub fn end() -> Command {
+    let delete = DeleteRangeRequest { key: KEY.to_vec(), ..DeleteRangeRequest::default() };
+    Command::Keyspace(KeyspaceCommand::DeleteRange(delete.encode_to_vec()))
+}
