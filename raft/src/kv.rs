@@ -5,6 +5,7 @@ mod rows;
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
+use std::sync::OnceLock;
 
 pub use rows::{Rows, Slot};
 
@@ -151,6 +152,9 @@ pub struct Txn<'a> {
     rows: Rows,
     undo: Vec<(Slot, Option<Option<Vec<u8>>>)>,
     bytes: usize,
+    /// The first error of `base`. It is kept here, so that no caller can hide it or pass another error off as one.
+    storage_error: OnceLock<(io::ErrorKind, String)>,
+    is_doubted: bool,
 }
 
 /// Memory that a write takes in a [`Txn`] in addition to its bytes. It influences which commands of a shared entry are
@@ -163,7 +167,14 @@ pub struct Savepoint(usize);
 
 impl<'a> Txn<'a> {
     pub fn new(base: &'a dyn Read) -> Self {
-        Txn { base, rows: Rows::default(), undo: Vec::new(), bytes: 0 }
+        Txn {
+            base,
+            rows: Rows::default(),
+            undo: Vec::new(),
+            bytes: 0,
+            storage_error: OnceLock::new(),
+            is_doubted: false,
+        }
     }
 
     pub fn put(&mut self, space: Space, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
@@ -203,6 +214,39 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// Fails if the storage has failed a read of this transaction. Only such an error may stop a node: all others
+    /// follow from the rows and the command, and would stop every node alike.
+    pub fn check_storage(&self) -> io::Result<()> {
+        self.storage_error.get().map_or(Ok(()), |(kind, text)| Err(io::Error::new(*kind, text.clone())))
+    }
+
+    fn storage_failed(&self, error: &io::Error) {
+        self.storage_error.get_or_init(|| (error.kind(), error.to_string()));
+    }
+
+    /// Reports rows that contradict each other. Only this node may have them, so the host soon compares its state with
+    /// that of the voters.
+    pub fn doubt(&mut self) {
+        self.is_doubted = true;
+    }
+
+    pub fn is_doubted(&self) -> bool {
+        self.is_doubted
+    }
+
+    /// Scans the rows below this transaction, and tells the storage's errors from those of `visit`.
+    fn scan_base(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+        let mut visited = Ok(());
+        let mut until_error = |key: &[u8], value: &[u8]| {
+            visit(key, value).or_else(|error| {
+                visited = Err(error);
+                Ok(ControlFlow::Break(()))
+            })
+        };
+        self.base.scan(space, range, reverse, &mut until_error).inspect_err(|error| self.storage_failed(error))?;
+        visited
+    }
+
     /// Returns the rows to write.
     pub fn into_rows(self) -> Rows {
         self.rows
@@ -213,7 +257,7 @@ impl Read for Txn<'_> {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         match self.rows.get(space, key) {
             Some(row) => Ok(row.clone()),
-            None => self.base.get(space, key),
+            None => self.base.get(space, key).inspect_err(|error| self.storage_failed(error)),
         }
     }
 
@@ -223,7 +267,7 @@ impl Read for Txn<'_> {
         let mut own = own.map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
         let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
         let mut stopped = false;
-        self.base.scan(space, range, reverse, &mut |key, value| {
+        self.scan_base(space, range, reverse, &mut |key, value| {
             while let Some((mine, row)) = own.next_if(|(mine, _)| before(mine, key)) {
                 if let Some(row) = row
                     && visit(mine, row)?.is_break()

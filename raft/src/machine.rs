@@ -29,8 +29,9 @@ pub trait Machine: Send + Sync + 'static {
     /// The first apply version at which every member can read log entries with several commands.
     const BATCHES_SINCE: u32 = 1;
 
-    /// Executes one command and returns its encoded reply. A rejection is also a reply. An `Err` means a storage
-    /// failure or an undecodable command, and stops the node.
+    /// Executes one command and returns its encoded reply. A rejection is also a reply. An `Err` stops the node,
+    /// and a restart executes the same command again. So it may only mean that the storage has failed (see
+    /// [`Txn::check_storage`]), or that this binary cannot decode the command.
     fn apply(
         &self,
         context: &ApplyContext,

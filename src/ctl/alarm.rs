@@ -20,7 +20,7 @@ pub enum Command {
     /// Clear alarms whose cause is gone; prints the cleared alarms
     #[command(after_help = JSON)]
     Disarm {
-        /// Only alarms of this kind: NOSPACE, CORRUPT, ...
+        /// Only alarms of this kind: NOSPACE, CORRUPT or INVARIANT
         #[arg(long)]
         kind: Option<String>,
         /// Only alarms that this member raised

@@ -1,9 +1,10 @@
-//! `roostctl cluster status|health|init`.
+//! `roostctl cluster status|health|init|recover`.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
+use super::cluster_recover::{self, RecoverArgs};
 use super::confirm::confirm;
 use super::exit::{Failure, one_line};
 use super::member::MemberArg;
@@ -50,6 +51,9 @@ pub enum Command {
         #[arg(long = "member", value_name = "id=N,peer=H:P,client=H:P,internal=H:P", required = true)]
         members: Vec<MemberArg>,
     },
+    /// Make a stopped node the only voter of a new cluster, after the loss of the majority (offline)
+    #[command(after_help = cluster_recover::HELP)]
+    Recover(RecoverArgs),
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
@@ -57,6 +61,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Status => status(context).await,
         Command::Health { allow_degraded } => health(context, allow_degraded).await,
         Command::Init { members } => init(context, &members).await,
+        Command::Recover(args) => cluster_recover::run(context, args),
     }
 }
 
@@ -384,7 +389,7 @@ mod tests {
 
     #[test]
     fn health_lists_reasons_and_alarms() {
-        let alarm = Alarm { kind: "NOSPACE".into(), node_id: 3, message: "below 512 MiB".into() };
+        let alarm = Alarm { kind: "NOSPACE".into(), node_id: 3, message: "below 512 MiB".into(), ..Default::default() };
         let health = Health::from(HealthResponse {
             verdict: Verdict::Degraded.into(),
             reasons: vec!["node 3 does not answer".into()],

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn alarms_on_one_line_each() {
-        let alarm = admin::Alarm { kind: "NOSPACE".into(), node_id: 2, message: "disk\nfull".into() };
+        let alarm =
+            admin::Alarm { kind: "NOSPACE".into(), node_id: 2, message: "disk\nfull".into(), ..Default::default() };
         let shown = alarm_table(&[alarm.into()]);
         assert_eq!(shown, "KIND     NODE  MESSAGE\nNOSPACE  2     disk full");
     }

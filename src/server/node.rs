@@ -6,7 +6,7 @@ use std::sync::Arc;
 use roost_core::access::{Accounts, GrantService, GrantSweeper, Guard, Hasher, PolicyCache, RootTask};
 use roost_core::admin::operations::Operations;
 use roost_core::admin::readiness::Health;
-use roost_core::admin::{self, AdminService, MemberCalls};
+use roost_core::admin::{self, AdminService, InvariantGauge, MemberCalls};
 use roost_core::cluster::call::Requests;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
@@ -103,7 +103,7 @@ pub struct Node {
     pub(super) stop_calls: Trigger,
     pub(super) calls_stop: Shutdown,
     monitor: Monitor,
-    proposer: Arc<Proposer>,
+    pub(super) proposer: Arc<Proposer>,
     lessor: Arc<Lessor>,
     history: Arc<HistoryTask>,
     root: Arc<RootTask>,
@@ -203,6 +203,7 @@ impl Node {
             loads.clone(),
             config.streaming.clone(),
             etcd.names.channels.clone(),
+            etcd.root_path.clone(),
             &broadcast,
         );
         let (stop_calls, calls_stop) = shutdown::channel();
@@ -228,6 +229,7 @@ impl Node {
         );
         metrics.register(|registry| {
             sessions.counts().register(registry);
+            registry.register_collector(Box::new(InvariantGauge(replica.clone())));
             let (replica, hub) = (replica.clone(), workers.clone());
             registry.register_collector(Box::new(WorkerGauges { replica, hub }));
         });

@@ -8,13 +8,14 @@ use std::time::Duration;
 use clap::{CommandFactory, FromArgMatches};
 use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
+use roost_core::cluster::data_dir;
 use roost_core::cluster::leader::tso::OracleGauges;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
 use roost_core::config::{Args, Config, ConfigError, Listen};
 use roost_core::pb::admin;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::{boot_id, shutdown, telemetry};
-use roost_core::state::Roost;
+use roost_core::state::{Roost, invariant};
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::{BatchLimits, HostConfig};
@@ -85,12 +86,12 @@ fn arguments() -> Args {
 }
 
 /// Aborts the process if one of Raft's own threads panics. Otherwise the node would seem to run, while its peers can
-/// replace a dead node.
+/// replace a dead node. The panic of a command only rejects that command.
 fn stop_when_raft_panics() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
-        if matches!(std::thread::current().name(), Some("raft" | "wal-sync")) {
+        if matches!(std::thread::current().name(), Some("raft" | "wal-sync")) && !invariant::catches_panics() {
             std::process::abort();
         }
     }));
@@ -105,6 +106,7 @@ fn complain(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
 async fn serve(config: &Config) -> Result<(), Error> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
     let listeners = Listeners::bind(&config.listen).await?.offering(Certificate::of(&config.tls)?);
+    let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
     let access = Access::of(config);
     let host = Host::start(host_config(config, access.secret.as_deref().unwrap_or_default()), Roost).await?;
@@ -117,7 +119,7 @@ async fn serve(config: &Config) -> Result<(), Error> {
         .with_settings(config.shown());
     node.metrics.register(|registry| registry.register_collector(Box::new(OracleGauges(node.oracle.clone()))));
     let own = member(&config.this_member());
-    let operated = Arc::new(HostNode::new(host.clone(), node.oracle.clone(), own.clone()));
+    let operated = Arc::new(HostNode::new(host.clone(), node.oracle.clone(), node.proposer.clone(), own.clone()));
     let node = node.with_admin(operated.clone());
     tracing::info!(
         node = config.node.id,

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, watch};
@@ -58,6 +58,7 @@ pub(crate) struct StateShared<M: Machine> {
     recent: Mutex<VecDeque<(u64, StateHash)>>,
     boundaries: Mutex<VecDeque<(u64, StateHash)>>,
     differs: Mutex<Option<u64>>,
+    is_doubted: AtomicBool,
 }
 
 /// The host's own replicated facts that every proposal checks.
@@ -123,6 +124,7 @@ impl<M: Machine> StateShared<M> {
             recent: Mutex::new(VecDeque::with_capacity(RECENT_HASHES)),
             boundaries: Mutex::new(VecDeque::with_capacity(BOUNDARIES)),
             differs: Mutex::new(None),
+            is_doubted: AtomicBool::new(false),
         };
         shared.remember(position);
         Ok(shared)
@@ -187,6 +189,16 @@ impl<M: Machine> StateShared<M> {
     /// Clears the difference: the other node was wrong, or this node no longer has a hash at that index.
     pub fn no_longer_differs(&self) {
         *self.differs.lock() = None;
+    }
+
+    /// Records that a command has found rows that contradict each other.
+    pub(super) fn doubt(&self) {
+        self.is_doubted.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether that has happened since the last call.
+    pub fn take_doubt(&self) -> bool {
+        self.is_doubted.swap(false, Ordering::Relaxed)
     }
 
     /// Records a difference in memory only: replicated rows must not depend on the hashes that this node still has.

@@ -120,7 +120,9 @@ impl<M: Machine> StateStore<M> {
         for (entry, responder) in entries {
             next.applied = Some(entry.log_id);
             let mut events = Vec::new();
-            let outcome = execute(&shared, &entry, &mut txn, &mut next, &mut events)?;
+            let outcome = execute(&shared, &entry, &mut txn, &mut next, &mut events);
+            txn.check_storage()?;
+            let outcome = outcome?;
             if !events.is_empty() {
                 published.push(AppliedEvents { index: entry.index(), events });
             }
@@ -131,6 +133,9 @@ impl<M: Machine> StateStore<M> {
             if txn.bytes() + reply_bytes > WRITE_BYTES_MAX {
                 break;
             }
+        }
+        if txn.is_doubted() {
+            shared.doubt();
         }
         let batch = self.changes(txn, &cache, &mut next)?;
         let system_changed = batch.ops.iter().any(|(space, _, _)| *space == Space::SYSTEM);

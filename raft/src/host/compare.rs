@@ -2,6 +2,9 @@
 //! node compares its own hash at that index. A node that detects a difference requests the hashes of all voters. If a
 //! majority agrees on another hash, the node gives up its leadership and stops. A node never accuses another one, and
 //! never stops without a majority against it.
+//!
+//! A node whose state machine has found contradicting rows compares at once. If it has them alone, it has rejected a
+//! command that the others executed.
 
 use std::time::Duration;
 
@@ -21,16 +24,19 @@ use crate::types::NodeId;
 const NO_NODE: NodeId = 0;
 /// How long voters may be behind or unreachable before an undecided comparison raises an alarm.
 const UNDECIDED_MAX: Duration = Duration::from_secs(10);
+/// How long a node that doubts its rows asks the voters. Further doubts wait for the end of this time.
+const DOUBT_TIME: Duration = Duration::from_secs(5);
 
 /// State that the housekeeping task keeps between comparisons.
 pub(super) struct HashComparison {
     last: Instant,
     undecided_since: Option<Instant>,
+    doubt_until: Instant,
 }
 
 impl HashComparison {
     pub fn new() -> Self {
-        HashComparison { last: Instant::now(), undecided_since: None }
+        HashComparison { last: Instant::now(), undecided_since: None, doubt_until: Instant::now() }
     }
 }
 
@@ -67,7 +73,8 @@ impl<M: Machine> HostCore<M> {
                 doubt = doubt.or(Some(at));
             }
         }
-        let Some(at) = doubt else { return };
+        let doubted = self.doubted_boundary(comparing).await;
+        let Some(at) = doubt.or(doubted) else { return };
         let Some(own) = self.shared.boundary(at) else {
             comparing.undecided_since = None;
             return self.shared.no_longer_differs();
@@ -92,6 +99,20 @@ impl<M: Machine> HostCore<M> {
                 }
             }
         }
+    }
+
+    /// Returns the index to compare while this node doubts its rows.
+    async fn doubted_boundary(&self, comparing: &mut HashComparison) -> Option<u64> {
+        if Instant::now() >= comparing.doubt_until {
+            if !self.shared.take_doubt() {
+                return None;
+            }
+            // This entry makes every node end a batch after the doubted command.
+            let (at, hash) = self.shared.newest_boundary().unwrap_or_default();
+            self.try_submit(&SystemCommand::CompareHash { at, hash }).await;
+            comparing.doubt_until = Instant::now() + DOUBT_TIME;
+        }
+        self.shared.newest_boundary().map(|(at, _)| at)
     }
 
     /// Stops this node: its replies are unreliable, and its snapshots would damage others.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use roost_raft::system::AlarmKind;
+
 use super::status::{is_voter, leading};
 use crate::pb::admin::{Alarm, ClusterStatusResponse, HealthResponse, MemberReport, NodeState, NodeStatus, Verdict};
+use crate::state::invariant;
 
 /// A member further behind than this needs attention. At a usual load, that is more than a second of entries.
 const HEALTHY_LAG_ENTRIES_MAX: u64 = 10_000;
@@ -17,7 +20,9 @@ pub fn judge(cluster: &ClusterStatusResponse) -> HealthResponse {
     let leader = leading(statuses.clone());
     let voters: Vec<&MemberReport> = cluster.reports.iter().filter(|report| counts(report)).collect();
     let reachable = voters.iter().filter(|report| report.status.is_some()).count();
-    let alarms = alarms(statuses.clone());
+    let mut alarms = alarms(statuses.clone());
+    // A member that is short of space stops following the log, and keeps alarms that have ended since.
+    alarms.retain(|alarm| !is_about_space(alarm) || leader.is_none_or(|leader| has_alarm(leader, alarm)));
 
     let mut fatal = Vec::new();
     if voters.is_empty() {
@@ -31,9 +36,16 @@ pub fn judge(cluster: &ClusterStatusResponse) -> HealthResponse {
             None => "no node leads".to_owned(),
         });
     }
-    fatal.extend(alarms.iter().map(|alarm| format!("node {} raised {}: {}", alarm.node_id, alarm.kind, alarm.message)));
+    let (invariants, others): (Vec<_>, Vec<_>) = alarms.iter().partition(|alarm| alarm.kind == invariant::ALARM);
+    let (short, grave): (Vec<_>, Vec<_>) = others.into_iter().partition(|alarm| is_about_space(alarm));
+    fatal.extend(grave.into_iter().map(describe));
+    if is_out_of_space(&voters, &short) {
+        fatal.push("the voters that have disk space are no majority; only essential writes are accepted".to_owned());
+    }
 
-    let attention: Vec<String> = cluster.reports.iter().flat_map(|report| complaints(report, leader)).collect();
+    let mut attention: Vec<String> = short.into_iter().map(describe).collect();
+    attention.extend(cluster.reports.iter().flat_map(|report| complaints(report, leader)));
+    attention.extend(invariants.iter().map(|alarm| format!("alarm {}: {}", alarm.kind, alarm.message)));
     let verdict = match (fatal.is_empty(), attention.is_empty()) {
         (false, _) => Verdict::Unhealthy,
         (true, false) => Verdict::Degraded,
@@ -50,6 +62,27 @@ pub fn judge(cluster: &ClusterStatusResponse) -> HealthResponse {
     }
 }
 
+fn is_about_space(alarm: &Alarm) -> bool {
+    alarm.kind == AlarmKind::NoSpace.to_string()
+}
+
+fn has_alarm(status: &NodeStatus, alarm: &Alarm) -> bool {
+    status.alarms.iter().any(|other| other.kind == alarm.kind && other.node_id == alarm.node_id)
+}
+
+fn describe(alarm: &Alarm) -> String {
+    format!("node {} raised {}: {}", alarm.node_id, alarm.kind, alarm.message)
+}
+
+/// Returns whether a voter is short of space, and those that answer and have space are no majority.
+fn is_out_of_space(voters: &[&MemberReport], short: &[&Alarm]) -> bool {
+    let is_short = |report: &MemberReport| {
+        report.member.as_ref().is_some_and(|member| short.iter().any(|alarm| alarm.node_id == member.id))
+    };
+    let able = voters.iter().filter(|report| report.status.is_some() && !is_short(report));
+    voters.iter().any(|report| is_short(report)) && able.count() * 2 <= voters.len()
+}
+
 fn counts(report: &MemberReport) -> bool {
     report.member.as_ref().is_some_and(is_voter)
 }
@@ -57,7 +90,7 @@ fn counts(report: &MemberReport) -> bool {
 /// Merges the alarms of all members. Alarms are replicated, but a lagging member may not have the newest yet.
 fn alarms<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Vec<Alarm> {
     let all = statuses.flat_map(|status| &status.alarms);
-    let distinct: BTreeMap<(u64, &str), &Alarm> = all.map(|a| ((a.node_id, a.kind.as_str()), a)).collect();
+    let distinct: BTreeMap<_, &Alarm> = all.map(|a| ((a.node_id, &a.kind, &a.command), a)).collect();
     distinct.into_values().cloned().collect()
 }
 
@@ -145,12 +178,26 @@ mod tests {
     #[test]
     fn an_alarm_that_only_one_member_reports_is_listed_once() {
         let mut reports = vec![report(1, Some(1)), report(2, Some(1)), report(3, Some(1))];
-        let alarm = Alarm { kind: "NOSPACE".into(), node_id: 3, ..Default::default() };
+        let alarm = Alarm { kind: "CORRUPT".into(), node_id: 3, ..Default::default() };
         for report in &mut reports[1..] {
             report.status.as_mut().unwrap().alarms.push(alarm.clone());
         }
         let health = judged(reports);
         assert_eq!((health.verdict(), health.alarms), (Verdict::Unhealthy, vec![alarm]));
+    }
+
+    #[test]
+    fn full_disks_are_fatal_only_if_the_other_voters_are_no_majority() {
+        let verdict = |short: &[u64], third: MemberReport| {
+            let mut reports = vec![report(1, Some(1)), report(2, Some(1)), third];
+            let alarm = |id: &u64| Alarm { kind: "NOSPACE".into(), node_id: *id, ..Default::default() };
+            reports[0].status.as_mut().unwrap().alarms = short.iter().map(alarm).collect();
+            judged(reports).verdict()
+        };
+        assert_eq!(verdict(&[2], report(3, Some(1))), Verdict::Degraded);
+        assert_eq!(verdict(&[3], gone(3)), Verdict::Degraded);
+        assert_eq!(verdict(&[2], gone(3)), Verdict::Unhealthy);
+        assert_eq!(verdict(&[2, 3], report(3, Some(1))), Verdict::Unhealthy);
     }
 
     #[test]

@@ -12,24 +12,36 @@ use roost_raft::machine::Machine;
 use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
 
-use super::Error;
 use super::node::{Node, SnapshotSource};
+use super::{Error, invariant};
 use crate::cluster::leader::tso::{self, Oracle};
+use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::removal_text;
 use crate::limits;
 use crate::pb::admin;
+use crate::state::Command;
+use crate::state::invariant::{ALARM, Disarm};
 
 /// This process's node.
 pub struct HostNode<M: Machine> {
     host: Arc<Host<M>>,
     oracle: Arc<Oracle>,
+    proposer: Arc<Proposer>,
     /// The configured addresses of this node. Those in the membership replace them once there is one.
     advertised: Member,
 }
 
 impl<M: Machine> HostNode<M> {
-    pub fn new(host: Arc<Host<M>>, oracle: Arc<Oracle>, advertised: Member) -> Self {
-        HostNode { host, oracle, advertised }
+    pub fn new(host: Arc<Host<M>>, oracle: Arc<Oracle>, proposer: Arc<Proposer>, advertised: Member) -> Self {
+        HostNode { host, oracle, proposer, advertised }
+    }
+
+    async fn disarm_invariant(&self, command: String) -> Result<(), Error> {
+        let term = self.host.leadership().borrow().term;
+        let settled = tokio::time::timeout(limits::CLOCK_SETTLE_WAIT, self.proposer.clock_settled(term)).await;
+        settled.map_err(|_| Error::NotLeader("this node has only just begun to lead".into()))?;
+        let disarmed = self.proposer.propose_internal(term, Command::Disarm(Disarm { command })).await;
+        disarmed.map(drop).map_err(|error| Error::Failed(error.to_string()))
     }
 }
 
@@ -40,7 +52,9 @@ impl<M: Machine> Node for HostNode<M> {
         let own = status.members.iter().find(|member| member.id == status.node_id);
         let address = own.map_or(&self.advertised, |own| &own.member).clone();
         let removed = removal_text(&self.host).unwrap_or_default();
-        Ok(admin::NodeStatus { removed, ..node_status(status, address) })
+        let mut status = admin::NodeStatus { removed, ..node_status(status, address) };
+        status.alarms.extend(self.host.view().and_then(|view| invariant::alarms(&view)).map_err(unreadable)?);
+        Ok(status)
     }
 
     fn stored_bytes(&self) -> u64 {
@@ -117,6 +131,10 @@ impl<M: Machine> Node for HostNode<M> {
 
     async fn disarm(&self, alarms: &[admin::Alarm]) -> Result<(), Error> {
         for alarm in alarms {
+            if alarm.kind == ALARM {
+                self.disarm_invariant(alarm.command.clone()).await?;
+                continue;
+            }
             // The alarms come from `status`, so their kinds are known.
             let kind = AlarmKind::ALL.into_iter().find(|kind| kind.to_string() == alarm.kind);
             let Some(kind) = kind else { continue };
@@ -214,11 +232,16 @@ fn disk(incarnation: u64) -> String {
 
 fn alarm(alarm: system::Alarm) -> admin::Alarm {
     let message = match alarm.kind {
-        AlarmKind::NoSpace => "its disk is nearly full; only essential writes are accepted",
+        AlarmKind::NoSpace => "its disk is nearly full",
         AlarmKind::Corrupt if alarm.node == 0 => "the members' states differ, and no majority agrees on one",
         AlarmKind::Corrupt => "its state differed from most voters' at an equal applied index, so it stopped",
     };
-    admin::Alarm { kind: alarm.kind.to_string(), node_id: alarm.node, message: message.to_owned() }
+    admin::Alarm {
+        kind: alarm.kind.to_string(),
+        node_id: alarm.node,
+        message: message.to_owned(),
+        command: String::new(),
+    }
 }
 
 fn log_entry(line: LogLine) -> admin::LogEntry {

@@ -2,6 +2,7 @@
 //! decodes the reply. The host limits how much is in flight, because it sees when an entry completes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -11,7 +12,11 @@ use crate::cluster::leader::clock::GuardedClock;
 use crate::cluster::replica::{self, Proposal, Replica};
 use crate::error::Rejection;
 use crate::limits;
-use crate::state::{Command, Entry, Reply, RequestId, codec};
+use crate::state::{Command, Entry, Reply, RequestId, codec, invariant};
+
+/// How long the proposer holds back the rejection of a command that met a broken invariant. Its task will probably
+/// propose the same command again, and none may do so in a hot loop.
+const BROKEN_INVARIANT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Builds log entries on behalf of callers and of this node's own tasks.
 pub struct Proposer {
@@ -27,7 +32,11 @@ impl Proposer {
 
     /// Executes `command` on behalf of `call`. The request id of the call makes a repeat harmless.
     pub async fn propose(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
-        read_reply(&self.execute(call, command).await?)
+        let reply = decode(&self.execute(call, command).await?)?;
+        // The caller must still get the rejection in time.
+        let spare = call.deadline.saturating_duration_since(std::time::Instant::now()) / 2;
+        pause_if_broken(&reply, spare.min(BROKEN_INVARIANT_PAUSE)).await;
+        result_of(reply)
     }
 
     /// Like [`Proposer::propose`], but returns the log's encoded reply, for [`read_reply`].
@@ -41,7 +50,8 @@ impl Proposer {
             source: call.source.clone(),
             command,
         };
-        let proposal = proposal(&entry, entry.command.frees_space(), Some(term))?;
+        let is_urgent = entry.command.frees_space() || entry.command.is_registration();
+        let proposal = proposal(&entry, is_urgent, Some(term))?;
         match tokio::time::timeout_at(call.deadline.into(), self.replica.propose(proposal)).await {
             Ok(applied) => Ok(applied?.reply),
             Err(_) => Err(replica::Error::Unknown("no answer from the log in time".into()).into()),
@@ -75,7 +85,9 @@ impl Proposer {
     /// responsible for waiting until the clock is trusted.
     pub async fn propose_internal(&self, term: u64, command: Command) -> Result<Reply, CallError> {
         let applied = in_time(self.replica.propose(self.internal(term, command)?)).await?;
-        Ok(decode(&applied.reply)?.into_result()?)
+        let reply = decode(&applied.reply)?;
+        pause_if_broken(&reply, BROKEN_INVARIANT_PAUSE).await;
+        Ok(reply.into_result()?)
     }
 
     /// Commits a command that cannot be rejected. Returns once the command is certain to be executed, whichever node
@@ -101,6 +113,12 @@ fn request_of(call: &Call, command: &Command) -> Result<Option<RequestId>, Rejec
     call.request.map(Some).ok_or_else(|| Rejection::Internal { detail: detail() })
 }
 
+async fn pause_if_broken(reply: &Reply, pause: Duration) {
+    if invariant::has_rejected(reply) {
+        tokio::time::sleep(pause).await;
+    }
+}
+
 async fn in_time<T>(sent: impl Future<Output = Result<T, replica::Error>>) -> Result<T, CallError> {
     match tokio::time::timeout(limits::CALL_TIME_DEFAULT, sent).await {
         Ok(done) => Ok(done?),
@@ -118,7 +136,11 @@ fn proposal(entry: &Entry, urgent: bool, term: Option<u64>) -> Result<Proposal, 
 
 /// Decodes the log's reply to a call.
 pub fn read_reply(reply: &[u8]) -> Result<Reply, CallError> {
-    match decode(reply)? {
+    result_of(decode(reply)?)
+}
+
+fn result_of(reply: Reply) -> Result<Reply, CallError> {
+    match reply {
         Reply::Expired => Err(CallError::Committed(Rejection::OutcomeUnknown {
             detail: "this request was abandoned earlier; its outcome is no longer known".into(),
         })),

@@ -15,6 +15,7 @@ pub use super::garbage::GarbageCommand;
 pub use super::id::AllocId;
 pub use super::import::ImportCommand;
 pub use super::index::IndexCommand;
+pub use super::invariant::Disarm;
 pub use super::keyspace::KeyspaceCommand;
 pub use super::load::LoadCommand;
 pub use super::partition::{CreatePartition, DropPartition};
@@ -53,6 +54,7 @@ pub enum Command {
     Serving(ServingCommand),
     Import(ImportCommand),
     Garbage(GarbageCommand),
+    Disarm(Disarm),
 }
 
 impl Command {
@@ -69,6 +71,8 @@ impl Command {
             | Command::AllocId(_)
             | Command::ExtendTso(_) => 1,
             Command::Keyspace(_) => 2,
+            Command::Collection(CollectionChange::Undrop(_) | CollectionChange::TendDropped(_)) => 10,
+            Command::Disarm(_) => 10,
             Command::Collection(_)
             | Command::AlterDatabase(_)
             | Command::Alias(_)
@@ -106,6 +110,7 @@ impl Command {
             Command::Import(command) => matches!(command, ImportCommand::Fail { .. }),
             // Garbage collection goes on while the disks are full, so operators must be able to control it.
             Command::Garbage(_) => true,
+            Command::Disarm(_) => true,
             Command::Keyspace(command) => command.frees_space(),
             Command::Collection(command) => command.frees_space(),
             Command::Access(command) => command.frees_space(),
@@ -126,6 +131,15 @@ impl Command {
         }
     }
 
+    /// Whether the command may be a step of a worker's registration, which must succeed even while the disks are full.
+    pub fn is_registration(&self) -> bool {
+        match self {
+            Command::Worker(command) => matches!(command, WorkerCommand::Register(_)),
+            Command::Keyspace(command) => command.is_registration(),
+            _ => false,
+        }
+    }
+
     /// Whether the command changes data that replicas of this cluster also have: the catalogue and access.
     pub fn is_replicated(&self) -> bool {
         match self {
@@ -141,10 +155,13 @@ impl Command {
             | Command::Index(_)
             | Command::Load(_)
             | Command::Conditional(_) => true,
-            Command::Collection(change) => !matches!(change, CollectionChange::Erase(_)),
+            Command::Collection(change) => {
+                !matches!(change, CollectionChange::Erase(_) | CollectionChange::TendDropped(_))
+            }
             Command::Access(command) => !matches!(command, AccessCommand::CreateRoot(_) | AccessCommand::Sweep),
             Command::AllocId(_)
             | Command::ExtendTso(_)
+            | Command::Disarm(_)
             | Command::Keyspace(_)
             | Command::Worker(_)
             | Command::PChannel(_)
@@ -185,6 +202,7 @@ impl Command {
             Command::Serving(command) => command.name(),
             Command::Import(command) => command.name(),
             Command::Garbage(command) => command.name(),
+            Command::Disarm(_) => "disarm",
         }
     }
 
@@ -216,6 +234,7 @@ impl Command {
             Command::Serving(command) => command.apply(ctx),
             Command::Import(command) => command.apply(ctx),
             Command::Garbage(command) => command.apply(ctx),
+            Command::Disarm(command) => command.apply(ctx),
         }
     }
 }
@@ -249,6 +268,7 @@ impl fmt::Display for Command {
             Command::Serving(command) => command.fmt(f),
             Command::Import(command) => command.fmt(f),
             Command::Garbage(command) => command.fmt(f),
+            Command::Disarm(command) => command.fmt(f),
         }
     }
 }

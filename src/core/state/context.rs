@@ -29,7 +29,7 @@ pub struct CommandContext<'s, 't> {
 pub enum Refusal {
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
-    /// The tables are corrupt or unreadable, so the node stops.
+    /// The tables are unreadable, or an invariant is broken. `invariant.rs` tells the two apart.
     Storage(io::Error),
 }
 

@@ -54,42 +54,12 @@ struct Front<'e> {
 }
 
 impl Entry {
-    /// Whether an encoded entry may take long to execute, judged by its first bytes. Such entries delete or read many
-    /// keys, or delete, move or restore many grants.
+    /// Whether an encoded entry may take long to execute.
     pub fn is_long(bytes: &[u8]) -> bool {
-        const DROP_COLLECTION: u8 = 3;
-        /// The variant indexes of `Command::Collection` and `Command::Access`, and of their variants that change many
-        /// grants.
-        const COLLECTION: u8 = 10;
-        const RENAME: u8 = 0;
-        const ACCESS: u8 = 15;
-        const DROP_ROLE: u8 = 6;
-        const RESTORE: u8 = 14;
-        /// The variant index of `Command::Conditional`, which may drop a collection. Operators rarely use it.
-        const CONDITIONAL: u8 = 17;
-        /// The variant indexes of `Command::Keyspace`, and of its variants whose execution time depends only on their
-        /// size.
-        const KEYSPACE: u8 = 9;
-        const PUT: u8 = 0;
-        const COMPACT: u8 = 3;
-        const GRANT_LEASE: u8 = 4;
-        /// The variant indexes of `Command::Worker`, and of its variants that read all workers or end leases.
-        const WORKER: u8 = 16;
-        const SET_PREFIX: u8 = 0;
-        const FREEZE: u8 = 3;
-        const LEAVE: u8 = 4;
-        /// `Command::DropPartition`, and `Command::Segment` with its variants that drop many segments.
-        const DROP_PARTITION: u8 = 5;
-        const SEGMENT: u8 = 20;
-        const DROP_CHANNEL: u8 = 3;
-        match codec::decode_front::<Front<'_>>(bytes) {
-            Ok((_, [KEYSPACE, command, ..])) => !matches!(*command, PUT | COMPACT | GRANT_LEASE),
-            Ok((_, [DROP_COLLECTION | DROP_PARTITION | CONDITIONAL, ..] | [COLLECTION, RENAME, ..])) => true,
-            Ok((_, [SEGMENT, DROP_CHANNEL..=u8::MAX, ..])) => true,
-            Ok((_, [ACCESS, DROP_ROLE | RESTORE, ..])) => true,
-            Ok((_, [WORKER, SET_PREFIX | FREEZE | LEAVE, ..])) => true,
-            _ => false,
-        }
+        /// The variant indexes of a put. Most entries are puts, and are not worth decoding twice.
+        const PUT: [u8; 2] = [9, 0];
+        let is_put = codec::decode_front::<Front<'_>>(bytes).is_ok_and(|(_, command)| command.starts_with(&PUT));
+        !is_put && Entry::decode(bytes).is_ok_and(|entry| entry.command.is_long())
     }
 
     pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {

@@ -4,6 +4,7 @@
 //! [`Roost`] applies one [`Entry`] at a time. It answers copies of a request from the stored reply (dedup.rs), advances
 //! the replicated clock (clock.rs) and executes the [`Command`]. It then rolls back the writes of a rejected command,
 //! stores the reply, and does a bounded amount of cleanup (reply_gc.rs). Services read through a [`View`].
+//! A command that meets a broken invariant is rejected and raises an alarm (invariant.rs).
 //!
 //! Stored replies are part of the state hash. A change of a command's result, even of the text of a rejection,
 //! therefore needs a new apply version. The `*_SINCE` constants keep the old results for old entries.
@@ -21,6 +22,7 @@
 //! | 0x04 | totals                |                             | `Totals`         |
 //! | 0x05 | journal head          |                             | `JournalHead`    |
 //! | 0x06 | event                 | id u64                      | `monitor.Event`  |
+//! | 0x07 | broken invariant      | command's name              | `BrokenInvariant` |
 //! | 0x10 | session               | node u64                    | `Session`        |
 //! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
 //! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
@@ -35,6 +37,12 @@
 //! | 0x34 | collection's alias    | collection i64, name        | `Present`        |
 //! | 0x35 | dropping collection   | database, collection i64    | `Present`        |
 //! | 0x36 | user use              | name                        | `UserUse`        |
+//! | 0x37 | dropped collection    | id i64                      | `DroppedCollection` |
+//! | 0x38 | kept definition       | collection i64              | `Collection`     |
+//! | 0x39 | kept partition        | collection, partition i64   | `Partition`      |
+//! | 0x3a | kept index            | collection, index i64       | `Index`          |
+//! | 0x3b | kept segment          | collection, segment i64     | `Present`        |
+//! | 0x3c | due dropped collection | time u64, collection i64   | `Present`        |
 //! | 0x40 | partition             | collection, partition i64   | `Partition`      |
 //! | 0x41 | partition name        | collection i64, name        | `Reference`      |
 //! | 0x50 | channel use           | pchannel number u16         | `ChannelUse`     |
@@ -132,6 +140,7 @@
 
 pub mod access;
 mod alias;
+mod apply;
 pub mod broadcast;
 pub mod build;
 mod channel;
@@ -148,10 +157,12 @@ pub mod garbage;
 pub mod id;
 pub mod import;
 mod index;
+pub mod invariant;
 pub mod journal;
 pub mod keyspace;
 pub mod limits;
 mod load;
+mod long;
 pub mod name;
 pub mod param_key;
 mod partition;
@@ -187,6 +198,7 @@ pub use broadcast::{BroadcastCommand, BroadcastReply};
 pub use build::{BuildCommand, BuildReply};
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
+pub use collection::undrop;
 pub use collection::{
     AddField, AlterField, AlterSettings, ChangeFunction, Conditional, ConditionalChange, EnableDynamicField,
     EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection, TruncateCollection, check_added_field,
@@ -196,9 +208,7 @@ pub use command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
     CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,
 };
-use context::CommandContext;
 pub use database::max_collections;
-use dedup::Admission;
 pub use entry::{Entry, RequestId};
 pub use event::Event;
 pub use garbage::{GarbageCommand, GarbageReply};
@@ -247,26 +257,10 @@ impl Machine for Roost {
         txn: &mut Txn<'_>,
         events: &mut Vec<Event>,
     ) -> io::Result<Vec<u8>> {
-        let entry = Entry::decode(command).map_err(|error| invalid(&format!("log entry {}", context.index), &error))?;
-        let encoded = |reply: &Reply| reply.encode().map_err(|error| invalid("reply", &error));
-        let open = match entry.request.map(|request| dedup::admit(txn, request)).transpose()? {
-            None => None,
-            Some(Admission::Execute(open)) => Some(open),
-            Some(Admission::Repeated(reply)) => return Ok(reply),
-            Some(Admission::Refused(reply)) => return encoded(&reply),
-        };
-        let mut clock = clock::advance(txn, entry.at_ms)?;
-        let reply = execute(&entry, clock.now_ms, context, txn, events)?;
-        let bytes = encoded(&reply)?;
-        if let Some(open) = open {
-            match reply.for_copies(&bytes) {
-                None => open.close(txn, &mut clock, context.apply_version, &bytes)?,
-                Some(shorter) => open.close(txn, &mut clock, context.apply_version, &encoded(&shorter)?)?,
-            }
-        }
-        reply_gc::proceed(txn, &mut clock)?;
-        tables::CLOCK.put(txn, &(), &clock);
-        Ok(bytes)
+        // Other members may know the command, so this one must not skip it.
+        let unknown =
+            |error| io::Error::new(io::ErrorKind::InvalidData, format!("log entry {}: {error}", context.index));
+        apply::entry(context, &Entry::decode(command).map_err(unknown)?, txn, events)
     }
 
     fn is_long(&self, command: &[u8]) -> bool {
@@ -294,40 +288,4 @@ impl Machine for Roost {
         view.database(DEFAULT_DATABASE)?;
         Ok(())
     }
-}
-
-/// Executes one command. A rejected command leaves neither rows nor events.
-fn execute(
-    entry: &Entry,
-    now_ms: u64,
-    context: &ApplyContext,
-    txn: &mut Txn<'_>,
-    events: &mut Vec<Event>,
-) -> io::Result<Reply> {
-    let (mark, before) = (txn.mark(), events.len());
-    let (index, apply_version) = (context.index, context.apply_version);
-    let Entry { command, principal, source, .. } = entry;
-    let mut ctx = CommandContext { txn, now_ms, index, apply_version, principal, source, events };
-    let may = match command.is_replicated() {
-        true => broadcast::check_may_change(&ctx),
-        false => Ok(()),
-    };
-    let outcome = may
-        .and_then(|()| command.apply(&mut ctx))
-        .and_then(|reply| broadcast::outbox::follow(&mut ctx, before).map(|()| reply));
-    let reply = ctx.resolve(mark, outcome)?;
-    if matches!(reply, Reply::Rejected(_)) {
-        events.truncate(before);
-        return Ok(reply);
-    }
-    journal::follow(&mut ctx, before)?;
-    // Every leader begins with this command.
-    if matches!(command, Command::ExtendTso(_)) {
-        journal::led(&mut ctx, context.leader, context.term)?;
-    }
-    Ok(reply)
-}
-
-fn invalid(what: &str, error: &codec::Error) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {error}"))
 }

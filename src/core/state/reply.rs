@@ -96,6 +96,8 @@ pub enum Reply {
     Serving(ServingReply),
     Import(ImportReply),
     Garbage(GarbageReply),
+    /// The alarm is cleared, or was not raised.
+    Disarmed,
 }
 
 impl Reply {

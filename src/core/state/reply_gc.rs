@@ -39,6 +39,11 @@ pub(super) fn proceed(txn: &mut Txn<'_>, clock: &mut store::Clock) -> io::Result
     Ok(())
 }
 
+/// Returns the clock's row after [`proceed`] has failed, so that the next applies do not all fail in the same way.
+pub(super) fn postponed(clock: store::Clock) -> store::Clock {
+    store::Clock { next_sweep_ms: clock.now_ms.saturating_add(SWEEP_INTERVAL_MS), retired: 0, ..clock }
+}
+
 /// Checks the next few sessions and retires the idle ones. Their rows stay, and all their requests are now expired.
 fn sweep(txn: &mut Txn<'_>, clock: &mut store::Clock) -> io::Result<()> {
     let page = SESSIONS.page(txn, &(), Some(&clock.sweep_cursor), SWEEP_SESSIONS)?;

@@ -151,7 +151,7 @@ impl store::Collection {
     /// Returns the stored schema. An error means that the row is corrupt.
     pub fn decoded_schema(&self) -> io::Result<CollectionSchema> {
         CollectionSchema::decode(self.schema.as_slice())
-            .map_err(|error| COLLECTIONS.corrupt(&COLLECTIONS.key(&self.id), &format!("schema: {error}")))
+            .map_err(|error| COLLECTIONS.undecodable(&COLLECTIONS.key(&self.id), &format!("schema: {error}")))
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch.

@@ -1,12 +1,15 @@
 //! Typed tables. A key is a tag byte followed by parts that sort as their values do; a row is a prost message. All
 //! reads and writes of the state use these tables, so undecodable rows are detected in one place.
 
+use std::fmt::Display;
 use std::io;
 use std::marker::PhantomData;
 use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
 use roost_raft::kv::{KeyRange, Read, Space, Txn, prefix_end};
+
+use super::invariant;
 
 /// A part of a key. Encoded parts sort as their values do.
 pub trait Key: Sized {
@@ -273,7 +276,7 @@ impl<K: Key, V: Message + Default> Table<K, V> {
     }
 
     fn decode(&self, key: &[u8], row: &[u8]) -> io::Result<V> {
-        V::decode(row).map_err(|error| self.corrupt(key, &error.to_string()))
+        V::decode(row).map_err(|error| self.undecodable(key, &error))
     }
 
     fn decode_key(&self, key: &[u8]) -> io::Result<K> {
@@ -284,10 +287,20 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         }
     }
 
-    /// Returns the error that stops the node, because the tables contradict each other or do not decode.
-    pub fn corrupt(&self, key: &[u8], why: &str) -> io::Error {
-        let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        io::Error::new(io::ErrorKind::InvalidData, format!("table {}, key {key}: {why}", self.name))
+    /// Returns the error for rows that contradict each other. It rejects the command and raises an alarm.
+    pub fn corrupt(&self, key: &[u8], why: &'static str) -> io::Error {
+        invariant::broken(self.describe(key, why), None)
+    }
+
+    /// Like [`Table::corrupt`], for a row or a part of it that does not decode.
+    pub fn undecodable(&self, key: &[u8], error: &dyn Display) -> io::Error {
+        invariant::broken(self.describe(key, "the row does not decode"), Some(error))
+    }
+
+    fn describe(&self, key: &[u8], why: &str) -> String {
+        const SHOWN_BYTES: usize = 64;
+        let key: String = key.iter().take(SHOWN_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        format!("table {}, key {key}: {why}", self.name)
     }
 
     /// Like [`Table::corrupt`], for a missing row to which another row refers.

@@ -12,6 +12,8 @@ pub const TOTALS: Table<(), store::Totals> = Table::new(0x04, "totals");
 pub const JOURNAL_HEAD: Table<(), store::JournalHead> = Table::new(0x05, "journal head");
 /// Keyed by id.
 pub const JOURNAL: Table<u64, monitor::Event> = Table::new(0x06, "event");
+/// Keyed by the name of the rejected command.
+pub const BROKEN_INVARIANTS: Table<String, store::BrokenInvariant> = Table::new(0x07, "broken invariant");
 
 /// Keyed by node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");

@@ -9,6 +9,7 @@ use roost_raft::kv::{KeyRange, Read, Space, Txn, prefix_end};
 use super::query::Revisions;
 use crate::pb::etcd::kv;
 use crate::pb::store;
+use crate::state::invariant;
 use crate::state::tables::KEY_SPACE;
 
 /// The value of a deletion's row in `VERSIONS`. The value of a put is empty.
@@ -46,8 +47,12 @@ impl Revision {
     }
 }
 
-pub(super) fn corrupt(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("key space: {what}"))
+pub(super) fn corrupt(what: &'static str) -> io::Error {
+    invariant::broken(format!("key space: {what}"), None)
+}
+
+fn undecodable(error: prost::DecodeError) -> io::Error {
+    invariant::broken("key space: a row does not decode".to_owned(), Some(&error))
 }
 
 /// Returns the prefix of a key's rows in `VERSIONS`. Prefixes sort as the keys do, and none is a prefix of another.
@@ -96,11 +101,11 @@ pub(super) fn key_space(read: &dyn Read) -> io::Result<store::KeySpace> {
 }
 
 pub(super) fn decode_row(row: &[u8]) -> io::Result<store::KeyRow> {
-    store::KeyRow::decode(row).map_err(|error| corrupt(&error.to_string()))
+    store::KeyRow::decode(row).map_err(undecodable)
 }
 
 pub(super) fn decode_event(row: &[u8]) -> io::Result<kv::KeyValue> {
-    kv::KeyValue::decode(row).map_err(|error| corrupt(&error.to_string()))
+    kv::KeyValue::decode(row).map_err(undecodable)
 }
 
 pub(super) fn key_value(key: Vec<u8>, row: store::KeyRow) -> kv::KeyValue {

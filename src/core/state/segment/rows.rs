@@ -96,7 +96,7 @@ pub(super) fn save_encoded(
 }
 
 fn unreadable(id: i64, error: &DecodeError) -> io::Error {
-    SEGMENT_FILES.corrupt(&SEGMENT_FILES.key(&id), &error.to_string())
+    SEGMENT_FILES.undecodable(&SEGMENT_FILES.key(&id), error)
 }
 
 /// Writes a finished segment with its files and indexes, and queues no work. For programs that prepare a state outside

@@ -41,7 +41,7 @@ impl World {
         results.pop().unwrap()
     }
 
-    /// Applies entries in one transaction, as the host does.
+    /// Applies entries in one transaction, as the host does. Panics if one of them meets a broken invariant.
     pub fn apply_batch(&mut self, entries: &[Entry]) -> Vec<(Vec<u8>, Vec<Event>)> {
         let mut txn = Txn::new(&self.tables);
         let mut results = Vec::new();
@@ -50,6 +50,7 @@ impl World {
             let context = ApplyContext { index: self.index, term: 1, leader: 1, apply_version: self.apply_version };
             let mut events = Vec::new();
             let reply = Roost.apply(&context, &entry.encode().unwrap(), &mut txn, &mut events).unwrap();
+            assert!(!txn.is_doubted(), "{entry}: {:?}", invariant::alarms(&txn));
             results.push((reply, events));
         }
         let rows = txn.into_rows();

@@ -31,7 +31,7 @@ fn invalid_entries_stop_the_node_with_a_reason() {
 }
 
 #[test]
-fn long_commands_are_recognised_without_decoding() {
+fn long_commands_are_recognised() {
     use keyspace::KeyspaceCommand::*;
     let is_long = |command| Roost.is_long(&entry(START_MS, Some(request(1)), command).encode().unwrap());
     let long =
@@ -54,6 +54,11 @@ fn long_commands_are_recognised_without_decoding() {
     let drop_channel = SegmentCommand::DropChannel { vchannel: "v".into() };
     for command in [
         Command::Segment(drop_channel),
+        Command::Import(ImportCommand::Complete { job: 1 }),
+        Command::Build(BuildCommand::Start { collection_id: 1, index_id: 2 }),
+        Command::Serving(ServingCommand::PlaceNodes),
+        Command::Garbage(GarbageCommand::Discard(Default::default())),
+        erase_collection(1),
         Command::DropPartition(DropPartition { database: String::new(), collection: "a".into(), name: "p".into() }),
         Command::Conditional(Conditional { revision: 1, change: ConditionalChange::Drop(drop.clone()) }),
         Command::DropCollection(drop),
@@ -66,10 +71,8 @@ fn long_commands_are_recognised_without_decoding() {
     ] {
         assert!(is_long(command.clone()), "{command}");
     }
-    let erase = CollectionChange::Erase(EraseCollection { collection_id: 1 });
-    let drop_user = access::DropUser { name: "u".into() };
     let drain = Command::Worker(WorkerCommand::Drain { id: 1, draining: true });
-    for command in [Command::Collection(erase), Command::Access(AccessCommand::DropUser(drop_user)), drain] {
+    for command in [Command::CreateCollection(create_collection("", "a")), extend(1), drain] {
         assert!(!is_long(command.clone()), "{command}");
     }
     assert!(!is_long(alloc(1)) && !Roost.is_long(&[]) && !Roost.is_long(&[1]));

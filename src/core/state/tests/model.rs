@@ -71,6 +71,7 @@ impl Model {
             Command::AlterDatabase(command) => self.alter_database(command),
             Command::Alias(command) => self.alias(command),
             Command::Access(_) => unreachable!("access has a model of its own"),
+            Command::Disarm(_) => unreachable!("the catalogue raises no alarms"),
             Command::Worker(_) => unreachable!("workers have a model of their own"),
             Command::Conditional(_) => unreachable!("a change or a refusal: collection/revision.rs has examples"),
             Command::PChannel(_) => unreachable!("pchannels have a model of their own"),

@@ -270,6 +270,6 @@ fn is_secondary(ctx: &CommandContext<'_, '_>) -> Result<bool, Refusal> {
 impl store::Replication {
     pub fn decoded(&self) -> std::io::Result<ReplicateConfiguration> {
         ReplicateConfiguration::decode(self.configuration.as_slice())
-            .map_err(|error| REPLICATION.corrupt(&REPLICATION.key(&()), &format!("configuration: {error}")))
+            .map_err(|error| REPLICATION.undecodable(&REPLICATION.key(&()), &format!("configuration: {error}")))
     }
 }

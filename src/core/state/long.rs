@@ -1,0 +1,153 @@
+//! Which commands may take much longer to execute than to receive. They leave Raft's thread, where they would delay
+//! heartbeats until an election begins.
+//!
+//! A command is long if the rows that it reads or writes grow with the state, beyond a few dozen. Leaving the thread
+//! costs some microseconds, so a rare command is long in case of doubt. No match here has a wildcard.
+
+use super::keyspace::KeyspaceCommand;
+use super::{
+    AccessCommand, BroadcastCommand, BuildCommand, CollectionChange, Command, GarbageCommand, ImportCommand,
+    IndexCommand, PChannelCommand, SegmentCommand, ServingCommand, WorkerCommand,
+};
+
+impl Command {
+    /// Whether the command must leave Raft's thread.
+    pub fn is_long(&self) -> bool {
+        match self {
+            Command::DropDatabase(_)
+            | Command::DropCollection(_)
+            | Command::DropPartition(_)
+            | Command::Conditional(_)
+            | Command::Load(_) => true,
+            Command::CreateDatabase(_)
+            | Command::AlterDatabase(_)
+            | Command::CreatePartition(_)
+            | Command::AlterCollectionProperties(_)
+            | Command::Alias(_)
+            | Command::AllocId(_)
+            | Command::ExtendTso(_)
+            | Command::Disarm(_) => false,
+            Command::CreateCollection(create) => create.partitions.len() > FEW,
+            Command::Keyspace(command) => keyspace(command),
+            Command::Collection(command) => collection(command),
+            Command::Index(command) => index(command),
+            Command::Access(command) => access(command),
+            Command::Worker(command) => worker(command),
+            Command::PChannel(command) => pchannel(command),
+            Command::Broadcast(command) => broadcast(command),
+            Command::Segment(command) => segment(command),
+            Command::Build(command) => build(command),
+            Command::Serving(command) => serving(command),
+            Command::Import(command) => import(command),
+            Command::Garbage(command) => garbage(command),
+        }
+    }
+}
+
+/// A command that names more objects than this is long.
+const FEW: usize = 32;
+
+fn keyspace(command: &KeyspaceCommand) -> bool {
+    use KeyspaceCommand::*;
+    match command {
+        DeleteRange(_) | Txn(_) | RevokeLease { .. } | ExpireLeases { .. } | CheckpointLeases { .. } => true,
+        ReclaimHistory => true,
+        Put(_) | Compact { .. } | GrantLease { .. } => false,
+    }
+}
+
+fn collection(command: &CollectionChange) -> bool {
+    use CollectionChange::*;
+    match command {
+        Rename(_) | Erase(_) | Truncate(_) | Undrop(_) | TendDropped(_) => true,
+        AddField(_) | EnableDynamicField(_) | AlterField(_) | Function(_) | Settings(_) => false,
+    }
+}
+
+fn index(command: &IndexCommand) -> bool {
+    use IndexCommand::*;
+    match command {
+        // A collection has up to 1,024 indexes.
+        Create(_) | Alter(_) | Drop(_) => true,
+    }
+}
+
+fn access(command: &AccessCommand) -> bool {
+    use AccessCommand::*;
+    match command {
+        DropUser(_) | DropRole(_) | Restore(_) | Sweep | CreateGroup(_) | DropGroup(_) | ChangeGroup(_) => true,
+        CreateRoot(_) | CreateUser(_) | UpdateUser(_) | CreateRole(_) | AlterRole(_) | BindRole(_) => false,
+        Grant(_) | Revoke(_) | SetCondition(_) | LimitCollections { .. } => false,
+    }
+}
+
+fn worker(command: &WorkerCommand) -> bool {
+    use WorkerCommand::*;
+    match command {
+        SetPrefix { .. } | Configure { .. } | Freeze { .. } | Leave { .. } => true,
+        Register(_) | Drain { .. } => false,
+    }
+}
+
+fn pchannel(command: &PChannelCommand) -> bool {
+    use PChannelCommand::*;
+    match command {
+        Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } | SetPolicy(_) => true,
+        Pin { .. } | SetPrefix { .. } => false,
+    }
+}
+
+fn broadcast(command: &BroadcastCommand) -> bool {
+    use BroadcastCommand::*;
+    match command {
+        // The arrival of a truncation drops segments.
+        Acked(_) | Finish { .. } | Sweep { .. } | Announce { .. } | Replicate(_) | Replicated(_) => true,
+        Begin { ids } => ids.len() > FEW,
+        Submit(_) | Abandon { .. } => false,
+    }
+}
+
+fn segment(command: &SegmentCommand) -> bool {
+    use SegmentCommand::*;
+    match command {
+        // A checkpoint that passes a truncation drops segments.
+        Checkpoints(_) | DropChannel { .. } | SetState(_) | SweepPartition { .. } | SweepChannel { .. } => true,
+        Alloc(_) | Save(_) => false,
+    }
+}
+
+fn build(command: &BuildCommand) -> bool {
+    use BuildCommand::*;
+    match command {
+        // A work has up to 4,096 inputs, and deletes concern all segments of their partition.
+        Give(_) | Finish(_) | Fail { .. } | GiveUp { .. } | FailAttempt(_) => true,
+        Start { .. } | Compact(_) | BeginCompaction { .. } | Statistics { .. } | EndClustering(_) => true,
+    }
+}
+
+fn serving(command: &ServingCommand) -> bool {
+    use ServingCommand::*;
+    match command {
+        // These read all groups, nodes or loads.
+        CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => true,
+        ChangeReplicas(_) | ConfigureLoads { .. } => true,
+        Record(_) | SetBalance { .. } => false,
+    }
+}
+
+fn import(command: &ImportCommand) -> bool {
+    use ImportCommand::*;
+    match command {
+        Submit(_) | Give(_) | Scan { .. } | Write(_) | Release { .. } | Complete { .. } => true,
+        Fail { .. } | Drop { .. } | Forget { .. } | Retry { .. } => true,
+        Advance { .. } | Size { .. } => false,
+    }
+}
+
+fn garbage(command: &GarbageCommand) -> bool {
+    use GarbageCommand::*;
+    match command {
+        Step(_) | Discard(_) | Forget(_) => true,
+        Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release | Begin(_) | End { .. } => false,
+    }
+}
