@@ -1,4 +1,4 @@
-//! `roostctl collection list|describe|create|alter|drop`.
+//! `roostctl collection list|describe|create|alter|drop`; `undrop` has the commands about dropped ones.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, table};
 use super::tso::given_at;
-use super::{Context, property, schema_file};
+use super::{Context, property, schema_file, undrop};
 use roost::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
 };
@@ -101,6 +101,15 @@ pub enum Command {
         #[command(flatten)]
         condition: Condition,
     },
+    /// List the dropped collections of a database that can be brought back, and until when
+    #[command(after_help = undrop::LIST_JSON)]
+    Dropped {
+        #[command(flatten)]
+        place: DatabaseArg,
+    },
+    /// Bring a dropped collection back with its flushed rows and its indexes
+    #[command(after_help = undrop::UNDROP_HELP)]
+    Undrop(undrop::Undrop),
 }
 
 /// The condition for a change.
@@ -160,6 +169,8 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
                 .await?;
             done(context, &name, "dropped")
         }
+        Command::Dropped { place } => undrop::list(context, place.db).await,
+        Command::Undrop(asked) => undrop::undrop(context, asked).await,
     }
 }
 

@@ -6,10 +6,12 @@
 
 mod alarm;
 mod alias;
+mod backup;
 mod broadcast;
 mod channel;
 mod channel_plan;
 mod cluster;
+mod cluster_recover;
 mod collection;
 mod collection_report;
 mod compaction;
@@ -17,6 +19,7 @@ mod confirm;
 mod connect;
 mod data;
 mod db;
+mod doctor;
 mod etcd;
 mod event;
 mod exit;
@@ -42,10 +45,13 @@ mod schema_file;
 mod segment;
 mod session;
 mod snapshot;
+mod snapshot_expiry;
 mod snapshot_file;
 mod snapshot_restore;
 mod state;
+mod task;
 mod tso;
+mod undrop;
 mod user;
 mod view;
 
@@ -80,12 +86,15 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Noun {
-    /// Check or initialize the cluster
+    /// Check, initialize or recover the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Check members, coordinators, Milvus' nodes and loaded collections
     #[command(after_help = health::JSON)]
     Health(health::Command),
+    /// Check that the stored tables agree with each other
+    #[command(after_help = doctor::JSON)]
+    Doctor,
     /// Show or follow what happens in the cluster
     #[command(subcommand)]
     Event(event::Command),
@@ -95,6 +104,9 @@ enum Noun {
     /// Show or transfer the leadership
     #[command(subcommand)]
     Leader(leader::Command),
+    /// Write, list, verify and restore the backups at backup.url
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Save, restore and check snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -131,6 +143,9 @@ enum Noun {
     /// Show and start compactions
     #[command(subcommand)]
     Compaction(compaction::Command),
+    /// Show and cancel the tasks of data nodes
+    #[command(subcommand)]
+    Task(task::Command),
     /// Show and abort bulk imports
     #[command(subcommand)]
     ImportJob(import_job::Command),
@@ -223,6 +238,7 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
         Noun::Cluster(command) => cluster::run(&context, command).await,
         Noun::Member(command) => member::run(&context, command).await,
         Noun::Leader(command) => leader::run(&context, command).await,
+        Noun::Backup(command) => backup::run(&context, command).await,
         Noun::Snapshot(command) => snapshot::run(&context, command).await,
         Noun::Tso(command) => tso::run(&context, command).await,
         Noun::State(command) => state::run(&context, command).await,
@@ -235,9 +251,11 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
         Noun::Segment(command) => segment::run(&context, command).await,
         Noun::Index(command) => index::run(&context, command).await,
         Noun::Compaction(command) => compaction::run(&context, command).await,
+        Noun::Task(command) => task::run(&context, command).await,
         Noun::ImportJob(command) => import_job::run(&context, command).await,
         Noun::Gc(command) => gc::run(&context, command).await,
         Noun::Health(command) => health::run(&context, command).await,
+        Noun::Doctor => doctor::run(&context).await,
         Noun::Event(command) => event::run(&context, command).await,
         Noun::Load(command) => load::run(&context, command).await,
         Noun::Replica(command) => replica::run(&context, command).await,

@@ -74,7 +74,7 @@ fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexF
 }
 
 /// Returns the folder of a segment's index files.
-fn folder(root: &str, built: &store::SegmentIndex) -> String {
+pub(crate) fn folder(root: &str, built: &store::SegmentIndex) -> String {
     let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = built;
     crate::files::below(root, &format!("{FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
 }

@@ -35,7 +35,7 @@ pub struct Place {
 }
 
 impl Kind {
-    fn folder(self) -> &'static str {
+    pub(crate) fn folder(self) -> &'static str {
         match self {
             Kind::Insert => "insert_log",
             Kind::Stats => "stats_log",

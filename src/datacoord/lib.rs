@@ -10,9 +10,12 @@
 //! - `work`: the tasks of data nodes;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
 //! - `restored`: prepares Milvus' logs after a restore;
+//! - `undrop`: dropped collections that can be brought back;
+//! - `backup`: backups of the whole state, whose files garbage collection keeps;
 //! - `operator`: the operators' API; `pages`: Milvus' web pages.
 
 mod automatic;
+pub mod backup;
 pub mod builds;
 mod compaction;
 pub mod files;
@@ -38,6 +41,7 @@ mod service;
 pub mod statistics;
 #[cfg(test)]
 mod tests;
+mod undrop;
 mod work;
 
 use std::sync::Arc;
@@ -54,8 +58,8 @@ use roost_streamingcoord::broadcast::LogWriter;
 use tonic::service::Routes;
 
 pub use automatic::index_problems;
+use gc::StoreProbe;
 pub use index_calls::definition;
-use objects::StoreProbe;
 use operator::OperatorService;
 use restored::QuarantineTask;
 pub use work::WorkTask;
@@ -71,7 +75,9 @@ pub struct DataCoord {
     probe: Arc<StoreProbe>,
     quarantine: Arc<QuarantineTask>,
     index: Arc<Index>,
+    tolerated_imports: Arc<import::Tolerated>,
     works: Arc<WorkTask>,
+    rejected_saves: segments::RejectedSaves,
 }
 
 impl DataCoord {
@@ -82,9 +88,20 @@ impl DataCoord {
         storage: Arc<ObjectStorage>,
         works: Arc<WorkTask>,
     ) -> Self {
-        let probe = StoreProbe::new(storage.clone());
+        let probe = StoreProbe::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
         let quarantine = QuarantineTask::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
-        DataCoord { metastore, logs, operations, storage, probe, quarantine, index: Arc::default(), works }
+        DataCoord {
+            metastore,
+            logs,
+            operations,
+            storage,
+            probe,
+            quarantine,
+            index: Arc::default(),
+            tolerated_imports: Arc::default(),
+            rejected_saves: Default::default(),
+            works,
+        }
     }
 
     /// Replaces Milvus' default settings of indexes.
@@ -107,11 +124,20 @@ impl Component for DataCoord {
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         let (replica, proposer) = (self.logs.service.replica.clone(), self.logs.proposer.clone());
+        let (drop_tolerance_ms, limits) = (self.storage.gc_drop_tolerance_ms, self.metastore.limits.as_ref().into());
+        let dropped = undrop::DroppedCollections {
+            replica: replica.clone(),
+            proposer: proposer.clone(),
+            drop_tolerance_ms,
+            limits,
+        };
         let sweeper = Arc::new(segments::Sweeper { replica, proposer });
-        vec![self.works.clone(), self.probe.clone(), self.quarantine.clone(), sweeper]
+        vec![self.works.clone(), self.probe.clone(), self.quarantine.clone(), sweeper, Arc::new(dropped)]
     }
 
     fn register(&self, registry: &mut Registry) {
         self.works.rounds.register(registry);
+        self.probe.register(registry);
+        self.rejected_saves.register(registry);
     }
 }

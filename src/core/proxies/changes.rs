@@ -27,7 +27,9 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
     let things = match event {
         Event::DatabaseDropped { name, .. } => vec![of_database(MsgType::DropDatabase, name)],
         Event::DatabaseAltered { name, .. } => vec![of_database(MsgType::AlterDatabase, name)],
-        Event::CollectionDropped { database_id, collection_id, name } => {
+        // Only the notice of a drop makes a proxy forget the vchannels of an id, and it may have missed the first one.
+        Event::CollectionDropped { database_id, collection_id, name }
+        | Event::CollectionUndropped { database_id, collection_id, name, .. } => {
             vec![of_collection(MsgType::DropCollection, *database_id, *collection_id, name)?]
         }
         Event::CollectionAltered { database_id, collection_id, name }

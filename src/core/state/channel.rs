@@ -6,8 +6,8 @@ use roost_raft::kv::{Read, Txn};
 
 use super::context::CommandContext;
 use super::limits::MAX_PCHANNELS;
-use super::pchannel;
 use super::tables::{CHANNEL_ORDER, CHANNEL_USE, CHANNELS_BY_USE};
+use super::{pchannel, segment};
 use crate::pb::store;
 
 /// Number of physical channels of a cluster without added ones (Milvus: rootCoord.dmlChannelNum). Also the maximum
@@ -96,6 +96,20 @@ pub(super) fn place(ctx: &mut CommandContext<'_, '_>, collection_id: i64, shards
     Ok(placed)
 }
 
+/// Chooses new channels for a dropped collection that returns, without counting them. The numbers of its vchannels
+/// continue after the old ones. Its old pchannels come last: a streaming node knows a collection there by its id alone,
+/// so a late copy of the drop would remove it again, and rows for an old vchannel would be accepted.
+pub(super) fn choose_again(txn: &mut Txn<'_>, old: &store::Collection) -> io::Result<Placed> {
+    let names = ChannelNames::read(txn)?;
+    let mut candidates = numbers(ordered(txn, COMPARED_BY_NAME)?);
+    candidates.sort_by_cached_key(|number| old.pchannels.contains(&names.of(*number)));
+    let pchannels: Vec<String> = candidates.into_iter().take(old.vchannels.len()).map(|n| names.of(n)).collect();
+    let last = old.vchannels.last().and_then(|vchannel| segment::shard_of(vchannel)).unwrap_or(0);
+    let vchannel = |(pchannel, shard)| format!("{pchannel}_{}v{shard}", old.id);
+    let vchannels = pchannels.iter().zip(u64::from(last) + 1..).map(vchannel).collect();
+    Ok(Placed { pchannels, vchannels })
+}
+
 /// Returns all pchannels, those with the fewest vchannels first.
 fn counted(read: &dyn Read) -> io::Result<Vec<u16>> {
     let mut channels = Vec::new();
@@ -156,11 +170,20 @@ impl Order {
 
 /// Releases the channels of a dropped collection.
 pub(super) fn release(txn: &mut Txn<'_>, pchannels: &[String]) -> io::Result<()> {
+    count_each(txn, pchannels, |vchannels| vchannels.checked_sub(1))
+}
+
+/// Counts the channels that [`choose_again`] has chosen.
+pub(super) fn occupy(txn: &mut Txn<'_>, pchannels: &[String]) -> io::Result<()> {
+    count_each(txn, pchannels, |vchannels| vchannels.checked_add(1))
+}
+
+fn count_each(txn: &mut Txn<'_>, pchannels: &[String], change: fn(u64) -> Option<u64>) -> io::Result<()> {
     let names = ChannelNames::read(txn)?;
     for pchannel in pchannels {
         let number =
             names.number(pchannel).ok_or_else(|| CHANNEL_USE.corrupt(pchannel.as_bytes(), "unknown pchannel"))?;
-        count(txn, number, |vchannels| vchannels.checked_sub(1))?;
+        count(txn, number, change)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::access::AccessCommand;
 pub use super::alias::AliasCommand;
+pub use super::backup::BackupCommand;
 pub use super::broadcast::BroadcastCommand;
 pub use super::build::BuildCommand;
 pub use super::collection::{CollectionChange, Conditional, CreateCollection, DropCollection};
@@ -55,6 +56,7 @@ pub enum Command {
     Import(ImportCommand),
     Garbage(GarbageCommand),
     Disarm(Disarm),
+    Backup(BackupCommand),
 }
 
 impl Command {
@@ -72,7 +74,7 @@ impl Command {
             | Command::ExtendTso(_) => 1,
             Command::Keyspace(_) => 2,
             Command::Collection(CollectionChange::Undrop(_) | CollectionChange::TendDropped(_)) => 10,
-            Command::Disarm(_) => 10,
+            Command::Disarm(_) | Command::Backup(_) => 10,
             Command::Collection(_)
             | Command::AlterDatabase(_)
             | Command::Alias(_)
@@ -87,6 +89,7 @@ impl Command {
             Command::Broadcast(command) => command.min_apply_version(),
             Command::Build(command) => command.min_apply_version(),
             Command::Import(command) => command.min_apply_version(),
+            Command::Garbage(GarbageCommand::Found(_) | GarbageCommand::Adopt) => 10,
             Command::Segment(_) | Command::Serving(_) | Command::Garbage(_) => 9,
         }
     }
@@ -110,6 +113,8 @@ impl Command {
             Command::Import(command) => matches!(command, ImportCommand::Fail { .. }),
             // Garbage collection goes on while the disks are full, so operators must be able to control it.
             Command::Garbage(_) => true,
+            // A backup at another place is wanted most when the disks are in trouble.
+            Command::Backup(_) => true,
             Command::Disarm(_) => true,
             Command::Keyspace(command) => command.frees_space(),
             Command::Collection(command) => command.frees_space(),
@@ -170,6 +175,7 @@ impl Command {
             | Command::Build(_)
             | Command::Serving(_)
             | Command::Import(_)
+            | Command::Backup(_)
             | Command::Garbage(_) => false,
         }
     }
@@ -202,6 +208,7 @@ impl Command {
             Command::Serving(command) => command.name(),
             Command::Import(command) => command.name(),
             Command::Garbage(command) => command.name(),
+            Command::Backup(command) => command.name(),
             Command::Disarm(_) => "disarm",
         }
     }
@@ -234,6 +241,7 @@ impl Command {
             Command::Serving(command) => command.apply(ctx),
             Command::Import(command) => command.apply(ctx),
             Command::Garbage(command) => command.apply(ctx),
+            Command::Backup(command) => command.apply(ctx),
             Command::Disarm(command) => command.apply(ctx),
         }
     }
@@ -268,6 +276,7 @@ impl fmt::Display for Command {
             Command::Serving(command) => command.fmt(f),
             Command::Import(command) => command.fmt(f),
             Command::Garbage(command) => command.fmt(f),
+            Command::Backup(command) => command.fmt(f),
             Command::Disarm(command) => command.fmt(f),
         }
     }

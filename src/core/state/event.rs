@@ -33,6 +33,13 @@ pub enum Event {
         collection_id: i64,
         name: String,
     },
+    /// Follows the `CollectionCreated` of a collection that is back after a drop, with the same id and new vchannels.
+    CollectionUndropped {
+        database_id: i64,
+        collection_id: i64,
+        name: String,
+        old_name: String,
+    },
     CollectionAltered {
         database_id: i64,
         collection_id: i64,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, Outcome, Refusal};
 use super::event::Event;
-use super::limits::MAX_INDEXES;
+use super::limits::{MAX_INDEXES, scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{INDEX_STARTS, INDEX_TOTALS, INDEXES, LOADS};
@@ -136,7 +136,7 @@ impl CreateIndex {
                 return Err(Rejection::invalid(detail).into());
             }
         }
-        if present.len() >= MAX_INDEXES {
+        if present.len() >= scaled(MAX_INDEXES) {
             let detail = format!("a collection may have {MAX_INDEXES} indexes at most");
             return Err(Rejection::invalid(detail).into());
         }
@@ -255,14 +255,17 @@ impl store::Index {
 
 /// Returns all indexes of a collection, by id.
 pub(super) fn of_collection(read: &dyn Read, collection_id: i64) -> io::Result<Vec<store::Index>> {
-    let page = INDEXES.page(read, &collection_id, None, MAX_INDEXES)?;
+    let page = INDEXES.page(read, &collection_id, None, scaled(MAX_INDEXES))?;
     Ok(page.into_iter().map(|(_, index)| index).collect())
 }
 
 /// Deletes up to `most` indexes of a collection. Returns true if some may be left.
 pub(super) fn remove_some(txn: &mut Txn<'_>, collection_id: i64, most: usize) -> io::Result<bool> {
     let page = INDEXES.page(txn, &collection_id, None, most)?;
-    page.iter().try_for_each(|(key, _)| remove(txn, *key))?;
+    for (key, index) in &page {
+        collection::undrop::keep_index(txn, index)?;
+        remove(txn, *key)?;
+    }
     Ok(page.len() == most)
 }
 

@@ -8,6 +8,7 @@ use roost_raft::kv::{Read, Txn};
 
 use super::context::CommandContext;
 use super::event::Event;
+use super::limits::scaled;
 use super::tables::{JOURNAL, JOURNAL_HEAD};
 use super::worker;
 use crate::pb::{monitor, store};
@@ -61,7 +62,7 @@ impl Draft {
             &head.last,
             &monitor::Event { id: head.last, time_ms: ctx.now_ms, source, user, ..self.0 },
         );
-        if head.last.saturating_sub(head.deleted) > KEPT {
+        if head.last.saturating_sub(head.deleted) > scaled(KEPT) {
             head.deleted += 1;
             JOURNAL.delete(ctx.txn, &head.deleted);
         }
@@ -113,6 +114,9 @@ fn of_catalogue(change: &Event) -> Option<Draft> {
         Event::CollectionAltered { collection_id: id, name, .. } => event(COLLECTION, "altered", name).of(*id),
         Event::CollectionTruncated { collection_id: id, name, .. } => event(COLLECTION, "truncated", name).of(*id),
         Event::CollectionDropped { collection_id: id, name, .. } => event(COLLECTION, "dropped", name).of(*id),
+        Event::CollectionUndropped { collection_id: id, name, old_name, .. } => {
+            event(COLLECTION, "undropped", name).of(*id).detail(format!("dropped as {old_name}"))
+        }
         Event::CollectionRenamed { collection_id: id, name, old_name, .. } => {
             event(COLLECTION, "renamed", name).of(*id).detail(format!("from {old_name}"))
         }

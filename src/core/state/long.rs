@@ -26,6 +26,7 @@ impl Command {
             | Command::Alias(_)
             | Command::AllocId(_)
             | Command::ExtendTso(_)
+            | Command::Backup(_)
             | Command::Disarm(_) => false,
             Command::CreateCollection(create) => create.partitions.len() > FEW,
             Command::Keyspace(command) => keyspace(command),
@@ -148,6 +149,7 @@ fn garbage(command: &GarbageCommand) -> bool {
     use GarbageCommand::*;
     match command {
         Step(_) | Discard(_) | Forget(_) => true,
+        Found(_) | Adopt => false,
         Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release | Begin(_) | End { .. } => false,
     }
 }

@@ -4,7 +4,8 @@
 //! [`Roost`] applies one [`Entry`] at a time. It answers copies of a request from the stored reply (dedup.rs), advances
 //! the replicated clock (clock.rs) and executes the [`Command`]. It then rolls back the writes of a rejected command,
 //! stores the reply, and does a bounded amount of cleanup (reply_gc.rs). Services read through a [`View`].
-//! A command that meets a broken invariant is rejected and raises an alarm (invariant.rs).
+//! A command that meets a broken invariant is rejected and raises an alarm (invariant.rs). [`check`] states which
+//! rows must agree.
 //!
 //! Stored replies are part of the state hash. A change of a command's result, even of the text of a rejection,
 //! therefore needs a new apply version. The `*_SINCE` constants keep the old results for old entries.
@@ -23,6 +24,8 @@
 //! | 0x05 | journal head          |                             | `JournalHead`    |
 //! | 0x06 | event                 | id u64                      | `monitor.Event`  |
 //! | 0x07 | broken invariant      | command's name              | `BrokenInvariant` |
+//! | 0x0c | backup book           |                             | `BackupBook`     |
+//! | 0x0d | backup                | name                        | `Backup`         |
 //! | 0x10 | session               | node u64                    | `Session`        |
 //! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
 //! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
@@ -114,6 +117,7 @@
 //! | 0xf3 | discarded segment     | segment i64                 | `DiscardedSegment` |
 //! | 0xf4 | collection's discarded segment | collection, partition, segment i64 | `Present`        |
 //! | 0xf5 | discarded index       | segment, index i64          | `DiscardedIndex` |
+//! | 0xf6 | garbage ownership     |                             | `GarbageOwnership` |
 //!
 //! `n` marks a name that is not the last part: it is preceded by its length in one byte. A grant is role n, object type
 //! u8 (Milvus' number), database n, object n, privilege. A resource is its domain u8, then its key preceded by two
@@ -141,9 +145,11 @@
 pub mod access;
 mod alias;
 mod apply;
+pub mod backup;
 pub mod broadcast;
 pub mod build;
 mod channel;
+pub mod check;
 mod clock;
 pub mod codec;
 mod collection;

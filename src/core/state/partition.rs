@@ -165,6 +165,7 @@ pub(super) fn remove_some(txn: &mut Txn<'_>, row: &mut store::Collection, most: 
         return Err(COLLECTIONS.corrupt(&COLLECTIONS.key(&row.id), "the count of partitions is wrong"));
     }
     for (_, partition) in &page {
+        collection::undrop::keep_partition(txn, partition)?;
         remove(txn, partition);
     }
     row.partitions = row.partitions.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));

@@ -228,6 +228,9 @@ impl<'v> FileMatcher<'v> {
         let Some(row) = self.view.collection_by_id(collection)? else {
             return self.orphan_of_collection(Some(collection));
         };
+        if row.has_retired(vchannel) {
+            return Ok(Some(collection));
+        }
         if self.reserved.has(version) || !row.vchannels.iter().any(|own| own == vchannel) {
             return Ok(None);
         }

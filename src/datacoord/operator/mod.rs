@@ -1,7 +1,8 @@
 //! The operators' API for data (`proto/roost/data.proto`), for `roostctl`.
 //!
 //! - `segments`, `indexes`, `compactions`, `imports`, `garbage`: lists and descriptions; `page`: their pages;
-//! - `causes`: explains the state of segments; `tasks`: explains what data nodes do; `health`: tasks that fail.
+//! - `causes`: explains the state of segments; `tasks`: explains what data nodes do; `health`: tasks that fail;
+//! - `queue`: lists and cancels tasks.
 
 mod causes;
 mod compactions;
@@ -10,6 +11,7 @@ mod health;
 mod imports;
 mod indexes;
 mod page;
+pub(crate) mod queue;
 mod segments;
 mod tasks;
 #[cfg(test)]
@@ -138,6 +140,15 @@ impl Data for OperatorService {
         grpc(self.compact(&CallContext::of(request)?).await)
     }
 
+    async fn list_tasks(&self, request: Request<Filter>) -> Answer<ListTasksResponse> {
+        self.read(request, queue::list).await
+    }
+
+    async fn cancel_task(&self, request: Request<CancelTaskRequest>) -> Answer<CancelTaskResponse> {
+        let cancelled = self.0.cancel_task(&Call::of(&request)?, request.get_ref().id).await;
+        grpc(cancelled.map(|changed| CancelTaskResponse { changed }))
+    }
+
     async fn list_import_jobs(&self, request: Request<Filter>) -> Answer<ListImportJobsResponse> {
         self.read(request, imports::list).await
     }
@@ -188,11 +199,29 @@ impl Data for OperatorService {
         grpc(self.control(&CallContext::of(request)?, resume).await.map(|()| ResumeGarbageCollectionResponse {}))
     }
 
+    async fn list_dropped_collections(
+        &self,
+        request: Request<ListDroppedCollectionsRequest>,
+    ) -> Answer<ListDroppedCollectionsResponse> {
+        let settings = self.0.storage.clone();
+        self.read(request, move |read, asked| crate::undrop::list(read, &settings, asked)).await
+    }
+
+    async fn undrop_collection(&self, request: Request<UndropCollectionRequest>) -> Answer<UndropCollectionResponse> {
+        grpc(self.0.undrop(&CallContext::of(request)?).await)
+    }
+
     async fn release_garbage_collection(
         &self,
         request: Request<ReleaseGarbageCollectionRequest>,
     ) -> Answer<ReleaseGarbageCollectionResponse> {
-        let done = reply!(Reply::Garbage(GarbageReply::Done) => ReleaseGarbageCollectionResponse {});
-        self.propose(&Call::of(&request)?, GarbageCommand::Release, done).await
+        grpc(self.0.gc_release(&Call::of(&request)?, false).await.map(|()| ReleaseGarbageCollectionResponse {}))
+    }
+
+    async fn adopt_foreign_files(
+        &self,
+        request: Request<ReleaseGarbageCollectionRequest>,
+    ) -> Answer<ReleaseGarbageCollectionResponse> {
+        grpc(self.0.gc_release(&Call::of(&request)?, true).await.map(|()| ReleaseGarbageCollectionResponse {}))
     }
 }

@@ -27,7 +27,8 @@ impl DataCoord {
             let collection_id = collection_of(&vchannel)
                 .ok_or_else(|| Rejection::invalid(format!("invalid vchannel name: {}", vchannel.escape_debug())))?;
             let gone = || Rejection::ChannelNotAvailable { channel: vchannel.clone() };
-            let collection = view.collection_by_id(collection_id)?.ok_or_else(gone)?;
+            let collection = view.collection_by_id(collection_id)?;
+            let collection = collection.filter(|row| !row.has_retired(&vchannel)).ok_or_else(gone)?;
             if view.segments().checkpoint(&vchannel)?.is_some_and(|position| is_dropped(&position)) {
                 return Err(gone().into());
             }

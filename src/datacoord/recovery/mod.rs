@@ -18,6 +18,7 @@ use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::{data, store};
 use roost_core::state::View;
+use roost_core::state::segment::is_seekable;
 
 use view::Lists;
 
@@ -148,6 +149,8 @@ fn seek_position(view: &View<'_>, vchannel: &str) -> io::Result<Option<MsgPositi
     let segments = view.segments().of_channel(vchannel)?;
     let live = segments.iter().filter(|row| row.state() != SegmentState::Dropped);
     let places = live.filter_map(|row| row.dml_position.as_ref().or(row.start_position.as_ref()));
+    // Segments that were compacted, or that returned after a drop, have times but no place in this log.
+    let places = places.filter(|position| is_seekable(position));
     Ok(places.min_by_key(|position| position.timestamp).cloned())
 }
 

@@ -279,6 +279,7 @@ impl Invalidation {
         let description = |id: &i64| Invalidation { description: Some(*id), ..Invalidation::default() };
         match event {
             Event::CollectionCreated { database_id, collection_id, .. }
+            | Event::CollectionUndropped { database_id, collection_id, .. }
             | Event::CollectionDropped { database_id, collection_id, .. } => {
                 Invalidation { description: Some(*collection_id), listings: [Some(*database_id), None] }
             }

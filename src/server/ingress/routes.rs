@@ -44,11 +44,14 @@ const ACCESS_WRITES: &[&str] = &[
 /// Writes of the operators' API for data.
 const DATA_WRITES: &[&str] = &[
     "RunCompaction",
+    "CancelTask",
     "AbortImportJob",
     "StartGarbageRun",
     "PauseGarbageCollection",
     "ResumeGarbageCollection",
     "ReleaseGarbageCollection",
+    "AdoptForeignFiles",
+    "UndropCollection",
 ];
 
 /// Methods that do not run on the called node.
@@ -87,6 +90,8 @@ pub(super) const ROUTES: &[(&str, Route, &[&str])] = &[
     ("roost.data.v1.Data", Route::Log, DATA_WRITES),
     ("roost.serving.v1.Serving", Route::Leader, &["ListLoads", "PlanLoad", "ListRecoveries"]),
     ("roost.serving.v1.Serving", Route::Log, &["SetBalance"]),
+    ("roost.backup.v1.Backups", Route::Log, &["StartBackup", "RemoveBackup"]),
+    ("roost.backup.v1.Backups", Route::Leader, &["ListBackups", "VerifyBackup"]),
     ("roost.monitor.v1.Monitor", Route::Leader, &["CheckHealth"]),
     (TIMESTAMP, Route::Leader, &["Allocate"]),
     (SESSION, Route::Log, &["Register", "Leave", "Drain", "Freeze"]),

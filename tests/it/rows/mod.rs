@@ -5,13 +5,16 @@
 //! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
 //! - `flush`: flushes by clients of Roost's own port; `announced`: what proxies see of changes;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
-//! - `root_path`: the names of files in a bucket;
+//! - `garbage`: clusters that share an object store, and backups whose files are gone;
+//! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep; `undrop`: collections that return after a drop;
 //! - `tasks`: failing tasks of data nodes, and those that follow from added fields;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
 mod announced;
+mod backup;
 mod files;
 mod flush;
+mod garbage;
 mod leader;
 mod life;
 mod loaded;
@@ -21,6 +24,7 @@ mod operator;
 mod partitions;
 mod root_path;
 mod tasks;
+mod undrop;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

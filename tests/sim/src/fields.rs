@@ -1,7 +1,8 @@
 //! Stores all fields of rows. The simulated logs, files and nodes contain only keys, times and row ids, which is enough
-//! to detect errors of the coordinator. The fields are stored once, until their collection is dropped.
+//! to detect errors of the coordinator. The fields are stored once. Those of a dropped collection stay until
+//! their room is needed, because it may be brought back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -26,6 +27,15 @@ struct State {
     /// The key is the first row id of the batch.
     batches: BTreeMap<i64, Arc<Batch>>,
     bytes: usize,
+    dropped: BTreeSet<i64>,
+}
+
+impl State {
+    fn free_dropped(&mut self) {
+        let dropped = std::mem::take(&mut self.dropped);
+        self.batches.retain(|_, batch| !dropped.contains(&batch.collection_id));
+        self.bytes = self.batches.values().map(|batch| batch.bytes).sum();
+    }
 }
 
 /// Rows that were written together.
@@ -67,6 +77,9 @@ impl Fields {
         let bytes = columns.iter().map(Message::encoded_len).sum();
         let mut state = self.state.lock();
         if state.bytes + bytes > FIELD_BYTES_MAX {
+            state.free_dropped();
+        }
+        if state.bytes + bytes > FIELD_BYTES_MAX {
             return false;
         }
         state.bytes += bytes;
@@ -81,16 +94,14 @@ impl Fields {
         batch.ids.contains(&row_id).then(|| Place { batch: batch.clone(), index })
     }
 
-    /// Deletes the fields of a dropped collection.
+    /// Allows the deletion of a dropped collection's fields.
     pub fn forget(&self, collection_id: i64) {
-        let mut state = self.state.lock();
-        let mut freed = 0;
-        state.batches.retain(|_, batch| {
-            let stays = batch.collection_id != collection_id;
-            freed += if stays { 0 } else { batch.bytes };
-            stays
-        });
-        state.bytes -= freed;
+        self.state.lock().dropped.insert(collection_id);
+    }
+
+    /// Keeps the fields of a collection that is back.
+    pub fn keep(&self, collection_id: i64) {
+        self.state.lock().dropped.remove(&collection_id);
     }
 }
 
@@ -103,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_found_by_its_id_until_its_collection_goes() {
+    fn a_row_is_found_by_its_id_also_after_a_drop() {
         let fields = Fields::default();
         assert!(fields.put(1, 10..13, column(1)) && fields.put(2, 20..21, column(1)));
         assert_eq!(fields.find(12).unwrap().index, 2);
         assert!(fields.find(12).unwrap().column(101).is_some() && fields.find(12).unwrap().column(102).is_none());
         assert!(fields.find(9).is_none() && fields.find(13).is_none() && fields.find(0).is_none());
         fields.forget(1);
-        assert!(fields.find(12).is_none() && fields.find(20).is_some());
+        assert!(fields.find(12).is_some() && fields.find(20).is_some());
     }
 
     #[test]
@@ -119,6 +130,9 @@ mod tests {
         assert!(fields.put(1, 0..1, column(FIELD_BYTES_MAX - 100)));
         assert!(!fields.put(2, 1..2, column(100)) && fields.find(1).is_none());
         fields.forget(1);
-        assert!(fields.put(2, 1..2, column(100)));
+        fields.keep(1);
+        assert!(!fields.put(2, 1..2, column(100)));
+        fields.forget(1);
+        assert!(fields.put(2, 1..2, column(100)) && fields.find(0).is_none());
     }
 }

@@ -258,6 +258,7 @@ impl Flusher {
     fn begin(&mut self, vchannel: &str, record: &Record) {
         let collection_id = self.open.wal.shards().get(vchannel).map(|shard| shard.collection_id);
         let Some(collection_id) = collection_id else { return };
+        self.node.world.fields.keep(collection_id);
         let from = message::position(vchannel, record.offset, record.time_tick);
         self.channels.entry(vchannel.to_owned()).or_insert_with(|| Channel {
             collection_id,

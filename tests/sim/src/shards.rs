@@ -10,8 +10,8 @@ use super::message::{self, own};
 use super::wal::{Record, Refused, Wal};
 use crate::limits;
 use roost::pb::messages::{
-    CreatePartitionMessageHeader, DeleteMessageHeader, DropPartitionMessageHeader, FlushMessageHeader,
-    InsertMessageHeader, Message, MessageType, PartitionSegmentAssignment, SegmentAssignment,
+    CreatePartitionMessageHeader, DeleteMessageHeader, DropCollectionMessageHeader, DropPartitionMessageHeader,
+    FlushMessageHeader, InsertMessageHeader, Message, MessageType, PartitionSegmentAssignment, SegmentAssignment,
 };
 use roost::pb::msg::CreateCollectionRequest;
 use roost::pb::schema::CollectionSchema;
@@ -22,6 +22,8 @@ use roost::pb::streaming::StreamingCode;
 #[derive(Debug, Default)]
 pub struct Shards {
     by_vchannel: BTreeMap<String, Shard>,
+    /// A node never opens a dropped vchannel again.
+    dropped: BTreeSet<String>,
 }
 
 /// One virtual channel.
@@ -69,7 +71,13 @@ impl Shards {
     fn note(&mut self, kind: MessageType, vchannel: &str, record: &Record) {
         let properties = &record.message.properties;
         match kind {
-            MessageType::CreateCollection => {
+            MessageType::DropCollection => {
+                let header: DropCollectionMessageHeader = message::header(properties);
+                // A node knows a collection by its id, so a late drop also removes a newer vchannel.
+                self.by_vchannel.retain(|name, shard| name == vchannel || shard.collection_id != header.collection_id);
+                self.dropped.insert(vchannel.to_owned());
+            }
+            MessageType::CreateCollection if !self.dropped.contains(vchannel) => {
                 let Ok(body) = CreateCollectionRequest::decode(record.message.payload.as_slice()) else { return };
                 let shard = Shard {
                     collection_id: body.collection_id,

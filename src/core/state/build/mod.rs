@@ -10,7 +10,7 @@
 //! - `failure`: attempts that failed; `clustering`: the statistics of clustered partitions;
 //! - `worth`: which segments are large enough for an index; `starts`: segments that are older than an index;
 //! - `totals`: the progress of indexes; `view`: queries for services;
-//! - `covered`: whether queries can use a segment's files.
+//! - `covered`: whether queries can use a segment's files; `revive`: segments that return after a drop.
 
 mod clustering;
 mod command;
@@ -24,6 +24,7 @@ mod outcome;
 mod queue;
 mod record;
 mod replace;
+mod revive;
 mod starts;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
 pub use order::{OrderCompaction, QUEUED_MERGES_SINCE};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 pub use queue::{GIVEN, SORTS, is_compaction, place_of};
+pub(super) use revive::{end_works, revive_indexes};
 pub(super) use starts::index_created;
 pub(super) use totals::{put as put_index, segment_written};
 pub use view::BuildView;

@@ -10,6 +10,7 @@ use super::drop::EraseCollection;
 use super::functions::ChangeFunction;
 use super::rename::RenameCollection;
 use super::settings::{AlterSettings, TruncateCollection};
+use super::undrop::{TendDropped, UndropCollection};
 use crate::state::context::{CommandContext, Outcome};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
@@ -23,6 +24,8 @@ pub enum CollectionChange {
     Function(ChangeFunction),
     Settings(AlterSettings),
     Truncate(TruncateCollection),
+    Undrop(UndropCollection),
+    TendDropped(TendDropped),
 }
 
 impl CollectionChange {
@@ -37,6 +40,8 @@ impl CollectionChange {
             CollectionChange::Function(_) => "change_collection_function",
             CollectionChange::Settings(_) => "alter_collection_settings",
             CollectionChange::Truncate(_) => "truncate_collection",
+            CollectionChange::Undrop(_) => "undrop_collection",
+            CollectionChange::TendDropped(_) => "tend_dropped_collection",
         }
     }
 
@@ -50,12 +55,14 @@ impl CollectionChange {
             CollectionChange::Function(command) => command.apply(ctx),
             CollectionChange::Settings(command) => command.apply(ctx),
             CollectionChange::Truncate(command) => command.apply(ctx),
+            CollectionChange::Undrop(command) => command.apply(ctx),
+            CollectionChange::TendDropped(command) => command.apply(ctx),
         }
     }
 
     /// Whether the command must succeed even while the disks are full.
     pub fn frees_space(&self) -> bool {
-        matches!(self, CollectionChange::Erase(_))
+        matches!(self, CollectionChange::Erase(_) | CollectionChange::TendDropped(_))
     }
 }
 
@@ -71,6 +78,8 @@ impl fmt::Display for CollectionChange {
             CollectionChange::Function(command) => command.fmt(f),
             CollectionChange::Settings(command) => command.fmt(f),
             CollectionChange::Truncate(command) => command.fmt(f),
+            CollectionChange::Undrop(command) => command.fmt(f),
+            CollectionChange::TendDropped(command) => command.fmt(f),
         }
     }
 }

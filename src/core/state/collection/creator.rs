@@ -17,15 +17,24 @@ pub(super) fn add(ctx: &mut CommandContext<'_, '_>, database: &str) -> Result<St
         return Ok(String::new());
     }
     let user = ctx.principal.to_owned();
-    let mut used = USER_USE.get_or_default(ctx.txn, &user)?;
-    let limit = USERS.get(ctx.txn, &user)?.and_then(|row| row.max_collections);
+    add_to(ctx, &user, database)?;
+    Ok(user)
+}
+
+/// Counts a collection of this user, unless the user's limit is reached. An empty name is an unknown user.
+pub(super) fn add_to(ctx: &mut CommandContext<'_, '_>, user: &String, database: &str) -> Result<(), Refusal> {
+    if user.is_empty() {
+        return Ok(());
+    }
+    let mut used = USER_USE.get_or_default(ctx.txn, user)?;
+    let limit = USERS.get(ctx.txn, user)?.and_then(|row| row.max_collections);
     if let Some(limit) = limit.filter(|limit| used.collections >= *limit) {
         let reached = Rejection::CollectionLimit { database: database.to_owned(), limit };
         return Err(reached.within(format!("user {user} has {} collections", used.collections)).into());
     }
     used.collections = used.collections.saturating_add(1);
-    USER_USE.put(ctx.txn, &user, &used);
-    Ok(user)
+    USER_USE.put(ctx.txn, user, &used);
+    Ok(())
 }
 
 /// Subtracts a dropped collection from those of its creator.

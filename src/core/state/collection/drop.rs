@@ -6,13 +6,13 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::{creator, lookup};
+use super::{creator, lookup, undrop};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::event::Event;
-use crate::state::limits::ERASED_ROWS;
+use crate::state::limits::{ERASED_ROWS, scaled};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
 use crate::state::{access, alias, channel, database, index, load, name, partition, segment, totals};
@@ -48,6 +48,7 @@ impl DropCollection {
         }
         let store::Collection { id, database_id, .. } = row;
         outbox::collection_dropped(ctx, &row)?;
+        undrop::keep_collection(ctx, &database.name, &row)?;
         totals::remove_capacity(ctx.txn, row.partitions.into(), row.shards)?;
         totals::remove_collection(ctx.txn)?;
         creator::remove(ctx.txn, &row.created_by)?;
@@ -55,7 +56,7 @@ impl DropCollection {
         COLLECTION_NAMES.delete(ctx.txn, &(database_id, row.name.clone()));
         DATABASE_COLLECTIONS.delete(ctx.txn, &(database_id, id));
         row.state = store::CollectionState::Dropping.into();
-        let most = if ctx.apply_version < STEPS_SINCE { usize::MAX } else { ERASED_ROWS };
+        let most = if ctx.apply_version < STEPS_SINCE { usize::MAX } else { scaled(ERASED_ROWS) };
         if erase(ctx, &mut row, most)? {
             DROPPING.put(ctx.txn, &(database_id, id), &store::Present {});
         }
@@ -70,7 +71,7 @@ impl EraseCollection {
         let dropping = i32::from(store::CollectionState::Dropping);
         let row = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(|row| row.state == dropping);
         let Some(mut row) = row else { return Ok(Reply::CollectionErased { more: false }) };
-        let more = erase(ctx, &mut row, ERASED_ROWS)?;
+        let more = erase(ctx, &mut row, scaled(ERASED_ROWS))?;
         if !more {
             DROPPING.delete(ctx.txn, &(row.database_id, row.id));
         }

@@ -14,6 +14,7 @@ mod functions;
 mod rename;
 pub(super) mod revision;
 mod settings;
+pub mod undrop;
 
 use std::io;
 

@@ -12,12 +12,13 @@ use crate::pb::common::SegmentState;
 use crate::pb::store::{self, WorkKind};
 use crate::state::LOGICAL_BITS;
 use crate::state::build::BuildView;
+use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::segment;
 use crate::state::tables::{
-    CHECKPOINTS, COLLECTION_LINES, COLLECTION_SEGMENTS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENT_WORKS,
-    SEGMENTS,
+    CHECKPOINTS, COLLECTION_LINES, COLLECTION_SEGMENTS, COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES,
+    SEGMENT_WORKS, SEGMENTS,
 };
 
 /// Maximum number of segments in one command. The lists of their files can be long.
@@ -72,6 +73,9 @@ impl Discard {
         if !is_unused(ctx.txn, &row, self.drop_tolerance_ms, ctx.now_ms, &|_| false)?
             || pause::is_paused(ctx.txn, row.collection_id, ctx.now_ms)?
         {
+            return Ok(false);
+        }
+        if !undrop::release(ctx.txn, &row)? {
             return Ok(false);
         }
         let files = SEGMENT_FILES.get_or_default(ctx.txn, &id)?;
@@ -131,6 +135,9 @@ fn is_saved(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
         return Ok(true);
     }
     let saved = CHECKPOINTS.get(read, &row.vchannel)?.and_then(|row| row.position);
+    if saved.is_none() {
+        return Ok(COLLECTIONS.get(read, &row.collection_id)?.is_some_and(|own| own.has_retired(&row.vchannel)));
+    }
     // Without a position, the segment began at some time before it was dropped.
     let end = row.dml_position.as_ref().map_or(row.dropped_at_ms << LOGICAL_BITS, |position| position.timestamp);
     Ok(saved.is_some_and(|saved| saved.timestamp >= end))
@@ -140,6 +147,7 @@ fn is_saved(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
 pub(super) fn is_index_unused(read: &dyn Read, row: &store::SegmentIndex) -> io::Result<bool> {
     let kind = u8::try_from(i32::from(WorkKind::Index)).unwrap_or(u8::MAX);
     Ok(INDEXES.get(read, &(row.collection_id, row.index_id))?.is_none()
+        && !undrop::is_index_kept(read, row.collection_id, row.index_id)?
         && SEGMENT_WORKS.get(read, &(row.segment_id, kind, row.index_id))?.is_none())
 }
 

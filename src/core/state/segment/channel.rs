@@ -14,14 +14,18 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::broadcast::message::pchannel_of;
 use crate::state::build;
+use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
+use crate::state::limits::scaled;
 use crate::state::pchannel;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 
 /// The checkpoint's timestamp of a dropped vchannel, which is never read again.
 const DROPPED_TS: u64 = u64::MAX;
+/// The first apply version that defers the reports of a node which may hold a pchannel under an older term.
+const RETURNING_OWNER_SINCE: u32 = 10;
 /// Every state except Dropped.
 pub(super) const LIVE: [SegmentState; 5] = [
     SegmentState::Growing,
@@ -48,7 +52,7 @@ impl SaveCheckpoints {
                 continue;
             }
             check_name(vchannel)?;
-            check_owner(ctx.txn, vchannel, self.node)?;
+            check_owner(ctx, vchannel, self.node)?;
             self.save(ctx, vchannel, position)?;
         }
         Ok(SegmentReply::Done)
@@ -107,7 +111,7 @@ pub fn collection_of(vchannel: &str) -> Option<i64> {
 /// Whether the collection exists and its vchannel was not dropped.
 pub(super) fn is_there(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
     let created = i32::from(store::CollectionState::Created);
-    if COLLECTIONS.get(read, &collection_id)?.is_none_or(|row| row.state != created) {
+    if COLLECTIONS.get(read, &collection_id)?.is_none_or(|row| row.state != created || row.has_retired(vchannel)) {
         return Ok(false);
     }
     let checkpoint = CHECKPOINTS.get(read, &vchannel.to_owned())?.and_then(|row| row.position);
@@ -124,19 +128,27 @@ pub(super) fn has_place(read: &dyn Read, row: &store::Segment) -> io::Result<boo
 
 /// Checks that the node owns the vchannel's log or is being assigned it. A previous owner stops its work after this
 /// rejection, so it is returned only if the owner is certain.
-pub(super) fn check_owner(read: &dyn Read, vchannel: &str, node: i64) -> Result<(), Refusal> {
+///
+/// Reports carry no term. While a pchannel returns to a node, a report may come from its old instance, which has
+/// forgotten the rows of rejected saves.
+pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i64) -> Result<(), Refusal> {
     if vchannel.is_empty() {
         return Ok(());
     }
-    let owner = pchannel::find(read, pchannel_of(vchannel))?.and_then(|row| row.node);
-    match owner {
-        Some(owner) if owner.server_id == node => Ok(()),
-        Some(_) => Err(Rejection::ChannelNotFound { channel: vchannel.to_owned() }.into()),
-        None => {
-            let detail = format!("no streaming node was given the log of vchannel {vchannel} yet");
-            Err(Rejection::NotReady { detail }.into())
-        }
+    let row = pchannel::find(ctx.txn, pchannel_of(vchannel))?.unwrap_or_default();
+    let Some(owner) = &row.node else {
+        let detail = format!("no streaming node was given the log of vchannel {vchannel} yet");
+        return Err(Rejection::NotReady { detail }.into());
+    };
+    if owner.server_id != node {
+        return Err(Rejection::ChannelNotFound { channel: vchannel.to_owned() }.into());
     }
+    let had_it = row.histories.iter().filter_map(|past| past.node.as_ref()).any(|past| past.server_id == node);
+    if ctx.apply_version >= RETURNING_OWNER_SINCE && row.state() == store::PChannelState::Assigning && had_it {
+        let detail = format!("node {node} has not opened the log of vchannel {vchannel} under term {} yet", row.term);
+        return Err(Rejection::NotReady { detail }.into());
+    }
+    Ok(())
 }
 
 /// Drops a vchannel. A repeated call drops segments again, because delayed calls may have added some since.
@@ -147,7 +159,7 @@ pub(super) fn drop_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &str) -> 
             MsgPosition { channel_name: vchannel.to_owned(), timestamp: DROPPED_TS, ..MsgPosition::default() };
         put(ctx.txn, &vchannel.to_owned(), dropped);
     }
-    match drop_some(ctx, vchannel, DROPPED_AT_ONCE)? {
+    match drop_some(ctx, vchannel, scaled(DROPPED_AT_ONCE))? {
         true => Ok(SegmentReply::More),
         false => Ok(SegmentReply::Done),
     }
@@ -161,6 +173,7 @@ pub(in crate::state) fn drop_some(ctx: &mut CommandContext<'_, '_>, vchannel: &s
         let page = CHANNEL_SEGMENTS.page(ctx.txn, &(name.clone(), state_key(state)), None, left)?;
         for ((_, (_, id)), _) in &page {
             let row = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
+            undrop::keep_segment(ctx.txn, &row)?;
             rows::drop_one(ctx, row)?;
         }
         left = left.saturating_sub(page.len());

@@ -4,7 +4,7 @@
 //! - `alloc`, `save`: reports of streaming nodes about segments; `channel`: their reports about vchannels;
 //! - `format`: segments of a storage format that Roost does not serve;
 //! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services;
-//! - `position`: which positions name a place in a log.
+//! - `position`: which positions name a place in a log; `returned`: collections that are back after a drop.
 //!
 //! Every command here may be repeated, even days later, because streaming nodes repeat their reports when they read a
 //! log again. So each command states facts and none increments a count.
@@ -17,6 +17,7 @@ mod format;
 mod outline;
 mod position;
 mod read;
+mod returned;
 mod rows;
 mod save;
 mod sweep;
@@ -32,6 +33,7 @@ pub use files::{FilesChange, GroupChange};
 pub use position::is_seekable;
 pub(super) use position::is_start;
 pub use read::SegmentView;
+pub(super) use returned::{revive, shard_of};
 pub use rows::insert;
 pub(super) use rows::{drop_one, remove, save_files, write};
 pub use save::SaveSegment;

@@ -4,11 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::alloc::check_name;
 use super::channel::{check_owner, has_place};
-use super::{FilesChange, Position, SegmentReply, format, rows};
+use super::{FilesChange, Position, SegmentReply, format, returned, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::build;
+use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::SEGMENTS;
 
@@ -41,14 +42,16 @@ pub struct SaveSegment {
 impl SaveSegment {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, Refusal> {
         check_name(&self.vchannel)?;
-        check_owner(ctx.txn, &self.vchannel, self.node)?;
+        check_owner(ctx, &self.vchannel, self.node)?;
         let of_deletes = self.level == i32::from(SegmentLevel::L0);
         let row = match SEGMENTS.get(ctx.txn, &self.segment_id)? {
             Some(row) => row,
             None if of_deletes => self.begun(ctx)?,
             None => return Err(Rejection::SegmentNotFound { segment: self.segment_id }.into()),
         };
-        if !self.is_late(&row, of_deletes) {
+        // The segment has moved to a new vchannel since, with its collection.
+        let has_moved = ctx.apply_version >= undrop::SINCE && returned::precedes(&self.vchannel, &row.vchannel);
+        if !has_moved && !self.is_late(&row, of_deletes) {
             if row.files_revision != self.files.base {
                 return Ok(SegmentReply::Moved);
             }

@@ -134,6 +134,8 @@ fn drop_frees_everything_at_once_and_is_idempotent() {
     for missing in [drop_collection("", "books"), drop_collection("nowhere", "books")] {
         assert_eq!(world.run(missing), Reply::CollectionDropped { collection_id: None });
     }
+    let forget = undrop::TendDropped { collection_id: 100, drop_tolerance_ms: 0, limits: Limits::default() };
+    world.run(change(CollectionChange::TendDropped(forget)));
     // Only zero counts, the order of channels and the id counter remain.
     let mut rows = world.facts();
     rows.retain(|key, value| !(matches!(key[0], 0x04 | 0x22 | 0x50) && value.is_empty()));

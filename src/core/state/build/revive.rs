@@ -1,0 +1,37 @@
+//! The works and indexes of a segment that returns with its collection.
+
+use std::io;
+
+use roost_raft::kv::Txn;
+
+use super::view::indexes_of;
+use super::{outcome, totals};
+use crate::pb::common::IndexState;
+use crate::pb::store::CompactionPlanState;
+use crate::state::collection::undrop;
+use crate::state::context::{CommandContext, Refusal};
+use crate::state::tables::{SEGMENT_INDEXES, SEGMENT_WORKS, WORKS};
+
+/// Ends the works that have outlasted the drop. They name the old vchannel, where nobody would read their results.
+pub(in crate::state) fn end_works(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), Refusal> {
+    for (_, reference) in SEGMENT_WORKS.page(ctx.txn, &segment_id, None, usize::MAX)? {
+        let work = WORKS.get(ctx.txn, &reference.id)?.ok_or_else(|| WORKS.missing(&reference.id))?;
+        outcome::end(ctx, &work, CompactionPlanState::Failed, Vec::new())?;
+    }
+    Ok(())
+}
+
+/// Counts the segment's finished indexes again. The others lose their rows, so that they are ordered anew.
+pub(in crate::state) fn revive_indexes(txn: &mut Txn<'_>, segment_id: i64) -> io::Result<()> {
+    for built in indexes_of(txn, segment_id)? {
+        if !undrop::is_index_kept(txn, built.collection_id, built.index_id)? {
+            continue;
+        }
+        // The drop has subtracted the row, and `put` would subtract an existing one again.
+        SEGMENT_INDEXES.delete(txn, &(segment_id, built.index_id));
+        if built.state() == IndexState::Finished {
+            totals::put(txn, &built)?;
+        }
+    }
+    Ok(())
+}

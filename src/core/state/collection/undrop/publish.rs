@@ -1,0 +1,78 @@
+//! Shows a collection whose segments are back. One entry writes its name, counts, partitions and indexes, as a creation
+//! does, so that clients see all of it or nothing.
+
+use prost::Message;
+
+use super::{DEFINITIONS, KEPT_INDEXES, KEPT_PARTITIONS};
+use crate::error::Rejection;
+use crate::pb::store;
+use crate::state::collection::{creator, resolve, revision};
+use crate::state::context::{CommandContext, Refusal};
+use crate::state::event::Event;
+use crate::state::limits::{Limits, MAX_INDEXES, scaled};
+use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
+use crate::state::{channel, database, partition, totals};
+
+/// Checks the name and counts the collection against all limits. Returns the id of its database.
+pub(super) fn claim(
+    ctx: &mut CommandContext<'_, '_>,
+    row: &store::DroppedCollection,
+    collection: &store::Collection,
+    limits: &Limits,
+) -> Result<i64, Refusal> {
+    let Some(database) = database::lookup(ctx.txn, &row.database)? else {
+        let gone = Rejection::DatabaseNotFound {
+            database: row.database.clone(),
+            detail: "the collection's database was dropped; create it again first".to_owned(),
+        };
+        return Err(gone.into());
+    };
+    if resolve(ctx.txn, database.id, &row.new_name)?.is_some() {
+        let (database, name) = (&database.name, &row.new_name);
+        let detail = format!("{database}.{name} is the name of another collection or of an alias; choose a new name");
+        return Err(Rejection::invalid(detail).into());
+    }
+    partition::check_count(collection.partitions.into(), &row.new_name, limits)?;
+    totals::add_collection(ctx.txn, &database.name, limits)?;
+    database::add_collection(ctx, &database, limits)?;
+    totals::add_capacity(ctx.txn, collection.partitions.into(), collection.shards, limits)?;
+    creator::add_to(ctx, &collection.created_by, &database.name)?;
+    Ok(database.id)
+}
+
+/// Writes the collection, whose name and counts are claimed.
+pub(super) fn publish(
+    ctx: &mut CommandContext<'_, '_>,
+    row: &store::DroppedCollection,
+    mut collection: store::Collection,
+    database_id: i64,
+) -> Result<(), Refusal> {
+    let (collection_id, name) = (row.id, row.new_name.clone());
+    if collection.name != name {
+        let mut schema = collection.decoded_schema()?;
+        schema.name.clone_from(&name);
+        collection.schema = schema.encode_to_vec();
+        collection.name.clone_from(&name);
+    }
+    collection.database_id = database_id;
+    collection.updated_ts = collection.updated_ts.max(row.returned_ts);
+    channel::occupy(ctx.txn, &collection.pchannels)?;
+    revision::save(ctx, &mut collection);
+    DEFINITIONS.delete(ctx.txn, &collection_id);
+    COLLECTION_NAMES.put(ctx.txn, &(database_id, name.clone()), &store::Reference { id: collection_id });
+    DATABASE_COLLECTIONS.put(ctx.txn, &(database_id, collection_id), &store::Present {});
+    for (key, partition) in KEPT_PARTITIONS.page(ctx.txn, &collection_id, None, collection.partitions as usize)? {
+        KEPT_PARTITIONS.delete(ctx.txn, &key);
+        PARTITIONS.put(ctx.txn, &key, &partition);
+        PARTITION_NAMES.put(ctx.txn, &(collection_id, partition.name), &store::Reference { id: partition.id });
+    }
+    ctx.events.push(Event::CollectionCreated { database_id, collection_id, name: name.clone() });
+    for (key, index) in KEPT_INDEXES.page(ctx.txn, &collection_id, None, scaled(MAX_INDEXES))? {
+        KEPT_INDEXES.delete(ctx.txn, &key);
+        INDEXES.put(ctx.txn, &key, &index);
+        ctx.events.push(Event::IndexCreated { collection_id, index_id: index.id });
+    }
+    ctx.events.push(Event::SegmentsChanged { collection_id });
+    ctx.events.push(Event::CollectionUndropped { database_id, collection_id, name, old_name: row.name.clone() });
+    Ok(())
+}
