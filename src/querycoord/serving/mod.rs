@@ -59,6 +59,8 @@ pub use request::index_info;
 
 /// How long a load may make no progress before it is given up (Milvus: queryCoord.loadTimeoutSeconds).
 const STALLED_WAIT: Duration = Duration::from_secs(600);
+/// For this time after an election, a load that the previous leader ordered may still reach a delegator.
+const LATE_LOADS_WAIT: Duration = Duration::from_secs(300);
 
 /// The leader task that controls the query nodes, with the state that other calls read.
 pub struct ServingTask {
@@ -76,6 +78,7 @@ pub struct ServingTask {
     /// Whether JSON statistics are in use (Milvus: common.enabledJSONShredding).
     json_shredding: bool,
     stalled_wait: Duration,
+    late_loads_wait: Duration,
     /// The way to the loop of the latest term.
     questions: Mutex<Option<mpsc::Sender<Question>>>,
     pub(super) metrics: metrics::Metrics,
@@ -103,6 +106,7 @@ impl ServingTask {
             configured,
             json_shredding,
             stalled_wait: STALLED_WAIT,
+            late_loads_wait: LATE_LOADS_WAIT,
             questions: Mutex::default(),
             metrics: metrics::Metrics::default(),
         })

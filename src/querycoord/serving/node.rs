@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http::uri::PathAndQuery;
 use roost_core::error::code::INTERNAL;
 use roost_core::limits;
-use roost_core::nodes::milvus_channel::{Introduced, dial};
+use roost_core::nodes::milvus_channel::{Introduced, dial, dial_for_term};
 use roost_core::pb::common::{self, MsgBase};
 use roost_core::pb::query::GetDataDistributionRequest;
 use roost_core::pb::query::query_node_client::QueryNodeClient;
@@ -70,6 +70,8 @@ pub struct Node {
     pub is_silent: bool,
     /// When the open request was sent.
     pub asked: Option<Instant>,
+    /// When the request for the last report was sent.
+    pub last_asked: Option<Instant>,
     /// When to send the next request, and the earliest time for it.
     pub due: Instant,
     pub rested_at: Instant,
@@ -107,7 +109,7 @@ impl Node {
     pub fn new(cluster: &str, worker: Worker) -> Self {
         let now = Instant::now();
         Node {
-            channel: dial(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok(),
+            channel: dial_for_term(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok(),
             worker,
             has_reported: false,
             last: Arc::default(),
@@ -116,6 +118,7 @@ impl Node {
             answered_at: now,
             is_silent: false,
             asked: None,
+            last_asked: None,
             due: now,
             rested_at: now,
             whole_at: now,

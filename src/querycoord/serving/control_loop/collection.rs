@@ -15,6 +15,7 @@ use super::super::plan::{Pins, Plan, PlanInput, plan};
 use super::super::replica_nodes::{ReplicaNodes, teams};
 use super::super::target::{Change, Target};
 use super::facts::Facts;
+use super::restarts::Suspicions;
 use super::{CollectionHealth, Ended, LeaderState};
 
 /// A collection's target is read again only after this many times the duration of the last read, or after the maximum.
@@ -42,6 +43,7 @@ pub(super) struct Known {
     pub health: CollectionHealth,
     /// The delegators that an earlier leader has published. The first plan removes silent ones from the record.
     inherited: Ids,
+    pub suspicions: Suspicions,
 }
 
 impl Known {
@@ -60,6 +62,7 @@ impl Known {
             pins,
             health,
             inherited: Ids::new(),
+            suspicions: Suspicions::new(),
         }
     }
 
@@ -75,7 +78,8 @@ impl LeaderState<'_> {
             self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
             return Ok(());
         };
-        let (teams, made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
+        let (teams, mut made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
+        self.hold_back_restarts(id, &mut made);
         let recorded = self.record(&facts, &target, &teams, &made);
         self.count(id, made.shares());
         self.show_workers(id, &teams, &made);

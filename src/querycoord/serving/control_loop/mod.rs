@@ -3,7 +3,7 @@
 //!
 //! - `agenda`: what to check next; `collection`: one check; `facts`: its input from the tables; `orders`: its output;
 //! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers;
-//! - `stalled`: loads that make no progress.
+//! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment.
 
 mod agenda;
 mod collection;
@@ -11,6 +11,7 @@ mod facts;
 mod nodes;
 mod operator;
 mod orders;
+mod restarts;
 mod stalled;
 
 pub use nodes::live;
@@ -61,6 +62,7 @@ pub type Question = Box<dyn FnOnce(&mut LeaderState<'_>) + Send>;
 pub struct LeaderState<'t> {
     task: &'t ServingTask,
     leading: LeaderTerm,
+    began: Instant,
     nodes: BTreeMap<i64, Node>,
     /// The same for the planner, as of this turn.
     views: LiteMap<i64, NodeView>,
@@ -169,6 +171,7 @@ impl<'t> LeaderState<'t> {
         LeaderState {
             task,
             leading,
+            began: now,
             nodes: BTreeMap::new(),
             views: LiteMap::new(),
             homes: LiteMap::new(),

@@ -191,6 +191,7 @@ impl LeaderState<'_> {
             self.round_at = now;
         }
         (node.has_reported, node.is_silent, node.missed, node.absent, node.answered_at) = (true, false, 0, 0, now);
+        node.last_asked = Some(asked);
         if node.exit.is_none() {
             let address = node.worker.address.clone();
             node.exit = Some(self.calls.spawn(async move {

@@ -91,8 +91,9 @@ impl LeaderState<'_> {
         let frame = Frame::read(&view, &row, &load, &target, orders, &task.files, task.board.urgency(id))?;
         let switches = orders.iter().any(|order| matches!(order, Order::Sync { .. }));
         let loading = if switches { self.runs.loading_through(id) } else { BTreeSet::new() };
+        let is_new = self.began.elapsed() < task.late_loads_wait;
         let call = |order: &Order| match self.is_current(id, &target, order) {
-            true => frame.call(&view, order, loading.contains(&order.matter()), self.stamp()),
+            true => frame.call(&view, order, is_new || loading.contains(&order.matter()), self.stamp()),
             false => Ok(None),
         };
         orders.iter().map(call).collect()

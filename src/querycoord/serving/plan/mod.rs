@@ -87,12 +87,22 @@ pub struct PlanInput<'s> {
     pub balances: bool,
 }
 
+/// Why a plan stops a delegator: it has a route to a worker that does not report the segment.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Restart {
+    pub order: Order,
+    pub segment: i64,
+    pub worker: i64,
+}
+
 /// The next orders, and the progress.
 #[derive(Debug, Default)]
 pub struct Plan {
     pub orders: Vec<Order>,
     /// The orders for which nothing waits. Of several with one subject, the first is the most urgent.
     pub upkeep: Vec<Order>,
+    /// The orders that rest on a difference between the reports of two nodes.
+    pub restarts: Vec<Restart>,
     /// Whether every vchannel is searched according to the target.
     pub ready: bool,
     /// Whether every replica has the complete target and no other data, before any move for balance.

@@ -8,7 +8,7 @@ use super::super::order::{Order, OrderKey, Purpose};
 use super::super::replica_nodes::ReplicaNodes;
 use super::super::seek::seeker;
 use super::super::target::{Channel, Sealed};
-use super::{Planner, ReplicaShard};
+use super::{Planner, ReplicaShard, Restart};
 
 /// Maximum number of segments of one replica that move at once (Milvus: collectionBalanceSegmentBatchSize).
 const MOVES_MAX: usize = 5;
@@ -164,7 +164,7 @@ impl Planner<'_> {
                 self.load(lane, segment, &layout.workers[worker], purpose);
             } else {
                 let stale = routes.iter().filter(|(to, _)| *to == layout.workers[worker].id);
-                stale.for_each(|(_, delegator)| self.replace(delegator, segment));
+                stale.for_each(|(worker, delegator)| self.replace(delegator, segment, *worker));
             }
             layout.assign(at, worker, reason);
         }
@@ -172,13 +172,14 @@ impl Planner<'_> {
 
     /// Stops a delegator whose only worker has lost a segment. Its successor loads the segment with all deletes. If
     /// only the route were removed, searches would silently miss the segment between its load and the next switch.
-    fn replace(&mut self, delegator: &Delegator, segment: i64) {
+    fn replace(&mut self, delegator: &Delegator, segment: i64, worker: i64) {
         if self.node(delegator.node).silent {
             let node = delegator.node;
             self.plan.stuck = Some(format!("node {node} does not answer, and has an old route to segment {segment}"));
         }
         let order = Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node };
         if !self.is_busy(segment, delegator.node) && !self.plan.orders.contains(&order) {
+            self.plan.restarts.push(Restart { order: order.clone(), segment, worker });
             self.order(order);
         }
     }

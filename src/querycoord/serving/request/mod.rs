@@ -108,7 +108,7 @@ impl<'t> Frame<'t> {
         })
     }
 
-    /// Returns `None` if the subject of the order no longer exists. `is_loading` says whether a segment is being loaded
+    /// Returns `None` if the subject of the order no longer exists. `is_loading` says whether a segment may be loading
     /// through the delegator that the order is about.
     pub fn call(
         &self,

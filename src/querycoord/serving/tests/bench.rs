@@ -65,6 +65,10 @@ impl Bench {
     }
 
     pub async fn giving_up_after(stalled_wait: Duration) -> Self {
+        Self::with_waits(stalled_wait, Duration::ZERO).await
+    }
+
+    pub async fn with_waits(stalled_wait: Duration, late_loads_wait: Duration) -> Self {
         let replica = SoloReplica::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), clock.clone());
@@ -72,7 +76,8 @@ impl Bench {
         replica.lead(1);
         let mut task =
             ServingTask::new(replica.clone(), proposer.clone(), ROOT, ROOT, "files", Default::default(), true);
-        Arc::get_mut(&mut task).unwrap().stalled_wait = stalled_wait;
+        let waits = Arc::get_mut(&mut task).unwrap();
+        (waits.stalled_wait, waits.late_loads_wait) = (stalled_wait, late_loads_wait);
         let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
         let extender = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);

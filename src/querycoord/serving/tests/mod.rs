@@ -2,6 +2,7 @@
 
 mod bench;
 mod calls;
+mod late;
 mod left;
 mod leftovers;
 mod model;

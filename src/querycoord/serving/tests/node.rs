@@ -32,6 +32,8 @@ pub struct Nodes {
     pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
     /// Nodes that answer neither requests for reports nor those about analyzers.
     pub hung: Mutex<BTreeSet<i64>>,
+    /// Workers whose next report is as old as if they had not loaded their segments yet.
+    pub stale: Mutex<BTreeSet<i64>>,
     /// Segments whose loads fail.
     pub broken: Mutex<BTreeSet<i64>>,
     /// For each switch, the timestamp before which the delegator may forget deletes.
@@ -118,6 +120,11 @@ impl Nodes {
     /// Deletes the data of a dead node.
     pub fn forget(&self, id: i64) {
         self.held.lock().remove(&id);
+    }
+
+    /// Removes a worker's segments, and leaves the routes to them.
+    pub fn lose_segments(&self, worker: i64) {
+        self.change(worker, |all| all.get_mut(&worker).unwrap().sealed.clear());
     }
 
     /// Releases a segment through its delegator, like a delayed order of a former leader.
@@ -210,6 +217,9 @@ impl QueryNode for Node {
             last_modify_ts: own.changed,
             ..Default::default()
         };
+        if self.nodes.stale.lock().remove(&self.id) {
+            return Ok(Response::new(GetDataDistributionResponse { last_modify_ts: own.changed + 1, ..answer }));
+        }
         if since != 0 && since == own.changed {
             return Ok(Response::new(answer));
         }

@@ -1,0 +1,55 @@
+//! Orders and reports that arrive late.
+
+use std::time::Duration;
+
+use roost_core::pb::common::SegmentLevel;
+use roost_core::pb::store::WorkerRole;
+use tokio::io::{AsyncReadExt, Interest};
+use tokio::net::TcpListener;
+
+use super::bench::{Bench, until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_a_term_resets_the_connections() {
+    let bench = Bench::new().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    bench.session(9, WorkerRole::QueryNode, &listener.local_addr().unwrap().to_string(), false).await;
+    let (mut socket, _) = listener.accept().await.unwrap();
+    socket.read_u8().await.unwrap();
+    bench.replica.follow(2, Some(2));
+    // An ordinary close, after which the kernel delivers all queued bytes, is no error.
+    let reset = tokio::time::timeout(Duration::from_secs(20), socket.ready(Interest::ERROR)).await;
+    assert!(reset.expect("the connection was not reset").unwrap().is_error());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_lets_no_delegator_forget_deletes() {
+    let bench = Bench::with_waits(Duration::MAX, Duration::MAX).await;
+    bench.load().await;
+    until("loaded", || bench.is_loaded()).await;
+    let kept_from = &bench.nodes.deletes_kept_from;
+    kept_from.lock().clear();
+    bench.flush_at(SegmentLevel::L0, 2001, 0);
+    until("a switch", || !kept_from.lock().is_empty()).await;
+    assert_eq!(kept_from.lock()[0], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delegator_is_restarted_only_if_its_worker_confirms_the_loss() {
+    let mut bench = Bench::new().await;
+    bench.kill(3);
+    bench.flush(1001, 10);
+    bench.load().await;
+    let is_settled = || bench.querycoord.serving.board.is_settled(bench.collection.id);
+    until("loaded", || bench.search() == Some(10) && is_settled()).await;
+    let restarts = || bench.nodes.asked.lock().iter().filter(|call| *call == "1 unwatch").count();
+
+    bench.nodes.stale.lock().insert(2);
+    until("a stale report", || bench.nodes.stale.lock().is_empty()).await;
+    bench.flush(1002, 5);
+    until("all rows", || bench.search() == Some(15) && is_settled()).await;
+    assert_eq!(restarts(), 0);
+
+    bench.nodes.lose_segments(2);
+    until("all rows after a restart", || restarts() > 0 && bench.search() == Some(15)).await;
+}
