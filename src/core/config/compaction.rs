@@ -26,10 +26,12 @@ pub struct Compaction {
     pub storage_upgrade: bool,
     /// Builds statistics of JSON fields, which make filters on them faster (common.enabledJSONShredding).
     pub json_shredding: bool,
+    /// How long the first attempt of any task may run on a data node; 0: no limit. Later attempts get more time.
+    pub task_timeout_ms: u64,
 }
 
 impl Default for Compaction {
-    /// Milvus' defaults.
+    /// Milvus' defaults. It has no time limit for tasks.
     fn default() -> Self {
         Self {
             interval_ms: 60_000,
@@ -38,6 +40,7 @@ impl Default for Compaction {
             clustering: false,
             storage_upgrade: false,
             json_shredding: true,
+            task_timeout_ms: 3 * 60 * 60 * 1000,
         }
     }
 }

@@ -24,6 +24,8 @@ pub struct ObjectStorage {
     pub bucket: String,
     /// minio.rootPath, or localStorage.path for the kind `local`.
     pub root_path: String,
+    /// For the kind `local`: the folders beside the root path from which backups may be imported.
+    pub import_folders: Vec<PathBuf>,
     /// minio.accessKeyID.
     pub access_key_id: Secret,
     /// A file that contains the key instead.
@@ -68,6 +70,8 @@ pub struct ObjectStorage {
     pub gc_drop_tolerance_ms: u64,
     /// Maximum number of files that are deleted per second; 0: no limit.
     pub gc_files_per_s: u32,
+    /// Interval between the renewals of the marker that tells other clusters of this one.
+    pub gc_heartbeat_ms: u64,
 }
 
 /// The kind of storage.
@@ -105,6 +109,7 @@ impl Default for ObjectStorage {
             address: HostPort::named("localhost", 9000),
             bucket: "a-bucket".to_owned(),
             root_path: "files".to_owned(),
+            import_folders: Vec::new(),
             access_key_id: Secret::new("minioadmin"),
             access_key_id_file: None,
             secret_access_key: Secret::new("minioadmin"),
@@ -127,6 +132,7 @@ impl Default for ObjectStorage {
             gc_missing_tolerance_ms: 24 * 60 * 60 * 1000,
             gc_drop_tolerance_ms: 3 * 60 * 60 * 1000,
             gc_files_per_s: 1000,
+            gc_heartbeat_ms: 30_000,
         }
     }
 }
@@ -168,6 +174,7 @@ impl ObjectStorage {
         let intervals = [
             ("object_storage.gc_interval_ms", self.gc_interval_ms),
             ("object_storage.gc_scan_interval_ms", self.gc_scan_interval_ms),
+            ("object_storage.gc_heartbeat_ms", self.gc_heartbeat_ms),
         ];
         for (key, _) in intervals.into_iter().filter(|(_, interval_ms)| *interval_ms < GC_INTERVAL_MS_MIN) {
             faults.push((key, format!("must be at least {GC_INTERVAL_MS_MIN}")));
@@ -176,6 +183,9 @@ impl ObjectStorage {
             if !self.root_path.starts_with('/') {
                 let hint = "must be the nodes' localStorage.path, from / on, because object_storage.kind is local";
                 faults.push(("object_storage.root_path", hint.to_owned()));
+            }
+            for folder in self.import_folders.iter().filter(|folder| !folder.is_absolute()) {
+                faults.push(("object_storage.import_folders", format!("{} must begin with /", folder.display())));
             }
             return faults;
         }

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_core::pb::data::{ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse};
+use roost_core::pb::data::{
+    FieldBinlog, ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse,
+};
 use roost_core::pb::index::{JobState, QueryTaskResponse};
 use roost_core::pb::store;
 use roost_core::state::import::WrittenSegment;
+use roost_core::state::pairs;
 
-use super::order;
 use super::task::Subject;
+use super::{options, order};
 use crate::files;
 
 /// The state of a task on its node.
@@ -119,13 +122,34 @@ fn written(subject: &Subject, payload: &[u8]) -> Answer {
         known.bm25logs.extend(info.bm25logs);
         known.manifest_path = info.manifest_path;
     }
+    let rows = by_id.values().map(rows_in_files).fold(0, i64::saturating_add);
     let own = (subject.task.first_segment..).take(subject.task.places.len());
     let segments = own.map(|id| segment(id, &by_id.remove(&id).unwrap_or_default())).collect::<Result<Vec<_>, _>>();
     match (segments, by_id.keys().next()) {
-        (Ok(segments), None) => Answer::Written(segments),
+        (Ok(segments), None) => difference(subject, rows).map_or(Answer::Written(segments), Answer::Failed),
         (Ok(_), Some(id)) => Answer::Retry(format!("the result has a foreign segment {id}")),
         (Err(rejection), _) => Answer::Retry(rejection.reason()),
     }
+}
+
+/// Counts rows as the state machine does. A node's own count may lag if several files go into one segment.
+fn rows_in_files(info: &ImportSegmentInfo) -> i64 {
+    let rows = |group: &FieldBinlog| group.binlogs.iter().map(|log| log.entries_num).fold(0, i64::saturating_add);
+    info.binlogs.iter().map(rows).max().filter(|rows| *rows > 0).unwrap_or(info.imported_rows)
+}
+
+/// Explains why the written rows are not those of the scan. A node filters the rows of a backup while it reads them.
+fn difference(subject: &Subject, written: i64) -> Option<String> {
+    let is_backup = subject.job.of_deletes || options::of_backup(&pairs(&subject.input.options));
+    let scanned = subject.task.scanned_rows();
+    if is_backup || written == scanned {
+        return None;
+    }
+    let files: Vec<String> = order::files(subject).into_iter().flat_map(|file| file.paths).collect();
+    Some(format!(
+        "{scanned} rows were counted, but {written} were written; files must not change during an import: {}",
+        files.join(", ")
+    ))
 }
 
 fn segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegment, roost_core::error::Rejection> {

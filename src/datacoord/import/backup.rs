@@ -6,17 +6,22 @@ use std::collections::BTreeMap;
 use roost_core::config::ObjectStorage;
 use roost_core::error::Rejection;
 
+use super::folders::Folders;
 use crate::objects::Store;
 
 /// Returns the folder with the rows of each segment, followed by that with its deletes if it has any. Each of `files`
 /// has a prefix of the former, and may have one of the latter.
-pub(super) async fn segments(storage: &ObjectStorage, files: &[Vec<String>]) -> Result<Vec<Vec<String>>, Rejection> {
+pub(super) async fn segments(
+    storage: &ObjectStorage,
+    folders: &Folders<'_>,
+    files: &[Vec<String>],
+) -> Result<Vec<Vec<String>>, Rejection> {
     let store = Store::connect_whole(storage).await.map_err(unlisted)?;
     let mut segments = Vec::new();
     for paths in files {
         let (rows, deletes) = match paths.as_slice() {
-            [rows] => (list(&store, rows).await?, Vec::new()),
-            [rows, deletes] => (list(&store, rows).await?, list(&store, deletes).await?),
+            [rows] => (list(&store, folders, rows).await?, Vec::new()),
+            [rows, deletes] => (list(&store, folders, rows).await?, list(&store, folders, deletes).await?),
             _ => {
                 let detail = format!("Valid paths length should be one or two, but got paths:[{}]", paths.join(" "));
                 return Err(Rejection::ImportInvalid { detail });
@@ -30,11 +35,17 @@ pub(super) async fn segments(storage: &ObjectStorage, files: &[Vec<String>]) -> 
     Ok(segments)
 }
 
-async fn list(store: &Store, prefix: &str) -> Result<Vec<String>, Rejection> {
+async fn list(store: &Store, folders: &Folders<'_>, prefix: &str) -> Result<Vec<String>, Rejection> {
     if prefix.is_empty() {
         return Ok(Vec::new());
     }
-    store.entries(prefix).await.map_err(|error| unlisted(store.explain(&error)))
+    folders.check(prefix.trim_end_matches(|letter: char| letter != '/')).await?;
+    let entries = store.entries(prefix).await.map_err(|error| unlisted(store.explain(&error)))?;
+    // An entry may be a symbolic link.
+    for entry in &entries {
+        folders.check(entry).await?;
+    }
+    Ok(entries)
 }
 
 fn unlisted(why: impl std::fmt::Display) -> Rejection {
@@ -59,8 +70,70 @@ fn segment_of(folder: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+    use crate::import::Tolerated;
     use crate::import::tests::storage;
+
+    fn rooted(root: &Path) -> ObjectStorage {
+        ObjectStorage { root_path: root.display().to_string(), ..storage() }
+    }
+
+    /// Lists a backup for a new cluster.
+    async fn segments(storage: &ObjectStorage, files: &[Vec<String>]) -> Result<Vec<Vec<String>>, Rejection> {
+        super::segments(storage, &Folders::of(storage, false, &Tolerated::default()).await, files).await
+    }
+
+    /// Returns a folder with a store, a folder beside it whose name begins alike, and links from the one to the other.
+    fn with_neighbour() -> tempfile::TempDir {
+        let home = tempfile::tempdir().unwrap();
+        for folder in ["store/rows/7", "store/linked", "store2/8"] {
+            std::fs::create_dir_all(home.path().join(folder)).unwrap();
+        }
+        for (link, target) in [("store/out", "store2"), ("store/linked/8", "store2/8"), ("in", "store")] {
+            std::os::unix::fs::symlink(home.path().join(target), home.path().join(link)).unwrap();
+        }
+        home
+    }
+
+    #[tokio::test]
+    async fn a_backup_outside_the_folders_is_refused() {
+        let home = with_neighbour();
+        let at = |name: &str| format!("{}/{name}", home.path().display());
+        let storage = rooted(&home.path().join("in"));
+        for name in
+            ["", "store", "store2/", "missing/", "store/../store2/", "store/out/", "store/out/9/", "store/linked/"]
+        {
+            for paths in [vec![at(name)], vec![at("store/rows/"), at(name)]] {
+                let reason = segments(&storage, &[paths]).await.unwrap_err().reason();
+                assert!(reason.contains("is outside object_storage.root_path"), "{name}: {reason}");
+            }
+        }
+        for name in ["store/rows/", "in/rows/"] {
+            assert_eq!(segments(&storage, &[vec![at(name)]]).await.unwrap().len(), 1);
+        }
+        let storage = ObjectStorage { import_folders: vec![home.path().join("store2")], ..storage };
+        for name in ["store2/", "store/out/", "store/linked/"] {
+            assert_eq!(segments(&storage, &[vec![at(name)]]).await.unwrap().len(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_upgraded_cluster_warns_until_its_operator_names_folders() {
+        let (home, tolerated) = (with_neighbour(), Tolerated::default());
+        let list = async |storage: &ObjectStorage, name: &str| {
+            let files = [vec![format!("{}/{name}", home.path().display())]];
+            super::segments(storage, &Folders::of(storage, true, &tolerated).await, &files).await
+        };
+        let storage = rooted(&home.path().join("store"));
+        list(&storage, "store/rows/").await.unwrap();
+        assert_eq!(tolerated.problem(), None);
+        list(&storage, "store2/").await.unwrap();
+        assert!(tolerated.problem().unwrap().contains("set object_storage.import_folders"));
+        let storage = ObjectStorage { import_folders: vec![home.path().join("store")], ..storage };
+        assert!(list(&storage, "store2/").await.is_err());
+    }
 
     #[tokio::test]
     async fn each_segment_is_imported_with_its_own_deletes() {
@@ -70,7 +143,7 @@ mod tests {
             std::fs::create_dir_all(at(folder)).unwrap();
             std::fs::write(home.path().join(folder).join("1"), "x").unwrap();
         }
-        let storage = storage();
+        let storage = rooted(home.path());
         let all = segments(&storage, &[vec![at("rows/"), at("deletes/")]]).await.unwrap();
         assert_eq!(all, [vec![at("rows/7/")], vec![at("rows/8/"), at("deletes/8/")]]);
         let one = segments(&storage, &[vec![at("rows/7"), String::new()]]).await.unwrap();

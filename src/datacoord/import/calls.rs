@@ -15,10 +15,11 @@ use roost_core::pb::internal::{
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::import::{ImportView, SubmitImport};
-use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply};
+use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, View};
 use roost_raft::kv::Read;
 use tokio::sync::broadcast::error::RecvError;
 
+use super::folders::Folders;
 use super::{backup, options, progress};
 use crate::DataCoord;
 
@@ -31,7 +32,9 @@ impl DataCoord {
         options::check(&request.options, &self.storage.bucket)?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
-            files = backup::segments(&self.storage, &files).await?;
+            let is_upgraded = View::new(self.metastore.now()?.as_ref()).has_old_defaults()?;
+            let folders = Folders::of(&self.storage, is_upgraded, &self.tolerated_imports).await;
+            files = backup::segments(&self.storage, &folders, &files).await?;
         }
         let submit = SubmitImport {
             collection_id: request.collection_id,

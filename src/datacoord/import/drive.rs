@@ -187,7 +187,7 @@ impl Job {
         let mut drops = Vec::new();
         for task in tasks.iter().filter(|task| task.node != 0 && is_meant(task)) {
             if let Some(node) = self.shared.nodes.find(task.node, task.node_revision)? {
-                drops.push(async move { node.drop_task(&order::dropped_name(task)).await });
+                drops.push(async move { self.shared.nodes.drop_task(&node, order::dropped_name(task)).await });
             }
         }
         join_all(drops).await;

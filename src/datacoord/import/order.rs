@@ -22,12 +22,12 @@ const MIB_PER_SLOT: usize = 160;
 const BUFFER_MIB: usize = 16;
 
 pub(super) fn name(task: &store::ImportTask) -> TaskName {
-    TaskName { id: task.id, kind: if task.writes { WRITE } else { SCAN } }
+    TaskName { id: task.task_id(), kind: if task.writes { WRITE } else { SCAN } }
 }
 
 /// Returns the name with which a task is deleted. Nodes keep both kinds of tasks in one place.
 pub(super) fn dropped_name(task: &store::ImportTask) -> TaskName {
-    TaskName { id: task.id, kind: WRITE }
+    TaskName { id: task.task_id(), kind: WRITE }
 }
 
 /// Returns the slots that the task needs.
@@ -53,7 +53,7 @@ pub(super) fn scan(subject: &Subject, room: i64, storage: &ObjectStorage) -> Pre
     let Subject { job, input, task } = subject;
     PreImportRequest {
         job_id: job.id,
-        task_id: task.id,
+        task_id: task.task_id(),
         collection_id: job.collection_id,
         partition_i_ds: job.partitions.clone(),
         vchannels: job.vchannels.clone(),
@@ -76,7 +76,7 @@ pub(super) fn write(subject: &Subject, room: i64, cluster: &str, storage: &Objec
     ImportRequest {
         cluster_id: cluster.to_owned(),
         job_id: job.id,
-        task_id: task.id,
+        task_id: task.task_id(),
         collection_id: job.collection_id,
         partition_i_ds: job.partitions.clone(),
         vchannels: job.vchannels.clone(),
@@ -98,7 +98,7 @@ pub(super) fn schema(input: &store::ImportInput) -> Option<CollectionSchema> {
     CollectionSchema::decode(input.schema.as_slice()).ok()
 }
 
-fn files(subject: &Subject) -> Vec<ImportFile> {
+pub(super) fn files(subject: &Subject) -> Vec<ImportFile> {
     let file = |file: &store::ImportedFile| subject.input.files.get(file.position as usize).cloned();
     subject.task.files.iter().filter_map(file).collect()
 }

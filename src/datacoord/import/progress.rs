@@ -67,7 +67,7 @@ pub(super) fn response(view: &ImportView<'_>, job: &store::ImportJob) -> io::Res
 
 /// Returns one line for each file of a task.
 fn lines(job: &store::ImportJob, input: &store::ImportInput, task: &store::ImportTask) -> Vec<ImportTaskProgress> {
-    let all = task.files.iter().map(|file| file.rows).fold(0, i64::saturating_add);
+    let all = task.scanned_rows();
     let progress = if task.done { WHOLE } else { part(WHOLE, task.rows, all) };
     let (state, reason) = match (task.done, job.stage()) {
         (true, _) => ("Completed", ""),
@@ -86,7 +86,8 @@ fn lines(job: &store::ImportJob, input: &store::ImportInput, task: &store::Impor
         progress,
         complete_time: if task.done { time(task.done_ms) } else { String::new() },
         state: state.to_owned(),
-        imported_rows: part(file.rows, progress, WHOLE),
+        // Nodes do not tell from which file a row is.
+        imported_rows: part(task.rows, file.rows, all),
         total_rows: file.rows,
     };
     task.files.iter().map(line).collect()
@@ -96,8 +97,7 @@ fn lines(job: &store::ImportJob, input: &store::ImportInput, task: &store::Impor
 fn rows(tasks: &[store::ImportTask]) -> (i64, i64) {
     let writing = tasks.iter().filter(|task| task.writes);
     writing.fold((0, 0), |(written, all): (i64, i64), task| {
-        let files = task.files.iter().map(|file| file.rows).fold(0, i64::saturating_add);
-        (written.saturating_add(task.rows.min(files)), all.saturating_add(files))
+        (written.saturating_add(task.rows), all.saturating_add(task.scanned_rows()))
     })
 }
 

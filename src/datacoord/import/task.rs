@@ -18,6 +18,7 @@ use crate::work::drive::Shared;
 use crate::work::node::DataNode;
 use crate::work::nodes::Turn;
 use crate::work::poll::{Poll, Stopped};
+use crate::work::time_limit::TimeLimit;
 
 /// How often the progress of a task is committed, for users.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -94,7 +95,12 @@ impl Task<'_> {
         if !matches!(self.propose(ImportCommand::Give(give)).await?, ImportReply::Given { .. }) {
             return Ok(());
         }
+        let earlier = subject.task;
         let Some(subject) = self.read()? else { return Ok(()) };
+        // While the cluster is being upgraded, attempts share their id.
+        if (earlier.node, earlier.task_id()) != (node.id, subject.task.task_id()) {
+            self.shared.nodes.abandon(earlier.node, earlier.node_revision, order::dropped_name(&earlier));
+        }
         let request = order::order(&subject, room, &self.shared.cluster, &self.shared.storage);
         node.create(&request, &order::name(&subject.task)).await?;
         self.follow(&subject, &node).await
@@ -105,8 +111,13 @@ impl Task<'_> {
         let (name, dropped) = (order::name(&subject.task), order::dropped_name(&subject.task));
         let mut poll = Poll::new(&self.shared.nodes, node, name);
         let (mut told, mut last_told) = (subject.task.rows, Instant::now());
+        let limit = TimeLimit::new(&self.shared.settings, subject.task.attempt, Duration::ZERO);
         loop {
             match answer(subject, poll.next().await?) {
+                Answer::Running { .. } if limit.is_exceeded() => {
+                    node.drop_task(&dropped).await;
+                    return Err(limit.failure());
+                }
                 Answer::Running { rows } => {
                     if rows > told && last_told.elapsed() >= PROGRESS_INTERVAL {
                         let (job, task, attempt) = (self.job, self.id, subject.task.attempt);

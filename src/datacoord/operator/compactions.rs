@@ -17,12 +17,12 @@ use roost_raft::kv::Read;
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodes};
 
-const WAITING: &str = "waiting";
-const RUNNING: &str = "running";
+pub(super) const WAITING: &str = "waiting";
+pub(super) const RUNNING: &str = "running";
 const COMPLETED: &str = "completed";
 const FAILED: &str = "failed";
 /// The states of compactions in the queue, and of requests.
-const QUEUED: [&str; 2] = [WAITING, RUNNING];
+pub(super) const QUEUED: [&str; 2] = [WAITING, RUNNING];
 const REQUESTED: [&str; 3] = [RUNNING, COMPLETED, FAILED];
 
 /// Returns one page of the compactions in the queue, or of the requests of users.
@@ -166,7 +166,7 @@ fn state(plan: &store::CompactionPlan) -> String {
 }
 
 /// Returns the places of all tasks in the queue, because compactions have no queue of their own.
-fn of_queue(view: &View<'_>, after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
+pub(super) fn of_queue(view: &View<'_>, after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
     let after = after.map(|(place, id)| (u8::try_from(place).unwrap_or(u8::MAX), id));
     Ok(view.builds().queue(after, most)?.into_iter().map(|(place, id)| (place.into(), id)).collect())
 }

@@ -22,7 +22,8 @@ const PROBLEMS_MAX: usize = 8;
 const FAILURES_READ: usize = 256;
 
 impl DataCoord {
-    /// Returns a sentence for each collection whose tasks fail, each failed index, and each import that is stuck.
+    /// Returns a sentence for each collection whose tasks fail, each failed index, and each import that is stuck
+    /// or was read from outside the allowed folders.
     pub async fn failing_tasks(&self, call: &Call) -> Result<Vec<String>, CallError> {
         self.metastore.barrier(call).await?;
         let metastore = self.metastore.clone();
@@ -31,7 +32,9 @@ impl DataCoord {
             let view = View::new(read.as_ref());
             Ok([of_segments(&view)?, of_indexes(&view)?, of_imports(read.as_ref())?].concat())
         });
-        reading.await.map_err(io::Error::other)?
+        let mut problems = reading.await.map_err(io::Error::other)??;
+        problems.extend(self.tolerated_imports.problem());
+        Ok(problems)
     }
 }
 

@@ -72,13 +72,15 @@ fn restore_inputs<'s>(
     dropped: &mut Rows<'s>,
     is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
 ) -> io::Result<()> {
+    let mixed = mixed_with_deleted(known);
     loop {
         let mut changed = false;
         let made: Vec<_> = flushed.values().copied().filter(|row| has_inputs(known, row)).collect();
         for row in made {
             let parents: Vec<_> = row.compaction_from.iter().map(|id| known.get(id).copied()).collect();
             // Inputs that are deleted, or that were never searched, cannot replace the segment.
-            let is_alone = parents.iter().any(|parent| parent.is_none_or(|parent| parent.invisible));
+            let is_unfit = |parent: &store::Segment| parent.invisible || mixed.contains(&parent.id);
+            let is_alone = parents.iter().any(|parent| parent.is_none_or(is_unfit));
             if !has_ancestor(known, row, flushed) && (is_alone || is_indexed(row)?) {
                 continue;
             }
@@ -96,6 +98,21 @@ fn restore_inputs<'s>(
     }
 }
 
+/// Returns the segments with rows that were later merged with those of a deleted segment. Nothing can replace the
+/// result of that merge, so these segments must not return.
+fn mixed_with_deleted(known: &Known<'_>) -> BTreeSet<i64> {
+    let lacks_input = |row: &&&store::Segment| row.compaction_from.iter().any(|id| !known.contains_key(id));
+    let inputs = known.values().filter(lacks_input).flat_map(|row| &row.compaction_from);
+    let mut open: Vec<i64> = inputs.copied().collect();
+    let mut mixed = BTreeSet::new();
+    while let Some(id) = open.pop() {
+        if let Some(row) = known.get(&id).filter(|_| mixed.insert(id)) {
+            open.extend(&row.compaction_from);
+        }
+    }
+    mixed
+}
+
 /// Whether `among` contains a direct or indirect input of the segment, which holds the same rows.
 fn has_ancestor(known: &Known<'_>, row: &store::Segment, among: &Rows<'_>) -> bool {
     let mut open: Vec<i64> = row.compaction_from.clone();
@@ -110,4 +127,40 @@ fn has_ancestor(known: &Known<'_>, row: &store::Segment, among: &Rows<'_>) -> bo
         open.extend(known.get(&id).into_iter().flat_map(|row| &row.compaction_from));
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::pb::msg::MsgPosition;
+
+    use super::*;
+
+    /// Segment 1 has become 3 and 4, and 3 was merged with 2 into 5. Returns what queries read while 4 and 5 have no
+    /// index.
+    fn read_without(deleted: &[i64]) -> Vec<i64> {
+        let segment = |id, state: SegmentState, inputs: &[i64]| store::Segment {
+            id,
+            state: state.into(),
+            level: SegmentLevel::L1.into(),
+            start_position: Some(MsgPosition::default()),
+            compaction_from: inputs.to_vec(),
+            ..store::Segment::default()
+        };
+        let mut segments = vec![
+            segment(1, SegmentState::Dropped, &[]),
+            segment(2, SegmentState::Dropped, &[]),
+            segment(3, SegmentState::Dropped, &[1]),
+            segment(4, SegmentState::Flushed, &[1]),
+            segment(5, SegmentState::Flushed, &[2, 3]),
+        ];
+        segments.retain(|row| !deleted.contains(&row.id));
+        Lists::of(&segments, &[], |_| Ok(false)).unwrap().flushed.iter().map(|row| row.id).collect()
+    }
+
+    #[test]
+    fn an_input_does_not_return_if_its_rows_were_merged_with_those_of_a_deleted_segment() {
+        assert_eq!(read_without(&[]), [1, 2]);
+        assert_eq!(read_without(&[1]), [2, 3, 4]);
+        assert_eq!(read_without(&[2]), [4, 5], "segment 1 lacks the rows of segment 2");
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::proposer::Proposer;
@@ -19,6 +20,7 @@ use super::nodes::{DataNodes, Turn};
 use super::poll::{NOT_READY, Poll, Stopped};
 use super::queue::{Ended, Ticket};
 use super::subject::Subject;
+use super::time_limit::TimeLimit;
 
 /// Number of attempts to execute a compaction. Its segments are then free for another one.
 const COMPACTION_TRIES: u32 = 3;
@@ -63,11 +65,17 @@ impl Shared {
             // A node reports an unknown compaction as failed. The previous leader may have died before it sent it.
             return self.follow(&work, &node, is_compaction(work.kind())).await;
         }
-        let Some(subject) = self.subject(&work)? else { return self.fail(&work, NOT_NEEDED).await };
+        let Some(subject) = self.subject(&work)? else {
+            self.fail(&work, NOT_NEEDED).await?;
+            self.abandon(&work);
+            return Ok(());
+        };
         let room = subject.room(&work);
         let node = self.nodes.take(Turn { place: ticket.place(), collection_id: work.collection_id, id }, room).await;
         let give = AssignWork { id, node: node.id, node_revision: node.revision, logs: subject.logs(&work) };
-        let BuildReply::Given { attempt } = self.propose(BuildCommand::Give(give)).await? else { return Ok(()) };
+        let given = self.propose(BuildCommand::Give(give)).await?;
+        self.abandon(&work);
+        let BuildReply::Given { attempt } = given else { return Ok(()) };
         // Read again, because the segment may have changed while the task waited for a node. A later attempt is that of
         // the next leader.
         let Some(work) = self.work(id)?.filter(|work| work.attempt == attempt) else { return Ok(()) };
@@ -83,13 +91,18 @@ impl Shared {
     /// Polls a node until it has finished the task. If the task may be unknown there, a failure is not final.
     async fn follow(&self, work: &store::Work, node: &DataNode, may_be_unknown: bool) -> Result<(), Stopped> {
         let mut poll = Poll::new(&self.nodes, node, name(work));
+        let limit = self.time_limit(work)?;
         loop {
             let response = poll.next().await?;
             if let Some(status) = response.status.as_ref().filter(|status| status.code == NOT_READY) {
-                node.drop_task(&name(work)).await;
+                self.nodes.drop_task(node, name(work)).await;
                 return Err(Error::Refused(node.id, status.code, status.reason.clone()).into());
             }
             match answer(work, response) {
+                Answer::Running if limit.is_exceeded() => {
+                    self.nodes.drop_task(node, name(work)).await;
+                    return Err(limit.failure());
+                }
                 Answer::Running => {}
                 Answer::Finished(made) => {
                     let finish = FinishWork { id: work.id, attempt: work.attempt, made };
@@ -97,23 +110,42 @@ impl Shared {
                     if reply == BuildReply::Outdated {
                         tracing::info!(id = work.id, "segments have changed during a data node's task");
                     }
-                    node.drop_task(&name(work)).await;
+                    self.nodes.drop_task(node, name(work)).await;
                     return Ok(());
                 }
                 Answer::Failed(reason) if !may_be_unknown => {
-                    node.drop_task(&name(work)).await;
+                    self.nodes.drop_task(node, name(work)).await;
                     return Err(Stopped::Failed(reason));
                 }
                 Answer::Failed(reason) | Answer::Retry(reason) => {
-                    node.drop_task(&name(work)).await;
+                    self.nodes.drop_task(node, name(work)).await;
                     return Err(Stopped::Retry(reason));
                 }
             }
+            if self.is_cancelled(work)? {
+                self.nodes.drop_task(node, name(work)).await;
+                return Ok(());
+            }
             if !self.is_wanted(work)? {
-                node.drop_task(&name(work)).await;
+                self.nodes.drop_task(node, name(work)).await;
                 return self.fail(work, NOT_NEEDED).await;
             }
         }
+    }
+
+    fn time_limit(&self, work: &store::Work) -> io::Result<TimeLimit> {
+        let used_ms = View::new(self.replica.view()?.as_ref()).clock_ms()?.saturating_sub(work.given_ms);
+        Ok(TimeLimit::new(&self.settings, work.attempt, Duration::from_millis(used_ms)))
+    }
+
+    /// Whether the log has ended this attempt, so that its result would be rejected.
+    fn is_cancelled(&self, work: &store::Work) -> io::Result<bool> {
+        Ok(self.work(work.id)?.is_none_or(|now| now.attempt != work.attempt || now.node == 0))
+    }
+
+    /// Deletes the attempt that this row names on its node. The log must have ended it, or another leader may need it.
+    fn abandon(&self, work: &store::Work) {
+        self.nodes.abandon(work.node, work.node_revision, name(work));
     }
 
     fn work(&self, id: i64) -> io::Result<Option<store::Work>> {
@@ -135,7 +167,8 @@ impl Shared {
 
     /// Commits a failure, so that operators see it and the task holds back no other one during its pause.
     async fn record(&self, ticket: Ticket, why: &Stopped) -> Result<(), CallError> {
-        let Some(store::Work { id, attempt, .. }) = self.work(ticket.id)? else { return Ok(()) };
+        let Some(work) = self.work(ticket.id)? else { return Ok(()) };
+        let (id, attempt) = (work.id, work.attempt);
         let reason = why.to_string();
         let is_final = matches!(why, Stopped::Failed(_));
         let failed = FailAttempt { id, attempt, reason: reason.clone(), is_final };
@@ -149,6 +182,9 @@ impl Shared {
             }
             Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
             Err(error) => return Err(error),
+        }
+        if why.may_leave_task() {
+            self.abandon(&work);
         }
         if is_compaction(ticket.kind) && ticket.failures.saturating_add(1) >= COMPACTION_TRIES {
             self.propose(BuildCommand::GiveUp { id, attempt }).await?;

@@ -4,13 +4,14 @@
 //! that these nodes have lost.
 //!
 //! - `schedule`, `queue`: which tasks run now; `drive`: runs one attempt of a task;
-//! - `nodes`: assigns tasks to data nodes;
+//! - `nodes`: assigns tasks to data nodes; `time_limit`, `abandoned`: attempts that do not end there;
 //! - `node`: calls to a data node; `poll`: waits for the end of a task; `answer`: interprets its answers;
 //! - `subject`: the input of a task; `sort`, `compact`, `build`, `statistics`: the requests, as Milvus' own
 //!   coordinator sends them;
 //! - `room`: the slots that a task needs; `versions`: index versions that query nodes can load;
 //! - `starts`: indexes for existing segments; `inspect`, `backlog`: statistics for them.
 
+mod abandoned;
 mod answer;
 mod backlog;
 mod build;
@@ -29,6 +30,7 @@ mod statistics;
 mod subject;
 #[cfg(test)]
 mod tests;
+pub(crate) mod time_limit;
 mod versions;
 
 use std::sync::Arc;
@@ -93,6 +95,7 @@ impl LeaderTask for WorkTask {
         tokio::join!(
             schedule::run(&shared, events),
             nodes.hand_out(),
+            nodes.drop_abandoned(),
             starts::look(&shared),
             inspect::run(&shared),
             compaction::plan(&shared, self.compaction, self.rounds.clone()),

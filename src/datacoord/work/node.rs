@@ -39,7 +39,7 @@ pub(crate) struct DataNode {
 }
 
 /// The name of a task on its node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TaskName {
     pub(crate) id: i64,
     /// Milvus' task type: `Compaction`, `Index`, `Stats`, `PreImport` or `Import`.
@@ -83,13 +83,15 @@ impl DataNode {
         self.answered(self.tasks().query_task(timed(request))).await
     }
 
-    /// Deletes the task on the node. Failures are harmless.
-    pub(crate) async fn drop_task(&self, task: &TaskName) {
+    /// Deletes the task on the node. Returns whether the node has answered.
+    pub(crate) async fn drop_task(&self, task: &TaskName) -> bool {
         let request = DropTaskRequest { properties: self.names(task) };
         let dropped = self.answered(self.tasks().drop_task(timed(request))).await;
+        let has_answered = dropped.is_ok();
         if let Err(error) = dropped.and_then(|status| self.accepted(Some(&status))) {
             tracing::debug!(id = task.id, %error, "data node did not delete a task");
         }
+        has_answered
     }
 
     fn names(&self, task: &TaskName) -> BTreeMap<String, String> {

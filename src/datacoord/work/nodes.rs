@@ -10,11 +10,12 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use roost_core::cluster::replica::Replica;
 use roost_core::limits;
-use roost_core::nodes::milvus_channel::dial;
+use roost_core::nodes::milvus_channel::dial_for_term;
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::View;
 use tokio::sync::{Notify, oneshot};
 
+use super::abandoned::Abandoned;
 use super::node::{DataNode, Error};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub(crate) struct DataNodes {
     waiting: Mutex<BTreeMap<Position, Waiting>>,
     /// Notified when a task starts to wait.
     asked: Notify,
+    pub(super) abandoned: Abandoned,
 }
 
 /// A task that wants a node.
@@ -65,7 +67,7 @@ impl Drop for QueueGuard<'_> {
 impl DataNodes {
     pub(crate) fn new(replica: Arc<dyn Replica>, cluster: String) -> Arc<Self> {
         let (known, waiting) = (Mutex::default(), Mutex::default());
-        Arc::new(DataNodes { replica, cluster, known, waiting, asked: Notify::new() })
+        Arc::new(DataNodes { replica, cluster, known, waiting, asked: Notify::new(), abandoned: Abandoned::default() })
     }
 
     /// Waits for a node with free slots.
@@ -159,7 +161,7 @@ impl DataNodes {
         if let Some(node) = known.get(&worker.id).filter(|node| node.revision == worker.created_revision) {
             return Some(node.clone());
         }
-        let channel = dial(&self.cluster, worker.id, &worker.address, limits::DATA_NODE_WAIT).ok()?;
+        let channel = dial_for_term(&self.cluster, worker.id, &worker.address, limits::DATA_NODE_WAIT).ok()?;
         let (id, revision, cluster) = (worker.id, worker.created_revision, self.cluster.clone());
         let node = DataNode { id, revision, cluster, channel };
         known.insert(id, node.clone());

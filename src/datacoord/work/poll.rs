@@ -35,6 +35,11 @@ pub(crate) enum Stopped {
 }
 
 impl Stopped {
+    /// Whether the node may still have the attempt.
+    pub(super) fn may_leave_task(&self) -> bool {
+        matches!(self, Stopped::Node(Error::Unreachable(..)) | Stopped::Log(_))
+    }
+
     /// Whether a node has blamed the task. Otherwise any other task would have stopped too.
     pub(super) fn is_fault_of_task(&self) -> bool {
         match self {

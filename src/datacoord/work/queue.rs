@@ -9,11 +9,11 @@ use roost_core::state::build::{GIVEN, SORTS, is_compaction, place_of};
 use tokio::time::Instant;
 
 /// Maximum number of tasks that the leader handles at the same time, including those that wait for a node. Sorts have
-/// as many places of their own, because searches wait for them.
-const PLACES: usize = 1024;
+/// as many places of their own, because searches wait for them. Tests have fewer, so that they reach the limit.
+const PLACES: usize = if cfg!(test) { 64 } else { 1024 };
 /// A collection gets this many further places while others have taken all, until the reserve is used up too.
 const SHARE: usize = 4;
-const RESERVE: usize = 512;
+const RESERVE: usize = PLACES / 2;
 /// Pause before a failed task is tried again; doubles from the first to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(60);

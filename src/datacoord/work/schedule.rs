@@ -22,7 +22,7 @@ const REST_MAX: Duration = Duration::from_millis(200);
 /// Events within this time are handled together: a flush writes many segments.
 const GATHER: Duration = Duration::from_millis(5);
 
-/// The tasks of one term. Dropping it aborts the running ones. Only the leader's commands end a task, so each is read
+/// The tasks of one term. Dropping it aborts the running ones. A task ends only during its own turn, so each is read
 /// once.
 #[derive(Default)]
 struct Schedule {

@@ -7,7 +7,7 @@ use roost::pb::common::{KeyValuePair, Status};
 use roost::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo};
 use roost::pb::milvus::{AddCollectionFieldRequest, CreateIndexRequest, DescribeIndexRequest};
 use roost::pb::schema::{DataType, FieldSchema};
-use roost::pb::sim::Power;
+use roost::pb::sim::{Knobs, Power};
 
 use super::RECOVERY;
 use super::leader::{Answer, ask};
@@ -106,6 +106,31 @@ async fn operators_and_clients_see_why_a_task_fails() {
     life.shows(&format!("segment explain {sorted}"), &["its merge failed once", NO_FILE]).await;
     life.shows("event list --kind compaction", &["failed once", NO_FILE]).await;
     life.shows("health", &["the merge of segment", NO_FILE]).await;
+    life.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operators_list_and_cancel_tasks() {
+    let (mut life, unsorted) = Life::with_failing_sorts(Settings::new()).await;
+    life.shows(&format!("task list --collection {NAME}"), &["sort", &unsorted.to_string(), NO_FILE]).await;
+    let slow_down = async |life: &Life, slow_ms| {
+        for node in life.sim.nodes().await.unwrap().iter().filter(|node| node.role == "datanode") {
+            life.sim.turn(node.number, Knobs { slow_ms, ..Knobs::default() }).await.unwrap();
+        }
+    };
+    // An attempt then lasts long enough to be listed.
+    slow_down(&life, 400).await;
+    eventually("a running task is cancelled", RECOVERY, async || {
+        let id = life.ctl("task list --state running").await["tasks"][0]["id"].as_i64()?;
+        let ran = life.cluster.ctl(&["-y", "task", "cancel", &id.to_string()]).await;
+        ran.stdout.contains("cancelled").then_some(())
+    })
+    .await;
+    let missing = life.cluster.ctl(&["-y", "task", "cancel", "7"]).await;
+    assert!(missing.code != 0 && missing.stderr.contains("there is no task 7"), "{}", missing.stderr);
+    slow_down(&life, 0).await;
+    life.hide_rows(false);
+    life.indexed(3000).await;
     life.end().await;
 }
 

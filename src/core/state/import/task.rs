@@ -16,6 +16,7 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, ImportStage};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
+use crate::state::limits::scaled;
 use crate::state::tables::SEGMENTS;
 use crate::state::{build, id, segment};
 
@@ -26,6 +27,8 @@ const ADDED_COLUMNS: usize = 4;
 const MAX_ATTEMPT_IDS: i64 = 1 << 40;
 /// The format of segments with rows, as streaming nodes write it.
 const STORAGE_VERSION: i64 = 2;
+/// From this apply version on, each attempt has its own id, and a finished task has the rows that were written.
+const OWN_RESULTS_SINCE: u32 = 10;
 
 type Answer = Result<ImportReply, Refusal>;
 /// The job and the task.
@@ -61,6 +64,18 @@ pub struct WrittenSegment {
     pub files: Vec<u8>,
 }
 
+impl store::ImportTask {
+    /// Returns the id of the current attempt on its node.
+    pub fn task_id(&self) -> i64 {
+        if self.attempt_id == 0 { self.id } else { self.attempt_id }
+    }
+
+    /// Returns the rows that were counted in its files.
+    pub fn scanned_rows(&self) -> i64 {
+        self.files.iter().map(|file| file.rows).fold(0, i64::saturating_add)
+    }
+}
+
 /// Returns the unfinished task with its job, if the job is in the task's stage.
 fn unfinished(
     ctx: &CommandContext<'_, '_>,
@@ -86,6 +101,9 @@ impl AssignImport {
         task.node = self.node;
         task.node_revision = self.node_revision;
         task.rows = 0;
+        if task.attempt > 1 && ctx.apply_version >= OWN_RESULTS_SINCE {
+            task.attempt_id = id::take(ctx, 1)?;
+        }
         if task.writes {
             task.ids = wanted_ids(ctx, &task)?;
             task.first_id = take_many(ctx, task.ids)?;
@@ -221,7 +239,7 @@ pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, key: TaskKey, attempt: i
 impl WriteImport {
     /// Writes the segments, still without handing them over. Another attempt may replace them until the last part.
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Answer {
-        if self.segments.len() > IMPORT_SEGMENTS_AT_ONCE {
+        if self.segments.len() > scaled(IMPORT_SEGMENTS_AT_ONCE) {
             let detail = format!("{} segments, at most {IMPORT_SEGMENTS_AT_ONCE} at once", self.segments.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
@@ -239,10 +257,21 @@ impl WriteImport {
         }
         task.done = true;
         task.done_ms = ctx.now_ms;
-        task.rows = task.files.iter().map(|file| file.rows).fold(0, i64::saturating_add);
+        task.rows =
+            if ctx.apply_version >= OWN_RESULTS_SINCE { written_rows(ctx, &task)? } else { task.scanned_rows() };
         IMPORT_TASKS.put(ctx.txn, &key, &task);
         release(ctx, key)
     }
+}
+
+/// Returns the rows in the segments of a task, or their deletes if they are of level 0.
+fn written_rows(ctx: &CommandContext<'_, '_>, task: &store::ImportTask) -> Result<i64, Refusal> {
+    let mut rows: i64 = 0;
+    for id in (task.first_segment..).take(task.places.len()) {
+        let Some(row) = SEGMENTS.get(ctx.txn, &id)? else { continue };
+        rows = rows.saturating_add(if row.level() == SegmentLevel::L0 { row.deleted_rows } else { row.rows });
+    }
+    Ok(rows)
 }
 
 fn write(
@@ -300,7 +329,7 @@ pub(super) fn release(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -> Answer 
     if released >= all {
         return Ok(ImportReply::Gone);
     }
-    let next = all.min(released.saturating_add(IMPORT_SEGMENTS_AT_ONCE));
+    let next = all.min(released.saturating_add(scaled(IMPORT_SEGMENTS_AT_ONCE)));
     for id in (task.first_segment..).skip(released).take(next - released) {
         let Some(mut row) = SEGMENTS.get(ctx.txn, &id)? else { continue };
         if row.state() != SegmentState::Importing {

@@ -1,6 +1,7 @@
 //! The leader's part of imports, with data nodes on real sockets that answer as Milvus' own do.
 
 mod answers;
+mod attempts;
 mod node;
 mod requests;
 mod space;
@@ -105,7 +106,7 @@ impl Solo {
             term,
         });
         tokio::spawn(async move {
-            tokio::join!(shared.nodes.hand_out(), run(&shared));
+            tokio::join!(shared.nodes.hand_out(), shared.nodes.drop_abandoned(), run(&shared));
         })
     }
 
@@ -130,7 +131,10 @@ impl Solo {
 
     /// Submits an import. Its message is not in the logs yet.
     async fn submit(&self, timeout_ms: u64) -> i64 {
-        let submit = SubmitImport { timeout_ms, ..submit(&self.collection, &[self.partition]) };
+        self.submit_as(SubmitImport { timeout_ms, ..submit(&self.collection, &[self.partition]) }).await
+    }
+
+    async fn submit_as(&self, submit: SubmitImport) -> i64 {
         match self.run(Command::Import(ImportCommand::Submit(Box::new(submit)))).await {
             Reply::Import(ImportReply::Submitted { job }) => job,
             reply => panic!("{reply:?}"),
@@ -138,7 +142,10 @@ impl Solo {
     }
 
     async fn announced(&self) -> i64 {
-        let job = self.submit(0).await;
+        self.announce(self.submit(0).await).await
+    }
+
+    async fn announce(&self, job: i64) -> i64 {
         let arrivals = arrivals(&View::new(self.replica.view().unwrap().as_ref()), &self.collection, TS);
         for arrival in arrivals {
             self.run(Command::Broadcast(arrival)).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use prost::Message;
@@ -31,9 +31,13 @@ pub(super) struct FakeNode {
     pub(super) slow_writes: AtomicBool,
     /// It fails all tasks.
     pub(super) broken: AtomicBool,
+    /// It executes the requests that create tasks, but the answers are lost.
+    pub(super) loses_answers: AtomicBool,
+    /// The rows that it writes of each file in each shard.
+    pub(super) written_rows: AtomicI64,
     tasks: Mutex<BTreeMap<i64, Task>>,
-    /// The types of all accepted requests.
-    ordered: Mutex<Vec<String>>,
+    /// The types and the ids of all accepted requests.
+    pub(super) ordered: Mutex<Vec<(String, i64)>>,
 }
 
 enum Task {
@@ -49,6 +53,8 @@ impl FakeNode {
             slow: AtomicBool::new(false),
             slow_writes: AtomicBool::new(false),
             broken: AtomicBool::new(false),
+            loses_answers: AtomicBool::new(false),
+            written_rows: AtomicI64::new(ROWS),
             tasks: Mutex::default(),
             ordered: Mutex::default(),
         });
@@ -60,7 +66,7 @@ impl FakeNode {
 
     /// Returns how many requests of this type were accepted.
     pub(super) fn count(&self, task_type: &str) -> usize {
-        self.ordered.lock().iter().filter(|ordered| *ordered == task_type).count()
+        self.ordered.lock().iter().filter(|(ordered, _)| ordered == task_type).count()
     }
 
     /// Returns the number of tasks on the node.
@@ -120,7 +126,10 @@ impl IndexNode for Called {
             other => panic!("{other}"),
         };
         self.0.tasks.lock().entry(id).or_insert(task);
-        self.0.ordered.lock().push(properties["task_type"].clone());
+        self.0.ordered.lock().push((properties["task_type"].clone(), id));
+        if self.0.loses_answers.load(Ordering::Relaxed) {
+            return Err(Status::unavailable("the answer is lost"));
+        }
         Ok(Response::new(common::Status::default()))
     }
 
@@ -132,7 +141,9 @@ impl IndexNode for Called {
             Some(Task::Write(_)) if self.0.slow_writes.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
             Some(_) if self.0.broken.load(Ordering::Relaxed) => ("JobStateFailed", Vec::new()),
             Some(Task::Scan(request)) => ("JobStateFinished", counted(request).encode_to_vec()),
-            Some(Task::Write(request)) => ("JobStateFinished", written(request).encode_to_vec()),
+            Some(Task::Write(request)) => {
+                ("JobStateFinished", written(request, self.0.written_rows.load(Ordering::Relaxed)).encode_to_vec())
+            }
             None => {
                 let status = common::Status { code: 2101, reason: format!("no task {id}"), ..Default::default() };
                 return Ok(Response::new(QueryTaskResponse { status: Some(status), ..Default::default() }));
@@ -168,9 +179,9 @@ fn counted(request: &PreImportRequest) -> QueryPreImportResponse {
     QueryPreImportResponse { task_id: request.task_id, file_stats, ..QueryPreImportResponse::default() }
 }
 
-fn written(request: &ImportRequest) -> QueryImportResponse {
+fn written(request: &ImportRequest, rows_of_file: i64) -> QueryImportResponse {
     let ids = request.id_range.unwrap();
-    let rows = ROWS * request.files.len() as i64;
+    let rows = rows_of_file * request.files.len() as i64;
     assert!(ids.end - ids.begin > rows * request.vchannels.len() as i64);
     let segment = |(log, segment): (i64, &roost_core::pb::data::ImportRequestSegment)| {
         let binlog = Binlog {

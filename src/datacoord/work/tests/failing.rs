@@ -15,7 +15,6 @@ impl Solo {
 
 #[tokio::test]
 async fn failing_tasks_do_not_stop_those_of_another_collection() {
-    // The tests of the queue have more tasks than places. Here each view of the state would take too long then.
     const FAILING: usize = 300;
     let solo = solo().await;
     let other = solo.other_collection().await;
@@ -29,6 +28,29 @@ async fn failing_tasks_do_not_stop_those_of_another_collection() {
     let build_id = solo.segments().remove(0).1.unwrap().build_id;
     let position = node.builds().iter().position(|(id, _)| *id == build_id).unwrap();
     assert!(position < FAILING, "the collections take turns at the node");
+    working.abort();
+}
+
+#[tokio::test]
+async fn more_failing_sorts_than_places_stop_no_sort_and_no_index() {
+    // More than the places of sorts and of all other tasks together, with their reserves.
+    const FAILING: usize = 200;
+    let solo = solo().await;
+    let other = solo.other_collection().await;
+    let node = solo.node().await;
+    node.room.store(1000, Ordering::Relaxed);
+    node.broken_collection.store(other.id, Ordering::Relaxed);
+    solo.replica.write(|txn| {
+        let add = |id| {
+            let (segment, files) = flushed(id, &other, 2000);
+            write(txn, &segment, &files)
+        };
+        (10_000..).take(FAILING).flat_map(add).collect()
+    });
+    let working = solo.work();
+    solo.until("each sort has failed", |solo| solo.view(|view| view.builds().failures(0, 999)).len() == FAILING).await;
+    solo.flush(5000, 2000);
+    solo.done(1).await;
     working.abort();
 }
 

@@ -6,6 +6,7 @@ mod node;
 mod orders;
 mod progress;
 mod statistics;
+mod stuck;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

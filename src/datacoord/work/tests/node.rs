@@ -31,9 +31,11 @@ pub(super) struct FakeNode {
     pub(super) room: AtomicI64,
     /// Its tasks do not end.
     pub(super) slow: AtomicBool,
+    /// It executes the requests that create tasks, but the answers are lost. Those that delete tasks are lost.
+    pub(super) cut_off: AtomicBool,
     /// How many requests the node will reject.
     pub(super) refusals: AtomicU64,
-    /// The collection whose indexes the node never finishes.
+    /// The collection whose indexes and compactions always fail.
     pub(super) broken_collection: AtomicI64,
     tasks: Mutex<BTreeMap<i64, Task>>,
     /// The types of all accepted requests.
@@ -56,6 +58,7 @@ impl FakeNode {
             id: AtomicI64::new(0),
             room: AtomicI64::new(16),
             slow: AtomicBool::new(false),
+            cut_off: AtomicBool::new(false),
             refusals: AtomicU64::new(0),
             broken_collection: AtomicI64::new(0),
             tasks: Mutex::default(),
@@ -86,6 +89,10 @@ impl FakeNode {
     /// Deletes all tasks, as if the node had restarted.
     pub(super) fn forget(&self) {
         self.tasks.lock().clear();
+    }
+
+    fn reach(&self) -> Result<(), Status> {
+        if self.cut_off.load(Ordering::Relaxed) { Err(Status::unavailable("cut off")) } else { Ok(()) }
     }
 
     fn check<T>(&self, request: &Request<T>) {
@@ -169,6 +176,7 @@ impl IndexNode for Called {
         }
         tasks.insert(id, task);
         self.0.ordered.lock().push(properties["task_type"].clone());
+        self.0.reach()?;
         Ok(Response::new(common::Status::default()))
     }
 
@@ -177,10 +185,12 @@ impl IndexNode for Called {
         let properties = request.into_inner().properties;
         let id = task_id(&properties);
         let tasks = self.0.tasks.lock();
+        let broken = self.0.broken_collection.load(Ordering::Relaxed);
         let (state, payload) = match tasks.get(&id) {
             Some(_) if self.0.slow.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
-            Some(Task::Index(job)) if job.collection_id == self.0.broken_collection.load(Ordering::Relaxed) => {
-                ("JobStateRetry", Vec::new())
+            Some(Task::Index(job)) if job.collection_id == broken => ("JobStateRetry", Vec::new()),
+            Some(Task::Compaction(plan)) if plan.segment_binlogs[0].collection_id == broken => {
+                ("JobStateFailed", Vec::new())
             }
             Some(Task::Compaction(plan)) => ("JobStateFinished", compacted(plan).encode_to_vec()),
             Some(Task::Index(job)) => ("JobStateFinished", built(job).encode_to_vec()),
@@ -196,6 +206,7 @@ impl IndexNode for Called {
 
     async fn drop_task(&self, request: Request<DropTaskRequest>) -> Result<Response<common::Status>, Status> {
         self.0.check(&request);
+        self.0.reach()?;
         self.0.tasks.lock().remove(&task_id(&request.into_inner().properties));
         Ok(Response::new(common::Status::default()))
     }

@@ -1,0 +1,63 @@
+//! Lists the tasks of data nodes, and cancels them for operators.
+
+use roost_core::client::data::{Filter, ListTasksResponse, ListedTask};
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
+use roost_core::error::Rejection;
+use roost_core::pb::store;
+use roost_core::state::build::{FailAttempt, is_compaction};
+use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
+use roost_raft::kv::Read;
+
+use super::compactions::{QUEUED, RUNNING, WAITING, of_queue};
+use super::page::{self, Cursor};
+use super::tasks::{self, DataNodes};
+use crate::DataCoord;
+
+const CANCELLED: &str = "cancelled by an operator";
+
+/// Returns one page of tasks, in the order of the queue.
+pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListTasksResponse, CallError> {
+    let view = View::new(read);
+    page::check_state(&filter.state, &QUEUED, "a task")?;
+    let (collection, partition) = page::scope(&view, filter)?;
+    let is_meant = |work: &store::Work| {
+        (filter.state.is_empty() || filter.state == if work.node == 0 { WAITING } else { RUNNING })
+            && collection.is_none_or(|id| id == work.collection_id)
+            && partition.is_none_or(|id| id == work.partition_id || work.partition_id < 0)
+    };
+    let nodes = DataNodes::read(&view)?;
+    let show = |(_, id): Cursor| {
+        let Some(work) = view.builds().work(id)?.filter(is_meant) else { return Ok(None) };
+        Ok(Some(ListedTask {
+            task: Some(tasks::line(&work)),
+            collection_id: work.collection_id,
+            started_ms: if work.node == 0 { 0 } else { work.given_ms },
+            waits_for: nodes.waits_for(&view, &work)?,
+            segments: if is_compaction(work.kind()) { work.inputs } else { vec![work.segment_id] },
+        }))
+    };
+    let page = page::read(filter, |after, most| of_queue(&view, after, most), show)?;
+    Ok(ListTasksResponse { next: page.next(), tasks: page.rows })
+}
+
+/// Returns the command that ends the present attempt of a task. Segments need all tasks other than compactions.
+pub(crate) fn cancellation(view: &View<'_>, id: i64) -> Result<Command, CallError> {
+    let missing = || Rejection::invalid(format!("there is no task {id}, or no more"));
+    let work = view.builds().work(id)?.ok_or_else(missing)?;
+    let (attempt, is_final) = (work.attempt, is_compaction(work.kind()));
+    Ok(Command::Build(BuildCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))
+}
+
+impl DataCoord {
+    /// Returns false if no node has the task. The leader deletes the attempt on its node after the next poll.
+    pub(super) async fn cancel_task(&self, call: &Call, id: i64) -> Result<bool, CallError> {
+        let command = {
+            let view = self.metastore.view(call).await?;
+            cancellation(&View::new(view.as_ref()), id)?
+        };
+        let reply = self.metastore.propose(call, command, reply!(Reply::Build(reply) => reply)).await?;
+        Ok(reply == BuildReply::Done)
+    }
+}
