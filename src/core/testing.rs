@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -32,6 +32,8 @@ pub struct SoloReplica {
     pub outdated: AtomicBool,
     /// Number of proposals that were rejected for this reason.
     pub refused: AtomicU64,
+    /// The apply version of the oldest member. Newer commands are rejected.
+    pub apply_version_max: AtomicU32,
     /// While set, this node has a successor of which it does not know. Counts the checks that failed for this reason.
     pub deposed: Mutex<Option<u64>>,
     /// Simulates a member that has raised NOSPACE.
@@ -81,6 +83,7 @@ impl SoloReplica {
             stall: AtomicBool::new(false),
             outdated: AtomicBool::new(false),
             refused: AtomicU64::new(0),
+            apply_version_max: AtomicU32::new(Roost::APPLY_VERSION),
             deposed: Mutex::default(),
             disk_full: AtomicBool::new(false),
             members: Mutex::default(),
@@ -144,7 +147,8 @@ impl Replica for SoloReplica {
         while self.stall.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        if self.outdated.load(Ordering::Relaxed) {
+        let apply_version = self.apply_version_max.load(Ordering::Relaxed);
+        if self.outdated.load(Ordering::Relaxed) || proposal.min_apply_version > apply_version {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return Err(Error::Refused("a member is too old".into()));
         }
@@ -154,11 +158,12 @@ impl Replica for SoloReplica {
         }
         let mut tables = self.tables.lock();
         tables.index += 1;
-        let context = ApplyContext { index: tables.index, term, leader: self.id, apply_version: Roost::APPLY_VERSION };
+        let context = ApplyContext { index: tables.index, term, leader: self.id, apply_version };
         let mut events = Vec::new();
         let (reply, rows) = {
             let mut txn = Txn::new(&tables.rows);
             let reply = Roost.apply(&context, &proposal.command, &mut txn, &mut events).unwrap();
+            assert!(!txn.is_doubted(), "{:?}", crate::state::invariant::alarms(&txn));
             (reply, txn.into_rows())
         };
         tables.rows.commit(rows);

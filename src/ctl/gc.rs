@@ -21,7 +21,8 @@ const LIST_JSON: &str = "\
 JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_id\": or null for all, \"ticket\",
   \"until_ms\"}], \"runs\": [{\"id\", \"state\", \"dry\", \"scan\", \"created_ms\", \"started_ms\": or null,
   \"ended_ms\": or null, \"files\", \"bytes\", \"failed_files\", \"segments\", \"indexes\", \"errors\": [text],
-  \"examples\": [file]}]}";
+  \"examples\": [file], \"missing_files\", \"incomplete_collections\": [name], \"foreign_files\", \"foreign_bytes\",
+  \"foreign_written_ms\": or null, \"foreign_examples\": [file]}]}";
 const RUN_JSON: &str = "JSON: one of the runs of `gc list`";
 const DONE_JSON: &str = "JSON: {\"kind\": \"garbage collection\", \"name\", \"done\"}";
 
@@ -60,7 +61,11 @@ pub enum Command {
     },
     /// Allow deletions that were held back, after a look at a dry run
     #[command(after_help = DONE_JSON)]
-    Release,
+    Release {
+        /// Also delete the foreign files of that dry run: their cluster is gone for good
+        #[arg(long)]
+        adopt: bool,
+    },
 }
 
 /// What a pause protects.
@@ -135,16 +140,22 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             rpc.await?;
             done(context, &name, "resumed")
         }
-        Command::Release => {
-            confirm(context.yes, "Delete the files that the last dry run has shown?")?;
-            let session = context.dialer.with_leader().await?;
-            let asked = ReleaseGarbageCollectionRequest {};
-            let rpc = session
-                .of(asked, |channel, request| async move { client(channel).release_garbage_collection(request).await });
-            rpc.await?;
-            done(context, "all collections", "released")
-        }
+        Command::Release { adopt } => release(context, adopt).await,
     }
+}
+
+async fn release(context: &Context, adopt: bool) -> Result<(), Failure> {
+    let files = if adopt { "the files, also those of other clusters," } else { "the files" };
+    confirm(context.yes, &format!("Delete {files} that the last dry run has shown?"))?;
+    let session = context.dialer.with_leader().await?;
+    let rpc = session.of(ReleaseGarbageCollectionRequest {}, |channel, request| async move {
+        match adopt {
+            true => client(channel).adopt_foreign_files(request).await,
+            false => client(channel).release_garbage_collection(request).await,
+        }
+    });
+    rpc.await?;
+    done(context, "all collections", "released")
 }
 
 fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
@@ -193,6 +204,12 @@ struct Run {
     indexes: u64,
     errors: Vec<String>,
     examples: Vec<String>,
+    missing_files: u64,
+    incomplete_collections: Vec<String>,
+    foreign_files: u64,
+    foreign_bytes: u64,
+    foreign_written_ms: Option<u64>,
+    foreign_examples: Vec<String>,
 }
 
 impl From<GarbageRun> for Run {
@@ -212,6 +229,12 @@ impl From<GarbageRun> for Run {
             indexes: run.indexes,
             errors: run.errors,
             examples: run.examples,
+            missing_files: run.missing_files,
+            incomplete_collections: run.incomplete_collections,
+            foreign_files: run.foreign_files,
+            foreign_bytes: run.foreign_bytes,
+            foreign_written_ms: set(run.foreign_written_ms),
+            foreign_examples: run.foreign_examples,
         }
     }
 }
@@ -254,7 +277,27 @@ impl Report for Run {
         ]);
         let errors = self.errors.iter().map(|error| format!("error: {}", one_line(error)));
         let files = self.examples.iter().map(|file| one_line(file));
-        std::iter::once(text).chain(errors).chain(files).collect::<Vec<_>>().join("\n")
+        std::iter::once(text).chain(errors).chain(files).chain(self.findings()).collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl Run {
+    /// Describes the missing and the foreign files.
+    fn findings(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.foreign_files > 0 {
+            let (files, bytes, last) =
+                (self.foreign_files, self.foreign_bytes, or_dash(self.foreign_written_ms.map(time)));
+            lines.push(format!("foreign: {files} files of {bytes} bytes are from another cluster, the last of {last}"));
+            lines.push("They are kept, unless you use `gc release --adopt`:".to_owned());
+            lines.extend(self.foreign_examples.iter().map(|file| one_line(file)));
+        }
+        if self.missing_files > 0 {
+            let collections = one_line(&self.incomplete_collections.join(", "));
+            lines.push(format!("missing: {} recorded files of {collections}", self.missing_files));
+            lines.push("Nothing is deleted until you put them back, or drop what lacks them.".to_owned());
+        }
+        lines
     }
 }
 
@@ -277,6 +320,21 @@ mod tests {
         assert_eq!(lines[0], "deletions are held back because the cluster was restored: `gc release` allows them");
         assert!(lines[1].starts_with("paused for all collections until 1970-01-01"), "{people}");
         assert!(lines[3].starts_with("3    completed  yes"), "{people}");
+    }
+
+    #[test]
+    fn a_dry_run_names_what_is_missing_and_foreign() {
+        let (incomplete_collections, foreign_examples) = (vec!["default.books".into()], vec!["insert_log/4".into()]);
+        let run = GarbageRun {
+            missing_files: 2,
+            incomplete_collections,
+            foreign_files: 1,
+            foreign_examples,
+            ..GarbageRun::default()
+        };
+        let people = Run::from(run).table();
+        assert!(people.contains("\nmissing: 2 recorded files of default.books\n"), "{people}");
+        assert!(people.contains("--adopt`:\ninsert_log/4\n"), "{people}");
     }
 
     #[test]

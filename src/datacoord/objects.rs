@@ -1,7 +1,6 @@
-//! The object store of Milvus' nodes. Roost only lists and deletes files.
+//! The object store of Milvus' nodes. Roost lists and deletes files, and writes a few small ones.
 
 mod clients;
-mod health;
 mod region;
 
 use std::collections::BTreeSet;
@@ -12,8 +11,6 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore};
 use roost_core::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
-
-pub(super) use health::StoreProbe;
 
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;

@@ -59,6 +59,8 @@ class Handler(BaseHTTPRequestHandler):
             return 200, f"<LocationConstraint>{cloud.region}</LocationConstraint>"
         if "location" in query or signed[2] != cloud.region:
             return 400, "<Error><Code>AuthorizationHeaderMalformed</Code></Error>"
+        if self.command == "PUT":
+            return 200, ""
         cloud.listed += query["prefix"]
         return 200, "<ListBucketResult></ListBucketResult>"
 
@@ -66,6 +68,7 @@ class Handler(BaseHTTPRequestHandler):
         status, text = self.answer()
         self.send_response(status)
         self.send_header("Content-Length", str(len(text)))
+        self.send_header("ETag", '"1"')
         self.end_headers()
         self.wfile.write(text.encode())
 
@@ -128,7 +131,7 @@ def test_the_store_tells_its_region_and_is_listed_from_the_top(tmp_path: Path, c
     cloud.region = "eu-west-3"
     with roost(tmp_path, cloud, {"AWS_REGION": "ap-south-1"}, root_path=""):
         wait_for(lambda: cloud.listed)
-    assert cloud.listed == ["insert_log/"]
+    assert set(cloud.listed) == {"roost_clusters/"}
 
 
 def test_region_and_key_come_from_the_environment(tmp_path: Path, cloud: Cloud) -> None:
@@ -136,7 +139,7 @@ def test_region_and_key_come_from_the_environment(tmp_path: Path, cloud: Cloud) 
     environment = {"AWS_REGION": "eu-west-3", "AWS_ACCESS_KEY_ID": "exported", "AWS_SECRET_ACCESS_KEY": "a secret"}
     with roost(tmp_path, cloud, environment, iam=True, root_path="/./tenant/"):
         wait_for(lambda: cloud.listed)
-    assert cloud.listed == ["tenant/insert_log/"]
+    assert set(cloud.listed) == {"tenant/roost_clusters/"}
 
 
 def test_a_pod_has_an_identity_of_aws(tmp_path: Path, cloud: Cloud, token: str) -> None:

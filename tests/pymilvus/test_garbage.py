@@ -27,8 +27,9 @@ KEPT = {
     "files2/insert_log/1/2/3/0/4",  # another root path
     "files/insert_log2/1/2/3/0/4",  # another folder
     "files/insert_log/notes.txt",  # not a name of Milvus
-    f"files/insert_log/1/2/{2**63 - 1}/0/4",  # an id that this cluster has not assigned
+    "files/insert_log/1/2/999999/0/4",  # an id that this cluster has not assigned
 }
+FOREIGN = f"files/insert_log/1/2/{2**63 - 1}/0/4"
 
 _buckets = itertools.count(1)
 
@@ -39,6 +40,7 @@ class Site:
     def __init__(self, home: Path, store: ObjectStore) -> None:
         self.home, self.store, self.bucket = home, store, f"bucket-{next(_buckets)}"
         self.roostctl = place("ROOSTCTL")
+        self.sections: dict[str, object] = {}
         offset = free_port_offset()
         self.client, self.internal, self.peer, self.http = (f"127.0.0.1:{first + offset}" for first, _ in PORTS)
         store.create(self.bucket)
@@ -69,7 +71,7 @@ class Site:
                 **changes,
             },
         }
-        (self.home / "roost.yaml").write_text(json.dumps(config))
+        (self.home / "roost.yaml").write_text(json.dumps(config | self.sections))
         # Neither the user's settings nor proxies apply.
         environment = {name: value for name, value in os.environ.items() if name.startswith("RUST_")}
         with (self.home / "log").open("a") as log:
@@ -103,6 +105,12 @@ class Site:
     def collect(self, *options: str) -> Any:
         """Returns a new run when it has ended."""
         return self.ended(self.ctl("gc", "run", *options))
+
+    def release(self, *options: str) -> None:
+        """Repeats dry run and release until the last sign of another cluster is old enough."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while self.collect("--dry-run") and (done := self.try_ctl("gc", "release", *options)).returncode != 0:
+            assert time.monotonic() < deadline, done.stderr
 
     def ended(self, run: Any) -> Any:
         deadline = time.monotonic() + PATIENCE_SECONDS
@@ -147,7 +155,7 @@ def test_a_dry_run_shows_all_pages_and_a_paused_run_deletes_them_when_resumed(si
 
 
 def test_a_restored_cluster_deletes_only_after_a_dry_run_and_a_release(site: Site) -> None:
-    with site.running(gc_missing_tolerance_ms=3_600_000):
+    with site.running(gc_missing_tolerance_ms=3_600_000, gc_heartbeat_ms=250):
         run = site.collect()
         assert (run["state"], run["files"]) == ("completed", 0), "the server's times show that the files are new"
         site.ctl("snapshot", "save", "backup.roost")
@@ -157,9 +165,23 @@ def test_a_restored_cluster_deletes_only_after_a_dry_run_and_a_release(site: Sit
         for command in ("run", "release"):
             assert "restored from a backup" in site.try_ctl("gc", command).stderr
         assert_found_all(site.collect("--dry-run"))
-        site.ctl("gc", "release")
+        site.release()
         assert_found_all(site.collect())
         assert site.files() == KEPT
+
+
+def test_a_foreign_file_holds_deletions_back_and_stays_until_it_is_adopted(site: Site) -> None:
+    site.store.request("PUT", f"{site.bucket}/{FOREIGN}", CONTENT)
+    with site.running(gc_heartbeat_ms=250):
+        assert "another cluster" in site.collect()["errors"][0]
+        assert site.files() == GARBAGE | KEPT
+        site.release()
+        run = site.collect()
+        assert_found_all(run)
+        assert run["foreign_examples"] == [FOREIGN]
+        site.release("--adopt")
+        assert site.collect()["files"] == 1
+    assert site.store.existing(site.bucket, KEPT | {FOREIGN}) == KEPT
 
 
 def test_at_the_top_of_a_bucket_only_the_own_folders_are_cleaned(site: Site) -> None:

@@ -11,6 +11,7 @@ use roost_raft::mutation;
 use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, Outcome, Refusal};
+use super::garbage;
 use super::limits::{FIRST_ID, MAX_IDS};
 use super::reply::Reply;
 use super::tables::ID_COUNTER;
@@ -19,6 +20,8 @@ use crate::pb::store;
 
 /// The first apply version whose ids begin at the time.
 const TIMED_SINCE: u32 = 9;
+/// The first apply version that records the first of these ids, which tells own files from those of other clusters.
+const FIRST_KEPT_SINCE: u32 = 10;
 /// Lower ids are from older versions, whose counter began at [`FIRST_ID`], or the clock is almost at zero.
 const LOWEST_TIMED: i64 = 1 << 50;
 /// Ids per millisecond. More than are ever allocated, so the time stays ahead of the counter.
@@ -53,15 +56,27 @@ impl fmt::Display for AllocId {
 /// Allocates `count` ids and returns the first.
 pub(super) fn take(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<i64, Refusal> {
     let mut first = next(ctx.txn)?;
-    if ctx.apply_version >= TIMED_SINCE && first < LOWEST_TIMED {
-        let timed = ctx.now_ms.checked_mul(1 << IDS_PER_MS_BITS).and_then(|id| i64::try_from(id).ok());
-        first = timed.filter(|id| *id >= LOWEST_TIMED).unwrap_or(first);
+    if ctx.apply_version >= TIMED_SINCE && !is_timed(first) {
+        first = of_time(ctx.now_ms).filter(|id| is_timed(*id)).unwrap_or(first);
+        if ctx.apply_version >= FIRST_KEPT_SINCE && is_timed(first) {
+            garbage::begin_at(ctx.txn, first)?;
+        }
     }
     let next = first
         .checked_add(i64::from(count))
         .ok_or_else(|| Refusal::from(Rejection::Internal { detail: "the id space is used up".to_owned() }))?;
     ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next });
     Ok(first)
+}
+
+/// Returns the id at which a counter begins at this time.
+pub(super) fn of_time(ms: u64) -> Option<i64> {
+    i64::try_from(ms.checked_mul(1 << IDS_PER_MS_BITS)?).ok()
+}
+
+/// Whether the id is from a counter that began at the time.
+pub(super) fn is_timed(id: i64) -> bool {
+    id >= LOWEST_TIMED
 }
 
 /// Returns the id that is allocated next.

@@ -2,15 +2,19 @@
 
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::garbage::GarbageView;
-use roost_core::state::{Command, GarbageCommand, View};
+use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply, View};
 
+use super::marker::Markers;
 use crate::DataCoord;
+use crate::objects::Store;
 
 /// Interval between checks whether the running step is over.
 const STEP_LOOK: Duration = Duration::from_millis(20);
@@ -56,6 +60,30 @@ impl DataCoord {
             }
             _ => Err(Rejection::invalid(format!("unknown gc command: {command}")).into()),
         }
+    }
+
+    /// Allows deletions that were held back. With `adopts`, the foreign files of the last dry run become garbage.
+    pub(crate) async fn gc_release(&self, call: &Call, adopts: bool) -> Result<(), CallError> {
+        let done = reply!(Reply::Garbage(GarbageReply::Done) => ());
+        let may_succeed = {
+            let view = self.metastore.view(call).await?;
+            let garbage = GarbageView::new(view.as_ref());
+            let status = garbage.status()?;
+            (status.reviewed || (adopts && status.held.is_empty())) && garbage.objection()?.is_none()
+        };
+        // A refused release leaves the markers alone.
+        if may_succeed && let Err(why) = self.dismiss_markers().await {
+            return self.metastore.refuse(call, Rejection::invalid(why), done).await;
+        }
+        let command = if adopts { GarbageCommand::Adopt } else { GarbageCommand::Release };
+        self.metastore.propose(call, Command::Garbage(command), done).await
+    }
+
+    /// Deletes the stale markers of other clusters. Fails if one of them is fresh.
+    async fn dismiss_markers(&self) -> Result<(), String> {
+        let store = Store::connect(&self.storage).await?;
+        let markers = Markers::new(&store, self.logs.service.replica.as_ref(), &self.storage);
+        markers.map_err(|error| error.to_string())?.dismiss().await
     }
 
     /// Waits until the step that was running before the pause has deleted its files.

@@ -96,6 +96,9 @@ impl Collector {
     }
 
     async fn delete_garbage(&mut self) -> Result<(), Halt> {
+        if self.run.scan {
+            self.survey().await?;
+        }
         self.delete_records().await?;
         if self.run.scan {
             self.delete_orphans().await?;
@@ -132,6 +135,7 @@ impl Collector {
     }
 
     async fn step(&mut self, files: &[Target]) -> Result<BTreeSet<Path>, Halt> {
+        self.check_markers().await?;
         let collections: BTreeSet<i64> = files.iter().map(|file| file.collection_id).collect();
         let all = || files.iter().map(|file| file.path.clone());
         match self.report(collections.into_iter().collect()).await? {

@@ -4,23 +4,33 @@
 //! - `collector`: one run with its steps; `records`: dropped segments and indexes; `scan`: files without records;
 //! - `unused`: finds records that can be discarded; `matcher`: decides whether a file has a record;
 //! - `names`: the files of a record; `loaded`: the segments that query nodes use;
-//! - `calls`: the calls about garbage collection.
+//! - `survey`: compares records and store before a scan; `missing`: recorded files that do not exist;
+//! - `marker`: tells clusters on one root path of each other; `probe`: renews it;
+//! - `calls`: the calls about garbage collection; `health`, `metrics`: what monitoring sees.
 
 mod calls;
 mod collector;
+mod health;
 mod loaded;
+mod marker;
 mod matcher;
+mod metrics;
+mod missing;
 mod names;
+mod probe;
 mod records;
 mod scan;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod unused;
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica::Replica;
 use roost_core::config::ObjectStorage;
 use roost_core::error::Rejection;
 use roost_core::nodes::proxy::SessionFolder;
@@ -32,6 +42,8 @@ use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use super::work::drive::Shared;
 use crate::objects::Store;
+
+pub(super) use probe::StoreProbe;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -89,15 +101,17 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
     collector.execute().await
 }
 
-/// Whether a run is due. None is while another coordinator uses this cluster as its etcd: the files are recorded there.
-fn is_due(shared: &Shared, schedule: Schedule) -> Result<bool, CallError> {
-    let view = shared.replica.view()?;
-    if !GarbageView::new(view.as_ref()).is_due(schedule)? {
-        return Ok(false);
-    }
+fn is_due(shared: &Shared, schedule: Schedule) -> io::Result<bool> {
+    let is_due = GarbageView::new(shared.replica.view()?.as_ref()).is_due(schedule)?;
+    Ok(is_due && !has_another_coordinator(shared.replica.as_ref())?)
+}
+
+/// Whether another coordinator uses this cluster as its etcd. The files are recorded there, so Roost leaves them alone.
+fn has_another_coordinator(replica: &dyn Replica) -> io::Result<bool> {
+    let view = replica.view()?;
     let prefix = View::new(view.as_ref()).worker_book()?.session_prefix;
     let place = SessionFolder::under(prefix.strip_suffix(&folder("")).unwrap_or_default());
-    Ok(!place.has_another_coordinator(view.as_ref(), &shared.replica.members())?)
+    place.has_another_coordinator(view.as_ref(), &replica.members())
 }
 
 fn schedule(settings: &ObjectStorage) -> Schedule {

@@ -1,4 +1,4 @@
-//! The files of discarded records.
+//! The files of records, and the ids in names of files.
 
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store;
@@ -68,4 +68,13 @@ pub(super) fn of_index(row: &store::DiscardedIndex) -> Files {
 fn folder_of_index(built: &store::SegmentIndex) -> Option<String> {
     let needs_no_files = built.state() == IndexState::Finished && built.version == 0;
     (!needs_no_files && built.build_id != 0).then(|| format!("{INDEXES}/{}", built.build_id))
+}
+
+/// Returns the highest id in the name of a file, which is from the cluster that has written it; 0: there is none.
+pub(super) fn highest_id(name: &str) -> i64 {
+    let (folders, file) = name.rsplit_once('/').unwrap_or_default();
+    // Libraries choose the last part of these names.
+    let is_free = [INDEXES, TEXTS, JSON, OLD_JSON].iter().any(|folder| name.starts_with(folder));
+    let parts = folders.split('/').chain((!is_free).then_some(file));
+    parts.filter_map(|part| part.parse().ok()).max().unwrap_or(0)
 }

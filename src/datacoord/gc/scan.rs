@@ -5,51 +5,35 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
 use roost_core::cluster::call_error::CallError;
-use roost_core::state::garbage::GarbageView;
-use roost_core::state::{GarbageCommand, View};
+use roost_core::state::View;
+use roost_core::state::backup::Pins;
+use roost_core::state::garbage::{GarbageView, Origin};
+use roost_raft::mutation;
 
 use super::collector::{Collector, FILES_AT_ONCE, Halt, Target};
 use super::matcher::{FOLDERS, FileMatcher};
+use super::{marker, names};
 
 /// How long a read may wait for a majority.
 const READ_WAIT: Duration = Duration::from_secs(10);
-/// The object store's clock may differ by this from the cluster's.
-const CLOCK_MS: u64 = 10 * 60 * 1000;
-/// Why deletions are held back if the store has files from before the cluster's creation.
-const FOREIGN: &str = "the object store has files that are older than this cluster, so another one may use them";
 
 /// Files without records.
 #[derive(Default)]
-struct Orphans {
+pub(super) struct Orphans {
+    /// Those that may be deleted now.
     files: Vec<Target>,
-    /// Whether one of them may belong to another cluster.
-    foreign: bool,
+    /// Those that another cluster has written.
+    pub foreign: Vec<ObjectMeta>,
 }
 
 impl Collector {
     pub(super) async fn delete_orphans(&mut self) -> Result<(), Halt> {
-        let since_ms = self.read(|read| Ok(GarbageView::new(read).status()?.since_ms)).await?;
-        if since_ms > 0 && !self.run.dry {
-            // Another cluster's old files, which reveal it, may be listed after its new ones.
-            self.scan(false).await?;
-        }
-        self.scan(true).await
-    }
-
-    /// Searches all folders, and deletes the files that it finds only if `deletes` is set.
-    async fn scan(&mut self, deletes: bool) -> Result<(), Halt> {
         for folder in FOLDERS {
             let mut listing = self.store.list(folder).try_chunks(FILES_AT_ONCE);
             while let Some(files) = listing.next().await {
                 let files = files.map_err(|error| self.cannot_list(folder, &error.1))?;
                 let orphans = self.orphans(files).await?;
-                if orphans.foreign && !self.run.dry {
-                    self.propose(GarbageCommand::Hold { reason: FOREIGN.to_owned() }).await?;
-                    return Err(Halt::Failed(FOREIGN.to_owned()));
-                }
-                if deletes {
-                    self.delete(&orphans.files).await?;
-                }
+                self.delete(&orphans.files).await?;
             }
         }
         Ok(())
@@ -57,23 +41,32 @@ impl Collector {
 
     /// Returns the files that no record names. The records are read after the listing, so they include every file that
     /// was reported before it.
-    async fn orphans(&self, files: Vec<ObjectMeta>) -> Result<Orphans, Halt> {
+    pub(super) async fn orphans(&self, files: Vec<ObjectMeta>) -> Result<Orphans, Halt> {
         self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
         let named = |file: ObjectMeta| Some((self.store.name(&file.location)?.to_owned(), file));
         let files: Vec<_> = files.into_iter().filter_map(named).collect();
         let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
         self.read(move |read| {
+            let files = without_pinned(read, files)?;
             let (garbage, now_ms, mut matcher) =
                 (GarbageView::new(read), View::new(read).clock_ms()?, FileMatcher::new(read)?);
-            let (since_ms, mut found) = (garbage.status()?.since_ms, Orphans::default());
+            let (ownership, mut found) = (garbage.ownership()?, Orphans::default());
             for (name, file) in files {
-                let written_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
-                if now_ms.saturating_sub(written_ms) < tolerance_ms {
+                if mutation::active("collect-live-files") {
+                    found.files.push(Target { path: file.location, bytes: file.size, collection_id: 0 });
                     continue;
                 }
-                let Some(collection_id) = matcher.orphan(&name)? else { continue };
-                if dry || !garbage.is_paused(collection_id)? {
-                    found.foreign |= written_ms.saturating_add(CLOCK_MS) < since_ms;
+                let (highest_id, written_ms) = (names::highest_id(&name), marker::written_ms(&file));
+                let origin = ownership.origin(highest_id, written_ms);
+                let is_young = now_ms.saturating_sub(written_ms) < tolerance_ms;
+                if is_young && origin != Origin::Foreign {
+                    continue;
+                }
+                let orphan = if ownership.is_unassigned(highest_id) { Some(0) } else { matcher.orphan(&name)? };
+                let Some(collection_id) = orphan else { continue };
+                if origin == Origin::Foreign {
+                    found.foreign.push(file);
+                } else if dry || !garbage.is_paused(collection_id)? {
                     found.files.push(Target { path: file.location, bytes: file.size, collection_id });
                 }
             }
@@ -81,4 +74,15 @@ impl Collector {
         })
         .await
     }
+}
+
+/// Removes the files that a kept backup may name.
+fn without_pinned(
+    read: &dyn roost_raft::kv::Read,
+    mut files: Vec<(String, ObjectMeta)>,
+) -> std::io::Result<Vec<(String, ObjectMeta)>> {
+    let pins = Pins::read(read)?;
+    let written_ms = |file: &ObjectMeta| u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
+    files.retain(|(name, file)| !pins.keeps_file(name, written_ms(file)));
+    Ok(files)
 }

@@ -42,6 +42,7 @@ fn line(run: store::GarbageRun) -> GarbageRun {
         GarbageRunState::Completed => "completed",
         GarbageRunState::PartiallyFailed => "partially-failed",
     };
+    let findings = run.findings.unwrap_or_default();
     GarbageRun {
         id: run.id,
         state: state.to_owned(),
@@ -57,6 +58,12 @@ fn line(run: store::GarbageRun) -> GarbageRun {
         indexes: run.indexes,
         errors: run.errors,
         examples: run.examples,
+        missing_files: findings.missing_files,
+        incomplete_collections: findings.incomplete_collections,
+        foreign_files: findings.foreign_files,
+        foreign_bytes: findings.foreign_bytes,
+        foreign_written_ms: findings.foreign_written_ms,
+        foreign_examples: findings.foreign_examples,
     }
 }
 

@@ -61,9 +61,10 @@ fn logs(segment: &SegmentInfo) -> Vec<String> {
     names
 }
 
-/// Returns all files in a folder and its subfolders.
+/// Returns all files in a folder and its subfolders, except the markers of clusters.
 pub fn files_in(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| !path.ends_with("roost_clusters"));
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 

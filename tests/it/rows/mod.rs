@@ -6,7 +6,8 @@
 //! - `flush`: flushes by clients of Roost's own port; `announced`: what proxies see of changes;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
-//! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep; `undrop`: collections that return after a drop;
+//! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
+//! - `undrop`: collections that return after a drop;
 //! - `tasks`: failing tasks of data nodes, and those that follow from added fields;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 

@@ -5,10 +5,12 @@
 //! record. A crash therefore leaves records without files, and never unknown files.
 //!
 //! - `run`: the schedule, the runs and their steps; `pause`: pauses for backups;
+//! - `ownership`: which files are this cluster's, and what forbids deletions;
 //! - `discard`: which records are unused, and their way out of the state;
 //! - `view`: queries for the leader and for operators.
 
 mod discard;
+mod ownership;
 mod pause;
 mod run;
 #[cfg(test)]
@@ -25,6 +27,7 @@ use super::table::Table;
 use crate::pb::store;
 
 pub use discard::{Discard, Forget, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
+pub use ownership::{Findings, Origin, Ownership, begin_at};
 pub use run::{Progress, RESTORED, Schedule, Step, hold_back};
 pub use view::GarbageView;
 
@@ -40,6 +43,10 @@ pub(super) const COLLECTION_DISCARDED: Table<(i64, i64, i64), store::Present> =
     Table::new(0xf4, "collection's discarded segment");
 /// Keyed by segment, index. Contains only indexes whose segments have their own records.
 pub(super) const DISCARDED_INDEXES: Table<(i64, i64), store::DiscardedIndex> = Table::new(0xf5, "discarded index");
+pub(super) const OWNERSHIP: Table<(), store::GarbageOwnership> = Table::new(0xf6, "garbage ownership");
+
+/// The first apply version that knows which files are its own, and that keeps the rows of open runs.
+const GUARDED_SINCE: u32 = 10;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +84,10 @@ pub enum GarbageCommand {
     },
     Discard(Discard),
     Forget(Forget),
+    /// A run has compared the records with the object store. Holds deletions back if the findings forbid them.
+    Found(Findings),
+    /// Like `Release`, and the foreign files that the last dry run has found become this cluster's.
+    Adopt,
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -118,6 +129,8 @@ impl GarbageCommand {
             GarbageCommand::End { .. } => "end_garbage_run",
             GarbageCommand::Discard(_) => "discard_records",
             GarbageCommand::Forget(_) => "forget_records",
+            GarbageCommand::Found(_) => "report_garbage_findings",
+            GarbageCommand::Adopt => "adopt_foreign_files",
         }
     }
 
@@ -135,6 +148,8 @@ impl GarbageCommand {
             GarbageCommand::End { run, progress } => run::end(ctx, *run, progress),
             GarbageCommand::Discard(command) => command.apply(ctx),
             GarbageCommand::Forget(command) => command.apply(ctx),
+            GarbageCommand::Found(findings) => ownership::found(ctx, findings),
+            GarbageCommand::Adopt => ownership::adopt(ctx),
         }
         .map(Reply::Garbage)
     }
@@ -154,6 +169,10 @@ impl fmt::Display for GarbageCommand {
             GarbageCommand::Ask { dry } => write!(f, "request garbage run dry={dry}"),
             GarbageCommand::Hold { reason } => write!(f, "hold garbage collection: {}", reason.escape_debug()),
             GarbageCommand::Release => write!(f, "release garbage collection"),
+            GarbageCommand::Found(Findings { run, missing_files, foreign_files, .. }) => {
+                write!(f, "garbage run {run} found missing={missing_files} foreign={foreign_files}")
+            }
+            GarbageCommand::Adopt => write!(f, "adopt foreign files"),
             GarbageCommand::Begin(_) => write!(f, "begin garbage run"),
             GarbageCommand::Step(Step { run, progress, .. }) => write!(f, "step garbage run {run}: {progress}"),
             GarbageCommand::End { run, progress } => write!(f, "end garbage run {run}: {progress}"),

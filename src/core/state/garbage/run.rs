@@ -10,12 +10,13 @@ use std::io;
 use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
-use super::{GARBAGE, GarbageReply, RUNS, pause};
+use super::{GARBAGE, GUARDED_SINCE, GarbageReply, RUNS, ownership, pause};
 use crate::error::Rejection;
 use crate::pb::store::{self, GarbageRunState};
 use crate::state::DEFAULT_DATABASE_ID;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
+use crate::state::limits::scaled;
 use crate::state::tables::{CLOCK, DATABASES};
 
 /// Number of runs that are kept.
@@ -94,20 +95,20 @@ impl fmt::Display for Progress {
     }
 }
 
-fn add_text(texts: &mut Vec<String>, most: usize, text: &str) {
+pub(super) fn add_text(texts: &mut Vec<String>, most: usize, text: &str) {
     let text = shortened(text);
     if texts.len() < most && !texts.contains(&text) {
         texts.push(text);
     }
 }
 
-fn shortened(text: &str) -> String {
+pub(super) fn shortened(text: &str) -> String {
     let end = (0..=MAX_TEXT_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     text.get(..end.unwrap_or(0)).unwrap_or_default().to_owned()
 }
 
 /// Returns the row, or the first one. Files from before the cluster's creation cannot be its own.
-fn load(ctx: &CommandContext<'_, '_>) -> io::Result<store::Garbage> {
+pub(super) fn load(ctx: &CommandContext<'_, '_>) -> io::Result<store::Garbage> {
     if let Some(row) = GARBAGE.get(ctx.txn, &())? {
         return Ok(row);
     }
@@ -121,25 +122,26 @@ fn load(ctx: &CommandContext<'_, '_>) -> io::Result<store::Garbage> {
     Ok(row)
 }
 
-fn save(ctx: &mut CommandContext<'_, '_>, row: &store::Garbage) {
+pub(super) fn save(ctx: &mut CommandContext<'_, '_>, row: &store::Garbage) {
     GARBAGE.put(ctx.txn, &(), row);
     ctx.events.push(Event::GarbageChanged);
 }
 
-fn set_held(row: &mut store::Garbage, reason: &str, now_ms: u64) {
+pub(super) fn set_held(row: &mut store::Garbage, reason: &str, now_ms: u64) {
     row.held = shortened(reason);
     row.held_at_ms = now_ms;
     row.reviewed = false;
 }
 
 /// Holds garbage collection back in a cluster that is created from a backup. The old cluster may still use its files.
+/// Must follow the skip of ids, because the next id is the first of the new cluster.
 pub fn hold_back(txn: &mut Txn<'_>, reason: &str) -> io::Result<()> {
     let now_ms = CLOCK.get_or_default(txn, &())?.now_ms;
     let mut row = GARBAGE.get_or_default(txn, &())?;
     set_held(&mut row, reason, now_ms);
     (row.step_until_ms, row.last_run_ms, row.last_scan_ms) = (0, now_ms, now_ms);
     GARBAGE.put(txn, &(), &row);
-    Ok(())
+    ownership::reset(txn)
 }
 
 pub(super) fn hold(ctx: &mut CommandContext<'_, '_>, reason: &str) -> Result<GarbageReply, Refusal> {
@@ -164,8 +166,14 @@ pub(super) fn release(ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, 
         let detail = format!("garbage collection is held back because {}: look at a dry run first", row.held);
         return Err(Rejection::invalid(detail).into());
     }
-    // The operator has seen which files would be deleted, so old files count as the cluster's own.
-    (row.held, row.held_at_ms, row.reviewed, row.since_ms) = (String::new(), 0, false, 0);
+    if ctx.apply_version >= GUARDED_SINCE {
+        ownership::acknowledge(ctx)?;
+        // The dry run may be old, so the next run compares the records with the store again.
+        row.last_scan_ms = 0;
+    } else {
+        row.since_ms = 0;
+    }
+    (row.held, row.held_at_ms, row.reviewed) = (String::new(), 0, false);
     save(ctx, &row);
     Ok(GarbageReply::Done)
 }
@@ -176,7 +184,7 @@ pub(super) fn ask(ctx: &mut CommandContext<'_, '_>, dry: bool) -> Result<Garbage
         let detail = format!("garbage collection is held back because {}: request a dry run", row.held);
         return Err(Rejection::invalid(detail).into());
     }
-    if row.open.len() >= MAX_OPEN_RUNS {
+    if row.open.len() >= scaled(MAX_OPEN_RUNS) {
         let detail = format!("{MAX_OPEN_RUNS} runs of garbage collection have not ended yet");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -193,8 +201,20 @@ fn add_run(ctx: &mut CommandContext<'_, '_>, row: &mut store::Garbage, dry: bool
     let state = GarbageRunState::Pending.into();
     let run = store::GarbageRun { id, state, dry, scan, created_ms: ctx.now_ms, ..store::GarbageRun::default() };
     RUNS.put(ctx.txn, &id, &run);
-    RUNS.delete_if_there(ctx.txn, &id.saturating_sub(KEPT_RUNS))?;
+    delete_old_runs(ctx, row)?;
     Ok(id)
+}
+
+/// Deletes the rows of ended runs that are not among the latest.
+fn delete_old_runs(ctx: &mut CommandContext<'_, '_>, row: &store::Garbage) -> io::Result<()> {
+    let last_old = row.last_run.saturating_sub(scaled(KEPT_RUNS));
+    if ctx.apply_version < GUARDED_SINCE {
+        return RUNS.delete_if_there(ctx.txn, &last_old);
+    }
+    // Only runs that were open at the previous call are left before the last old one.
+    let old = RUNS.keys(ctx.txn, &0, &last_old.max(0).saturating_add(1), usize::MAX)?;
+    old.iter().filter(|id| !row.open.contains(id)).for_each(|id| RUNS.delete(ctx.txn, id));
+    Ok(())
 }
 
 /// What the leader does next.
@@ -233,7 +253,16 @@ pub(super) fn is_due(read: &dyn Read, schedule: Schedule, now_ms: u64) -> io::Re
 
 pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, schedule: Schedule) -> Result<GarbageReply, Refusal> {
     let mut row = load(ctx)?;
-    let id = match next(ctx.txn, &row, schedule, ctx.now_ms)? {
+    let mut chosen = next(ctx.txn, &row, schedule, ctx.now_ms)?;
+    // Apply version 9 deletes the rows of open runs. No node has executed its entries that came to such a run, so
+    // dropping the id here, and only here, changes no earlier result.
+    while let Next::Open(id) = chosen
+        && RUNS.get(ctx.txn, &id)?.is_none()
+    {
+        row.open.retain(|open| *open != id);
+        chosen = next(ctx.txn, &row, schedule, ctx.now_ms)?;
+    }
+    let id = match chosen {
         Next::Nothing => {
             save(ctx, &row);
             return Ok(GarbageReply::Begun { run: None });
@@ -293,6 +322,14 @@ pub(super) fn end(ctx: &mut CommandContext<'_, '_>, id: i64, progress: &Progress
     // An operator must have seen everything, and only what was found after the deletions were held back.
     if run.dry && is_whole && !row.held.is_empty() && run.started_ms >= row.held_at_ms {
         row.reviewed = true;
+    }
+    if ctx.apply_version >= GUARDED_SINCE && !run.dry {
+        if is_whole {
+            row.completed_ms = ctx.now_ms;
+        } else if run.scan && run.findings.is_none() {
+            // The next run must not delete files without the comparison that this one owes.
+            row.last_scan_ms = 0;
+        }
     }
     save(ctx, &row);
     Ok(GarbageReply::Done)

@@ -266,3 +266,134 @@ fn checkpoints_of_missing_collections_are_deleted_after_their_segments() {
     assert_eq!(world.garbage().unused_channels().unwrap(), std::slice::from_ref(&vchannel));
     assert!(forget(&mut world));
 }
+
+impl World {
+    fn ask(&mut self, dry: bool) -> i64 {
+        let GarbageReply::Asked { run } = self.collect(GarbageCommand::Ask { dry }) else { panic!("not asked") };
+        run
+    }
+
+    /// Executes a dry run with these findings.
+    fn review(&mut self, findings: Findings) {
+        let run = self.ask(true);
+        assert_eq!(self.begun_at(START_MS), Some(run));
+        self.collect(GarbageCommand::Found(Findings { run, ..findings }));
+        self.collect(end(run));
+    }
+
+    fn is_held(&self) -> bool {
+        !self.garbage().status().unwrap().held.is_empty()
+    }
+
+    /// Lets more dry runs than are kept pass a paused run, and returns that run.
+    fn overtaken_run(&mut self) -> i64 {
+        self.collect(pause(0, "backup", HOUR_MS));
+        let waiting = self.ask(false);
+        for _ in 0..120 {
+            let run = self.ask(true);
+            assert_eq!(self.begun_at(START_MS), Some(run));
+            self.collect(end(run));
+        }
+        waiting
+    }
+}
+
+#[test]
+fn a_waiting_run_keeps_its_row_however_many_pass_it() {
+    let (mut world, _) = world();
+    let waiting = world.overtaken_run();
+    world.collect(resume(0, "backup"));
+    assert_eq!(world.begun_at(START_MS), Some(waiting));
+    world.collect(end(waiting));
+    assert_eq!(world.garbage().run(waiting).unwrap().unwrap().state(), GarbageRunState::Completed);
+    world.ask(true);
+    assert_eq!((world.garbage().run(waiting).unwrap(), world.garbage().runs().unwrap().len()), (None, 100));
+}
+
+#[test]
+fn a_run_whose_row_version_9_has_deleted_is_dropped_when_its_turn_comes() {
+    for version in [9, 10] {
+        let (mut world, _) = world();
+        world.apply_version = 9;
+        let lost = world.overtaken_run();
+        assert_eq!(world.begun_at(START_MS), None);
+        let open = world.garbage().status().unwrap().open;
+        assert_eq!((world.garbage().run(lost).unwrap(), open), (None, vec![lost]), "old entries have their results");
+
+        world.apply_version = version;
+        let later = world.ask(false);
+        world.collect(resume(0, "backup"));
+        assert_eq!(world.begun_at(START_MS), Some(later));
+        assert_eq!(world.garbage().status().unwrap().open, [later]);
+    }
+}
+
+#[test]
+fn a_cluster_owns_the_ids_that_it_has_assigned_since_its_creation_or_restore() {
+    let mut world = World::default();
+    world.begun_at(START_MS);
+    let now_ms = START_MS + HOUR_MS;
+    let Reply::IdsAllocated { first, .. } = world.run_at(now_ms, None, alloc(10)) else { panic!("no ids") };
+    let origins = |world: &World, ids: [i64; 4]| ids.map(|id| world.garbage().ownership().unwrap().origin(id, now_ms));
+    let ids = [first - 1, first, first + 9, first + 10];
+    assert_eq!(origins(&world, ids), [Origin::Foreign, Origin::Own, Origin::Own, Origin::Foreign]);
+
+    world.write(|txn| hold_back(txn, RESTORED).unwrap());
+    world.run(alloc(1));
+    assert_eq!(origins(&world, ids), [Origin::Foreign, Origin::Foreign, Origin::Foreign, Origin::Own]);
+}
+
+#[test]
+fn an_upgraded_cluster_owns_the_ids_since_its_creation() {
+    let mut world = World { apply_version: 9, ..World::default() };
+    let Reply::IdsAllocated { first, .. } = world.run(alloc(10)) else { panic!("no ids") };
+    assert_eq!(OWNERSHIP.get(&world.tables, &()).unwrap(), None, "older binaries must get the same state");
+    let ownership = world.garbage().ownership().unwrap();
+    assert_eq!([first - 1, first].map(|id| ownership.origin(id, START_MS)), [Origin::Foreign, Origin::Own]);
+}
+
+#[test]
+fn missing_files_forbid_a_release() {
+    let (mut world, _) = world();
+    let mut findings = Findings::default();
+    findings.add_missing("default.c", 6);
+    world.review(findings);
+    for command in [GarbageCommand::Release, GarbageCommand::Adopt] {
+        let reason = world.rejected(Command::Garbage(command)).reason();
+        assert!(reason.contains("6 recorded files are missing") && reason.contains("default.c"), "{reason}");
+    }
+    world.review(Findings::default());
+    world.collect(GarbageCommand::Release);
+    let run = world.begun_at(START_MS + HOUR_MS).unwrap();
+    assert!(world.garbage().run(run).unwrap().unwrap().scan, "files may have vanished since the dry run");
+
+    let mut failed = Progress::default();
+    failed.fail("the store is down");
+    world.collect(GarbageCommand::End { run, progress: failed });
+    let run = world.begun_at(START_MS + 2 * HOUR_MS).unwrap();
+    assert!(world.garbage().run(run).unwrap().unwrap().scan, "the comparison is still owed");
+}
+
+#[test]
+fn a_release_covers_only_the_foreign_files_of_its_dry_run() {
+    let (mut world, collection) = world();
+    let foreign = |written_ms| {
+        let mut findings = Findings { listed_until_ms: written_ms, ..Findings::default() };
+        findings.add_foreign("insert_log/1/2/3/0/4", 9, written_ms);
+        findings
+    };
+    let origin =
+        |world: &World, written_ms| world.garbage().ownership().unwrap().origin(collection.id - 99, written_ms);
+    world.rejected(Command::Garbage(GarbageCommand::Adopt));
+    world.review(Findings { foreign_active: true, ..foreign(START_MS) });
+    assert!(world.rejected(Command::Garbage(GarbageCommand::Release)).reason().contains("was writing files"));
+    world.review(foreign(START_MS));
+    world.collect(GarbageCommand::Release);
+    world.review(foreign(START_MS));
+    assert_eq!((world.is_held(), origin(&world, START_MS)), (false, Origin::Foreign));
+
+    world.collect(GarbageCommand::Adopt);
+    assert_eq!([START_MS, START_MS + 1].map(|ms| origin(&world, ms)), [Origin::Adopted, Origin::Foreign]);
+    world.review(foreign(START_MS + 1));
+    assert!(world.is_held());
+}

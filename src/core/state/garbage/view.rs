@@ -6,7 +6,10 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::discard::{is_channel_unused, is_clean, is_index_unused, is_unused};
-use super::{DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, RUNS, Schedule, pause, run};
+use super::{
+    COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, OWNERSHIP, Ownership, RUNS, Schedule,
+    ownership, pause, run,
+};
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::clock;
@@ -30,6 +33,35 @@ impl<'a> GarbageView<'a> {
     /// Returns the schedule, and why deletions are held back.
     pub fn status(&self) -> io::Result<store::Garbage> {
         GARBAGE.get_or_default(self.read, &())
+    }
+
+    pub fn ownership(&self) -> io::Result<Ownership> {
+        Ownership::read(self.read)
+    }
+
+    /// Returns the result of the latest comparison of the records with the object store.
+    pub fn findings(&self) -> io::Result<store::GarbageFindings> {
+        Ok(OWNERSHIP.get_or_default(self.read, &())?.findings.unwrap_or_default())
+    }
+
+    /// Returns why these findings forbid a release of deletions, and what to do about it.
+    pub fn objection(&self) -> io::Result<Option<String>> {
+        ownership::objection(self.read)
+    }
+
+    /// Whether Milvus' nodes have files in the object store, as far as the records tell.
+    pub fn has_segments(&self) -> io::Result<bool> {
+        Ok(!SEGMENTS.page(self.read, &(), None, 1)?.is_empty() || !self.discarded_segments(None, 1)?.is_empty())
+    }
+
+    /// Counts the dropped segments whose files are not deleted yet. Reads all segments.
+    pub fn dropped_segments(&self) -> io::Result<u64> {
+        let mut count = 0_u64;
+        SEGMENTS.for_each(self.read, &(), |_, row| {
+            count = count.saturating_add(u64::from(row.state() == SegmentState::Dropped));
+        })?;
+        COLLECTION_DISCARDED.for_each(self.read, &(), |_, _| count = count.saturating_add(1))?;
+        Ok(count)
     }
 
     /// Returns the latest runs, the newest first.

@@ -20,7 +20,7 @@ impl Site {
     }
 
     /// Removes the waiting works of a segment's indexes, as if a node had finished them.
-    fn finish_indexes(&self, id: i64) -> Vec<rows::SegmentIndex> {
+    pub(super) fn finish_indexes(&self, id: i64) -> Vec<rows::SegmentIndex> {
         let built = self.view(|view| view.builds().indexes(id).unwrap());
         self.write(|txn| {
             for row in &built {
@@ -161,12 +161,7 @@ async fn files_of_unfinished_works_and_unknown_files_stay() {
         WORKS.put(txn, &work, &row);
         WORK_QUEUE.put(txn, &(roost_core::state::build::GIVEN, work), &rows::Present {});
     });
-    let later = site.view(|view| view.next_id().unwrap()) + 1000;
     let kept = [
-        // Ids that this cluster has not assigned.
-        format!("insert_log/{collection}/7/{later}/0/1"),
-        format!("index_files/{later}/1/7/{OLD}/part_0"),
-        format!("part_stats/{later}/7/by-dev-rootcoord-dml_0_1v0/5"),
         // The new segment, deletes for an existing one, and logs with reserved ids.
         format!("stats_log/{collection}/7/{}/100/1", work + 1),
         format!("delta_log/{collection}/7/{OLD}/{}", work + 7),

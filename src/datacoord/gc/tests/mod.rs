@@ -1,7 +1,9 @@
 //! Runs of garbage collection on a store in memory.
 
+mod backups;
 mod examples;
 mod faulty;
+mod guards;
 mod model;
 mod stores;
 
@@ -52,7 +54,14 @@ impl Loaded for Answer {
 }
 
 impl Site {
+    /// Tests may use any id from 2^52 up to the assigned ones.
     async fn new() -> Self {
+        let site = Site::founded().await;
+        site.write(|txn| roost_core::state::garbage::begin_at(txn, 1 << 52).unwrap());
+        site
+    }
+
+    async fn founded() -> Self {
         let replica = SoloReplica::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), clock.clone());
@@ -69,6 +78,7 @@ impl Site {
             gc_drop_tolerance_ms: 0,
             gc_missing_tolerance_ms: 0,
             gc_files_per_s: 0,
+            gc_heartbeat_ms: 0,
             ..ObjectStorage::default()
         };
         let loaded = Arc::new(Answer(Mutex::new(Ok(BTreeSet::new())), Mutex::default()));

@@ -47,7 +47,7 @@ async fn errors_contain_no_secrets() {
 }
 
 #[tokio::test]
-async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_seen_them() {
+async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted_them() {
     let site = Site::new().await;
     let folder = tempfile::tempdir().unwrap();
     // The new file is listed first.
@@ -73,8 +73,9 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_seen_th
     assert!(new.exists() && old.exists() && run().await.is_none(), "deletions are held back");
 
     site.run(Command::Garbage(GarbageCommand::Ask { dry: true })).await;
-    assert_eq!(run().await.unwrap().examples, names);
-    site.run(Command::Garbage(GarbageCommand::Release)).await;
+    let dry = run().await.unwrap();
+    assert_eq!([dry.examples, dry.findings.unwrap().foreign_examples], names.map(|name| [name]));
+    site.run(Command::Garbage(GarbageCommand::Adopt)).await;
     assert_eq!(run().await.unwrap().files, 2);
     assert!(!new.exists() && !old.exists());
 }

@@ -64,6 +64,8 @@ pub const GARBAGE_ENTRIES: &[(&str, &str)] = &[
     ("end_garbage_run", "011807020b0c0d0e0f010165010178"),
     ("discard_records", "011808010201040605"),
     ("forget_records", "0118090102010406010176"),
+    ("report_garbage_findings", "01180a02030101630405010178060107"),
+    ("adopt_foreign_files", "01180b"),
 ];
 
 pub const REPLIES: &[(&str, &str)] = &[
@@ -124,6 +126,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ("import task", "ea80000000000000018000000000000002"),
     ("open import", "eb8000000000000001"),
     ("garbage", "f0"),
+    ("garbage ownership", "f6"),
     ("garbage run", "f18000000000000001"),
     ("garbage pause", "f2800000000000000176"),
     ("discarded segment", "f38000000000000001"),

@@ -148,5 +148,17 @@ pub fn of_garbage() -> Vec<GarbageCommand> {
         GarbageCommand::End { run: 1, progress },
         GarbageCommand::Discard(Discard { segments: vec![1], indexes: vec![(2, 3)], drop_tolerance_ms: 5 }),
         GarbageCommand::Forget(Forget { segments: vec![1], indexes: vec![(2, 3)], vchannels: vec!["v".into()] }),
+        GarbageCommand::Found(Findings {
+            run: 1,
+            missing_files: 3,
+            incomplete_collections: vec!["c".into()],
+            foreign_files: 4,
+            foreign_bytes: 5,
+            foreign_examples: vec!["x".into()],
+            foreign_written_ms: 6,
+            foreign_active: true,
+            listed_until_ms: 7,
+        }),
+        GarbageCommand::Adopt,
     ]
 }

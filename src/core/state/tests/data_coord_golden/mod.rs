@@ -136,6 +136,7 @@ fn keys() {
         ("import task", imports::IMPORT_TASKS.key(&(1, 2))),
         ("open import", imports::OPEN_IMPORTS.key(&1)),
         ("garbage", garbage::GARBAGE.key(&())),
+        ("garbage ownership", garbage::OWNERSHIP.key(&())),
         ("garbage run", garbage::RUNS.key(&1)),
         ("garbage pause", garbage::PAUSES.key(&(1, name()))),
         ("discarded segment", garbage::DISCARDED_SEGMENTS.key(&1)),

@@ -1,0 +1,85 @@
+//! Tells operators why files are not deleted. No call of a client would show that.
+
+use std::io;
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::store::{GarbageRun, GarbageRunState};
+use roost_core::state::garbage::GarbageView;
+
+use super::has_another_coordinator;
+use crate::DataCoord;
+
+impl DataCoord {
+    /// Returns why files are not deleted. Must run on the leader.
+    pub async fn store_problems(&self) -> Result<Vec<String>, CallError> {
+        let mut problems = Vec::from_iter(self.probe.fault().await.map(|fault| fault.to_string()));
+        if collects(self.logs.service.replica.as_ref(), &self.storage)? {
+            let view = self.metastore.now()?;
+            let garbage = GarbageView::new(view.as_ref());
+            // During a hold only dry runs begin, so the failure of another run cannot be repaired.
+            let (hold, mut runs) = (hold(garbage)?, garbage.runs()?);
+            runs.retain(|run| run.dry || hold.is_none());
+            problems.extend(hold.into_iter().chain(failure(&runs)));
+        }
+        Ok(problems)
+    }
+}
+
+/// Whether the cluster has files to delete. One that is only a catalogue, or the etcd of a Milvus, has none.
+pub(super) fn collects(replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<bool> {
+    let has_store = settings.is_configured() || GarbageView::new(replica.view()?.as_ref()).has_segments()?;
+    Ok(has_store && !has_another_coordinator(replica)?)
+}
+
+/// Describes the hold, and the operator's next step.
+fn hold(garbage: GarbageView<'_>) -> io::Result<Option<String>> {
+    let status = garbage.status()?;
+    if status.held.is_empty() {
+        return Ok(None);
+    }
+    let next = match garbage.objection()? {
+        Some(objection) if objection.starts_with(&status.held) => {
+            return Ok(Some(format!("garbage collection is held back because {objection}")));
+        }
+        Some(objection) => objection,
+        None if status.reviewed => "`roostctl gc release` allows deletions".to_owned(),
+        None => "look at `roostctl gc run --dry-run --wait`, then use `roostctl gc release`".to_owned(),
+    };
+    Ok(Some(format!("garbage collection is held back because {}: {next}", status.held)))
+}
+
+/// Describes the last run if it has failed. A dry run deletes nothing, so its success does not hide an earlier failure.
+fn failure(newest_first: &[GarbageRun]) -> Option<String> {
+    let mut ended = newest_first.iter().filter(|run| run.ended_ms > 0);
+    let last = [ended.clone().next(), ended.find(|run| !run.dry)];
+    let failed = last.into_iter().flatten().find(|run| run.state() == GarbageRunState::PartiallyFailed)?;
+    let why = failed.errors.first().map(String::as_str).unwrap_or_default();
+    Some(format!("run {} of garbage collection has failed: {why} (`roostctl gc run` tries again)", failed.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use GarbageRunState::{Completed, PartiallyFailed, Running};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_run_is_shown_until_a_real_one_succeeds() {
+        let run = |id, state: GarbageRunState, dry| GarbageRun {
+            id,
+            state: state.into(),
+            dry,
+            ended_ms: u64::from(state != Running),
+            errors: vec!["denied".into()],
+            ..GarbageRun::default()
+        };
+        let failed = run(1, PartiallyFailed, false);
+        let shown = Some("run 1 of garbage collection has failed: denied (`roostctl gc run` tries again)".to_owned());
+        assert_eq!(failure(&[run(3, Running, false), run(2, Completed, true), failed.clone()]), shown);
+        assert_eq!(failure(&[run(2, Completed, false), failed]), None);
+        assert_eq!(failure(&[run(1, PartiallyFailed, true)]), shown);
+        assert_eq!(failure(&[run(2, Completed, true), run(1, PartiallyFailed, true)]), None);
+    }
+}

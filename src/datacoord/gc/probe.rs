@@ -1,0 +1,158 @@
+//! The leader's regular visit of the object store: it renews the cluster's marker, and looks for those of others.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::registry::Registry;
+use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::store::{GarbageRun, GarbageRunState};
+use roost_core::state::garbage::GarbageView;
+use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand, View};
+use tokio::sync::watch;
+
+use super::collector::propose;
+use super::has_another_coordinator;
+use super::marker::Markers;
+use super::metrics::Metrics;
+use crate::objects::Store;
+
+/// A store may start after Roost, and Milvus' nodes create the bucket. The pause doubles up to the heartbeat's.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+/// Interval between checks whether a new cluster has its first rows.
+const FOUNDING_LOOK: Duration = Duration::from_millis(50);
+/// How long a check of health waits for the first visit.
+const FIRST_WAIT: Duration = Duration::from_secs(2);
+
+/// Why a visit has failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("the object store cannot be listed, so no file is deleted: check the settings `object_storage`: {0}")]
+    Unreachable(String),
+    #[error("other clusters cannot notice this one: allow it to write in roost_clusters of the object store: {0}")]
+    ReadOnly(String),
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Fault::Unreachable(error.to_string())
+    }
+}
+
+/// The leader task that visits the store.
+pub(crate) struct StoreProbe {
+    replica: Arc<dyn Replica>,
+    proposer: Arc<Proposer>,
+    settings: Arc<ObjectStorage>,
+    /// The result of this term's last visit.
+    visited: watch::Sender<Option<Result<(), Fault>>>,
+    metrics: Metrics,
+}
+
+impl StoreProbe {
+    pub(crate) fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, settings: Arc<ObjectStorage>) -> Arc<Self> {
+        Arc::new(StoreProbe {
+            replica,
+            proposer,
+            settings,
+            visited: watch::Sender::new(None),
+            metrics: Metrics::default(),
+        })
+    }
+
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        self.metrics.register(registry);
+    }
+
+    /// Returns what went wrong in the last visit.
+    pub(super) async fn fault(&self) -> Option<Fault> {
+        let mut visited = self.visited.subscribe();
+        if self.settings.is_configured() {
+            let first = tokio::time::timeout(FIRST_WAIT, visited.wait_for(Option::is_some)).await.is_ok();
+            if !first {
+                return Some(Fault::Unreachable("it has not answered yet".to_owned()));
+            }
+        }
+        visited.borrow().clone()?.err()
+    }
+
+    async fn keep_visiting(&self, term: u64) {
+        let interval = Duration::from_millis(self.settings.gc_heartbeat_ms);
+        let (mut store, mut retry) = (None, RETRY_MIN);
+        while !self.is_founded().unwrap_or(false) {
+            tokio::time::sleep(FOUNDING_LOOK).await;
+        }
+        loop {
+            let visited = self.visit(term, &mut store).await;
+            if let (Err(fault), RETRY_MIN) = (&visited, retry) {
+                tracing::warn!("{fault}");
+            }
+            let pause = if visited.is_ok() { interval } else { retry.min(interval) };
+            retry = if visited.is_ok() { RETRY_MIN } else { retry.saturating_mul(2) };
+            self.metrics.set_unreachable(matches!(visited, Err(Fault::Unreachable(_))));
+            self.visited.send_replace(Some(visited));
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Whether the cluster has the time of its creation, which is part of the marker's name.
+    fn is_founded(&self) -> io::Result<bool> {
+        Ok(View::new(self.replica.view()?.as_ref()).database_by_id(DEFAULT_DATABASE_ID)?.is_some())
+    }
+
+    /// The default address may belong to any other program, until a run has found the cluster's files there.
+    fn has_store(&self) -> io::Result<bool> {
+        let is_proof = |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
+        Ok(self.settings.is_configured()
+            || GarbageView::new(self.replica.view()?.as_ref()).runs()?.iter().any(is_proof))
+    }
+
+    /// `kept` is the client of the last visit, if that has succeeded.
+    async fn visit(&self, term: u64, kept: &mut Option<Store>) -> Result<(), Fault> {
+        if kept.is_none() && !self.has_store()? {
+            return Ok(());
+        }
+        let store = match kept.take() {
+            Some(store) => store,
+            None => Store::connect(&self.settings).await.map_err(Fault::Unreachable)?,
+        };
+        self.exchange_markers(term, &store).await?;
+        *kept = Some(store);
+        Ok(())
+    }
+
+    async fn exchange_markers(&self, term: u64, store: &Store) -> Result<(), Fault> {
+        let markers = Markers::new(store, self.replica.as_ref(), &self.settings)?;
+        // Read before the listing, so that the markers that a release deletes do not undo it.
+        let is_held = !GarbageView::new(self.replica.view()?.as_ref()).status()?.held.is_empty();
+        let neighbour = markers.neighbour().await.map_err(Fault::Unreachable)?;
+        if has_another_coordinator(self.replica.as_ref())? {
+            return Ok(());
+        }
+        let renewed = markers.renew().await.map_err(Fault::ReadOnly);
+        if let Some(reason) = neighbour.filter(|_| !is_held) {
+            tracing::warn!(reason, "garbage collection is held back");
+            self.proposer.clock_settled(term).await;
+            // The next visit tries again, and every step of a run looks for markers itself.
+            if let Err(error) = propose(&self.proposer, term, GarbageCommand::Hold { reason }).await {
+                tracing::debug!(%error, "could not hold garbage collection back");
+            }
+        }
+        renewed
+    }
+}
+
+#[tonic::async_trait]
+impl LeaderTask for StoreProbe {
+    fn name(&self) -> &'static str {
+        "object store"
+    }
+
+    async fn run(&self, leading: LeaderTerm) {
+        self.visited.send_replace(None);
+        tokio::join!(self.keep_visiting(leading.term), self.metrics.follow(&self.replica, &self.settings));
+    }
+}
