@@ -1,22 +1,31 @@
 //! What operators watch (`proto/roost/monitor.proto`).
 //!
-//! - `events`: reads the journal that `state` writes; `health`: checks all parts of the cluster.
+//! - `events`: reads the journal that `state` writes; `health`: checks all parts of the cluster;
+//! - `tables`: checks that the tables agree with each other;
+//! - `unfenced`: what channels wait for.
 
 mod events;
 mod health;
+mod tables;
+mod unfenced;
 
 use std::sync::{Arc, OnceLock};
 
+use roost_core::access::Strictness;
 use roost_core::admin::AdminService;
 use roost_core::cluster::call_error::grpc;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::replica::Replica;
 use roost_core::nodes::VersionGate;
 use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
-use roost_core::pb::monitor::{CheckHealthRequest, CheckHealthResponse, ReadEventsRequest, ReadEventsResponse};
+use roost_core::pb::monitor::{
+    CheckHealthRequest, CheckHealthResponse, CheckTablesRequest, CheckTablesResponse, ReadEventsRequest,
+    ReadEventsResponse,
+};
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
 use roost_datacoord::DataCoord;
+use roost_datacoord::backup::Backups;
 use roost_querycoord::QueryCoord;
 use roost_rootcoord::RootCoordService;
 use tokio::sync::Semaphore;
@@ -34,12 +43,16 @@ pub struct Monitor {
     rootcoord: RootCoordService,
     datacoord: DataCoord,
     querycoord: QueryCoord,
+    pub backups: Backups,
     versions: VersionGate,
+    strictness: Arc<Strictness>,
     /// Milvus' etcd.rootPath.
     root: String,
     /// Asks the members. It is set when the node's operator API exists.
     pub admin: Arc<OnceLock<AdminService>>,
     waiting: Arc<Semaphore>,
+    /// Only one call at a time reads all tables.
+    checking: Arc<Semaphore>,
 }
 
 impl Monitor {
@@ -47,12 +60,27 @@ impl Monitor {
         replica: Arc<dyn Replica>,
         metastore: Metastore,
         rootcoord: RootCoordService,
+        backups: Backups,
         versions: VersionGate,
+        strictness: Arc<Strictness>,
         root: String,
     ) -> Self {
         let (datacoord, querycoord) = (rootcoord.datacoord.clone(), rootcoord.querycoord.clone());
-        let waiting = Arc::new(Semaphore::new(WAITING_MAX));
-        Monitor { replica, metastore, rootcoord, datacoord, querycoord, versions, root, admin: Arc::default(), waiting }
+        let (waiting, checking) = (Arc::new(Semaphore::new(WAITING_MAX)), Arc::new(Semaphore::new(1)));
+        Monitor {
+            replica,
+            metastore,
+            rootcoord,
+            datacoord,
+            querycoord,
+            backups,
+            versions,
+            strictness,
+            root,
+            admin: Arc::default(),
+            waiting,
+            checking,
+        }
     }
 }
 
@@ -60,6 +88,13 @@ impl Monitor {
 impl monitor_server::Monitor for Monitor {
     async fn read_events(&self, request: Request<ReadEventsRequest>) -> Result<Response<ReadEventsResponse>, Status> {
         grpc(self.events(&CallContext::of(request)?).await)
+    }
+
+    async fn check_tables(
+        &self,
+        request: Request<CheckTablesRequest>,
+    ) -> Result<Response<CheckTablesResponse>, Status> {
+        grpc(self.tables(&CallContext::of(request)?.call).await)
     }
 
     async fn check_health(

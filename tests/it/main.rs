@@ -2,6 +2,8 @@
 //! All tests are in one binary, so that the program is linked only once.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failing test should say where")]
 
+mod access;
+mod backup;
 mod broadcast;
 mod cli;
 mod cluster;
@@ -13,10 +15,14 @@ mod etcd_members;
 mod etcd_quorum;
 mod etcd_watch_install;
 mod etcdctl;
+mod forwarders;
 mod http;
+mod invariants;
 mod manual;
 mod membership;
 mod moved;
+mod quarantine;
+mod recover;
 mod refusals;
 mod rows;
 mod sessions;

@@ -130,6 +130,7 @@ async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
     }
     let (_, saved) = save(&cluster).await;
     assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(applied), "{saved}");
+    assert_eq!(saved["may_be_stale"], true);
     assert!(warnings(&mut cluster) > late, "a backup without a quorum is logged");
 }
 
@@ -146,6 +147,7 @@ async fn a_backup_of_a_released_build_becomes_a_new_cluster() {
         cluster.start_all();
         cluster.ready().await;
         cluster.hash().await;
+        cluster.ctl(&["doctor"]).await.ok();
         for what in ["db", "collection", "alias", "user", "role"] {
             let listed = cluster.ctl(&["-o", "json", what, "list"]).await.json();
             assert_eq!(listed, expected[format!("roostctl {what} list")], "{}", released.display());

@@ -69,6 +69,12 @@ def test_roostctl(released):
         assert json.loads(cluster.command("ctl", "-o", "json", what, "list")) == expected[f"roostctl {what} list"]
 
 
+def test_tables_agree(released):
+    cluster, _ = released
+    found = json.loads(cluster.command("ctl", "-o", "json", "doctor"))
+    assert (found["findings"], found["complete"]) == ([], True)
+
+
 def test_segments_groups_and_limits(released):
     """0.1.0 had none of them."""
     cluster, expected = released

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, Outcome, Refusal};
 use super::event::Event;
-use super::limits::{MAX_ALIASES, MAX_NAME_BYTES};
+use super::limits::{MAX_ALIASES, MAX_NAME_BYTES, scaled};
 use super::reply::Reply;
 use super::tables::{ALIASES, COLLECTION_ALIASES, COLLECTIONS};
 use super::{collection, database, name};
@@ -131,7 +131,7 @@ fn checked(
 
 /// Points the alias to the collection and counts it there.
 fn set(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, alias: &str) -> Outcome {
-    if row.aliases >= MAX_ALIASES {
+    if row.aliases >= scaled(MAX_ALIASES) {
         let detail = format!("collection {} has {MAX_ALIASES} aliases, more are not possible", row.name);
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -162,7 +162,7 @@ pub(super) fn target(read: &dyn Read, database_id: i64, alias: &str) -> io::Resu
 
 /// Returns every alias of a collection, by name.
 pub(super) fn of(read: &dyn Read, row: &store::Collection) -> io::Result<Vec<String>> {
-    let count = row.aliases.min(MAX_ALIASES) as usize;
+    let count = row.aliases.min(scaled(MAX_ALIASES)) as usize;
     if count == 0 {
         return Ok(Vec::new());
     }

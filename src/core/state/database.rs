@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, Outcome, Refusal};
 use super::event::Event;
-use super::limits::{Limits, MAX_ALIASES_OF_DATABASE};
+use super::limits::{Limits, MAX_ALIASES_OF_DATABASE, scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{DATABASE_NAMES, DATABASE_USE, DATABASES};
@@ -184,7 +184,7 @@ pub(super) fn remove_collection(txn: &mut Txn<'_>, database_id: i64) -> io::Resu
 /// Counts one more alias in the database, unless the limit is reached.
 pub(super) fn add_alias(txn: &mut Txn<'_>, row: &store::Database) -> Result<(), Refusal> {
     let mut used = DATABASE_USE.get_or_default(txn, &row.id)?;
-    if used.aliases >= MAX_ALIASES_OF_DATABASE {
+    if used.aliases >= scaled(MAX_ALIASES_OF_DATABASE) {
         let detail = format!("database {} has {MAX_ALIASES_OF_DATABASE} aliases, more are not possible", row.name);
         return Err(Rejection::QuotaExceeded { detail }.into());
     }

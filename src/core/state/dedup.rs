@@ -13,7 +13,7 @@ use roost_raft::kv::{Read, Txn};
 use roost_raft::mutation;
 
 use super::entry::RequestId;
-use super::limits::{FORGET_BATCH, FORGET_STEP, MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REQUEST_WINDOW};
+use super::limits::{FORGET_BATCH, FORGET_STEP, MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REQUEST_WINDOW, scaled};
 use super::reply::Reply;
 use super::reply_gc;
 use super::tables::{REPLIES, REPLY_PAGES, SESSIONS};
@@ -121,7 +121,7 @@ impl Open {
         store(txn, self.request, apply_version, reply)?;
         row.next_sequence = row.next_sequence.max(sequence.saturating_add(1));
         row.last_active_ms = clock.now_ms;
-        if row.acked_below.saturating_sub(row.forgotten_below) >= FORGET_BATCH {
+        if row.acked_below.saturating_sub(row.forgotten_below) >= scaled(FORGET_BATCH) {
             row.forgotten_below = delete_replies(txn, node, boot, row.forgotten_below, row.acked_below)?;
         }
         SESSIONS.put(txn, &node, &row);
@@ -133,16 +133,18 @@ impl Open {
 /// last sequence.
 pub(super) fn delete_replies(txn: &mut Txn<'_>, node: u64, boot: u64, from: u64, to: u64) -> io::Result<u64> {
     let page = |sequence| (node, boot, sequence / REPLIES_PER_PAGE);
-    let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), FORGET_STEP)?;
+    let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), scaled(FORGET_STEP))?;
     pages.iter().for_each(|key| REPLY_PAGES.delete(txn, key));
-    let doomed = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), FORGET_STEP)?;
+    let doomed = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), scaled(FORGET_STEP))?;
     doomed.iter().for_each(|key| REPLIES.delete(txn, key));
     let next_page = match pages.last() {
-        Some(&(_, _, last)) if pages.len() == FORGET_STEP => last.saturating_add(1).saturating_mul(REPLIES_PER_PAGE),
+        Some(&(_, _, last)) if pages.len() == scaled(FORGET_STEP) => {
+            last.saturating_add(1).saturating_mul(REPLIES_PER_PAGE)
+        }
         _ => to,
     };
     let next = match doomed.last() {
-        Some(&(_, _, last)) if doomed.len() == FORGET_STEP => last.saturating_add(1),
+        Some(&(_, _, last)) if doomed.len() == scaled(FORGET_STEP) => last.saturating_add(1),
         _ => to,
     };
     Ok(next_page.min(next).min(to))

@@ -170,6 +170,22 @@ pub const MAX_LOG_IDS: u32 = 1 << 28;
 /// Maximum number of rows of each kind that one entry deletes of a dropped collection.
 pub const ERASED_ROWS: usize = 256;
 
+#[cfg(test)]
+thread_local! {
+    /// Replaces all limits that are read through [`scaled`] on this thread.
+    pub(super) static SCALED_TO: std::cell::Cell<Option<u8>> = const { std::cell::Cell::new(None) };
+}
+
+/// Returns the limit. Commands read limits on numbers of rows through this function, so that a test can scale them
+/// down and reach the paths beyond them with a few rows.
+pub(super) fn scaled<T: From<u8>>(limit: T) -> T {
+    #[cfg(test)]
+    if let Some(small) = SCALED_TO.get() {
+        return small.into();
+    }
+    limit
+}
+
 /// Limits that are configured on the proposing node. They are part of the command, so that every node applies the same
 /// numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::io;
 use roost_raft::kv::Txn;
 
 use super::dedup::delete_replies;
-use super::limits::{REPLIES_PER_PAGE, SESSION_IDLE_MS, SWEEP_INTERVAL_MS, SWEEP_SESSIONS};
+use super::limits::{REPLIES_PER_PAGE, SESSION_IDLE_MS, SWEEP_INTERVAL_MS, SWEEP_SESSIONS, scaled};
 use super::tables::{REPLY_PAGES, RETIRED, SESSIONS};
 use crate::pb::store;
 
@@ -46,9 +46,9 @@ pub(super) fn postponed(clock: store::Clock) -> store::Clock {
 
 /// Checks the next few sessions and retires the idle ones. Their rows stay, and all their requests are now expired.
 fn sweep(txn: &mut Txn<'_>, clock: &mut store::Clock) -> io::Result<()> {
-    let page = SESSIONS.page(txn, &(), Some(&clock.sweep_cursor), SWEEP_SESSIONS)?;
+    let page = SESSIONS.page(txn, &(), Some(&clock.sweep_cursor), scaled(SWEEP_SESSIONS))?;
     clock.sweep_cursor = match page.last() {
-        Some(&(node, _)) if page.len() == SWEEP_SESSIONS => node,
+        Some(&(node, _)) if page.len() == scaled(SWEEP_SESSIONS) => node,
         _ => 0,
     };
     clock.next_sweep_ms = clock.now_ms.saturating_add(SWEEP_INTERVAL_MS);

@@ -161,6 +161,14 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         Table { tag: self.tag, name: self.name, row: PhantomData }
     }
 
+    pub const fn tag(&self) -> u8 {
+        self.tag
+    }
+
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+
     /// Returns the encoded key.
     pub fn key(&self, key: &K) -> Vec<u8> {
         self.prefix(key)
@@ -275,11 +283,11 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         Ok(found)
     }
 
-    fn decode(&self, key: &[u8], row: &[u8]) -> io::Result<V> {
+    pub(super) fn decode(&self, key: &[u8], row: &[u8]) -> io::Result<V> {
         V::decode(row).map_err(|error| self.undecodable(key, &error))
     }
 
-    fn decode_key(&self, key: &[u8]) -> io::Result<K> {
+    pub(super) fn decode_key(&self, key: &[u8]) -> io::Result<K> {
         let mut rest = key.get(1..).unwrap_or_default();
         match K::read(&mut rest) {
             Some(decoded) if rest.is_empty() => Ok(decoded),

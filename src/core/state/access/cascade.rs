@@ -12,7 +12,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::context::{CommandContext, Refusal};
-use crate::state::limits::{BINDINGS_AT_ONCE, GRANTS_AT_ONCE, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES};
+use crate::state::limits::{BINDINGS_AT_ONCE, GRANTS_AT_ONCE, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, scaled};
 use crate::state::table::Name;
 use crate::state::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS};
 
@@ -27,7 +27,7 @@ pub(super) fn unswept() -> Rejection {
 
 /// Returns the maximum number of grants that a command may change.
 fn most(ctx: &CommandContext<'_, '_>) -> usize {
-    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { GRANTS_AT_ONCE }
+    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { scaled(GRANTS_AT_ONCE) }
 }
 
 /// Whether a role has grants. `counted` includes grants that are deleted but not swept.
@@ -35,8 +35,8 @@ pub(super) fn has_any(ctx: &CommandContext<'_, '_>, role: &str, counted: u64) ->
     if counted == 0 {
         return Ok(false);
     }
-    let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), None, GRANTS_AT_ONCE)?;
-    let is_full = page.len() == GRANTS_AT_ONCE;
+    let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), None, scaled(GRANTS_AT_ONCE))?;
+    let is_full = page.len() == scaled(GRANTS_AT_ONCE);
     let mut shifts = ShiftCache::read(ctx.txn)?;
     for (key, row) in page {
         if !shifts.status(ctx.txn, &key, &row)?.is_gone() {
@@ -70,7 +70,7 @@ pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -
 
 /// Removes a dropped role from all users. Returns these users, or `None` if there are too many to change each row.
 pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::Result<Option<Vec<String>>> {
-    let most = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { BINDINGS_AT_ONCE };
+    let most = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { scaled(BINDINGS_AT_ONCE) };
     let page = ROLE_USERS.page(ctx.txn, &Name::from(role.to_owned()), None, most.saturating_add(1))?;
     if page.len() > most {
         shift::cut_users(ctx, role)?;
@@ -143,8 +143,8 @@ pub(in crate::state) fn rename_object(
     match lying_on(ctx, &mut shifts, &from)? {
         None => {
             let sweeps = AccessView::new(ctx.txn).totals()?.sweeps;
-            let is_much = shift::sources(ctx.txn, &from)?.len() >= MAX_GRANT_SOURCES;
-            if is_much || sweeps >= MAX_GRANT_SHIFTS {
+            let is_much = shift::sources(ctx.txn, &from)?.len() >= scaled(MAX_GRANT_SOURCES);
+            if is_much || sweeps >= scaled(MAX_GRANT_SHIFTS) {
                 return Err(unswept().into());
             }
             shift::redirect(ctx, &from, Some(&to))?;

@@ -14,7 +14,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Outcome, Refusal};
-use crate::state::limits::{GRANTS_AT_ONCE, MAX_CONDITION_BYTES, MAX_GRANTS};
+use crate::state::limits::{GRANTS_AT_ONCE, MAX_CONDITION_BYTES, MAX_GRANTS, scaled};
 use crate::state::table::{FixedKey, Key, Name};
 use crate::state::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
 use crate::state::{Event, Reply};
@@ -274,8 +274,8 @@ pub(super) fn of_role(read: &dyn Read, role: &str) -> io::Result<Vec<(GrantKey, 
 /// Returns a role that was granted the group, if any.
 pub(super) fn a_role_with(read: &dyn Read, group: &str) -> Result<Option<String>, Refusal> {
     let mut shifts = ShiftCache::read(read)?;
-    let page = GROUP_GRANTS.page(read, &Name::from(group.to_owned()), None, GRANTS_AT_ONCE)?;
-    let is_full = page.len() == GRANTS_AT_ONCE;
+    let page = GROUP_GRANTS.page(read, &Name::from(group.to_owned()), None, scaled(GRANTS_AT_ONCE))?;
+    let is_full = page.len() == scaled(GRANTS_AT_ONCE);
     for ((_, key), _) in page {
         let row = GRANTS.get(read, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
         if !shifts.status(read, &key, &row)?.is_gone() {

@@ -11,7 +11,7 @@ use crate::pb::store;
 use crate::state::Reply;
 use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Outcome, Refusal};
-use crate::state::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS};
+use crate::state::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS, scaled};
 use crate::state::tables::PRIVILEGE_GROUPS;
 
 /// The scope of a privilege, stored by its number.
@@ -66,13 +66,13 @@ pub(super) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option<store::Pr
 
 /// Returns the number of groups, at most the limit.
 pub(super) fn count(read: &dyn Read) -> io::Result<usize> {
-    Ok(PRIVILEGE_GROUPS.page(read, &(), None, MAX_PRIVILEGE_GROUPS)?.len())
+    Ok(PRIVILEGE_GROUPS.page(read, &(), None, scaled(MAX_PRIVILEGE_GROUPS))?.len())
 }
 
 /// Writes a new group without members. The caller checked that the name is free and counted `present` other groups.
 pub(super) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, present: usize) -> Result<(), Refusal> {
     check_name("privilege group name", name)?;
-    if present >= MAX_PRIVILEGE_GROUPS {
+    if present >= scaled(MAX_PRIVILEGE_GROUPS) {
         let detail = format!("there are {MAX_PRIVILEGE_GROUPS} privilege groups already");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -106,7 +106,7 @@ impl DropGroup {
         }
         PRIVILEGE_GROUPS.delete(ctx.txn, &self.name);
         if ctx.apply_version >= LEAVES_SINCE {
-            for (other, mut row) in PRIVILEGE_GROUPS.page(ctx.txn, &(), None, MAX_PRIVILEGE_GROUPS)? {
+            for (other, mut row) in PRIVILEGE_GROUPS.page(ctx.txn, &(), None, scaled(MAX_PRIVILEGE_GROUPS))? {
                 if row.privileges.contains(&self.name) {
                     remove(&mut row, &self.name);
                     PRIVILEGE_GROUPS.put(ctx.txn, &other, &row);

@@ -27,7 +27,7 @@ use super::{ANY, count};
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::context::CommandContext;
-use crate::state::limits::MAX_GRANT_SOURCES;
+use crate::state::limits::{MAX_GRANT_SOURCES, scaled};
 use crate::state::table::Name;
 use crate::state::tables::{ACCESS_TOTALS, GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
 
@@ -227,7 +227,7 @@ pub(super) fn is_on_collection(key: &GrantKey) -> bool {
 
 /// Returns the objects whose grants were moved to this one, by number of the shift.
 pub(super) fn sources(read: &dyn Read, place: &ObjectName) -> io::Result<Vec<(u64, ObjectName)>> {
-    let page = GRANT_SOURCES.page(read, &place.name(), None, MAX_GRANT_SOURCES)?;
+    let page = GRANT_SOURCES.page(read, &place.name(), None, scaled(MAX_GRANT_SOURCES))?;
     Ok(page.into_iter().map(|((_, number), from)| (number, from.into())).collect())
 }
 

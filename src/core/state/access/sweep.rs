@@ -9,7 +9,7 @@ use super::{count, role};
 use crate::pb::store;
 use crate::state::Reply;
 use crate::state::context::{CommandContext, Outcome};
-use crate::state::limits::{BINDINGS_AT_ONCE, GRANTS_AT_ONCE};
+use crate::state::limits::{BINDINGS_AT_ONCE, GRANTS_AT_ONCE, scaled};
 use crate::state::table::{Key, Name};
 use crate::state::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
 
@@ -46,14 +46,14 @@ fn sweep_grants(
     mut cut: store::RoleCut,
 ) -> io::Result<Option<store::RoleCut>> {
     let after = last_swept(&cut.after);
-    let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), after.as_ref(), GRANTS_AT_ONCE)?;
+    let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), after.as_ref(), scaled(GRANTS_AT_ONCE))?;
     for (key, row) in &page {
         if row.written < cut.before {
             grant::remove(ctx, key, row, &GrantStatus::Cut)?;
         }
     }
     Ok(match page.last() {
-        Some((last, _)) if page.len() == GRANTS_AT_ONCE => {
+        Some((last, _)) if page.len() == scaled(GRANTS_AT_ONCE) => {
             cut.after = encoded(last);
             Some(cut)
         }
@@ -69,14 +69,14 @@ fn sweep_users(
 ) -> io::Result<Option<store::RoleCut>> {
     let of = Name::from(role.to_owned());
     let after = (!cut.after_user.is_empty()).then(|| (of.clone(), cut.after_user.clone()));
-    let page = ROLE_USERS.page(ctx.txn, &of, after.as_ref(), BINDINGS_AT_ONCE)?;
+    let page = ROLE_USERS.page(ctx.txn, &of, after.as_ref(), scaled(BINDINGS_AT_ONCE))?;
     for ((_, user), row) in &page {
         if row.written < cut.users_before {
             role::unbind(ctx, user, role);
         }
     }
     Ok(match page.last() {
-        Some(((_, user), _)) if page.len() == BINDINGS_AT_ONCE => {
+        Some(((_, user), _)) if page.len() == scaled(BINDINGS_AT_ONCE) => {
             cut.after_user.clone_from(user);
             Some(cut)
         }
@@ -92,12 +92,12 @@ fn sweep_object(
 ) -> io::Result<()> {
     let mut shifts = ShiftCache::read(ctx.txn)?;
     let after = last_swept(&shift.after).map(|key| (place.name(), key));
-    let page = OBJECT_GRANTS.page(ctx.txn, &place.name(), after.as_ref(), GRANTS_AT_ONCE)?;
-    let mut left = page.len() == GRANTS_AT_ONCE;
+    let page = OBJECT_GRANTS.page(ctx.txn, &place.name(), after.as_ref(), scaled(GRANTS_AT_ONCE))?;
+    let mut left = page.len() == scaled(GRANTS_AT_ONCE);
     let (mut last, mut placed) = (None, 0);
     for ((_, key), _) in page {
         // `placed` also counts rows that had to make way for others.
-        if placed > GRANTS_AT_ONCE {
+        if placed > scaled(GRANTS_AT_ONCE) {
             left = true;
             break;
         }

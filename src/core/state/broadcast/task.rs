@@ -16,6 +16,7 @@ use crate::state::event::Event;
 use crate::state::limits::{
     MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_CHECKPOINT_BYTES, MAX_CONSUMED_CHANNELS,
     MAX_NAMED_BROADCASTS, MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS, MAX_TOMBSTONES,
+    scaled,
 };
 use crate::state::tables::{BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, BROADCASTS, SUBJECT_BROADCASTS};
 use crate::state::{id, pchannel};
@@ -262,7 +263,7 @@ fn end(ctx: &mut CommandContext<'_, '_>, mut row: store::BroadcastTask) -> Resul
     totals.tombstones = totals.tombstones.saturating_add(1);
     BROADCAST_TOTALS.put(ctx.txn, &(), &totals);
     ctx.events.push(Event::BroadcastChanged { id });
-    if totals.tombstones > MAX_TOMBSTONES {
+    if totals.tombstones > scaled(MAX_TOMBSTONES) {
         let first = BROADCAST_STATES.page(ctx.txn, &state_key(BroadcastState::Tombstone), None, 2)?;
         // The caller may not have seen the result yet, however long the task waited for its turn.
         let may_go = |of: i64| of != id || ctx.apply_version < CHECKED_SINCE;

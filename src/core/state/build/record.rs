@@ -6,6 +6,7 @@ use roost_raft::kv::Txn;
 
 use crate::pb::store::{self, CompactionPlanState};
 use crate::state::context::CommandContext;
+use crate::state::limits::scaled;
 use crate::state::tables::COMPACTIONS;
 
 /// How long the result of a compaction is available.
@@ -25,7 +26,7 @@ pub(super) fn plan(work: &store::Work) -> store::CompactionPlan {
 
 /// Records a new compaction, and deletes some old records.
 pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, compaction: store::Compaction) -> io::Result<()> {
-    for (id, old) in COMPACTIONS.page(ctx.txn, &(), None, CHECKED_AT_ONCE)? {
+    for (id, old) in COMPACTIONS.page(ctx.txn, &(), None, scaled(CHECKED_AT_ONCE))? {
         let is_running = old.plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing);
         if !is_running && ctx.now_ms.saturating_sub(old.started_ms) > KEPT_MS {
             COMPACTIONS.delete(ctx.txn, &id);

@@ -11,7 +11,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::limits::STARTED_SEGMENTS;
+use crate::state::limits::{STARTED_SEGMENTS, scaled};
 use crate::state::segment::state_key;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTIONS, INDEX_STARTS, INDEXES, SEGMENT_FILES, SEGMENTS};
@@ -54,7 +54,7 @@ pub(super) fn go_on(
         return Ok(BuildReply::Started { more: false });
     };
     let schema = collection.as_ref().map(store::Collection::decoded_schema).transpose()?.unwrap_or_default();
-    let page = flushed(ctx.txn, vchannel, start.after, STARTED_SEGMENTS)?;
+    let page = flushed(ctx.txn, vchannel, start.after, scaled(STARTED_SEGMENTS))?;
     for id in &page {
         let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
         // An unsorted segment gets all its indexes once it is sorted.
@@ -64,7 +64,7 @@ pub(super) fn go_on(
         }
     }
     match page.last() {
-        Some(last) if page.len() == STARTED_SEGMENTS => start.after = *last,
+        Some(last) if page.len() == scaled(STARTED_SEGMENTS) => start.after = *last,
         _ => start = store::IndexStart { vchannel: start.vchannel.saturating_add(1), after: 0 },
     }
     INDEX_STARTS.put(ctx.txn, &key, &start);

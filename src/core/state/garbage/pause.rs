@@ -10,7 +10,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::limits::MAX_NAME_BYTES;
+use crate::state::limits::{MAX_NAME_BYTES, scaled};
 
 /// Maximum number of pauses, as in Milvus.
 const MAX_PAUSES: usize = 64;
@@ -36,7 +36,7 @@ pub(super) fn pause(
             others += 1;
         }
     }
-    if others >= MAX_PAUSES {
+    if others >= scaled(MAX_PAUSES) {
         let detail = format!("garbage collection has {MAX_PAUSES} pauses, more are not possible");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }

@@ -8,6 +8,7 @@ use super::submit::SubmitImport;
 use super::task::{self, AssignImport, WriteImport};
 use super::{IMPORT_SEGMENTS_AT_ONCE, end};
 use crate::state::context::{CommandContext, Outcome};
+use crate::state::limits::scaled;
 use crate::state::reply::Reply;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
@@ -123,7 +124,7 @@ impl ImportCommand {
             ImportCommand::Release { job, task } => task::release(ctx, (*job, *task)),
             ImportCommand::Complete { job } => end::complete(ctx, *job),
             ImportCommand::Fail { job, reason } => end::fail(ctx, *job, reason),
-            ImportCommand::Drop { job } => end::drop_segments(ctx, *job, IMPORT_SEGMENTS_AT_ONCE),
+            ImportCommand::Drop { job } => end::drop_segments(ctx, *job, scaled(IMPORT_SEGMENTS_AT_ONCE)),
             ImportCommand::Size { job, segment_bytes } => task::size(ctx, *job, *segment_bytes),
             ImportCommand::Retry { job, reason } => task::retry(ctx, *job, reason),
         }

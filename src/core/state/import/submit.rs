@@ -16,7 +16,7 @@ use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::id;
-use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES};
+use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, scaled};
 use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
 
 /// Files per task that counts rows (Milvus: dataCoord.import.filesPerPreImportTask).
@@ -56,7 +56,7 @@ impl SubmitImport {
                 return Err(Rejection::PartitionNotFound { partition: partition.to_string() }.into());
             }
         }
-        if OPEN_IMPORTS.page(ctx.txn, &(), None, MAX_IMPORTS)?.len() >= MAX_IMPORTS {
+        if OPEN_IMPORTS.page(ctx.txn, &(), None, scaled(MAX_IMPORTS))?.len() >= scaled(MAX_IMPORTS) {
             return Err(Rejection::ImportLimit.within(NOT_NOW).into());
         }
         // The ids of the files follow the id of the job.

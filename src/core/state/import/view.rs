@@ -8,6 +8,7 @@ use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORTS, end};
 use crate::pb::store;
+use crate::state::limits::scaled;
 
 /// Queries over the tables of imports.
 #[derive(Clone, Copy)]
@@ -32,7 +33,7 @@ impl<'a> ImportView<'a> {
 
     /// Returns the ids of all jobs that have not ended, and of failed jobs whose segments are still to be dropped.
     pub fn open(&self) -> io::Result<Vec<i64>> {
-        let page = OPEN_IMPORTS.page(self.read, &(), None, MAX_IMPORTS)?;
+        let page = OPEN_IMPORTS.page(self.read, &(), None, scaled(MAX_IMPORTS))?;
         Ok(page.into_iter().map(|(id, _)| id).collect())
     }
 

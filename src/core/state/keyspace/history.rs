@@ -21,7 +21,7 @@ use super::rows::{
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
 use crate::state::Event;
-use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS};
+use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS, scaled};
 use crate::state::tables::KEY_SPACE;
 
 pub(super) fn compact(txn: &mut Txn<'_>, events: &mut Vec<Event>, revision: i64) -> Result<KeyspaceReply, QueryError> {
@@ -106,7 +106,7 @@ fn changes_of(read: &dyn Read, from: Revision, last: i64) -> io::Result<Page> {
     let mut bytes = 0;
     read.scan(Space::REVISIONS, KeyRange::new(&from, &to), false, &mut |key, row| {
         let at = Revision::parse(key)?;
-        if page.changes.len() >= RECLAIM_ROWS || bytes >= RECLAIM_BYTES {
+        if page.changes.len() >= scaled(RECLAIM_ROWS) || bytes >= RECLAIM_BYTES {
             page.next = Some(at);
             return Ok(ControlFlow::Break(()));
         }

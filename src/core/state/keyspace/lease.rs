@@ -11,7 +11,9 @@ use super::rows::key_space;
 use super::write::Writer;
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::limits::{EXPIRE_KEYS, MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_LEASE_TTL_S, MAX_NAMED_LEASES};
+use crate::state::limits::{
+    EXPIRE_KEYS, MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_LEASE_TTL_S, MAX_NAMED_LEASES, scaled,
+};
 use crate::state::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
 /// Number of a lease's keys that are read at once: 96 MiB if all have the maximum length.
@@ -64,7 +66,7 @@ pub(super) fn expire(
     leases: &[(i64, u64)],
 ) -> Result<KeyspaceReply, QueryError> {
     bounded(leases)?;
-    let mut left = EXPIRE_KEYS;
+    let mut left = scaled(EXPIRE_KEYS);
     let mut remaining = 0;
     for &(id, generation) in leases {
         let Some(lease) = LEASES.get(txn, &id)?.filter(|lease| lease.generation == generation) else { continue };

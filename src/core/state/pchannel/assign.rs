@@ -12,7 +12,9 @@ use crate::state::channel::{self, ChannelNames};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::journal;
-use crate::state::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED, PCHANNEL_TERMS_KEPT};
+use crate::state::limits::{
+    MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED, PCHANNEL_TERMS_KEPT, scaled,
+};
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 
 /// The term of a pchannel that was never assigned.
@@ -138,7 +140,7 @@ fn assign_one(txn: &mut Txn<'_>, now_ms: u64, order: &AssignOrder) -> Result<Opt
         assigned_ms: 0,
     };
     PCHANNEL_TERMS.put(txn, &(row.name.clone().into(), row.term), &past);
-    PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(PCHANNEL_TERMS_KEPT)));
+    PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(scaled(PCHANNEL_TERMS_KEPT))));
     PCHANNELS_ASSIGNING.put(txn, &row.name, &store::Present {});
     PCHANNEL_ROWS.put(txn, &row.name, &row);
     Ok(Some(Assigned::New(row.term)))

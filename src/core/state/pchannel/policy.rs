@@ -7,7 +7,7 @@ use super::command::{PChannelReply, PolicyChange};
 use super::read::{find, streaming, streaming_node};
 use crate::error::Rejection;
 use crate::state::context::{CommandContext, Refusal};
-use crate::state::limits::MAX_WORKERS;
+use crate::state::limits::{MAX_WORKERS, scaled};
 use crate::state::name;
 use crate::state::reply::Reply;
 use crate::state::tables::PCHANNEL_ROWS;
@@ -18,7 +18,7 @@ const BOUNDED_SINCE: u32 = 7;
 
 pub(super) fn set(ctx: &mut CommandContext<'_, '_>, change: &PolicyChange) -> Result<PChannelReply, Refusal> {
     let named = change.freeze.len().max(change.defreeze.len());
-    if ctx.apply_version >= BOUNDED_SINCE && named > MAX_WORKERS {
+    if ctx.apply_version >= BOUNDED_SINCE && named > scaled(MAX_WORKERS) {
         return Err(Rejection::invalid(format!("{named} nodes are named, at most {MAX_WORKERS} may be")).into());
     }
     let defreeze: BTreeSet<i64> = change.defreeze.iter().copied().collect();

@@ -6,7 +6,7 @@ use roost_raft::kv::Read;
 
 use crate::pb::store;
 use crate::state::channel::PCHANNELS;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNELS, PCHANNEL_TERMS_KEPT};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNELS, PCHANNEL_TERMS_KEPT, scaled};
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::worker;
 
@@ -35,7 +35,7 @@ pub(in crate::state) fn terms(read: &dyn Read, name: &str) -> io::Result<Vec<sto
     if name.len() > MAX_NAME_BYTES {
         return Ok(Vec::new());
     }
-    let limit = usize::try_from(PCHANNEL_TERMS_KEPT).unwrap_or(usize::MAX);
+    let limit = usize::try_from(scaled(PCHANNEL_TERMS_KEPT)).unwrap_or(usize::MAX);
     let name = crate::state::table::Name::from(name.to_owned());
     Ok(PCHANNEL_TERMS.page(read, &name, None, limit)?.into_iter().map(|(_, row)| row).collect())
 }

@@ -12,8 +12,14 @@ use crate::pb::store;
 use crate::state::build;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
+use crate::state::limits::scaled;
 use crate::state::table::Name;
-use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENTS, TRUNCATIONS};
+use crate::state::tables::{
+    CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_INDEXES, SEGMENT_SWEEPS, SEGMENTS, TRUNCATIONS,
+};
+
+/// The first apply version in which a segment with indexes cannot return to an earlier state.
+const STAYS_FLUSHED_SINCE: u32 = 10;
 
 /// Sets the state of segments. Unknown ids are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +37,7 @@ impl SetState {
         if state != SegmentState::Dropped && !super::channel::LIVE.contains(&state) {
             return Err(Rejection::invalid(format!("no segment is {}", state.as_str_name())).into());
         }
-        if self.segments.len() > DROPPED_AT_ONCE {
+        if self.segments.len() > scaled(DROPPED_AT_ONCE) {
             let detail = format!("{} segments, at most {DROPPED_AT_ONCE} at once", self.segments.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
@@ -42,6 +48,7 @@ impl SetState {
                 // A dropped segment stays dropped, because its files may be deleted.
                 _ if row.state() == SegmentState::Dropped => {}
                 _ => {
+                    check_unindexed(ctx, &row, state)?;
                     row.set_state(state);
                     rows::write(ctx.txn, &row)?;
                     rows::changed(ctx, &row);
@@ -49,6 +56,18 @@ impl SetState {
             }
         }
         Ok(SegmentReply::Done)
+    }
+}
+
+/// The progress of an index stops counting a segment that is no longer flushed, and would never count it again.
+fn check_unindexed(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: SegmentState) -> Result<(), Refusal> {
+    let goes_back = row.state() == SegmentState::Flushed && state != SegmentState::Flushed;
+    if ctx.apply_version < STAYS_FLUSHED_SINCE || !goes_back {
+        return Ok(());
+    }
+    match SEGMENT_INDEXES.page(ctx.txn, &row.id, None, 1)?.is_empty() {
+        true => Ok(()),
+        false => Err(Rejection::invalid(format!("segment {} has indexes, so it can only be dropped", row.id)).into()),
     }
 }
 
@@ -82,12 +101,12 @@ fn sweep_partition(
 ) -> Result<SegmentReply, Refusal> {
     let (collection_id, partition_id) = key;
     let after = (sweep.after != 0).then_some((collection_id, partition_id, sweep.after));
-    let page = COLLECTION_SEGMENTS.page(ctx.txn, &key, after.as_ref(), DROPPED_AT_ONCE)?;
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &key, after.as_ref(), scaled(DROPPED_AT_ONCE))?;
     for ((_, _, id), _) in &page {
         drop_by_id(ctx, *id)?;
     }
     match page.last() {
-        Some(((_, _, after), _)) if page.len() == DROPPED_AT_ONCE => {
+        Some(((_, _, after), _)) if page.len() == scaled(DROPPED_AT_ONCE) => {
             SEGMENT_SWEEPS.put(ctx.txn, &key, &store::SegmentSweep { after: *after });
             Ok(SegmentReply::More)
         }
@@ -134,10 +153,10 @@ pub(super) fn channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Re
         let prefix = (Name::from(vchannel.clone()), state_key(state));
         let mut after = None;
         loop {
-            let page = CHANNEL_SEGMENTS.page(ctx.txn, &prefix, after.as_ref(), DROPPED_AT_ONCE)?;
+            let page = CHANNEL_SEGMENTS.page(ctx.txn, &prefix, after.as_ref(), scaled(DROPPED_AT_ONCE))?;
             let Some((last, _)) = page.last().cloned() else { break };
             for ((_, (_, id)), _) in &page {
-                if dropped == DROPPED_AT_ONCE {
+                if dropped == scaled(DROPPED_AT_ONCE) {
                     return Ok(SegmentReply::More);
                 }
                 let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };

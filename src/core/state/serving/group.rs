@@ -13,7 +13,7 @@ use crate::error::Rejection;
 use crate::pb::store::{self, ResourceGroup};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, scaled};
 use crate::state::tables::{LOADS, RESOURCE_GROUPS};
 use crate::state::worker;
 
@@ -104,7 +104,9 @@ impl GroupConfig {
             }
         }
         let labels = self.node_labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-        if self.transfer_from.len() + self.transfer_to.len() > 2 * MAX_RESOURCE_GROUPS || labels > MAX_REPLICAS * 64 {
+        if self.transfer_from.len() + self.transfer_to.len() > 2 * scaled(MAX_RESOURCE_GROUPS)
+            || labels > MAX_REPLICAS * 64
+        {
             return refused("the configuration is too long".to_owned());
         }
         Ok(())
@@ -166,8 +168,8 @@ pub(super) fn create(ctx: &mut CommandContext<'_, '_>, name: &str, config: &Grou
         }
         return Err(Rejection::ResourceGroupExists { group: name.to_owned() }.into());
     }
-    if groups.len() >= MAX_RESOURCE_GROUPS {
-        let limit = u64::try_from(MAX_RESOURCE_GROUPS).unwrap_or(u64::MAX);
+    if groups.len() >= scaled(MAX_RESOURCE_GROUPS) {
+        let limit = u64::try_from(scaled(MAX_RESOURCE_GROUPS)).unwrap_or(u64::MAX);
         return Err(Rejection::ResourceGroupLimit { group: name.to_owned(), limit }.into());
     }
     config.check(name, &groups)?;

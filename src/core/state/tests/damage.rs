@@ -1,5 +1,5 @@
-//! Tests of damaged rows. A damaged row must cause an error that stops the node gracefully, or be read as another
-//! value. It must never cause a panic, which could kill the process in the middle of a write.
+//! Tests of damaged rows. A damaged row must cause a rejection that names it, or be read as another value. It must
+//! never stop the node or cause a panic.
 
 use proptest::prelude::*;
 use prost::Message;
@@ -146,12 +146,17 @@ fn use_everything(world: &World, books: i64) {
     let _ = (view.tso_bound_ms(), view.clock_ms(), view.next_id(), view.totals());
     let _ = (view.indexes(books), view.load(books));
     for entry in commands(books) {
-        // Each command runs on the damaged state itself, because an error stops the node.
         let mut txn = Txn::new(&world.tables);
         let context =
             roost_raft::machine::ApplyContext { index: 1000, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
-        let _ = Roost.apply(&context, &entry.encode().unwrap(), &mut txn, &mut Vec::new());
+        Roost.apply(&context, &entry.encode().unwrap(), &mut txn, &mut Vec::new()).unwrap();
+        assert_no_panic(&txn);
     }
+}
+
+pub fn assert_no_panic(txn: &Txn<'_>) {
+    let alarms = invariant::alarms(txn).unwrap();
+    assert!(alarms.iter().all(|(_, alarm)| alarm.invariant != invariant::PANICKED), "{alarms:?}");
 }
 
 /// The ways to damage a row.

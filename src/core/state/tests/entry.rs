@@ -133,6 +133,8 @@ proptest! {
         let at = at % bytes.len();
         bytes[at] ^= flip;
         let tables = MemTables::default();
-        let _ = Roost.apply(&CONTEXT, &bytes, &mut Txn::new(&tables), &mut Vec::new());
+        let mut txn = Txn::new(&tables);
+        let _ = Roost.apply(&CONTEXT, &bytes, &mut txn, &mut Vec::new());
+        super::damage::assert_no_panic(&txn);
     }
 }

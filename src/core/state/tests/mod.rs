@@ -2,6 +2,7 @@
 
 mod access;
 mod alias;
+mod all_subjects;
 mod broadcast;
 mod collection;
 mod creator;
@@ -11,6 +12,7 @@ mod database;
 mod entry;
 mod golden;
 mod index_and_load;
+mod invariant;
 mod journal;
 mod keyspace;
 mod load_settings;

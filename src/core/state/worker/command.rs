@@ -13,7 +13,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::keyspace;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_WORKERS};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_WORKERS, scaled};
 use crate::state::reply::Reply;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
@@ -122,7 +122,7 @@ fn set_prefix(ctx: &mut CommandContext<'_, '_>, root: &str) -> Outcome {
 
 /// Changes every role of the servers.
 fn alter(ctx: &mut CommandContext<'_, '_>, ids: &[i64], with: impl Fn(&mut store::Worker)) -> Outcome {
-    if ids.is_empty() || ids.len() > MAX_WORKERS {
+    if ids.is_empty() || ids.len() > scaled(MAX_WORKERS) {
         let detail = format!("{} nodes are named, expected 1 to {MAX_WORKERS}", ids.len());
         return Err(Rejection::invalid(detail).into());
     }

@@ -17,7 +17,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::limits::MAX_WORKERS;
+use super::limits::{MAX_WORKERS, scaled};
 use super::tables::{WORKER_BOOK, WORKER_CHANGES, WORKERS};
 use crate::pb::store::{self, WorkerRole};
 
@@ -49,13 +49,13 @@ pub fn find(read: &dyn Read, id: i64, role: WorkerRole) -> io::Result<Option<sto
 
 /// Returns every role of a server id, in the order of their numbers.
 pub fn of_server(read: &dyn Read, id: i64) -> io::Result<Vec<store::Worker>> {
-    let page = WORKERS.page(read, &id, None, MAX_WORKERS)?;
+    let page = WORKERS.page(read, &id, None, scaled(MAX_WORKERS))?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }
 
 /// Returns all workers by id and role.
 pub fn all(read: &dyn Read) -> io::Result<Vec<store::Worker>> {
-    let page = WORKERS.page(read, &(), None, MAX_WORKERS)?;
+    let page = WORKERS.page(read, &(), None, scaled(MAX_WORKERS))?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }
 
@@ -75,7 +75,7 @@ pub fn changes(read: &dyn Read, after: u64) -> io::Result<WorkerChanges> {
     if !known {
         return Ok(WorkerChanges { revision, reset: true, changed: all(read)?, gone: Vec::new() });
     }
-    let named = WORKER_CHANGES.page(read, &(), Some(&after), rows::KEPT_CHANGES)?;
+    let named = WORKER_CHANGES.page(read, &(), Some(&after), scaled(rows::KEPT_CHANGES))?;
     let named: BTreeSet<(i64, u8)> = named.into_iter().map(|(_, name)| (name.id, number(name.role()))).collect();
     let mut changes = WorkerChanges { revision, ..WorkerChanges::default() };
     for (id, role) in named {

@@ -11,7 +11,7 @@ use super::version::VersionRange;
 use super::{all, find, number};
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
-use crate::state::limits::MAX_WORKERS;
+use crate::state::limits::{MAX_WORKERS, scaled};
 use crate::state::tables::{WORKER_BOOK, WORKER_CHANGES, WORKER_REQUESTS, WORKERS};
 use crate::state::{Event, keyspace};
 
@@ -121,7 +121,7 @@ impl<'r, 't> Rows<'r, 't> {
             (None, None) => {}
             (Some(worker), None) => self.remove(&worker),
             (Some(worker), Some((value, row))) => self.update(place, &worker, value, &row),
-            (None, Some(_)) if self.book.workers >= MAX_WORKERS as u64 => {}
+            (None, Some(_)) if self.book.workers >= scaled(MAX_WORKERS) as u64 => {}
             (None, Some((value, row))) => {
                 self.book.workers = self.book.workers.saturating_add(1);
                 let worker = self.registered(place, value, &row);
@@ -198,7 +198,7 @@ impl<'r, 't> Rows<'r, 't> {
         let book = &mut self.book;
         book.revision = book.revision.saturating_add(1);
         WORKER_CHANGES.put(self.txn, &book.revision, &store::WorkerName { id, role: role.into() });
-        if book.revision.saturating_sub(book.changes_from) >= KEPT_CHANGES as u64 {
+        if book.revision.saturating_sub(book.changes_from) >= scaled(KEPT_CHANGES) as u64 {
             WORKER_CHANGES.delete(self.txn, &book.changes_from);
             book.changes_from = book.changes_from.saturating_add(1);
         }
@@ -214,7 +214,7 @@ impl<'r, 't> Rows<'r, 't> {
 fn sessions_in(read: &dyn Read, folder: &str) -> io::Result<Vec<Vec<u8>>> {
     let mut keys = Vec::new();
     for role in [WorkerRole::StreamingNode, WorkerRole::QueryNode, WorkerRole::DataNode, WorkerRole::Proxy] {
-        let most = keys.len() + MAX_WORKERS;
+        let most = keys.len() + scaled(MAX_WORKERS);
         let prefix = format!("{folder}{}-", role_name(role)).into_bytes();
         read.scan_prefix(Space::KEYS, &prefix, &mut |key, _| {
             keys.push(key.to_vec());

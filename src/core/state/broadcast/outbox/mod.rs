@@ -23,7 +23,7 @@ use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::limits::MAX_LOOKED_AT_BROADCASTS;
+use crate::state::limits::{MAX_LOOKED_AT_BROADCASTS, scaled};
 use crate::state::tables::{BROADCAST_MESSAGES, BROADCASTS, COLLECTIONS, DATABASES, STREAMING, SUBJECT_BROADCASTS};
 
 pub(in crate::state) use access::{
@@ -104,7 +104,7 @@ pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, ids: &[i64], is_all: bo
 }
 
 fn is_announced(ctx: &CommandContext<'_, '_>, collection_id: i64) -> io::Result<bool> {
-    for ((_, id), _) in SUBJECT_BROADCASTS.page(ctx.txn, &collection_id, None, MAX_LOOKED_AT_BROADCASTS)? {
+    for ((_, id), _) in SUBJECT_BROADCASTS.page(ctx.txn, &collection_id, None, scaled(MAX_LOOKED_AT_BROADCASTS))? {
         if BROADCASTS.get(ctx.txn, &id)?.is_some_and(|row| is_of(&row, &[MessageType::CreateCollection])) {
             return Ok(true);
         }
@@ -187,8 +187,8 @@ struct PendingTasks {
 }
 
 fn unbegun(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<PendingTasks> {
-    let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, MAX_LOOKED_AT_BROADCASTS)?;
-    let is_all = page.len() < MAX_LOOKED_AT_BROADCASTS || ctx.apply_version < FULL_SINCE;
+    let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, scaled(MAX_LOOKED_AT_BROADCASTS))?;
+    let is_all = page.len() < scaled(MAX_LOOKED_AT_BROADCASTS) || ctx.apply_version < FULL_SINCE;
     let mut rows = Vec::new();
     for ((_, id), _) in page {
         let row = BROADCASTS.get(ctx.txn, &id)?.ok_or_else(|| BROADCASTS.missing(&id))?;

@@ -1,4 +1,4 @@
-//! Tests of damaged rows of workers. They must cause an error or be read as another value, but never cause a panic.
+//! Tests of damaged rows of workers. They must cause a rejection or be read as another value, but never cause a panic.
 
 use proptest::prelude::*;
 use roost_raft::kv::{Read, Space, Txn};
@@ -66,7 +66,8 @@ proptest! {
             let mut txn = Txn::new(&world.tables);
             let context = ApplyContext { index: 1000, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
             let entry = entry(START_MS, None, command).encode().unwrap();
-            let _ = Roost.apply(&context, &entry, &mut txn, &mut Vec::new());
+            Roost.apply(&context, &entry, &mut txn, &mut Vec::new()).unwrap();
+            crate::state::tests::damage::assert_no_panic(&txn);
         }
     }
 }

@@ -1,0 +1,108 @@
+//! Checks the stored replies, the events, the etcd key space, the workers and the backups.
+
+use prost::Message;
+use roost_raft::kv::Space;
+
+use super::checker::{Checker, in_key};
+use crate::pb::store::{self, WorkerName};
+use crate::state::backup::{BACKUP_BOOK, BACKUPS};
+use crate::state::keyspace;
+use crate::state::tables::*;
+
+pub(super) fn check(checker: &mut Checker<'_>) {
+    checker.count(&ID_COUNTER);
+    checker.count(&TSO_BOUND);
+    checker.count(&BROKEN_INVARIANTS);
+    replies(checker);
+    events(checker);
+    keys(checker);
+    workers(checker);
+    backups(checker);
+}
+
+fn replies(checker: &mut Checker<'_>) {
+    checker.count(&SESSIONS);
+    checker.each(&REPLIES, |row, (node, _, _), _| row.needs(&SESSIONS, node));
+    checker.each(&REPLY_PAGES, |row, (node, _, _), _| row.needs(&SESSIONS, node));
+    let retired = checker.each(&RETIRED, |row, (node, _), _| row.needs(&SESSIONS, node));
+    checker.only(&CLOCK, |row, clock| {
+        row.counts("ended sessions", clock.retired, retired);
+        Ok(())
+    });
+}
+
+fn events(checker: &mut Checker<'_>) {
+    let (mut first, mut last) = (None, None);
+    let events = checker.each(&JOURNAL, |row, id, event| {
+        row.require(event.id == *id, "its id differs from its key");
+        (first, last) = (first.or(Some(*id)), Some(*id));
+        Ok(())
+    });
+    checker.only(&JOURNAL_HEAD, |row, head| {
+        row.counts("events", head.last.saturating_sub(head.deleted), events);
+        row.require(
+            first.is_none_or(|id| id > head.deleted) && last <= Some(head.last),
+            "events are outside its range",
+        );
+        Ok(())
+    });
+}
+
+fn keys(checker: &mut Checker<'_>) {
+    let mut newest = 0;
+    checker.each_of(Space::KEYS, |row, key, value| {
+        let value = store::KeyRow::decode(value)?;
+        newest = newest.max(value.mod_revision);
+        if value.lease != 0 {
+            row.needs(&LEASES, &value.lease)?;
+            row.needs(&LEASE_KEYS, &(value.lease, key.to_vec()))?;
+        }
+        Ok(())
+    });
+    checker.only(&KEY_SPACE, |row, space| {
+        row.require(newest <= space.revision, "a key is newer than the revision");
+        Ok(())
+    });
+    checker.count(&LEASES);
+    checker.each(&LEASE_KEYS, |row, (lease, key), _| {
+        let has_lease = keyspace::current(row.read, key)?.is_some_and(|value| value.lease == *lease);
+        row.require(has_lease, "the key is missing or has another lease");
+        Ok(())
+    });
+    checker.each_of(Space::VERSIONS, |row, key, _| {
+        let revision = key.last_chunk::<16>().map_or(&[][..], |revision| revision);
+        row.require(row.read.get(Space::REVISIONS, revision)?.is_some(), "its revision is missing in the history");
+        Ok(())
+    });
+}
+
+fn workers(checker: &mut Checker<'_>) {
+    let workers = checker.each(&WORKERS, |row, key, worker| {
+        row.require(*key == (worker.id, in_key(worker.role)), "its id or role differs from its key");
+        let has_session = keyspace::current(row.read, &worker.key)?.is_some_and(|key| key.lease == worker.lease);
+        row.require(has_session, "its session key is missing or has another lease");
+        Ok(())
+    });
+    let request = |_: &_, store::Worker { id, role, request, .. }| {
+        (!request.is_empty()).then_some((request, WorkerName { id, role }))
+    };
+    checker.index((&WORKERS, &WORKER_REQUESTS), request, |_, name| (name.id, in_key(name.role)));
+    let mut newest = 0;
+    checker.each(&WORKER_CHANGES, |_, revision, _| {
+        newest = *revision;
+        Ok(())
+    });
+    checker.only(&WORKER_BOOK, |row, book| {
+        row.counts("workers", book.workers, workers);
+        row.require(newest <= book.revision, "a change is newer than the revision");
+        Ok(())
+    });
+}
+
+fn backups(checker: &mut Checker<'_>) {
+    let backups = checker.count(&BACKUPS);
+    checker.only(&BACKUP_BOOK, |row, book| {
+        row.counts("backups", book.count, backups);
+        if book.writing.is_empty() { Ok(()) } else { row.needs(&BACKUPS, &book.writing) }
+    });
+}

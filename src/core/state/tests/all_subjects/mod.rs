@@ -1,0 +1,117 @@
+//! Random commands of all subjects together, with limits so small that every cleanup and every step is reached. No
+//! command may meet a broken invariant, and the tables must agree after each.
+
+mod catalogue;
+mod cluster;
+mod data;
+mod dice;
+
+use std::collections::BTreeSet;
+
+use roost_raft::machine::Machine;
+
+use crate::state::limits::SCALED_TO;
+use crate::state::testing::*;
+use crate::state::*;
+use dice::Dice;
+
+type Subject = fn(&mut Dice<'_>) -> Option<Command>;
+
+/// The subjects with the mean length of their turns, in which long chains of commands complete, and their weights.
+const SUBJECTS: [((Subject, u32), u32); 16] = [
+    ((catalogue::databases_and_collections, 5), 4),
+    ((catalogue::dropped_collections, 12), 2),
+    ((catalogue::parts, 5), 4),
+    ((catalogue::loads, 5), 2),
+    ((catalogue::resource_groups, 4), 1),
+    ((catalogue::roles_and_grants, 10), 2),
+    ((cluster::keys, 6), 2),
+    ((cluster::workers, 4), 1),
+    ((cluster::pchannels, 4), 1),
+    ((cluster::broadcasts, 5), 1),
+    ((cluster::deliver, 25), 2),
+    ((cluster::backups, 4), 1),
+    ((data::segments, 8), 4),
+    ((data::works, 10), 4),
+    ((data::imports, 10), 2),
+    ((data::garbage, 8), 3),
+];
+
+/// Runs the commands of one seed. Returns the names of those that were accepted and changed rows of their subjects.
+fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
+    SCALED_TO.set(Some(2 + u8::from(seed % 2 == 1)));
+    let (mut world, mut random) = (World { apply_version, ..World::default() }, dice::seeded(seed));
+    cluster::set_up(&mut world);
+    let (mut effective, mut facts) = (BTreeSet::new(), world.facts());
+    let ((mut subject, mut turn), mut now_ms, mut request) = (SUBJECTS[0].0, START_MS, request(0));
+    for step in 0..steps {
+        let mut dice = Dice::new(&mut random, &world, TS + (step << LOGICAL_BITS));
+        if dice.one_in(turn) {
+            (subject, turn) = dice.weighted(&SUBJECTS);
+        }
+        let command = subject(&mut dice).filter(|command| command.min_apply_version() <= apply_version);
+        let Some(command) = command else { continue };
+        now_ms += if dice.one_in(100) { 25 * 3_600_000 } else { 1000 };
+        request = dice.request_after(request);
+        let entry = entry(now_ms, dice.one_in(3).then_some(request), command);
+        let _context = Context(format!("seed {seed}, step {step}: {entry}"));
+        assert_eq!(Roost.is_long(&entry.encode().unwrap()), entry.command.is_long());
+        let reply = Reply::decode(&world.apply(&entry).0).unwrap();
+        let before = std::mem::replace(&mut facts, world.facts());
+        if facts != before {
+            assert!(!matches!(reply, Reply::Rejected(_)), "a rejected command has changed rows");
+            effective.insert(entry.command.name());
+        }
+        assert_eq!(check::run(&world.tables, &|| false).unwrap().findings, []);
+    }
+    SCALED_TO.set(None);
+    effective
+}
+
+/// Names the command if the test fails.
+struct Context(String);
+
+impl Drop for Context {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.0);
+        }
+    }
+}
+
+/// Commands that must have had an effect: for each subject at least one, and the last ones of its chains.
+const REACHED: &str = "\
+    create_database drop_collection erase_collection rename_collection undrop_collection create_partition \
+    drop_partition create_alias create_index alloc_id extend_tso load_collection create_resource_group record_serving \
+    grant drop_role sweep_grants etcd_put etcd_revoke_lease etcd_reclaim_history register_worker assign_pchannels \
+    ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
+    begin_garbage_run end_garbage_run discard_records forget_records";
+
+/// Runs seeds until all these commands have had an effect.
+#[test]
+fn no_sequence_of_commands_breaks_an_invariant() {
+    let mut missed: BTreeSet<&str> = REACHED.split(' ').collect();
+    for seed in 0..10 {
+        missed = &missed - &run(seed, 1500, Roost::APPLY_VERSION);
+        if missed.is_empty() {
+            return;
+        }
+    }
+    panic!("without effect: {missed:?}");
+}
+
+/// Apply version 9 deletes the row of a run that waits while others pass it.
+#[test]
+#[should_panic(expected = "table garbage run has no row")]
+fn the_random_commands_find_the_fault_of_version_9() {
+    (0..10).for_each(|seed| drop(run(seed, 500, 9)));
+}
+
+/// `ROOST_SEEDS=100..200` chooses other seeds.
+#[test]
+#[ignore = "takes minutes"]
+fn no_sequence_of_commands_breaks_an_invariant_with_many_seeds() {
+    let seeds = std::env::var("ROOST_SEEDS").unwrap_or("10..30".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    (first.parse().unwrap()..end.parse().unwrap()).for_each(|seed| drop(run(seed, 3000, Roost::APPLY_VERSION)));
+}

@@ -1,0 +1,60 @@
+//! `roostctl doctor`: checks that a node's tables agree with each other.
+
+use super::Context;
+use super::exit::{Failure, one_line};
+use super::output::{Report, table};
+use roost::pb::monitor::monitor_client::MonitorClient;
+use roost::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
+
+pub const JSON: &str = "\
+JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted\": further findings, \"complete\"}";
+
+pub async fn run(context: &Context) -> Result<(), Failure> {
+    let session = context.dialer.with_leader().await?;
+    let rpc = session.of(CheckTablesRequest {}, |channel, request| async move {
+        MonitorClient::new(channel).check_tables(request).await
+    });
+    let found = rpc.await?;
+    context.output.print(&found)?;
+    verdict(&found)
+}
+
+fn verdict(found: &CheckTablesResponse) -> Result<(), Failure> {
+    if !found.findings.is_empty() {
+        return Err(Failure::Unhealthy("inconsistent: its tables disagree".to_owned()));
+    }
+    match found.complete {
+        true => Ok(()),
+        false => Err(Failure::Failed("the time ended before the checks did; raise --timeout".to_owned())),
+    }
+}
+
+impl Report for CheckTablesResponse {
+    fn table(&self) -> String {
+        if self.findings.is_empty() {
+            let extent = if self.complete { "" } else { ", as far as they were checked" };
+            return format!("the tables of node {} agree with each other{extent}", self.node_id);
+        }
+        let row = |found: &TableFinding| vec![one_line(&found.table), one_line(&found.key), one_line(&found.problem)];
+        let shown = table(&["TABLE", "KEY", "PROBLEM"], self.findings.iter().map(row));
+        match self.omitted {
+            0 => shown,
+            omitted => format!("{shown}\nand {omitted} more"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_checks_without_findings_succeed() {
+        let code = |findings, complete| {
+            let findings = vec![TableFinding::default(); findings];
+            let found = CheckTablesResponse { findings, complete, ..Default::default() };
+            verdict(&found).map_or_else(|failure| failure.exit_code(), |()| 0)
+        };
+        assert_eq!([code(0, true), code(0, false), code(1, true), code(1, false)], [0, 1, 6, 6]);
+    }
+}

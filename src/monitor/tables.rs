@@ -1,0 +1,35 @@
+//! Checks that this node's tables agree with each other, for `roostctl doctor`.
+
+use std::time::Instant;
+
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::monitor::{CheckTablesResponse, TableFinding};
+use roost_core::state::check::{self, Finding};
+
+use super::Monitor;
+
+impl Monitor {
+    pub(super) async fn tables(&self, call: &Call) -> Result<CheckTablesResponse, CallError> {
+        let busy = |_| Rejection::TooManyRequests { detail: "this node is already checking its tables".into() };
+        let permit = self.checking.clone().try_acquire_owned().map_err(busy)?;
+        self.metastore.barrier(call).await?;
+        // The findings so far must still reach the caller.
+        let until = call.deadline - call.deadline.saturating_duration_since(Instant::now()) / 10;
+        let replica = self.replica.clone();
+        let checking = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            check::run(replica.view()?.as_ref(), &|| Instant::now() > until)
+        });
+        let cut_off = |error| Rejection::Internal { detail: format!("the checks were cut off: {error}") };
+        let report = checking.await.map_err(cut_off)??;
+        let finding = |Finding { table, key, problem }| TableFinding { table: table.to_owned(), key, problem };
+        Ok(CheckTablesResponse {
+            node_id: self.replica.node_id(),
+            findings: report.findings.into_iter().map(finding).collect(),
+            omitted: report.omitted,
+            complete: report.is_complete,
+        })
+    }
+}
