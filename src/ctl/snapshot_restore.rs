@@ -1,11 +1,11 @@
-//! `roostctl snapshot restore`. The new directory is created under another name and swapped in once it is complete. A
-//! failed attempt therefore changes nothing, and the previous directory is kept.
+//! `roostctl snapshot restore`, and what every offline restore shares: the node that it is for, and the replacement of
+//! that node's data.
 
-use std::fs;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use roost_raft::types::Member;
 use serde::Serialize;
 
 use super::Context;
@@ -13,97 +13,119 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::member::{MemberArg, check_distinct};
 use super::output::{Report, facts};
-use super::snapshot::RestoreArgs;
-use super::snapshot_file::sync_parent;
+use roost::cluster::data_dir;
 use roost::cluster::restore::{self, Restore};
+use roost::config::{self, Config};
 
-pub fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
-    check(args)?;
-    let dir = &args.data_dir;
-    let occupied = is_occupied(dir).map_err(|error| Failure::io(dir.display(), &error))?;
-    if occupied {
-        if restore::in_use(dir).map_err(|error| Failure::io(dir.display(), &error))? {
-            return Err(Failure::Failed(format!("{} is in use by a running node; stop it first", dir.display())));
+/// The node to restore. Options override its configuration.
+#[derive(clap::Args, Debug)]
+pub struct NodeArgs {
+    /// The node's configuration file. With the ROOST_* variables, it gives what the other options do not
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The node's data directory (node.data_dir)
+    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    pub data_dir: Option<PathBuf>,
+    /// Id of the node that will use the directory; one of the members (node.id)
+    #[arg(long, value_name = "NODE_ID", required_unless_present = "config")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub node_id: Option<u64>,
+    /// A voter of the new cluster; repeat the option for each, with the same list for every node
+    /// (cluster.initial_members)
+    #[arg(long = "member", value_name = "id=N,peer=H:P,client=H:P,internal=H:P", required_unless_present = "config")]
+    pub members: Vec<MemberArg>,
+}
+
+/// One node of the new cluster.
+#[derive(Debug)]
+pub struct Target {
+    pub data_dir: PathBuf,
+    pub node_id: u64,
+    pub members: BTreeMap<u64, Member>,
+}
+
+impl NodeArgs {
+    /// Reads the configuration as the node does.
+    pub fn configuration(&self) -> Result<Config, Failure> {
+        let (config, node_id, data_dir) = (self.config.clone(), self.node_id, self.data_dir.clone());
+        load(&config::Args { config, node_id, data_dir, ..config::Args::default() })
+    }
+
+    pub fn target(&self) -> Result<Target, Failure> {
+        check_distinct(&self.members)?;
+        let mut members: BTreeMap<u64, Member> = self.members.iter().map(MemberArg::to_entry).collect();
+        let (data_dir, node_id) = match (&self.config, &self.data_dir, self.node_id) {
+            (None, Some(data_dir), Some(node_id)) => (data_dir.clone(), node_id),
+            _ => {
+                let config = self.configuration()?;
+                if members.is_empty() {
+                    members = config.cluster.initial_members.iter().map(entry).collect();
+                }
+                (config.node.data_dir, config.node.id)
+            }
+        };
+        if members.is_empty() {
+            let text = "the configuration has no cluster.initial_members: add them, or name each voter with --member";
+            return Err(Failure::Usage(text.to_owned()));
         }
-        confirm(context.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))?;
-    }
-    let fresh = beside(dir, "restoring")?;
-    if fresh.exists() {
-        let fresh = fresh.display();
-        return Err(Failure::Failed(format!(
-            "{fresh} is left from an interrupted restore; remove it and repeat the command"
-        )));
-    }
-    let made = make(args, &fresh).inspect_err(|_| {
-        // An incomplete directory is useless, and its name would block the next attempt.
-        let _ = fs::remove_dir_all(&fresh);
-    })?;
-    let replaced = swap(dir, &fresh, occupied)?;
-    context.output.print(&Restored {
-        data_dir: dir.display().to_string(),
-        node_id: args.node_id,
-        cluster_id: made.cluster_id.to_string(),
-        index: made.index,
-        replaced: replaced.map(|path| path.display().to_string()),
-    })
-}
-
-fn check(args: &RestoreArgs) -> Result<(), Failure> {
-    check_distinct(&args.members)?;
-    match args.members.iter().any(|member| member.id == args.node_id) {
-        true => Ok(()),
-        false => Err(Failure::Usage(format!("--node-id {} is not one of the members", args.node_id))),
-    }
-}
-
-fn make(args: &RestoreArgs, fresh: &Path) -> Result<restore::Restored, Failure> {
-    let request = Restore {
-        file: args.file.clone(),
-        data_dir: fresh.to_owned(),
-        node_id: args.node_id,
-        members: args.members.iter().map(MemberArg::to_entry).collect(),
-    };
-    restore::restore(&request).map_err(|error| Failure::Failed(format!("{}: {error}", args.file.display())))
-}
-
-fn is_occupied(dir: &Path) -> io::Result<bool> {
-    match fs::read_dir(dir) {
-        Ok(mut entries) => Ok(entries.next().transpose()?.is_some()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
-/// Returns `dir` with a suffix to its name: in the same directory, and therefore on the same file system.
-fn beside(dir: &Path, suffix: &str) -> Result<PathBuf, Failure> {
-    let name = dir.file_name().ok_or_else(|| Failure::Usage(format!("{} is not a directory name", dir.display())))?;
-    let mut name = name.to_owned();
-    name.push(format!(".{suffix}"));
-    Ok(dir.with_file_name(name))
-}
-
-/// Moves `fresh` to `dir`, and returns the new path of the old content.
-fn swap(dir: &Path, fresh: &Path, occupied: bool) -> Result<Option<PathBuf>, Failure> {
-    let failed = |error: io::Error| {
-        let (dir, fresh) = (dir.display(), fresh.display());
-        Failure::Failed(format!("cannot move {fresh} to {dir}: {error}. The complete restored node is in {fresh}"))
-    };
-    let aside = match occupied {
-        false => None,
-        true => {
-            let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-            let aside = beside(dir, &format!("replaced-{now_s}"))?;
-            fs::rename(dir, &aside).map_err(failed)?;
-            Some(aside)
+        if !members.contains_key(&node_id) {
+            return Err(Failure::Usage(format!("--node-id {node_id} is not one of the members")));
         }
-    };
-    // rename() replaces an empty directory.
-    fs::rename(fresh, dir).and_then(|()| sync_parent(dir)).map_err(failed)?;
-    Ok(aside)
+        Ok(Target { data_dir, node_id, members })
+    }
+}
+
+/// Reads a node's configuration, with the variables of this process.
+pub fn load(args: &config::Args) -> Result<Config, Failure> {
+    Config::load(args).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+fn entry(listed: &config::Member) -> (u64, Member) {
+    let [peer, client, internal] = [&listed.peer, &listed.client, &listed.internal].map(|at| at.as_str().to_owned());
+    (listed.id, Member { peer, client, internal })
+}
+
+impl Target {
+    /// Refuses a running node, and asks before data is replaced.
+    pub fn confirm(&self, context: &Context) -> Result<(), Failure> {
+        let dir = &self.data_dir;
+        data_dir::check_unused(dir).map_err(|error| self.failed(&error))?;
+        match data_dir::has_data(dir) {
+            true => {
+                confirm(context.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Replaces the node's data with the state in a snapshot file.
+    pub fn restore(&self, file: &Path) -> Result<Restored, Failure> {
+        self.replace(|folder| {
+            let (node_id, members) = (self.node_id, self.members.clone());
+            let request = Restore { file: file.to_owned(), data_dir: folder.to_owned(), node_id, members };
+            restore::restore(&request).map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
+        })
+    }
+
+    /// Replaces the node's data with what `make` writes into a new folder.
+    pub fn replace(&self, make: impl FnOnce(&Path) -> io::Result<restore::Restored>) -> Result<Restored, Failure> {
+        let done = data_dir::replace(&self.data_dir, make).map_err(|error| self.failed(&error))?;
+        Ok(Restored {
+            data_dir: self.data_dir.display().to_string(),
+            node_id: self.node_id,
+            cluster_id: done.made.cluster_id.to_string(),
+            index: done.made.index,
+            replaced: done.old.map(|path| path.display().to_string()),
+        })
+    }
+
+    fn failed(&self, error: &io::Error) -> Failure {
+        Failure::io(format_args!("cannot restore into {}", self.data_dir.display()), error)
+    }
 }
 
 #[derive(Debug, Serialize)]
-struct Restored {
+pub struct Restored {
     data_dir: String,
     node_id: u64,
     cluster_id: String,
@@ -116,54 +138,10 @@ impl Report for Restored {
         let mut pairs = vec![
             ("data_dir", self.data_dir.clone()),
             ("node", self.node_id.to_string()),
-            ("cluster", self.cluster_id.clone()),
+            ("cluster", format!("{} (must be the same on all nodes)", self.cluster_id)),
             ("index", self.index.to_string()),
         ];
         pairs.extend(self.replaced.clone().map(|old| ("old data", old)));
         facts(&pairs)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_old_directory_is_kept() {
-        let home = tempfile::tempdir().unwrap();
-        let (dir, fresh) = (home.path().join("node"), home.path().join("node.restoring"));
-        for (path, content) in [(&dir, "old"), (&fresh, "new")] {
-            fs::create_dir(path).unwrap();
-            fs::write(path.join("data"), content).unwrap();
-        }
-        assert!(is_occupied(&dir).unwrap());
-        let aside = swap(&dir, &fresh, true).unwrap().unwrap();
-        assert_eq!(fs::read_to_string(dir.join("data")).unwrap(), "new");
-        assert_eq!(fs::read_to_string(aside.join("data")).unwrap(), "old");
-        assert!(!fresh.exists());
-    }
-
-    #[test]
-    fn an_empty_or_missing_directory_needs_no_question() {
-        let home = tempfile::tempdir().unwrap();
-        let (dir, fresh) = (home.path().join("node"), home.path().join("fresh"));
-        assert!(!is_occupied(&dir).unwrap());
-        for prepare in [true, false] {
-            if prepare {
-                fs::create_dir(&dir).unwrap();
-            }
-            fs::create_dir(&fresh).unwrap();
-            assert!(!is_occupied(&dir).unwrap());
-            assert_eq!(swap(&dir, &fresh, false).unwrap(), None);
-            assert!(dir.exists() && !fresh.exists());
-            fs::remove_dir(&dir).unwrap();
-        }
-    }
-
-    #[test]
-    fn names_beside_stay_in_the_same_directory() {
-        assert_eq!(beside(Path::new("/a/b"), "x").unwrap(), Path::new("/a/b.x"));
-        assert_eq!(beside(Path::new("b/"), "x").unwrap(), Path::new("b.x"));
-        assert!(beside(Path::new("/"), "x").is_err());
     }
 }

@@ -3,6 +3,7 @@
 pub mod call;
 pub mod call_error;
 pub mod change_barrier;
+pub mod data_dir;
 pub mod leader;
 pub mod lessor;
 pub mod loads;
@@ -10,6 +11,7 @@ pub mod lookup;
 pub mod metastore;
 pub mod peers;
 pub mod proposer;
+pub mod recover;
 pub mod relay;
 pub mod replica;
 pub mod restore;
