@@ -46,6 +46,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     for package in [".roost.monitor.v1", ".roost.serving.v1", ".roost.access.v1.CollectionUse"] {
         config = config.message_attribute(package, "#[derive(serde::Serialize)]");
     }
+    config = config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
+    // The manifest of a backup, which other versions read too.
+    let manifest = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
+    config = config.message_attribute(".roost.store.v1.Backup", manifest);
     for (package, path) in ELSEWHERE {
         config = config.extern_path(package, path);
     }

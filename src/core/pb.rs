@@ -14,6 +14,7 @@ pub use roost_proto::milvus::proto::{
 
 pub use packages::roost::access::v1 as access;
 pub use packages::roost::admin::v1 as admin;
+pub use packages::roost::backup::v1 as backup;
 pub use packages::roost::catalog::v1 as catalog;
 pub use packages::roost::data::v1 as roost_data;
 pub use packages::roost::monitor::v1 as monitor;

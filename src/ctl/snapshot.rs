@@ -6,13 +6,14 @@ use clap::Subcommand;
 use roost_raft::snapshot::SnapshotFile;
 use serde::Serialize;
 
+use super::Context;
 use super::exit::Failure;
-use super::member::MemberArg;
-use super::output::{Report, facts, or_dash};
+use super::output::{Report, facts, note, or_dash};
 use super::session::Feed;
+use super::snapshot_expiry::{self, complete_until_ms};
 use super::snapshot_file::PartialFile;
+use super::snapshot_restore::NodeArgs;
 use super::view::hex;
-use super::{Context, snapshot_restore};
 use roost::pb::admin::snapshot_save_chunk::Part;
 use roost::pb::admin::{
     SnapshotBegin, SnapshotSaveChunk, SnapshotSaveRequest, SnapshotStatusRequest, SnapshotStatusResponse,
@@ -21,19 +22,20 @@ use roost::pb::admin::{
 
 const SAVE_JSON: &str = "\
 The data is written to FILE.partial, which is renamed to FILE once it is complete, verified and synced. --timeout limits
-each wait for the node, not the whole transfer.
-JSON: {\"file\", \"bytes\", \"blake3\", \"node_id\", \"cluster_id\", \"index\", \"term\", \"state_hash\"}";
+each wait for the node, not the whole transfer. Unlike a backup, a snapshot keeps no files in the object store: it is
+complete only for object_storage.gc_drop_tolerance_ms.
+JSON: {\"file\", \"bytes\", \"blake3\", \"node_id\", \"cluster_id\", \"index\", \"term\", \"state_hash\",
+       \"complete_until_ms\", \"may_be_stale\": bool}";
 const RESTORE_JSON: &str = "\
-Run this command once for each member of the new cluster, each time with its own --node-id and --data-dir, but with the
-same FILE and the same --member list. Then start the nodes. The restored cluster gets a new cluster id. Its ids and
-revisions skip ahead, so that they never equal those of the old cluster. A directory in use is refused. An existing
-directory is kept as DIR.replaced-<time>.
-JSON: {\"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": path of the old directory or null}";
+Run this command once for each member of the new cluster, with the same FILE and the same members. Then start the nodes.
+The restored cluster gets a new cluster id. Its ids and revisions skip ahead, so that they never equal those of the old
+cluster. A directory in use is refused. Old data is kept in DIR/replaced-<time>.
+JSON: {\"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": folder with the old data or null}";
 const STATUS_JSON: &str = "\
 JSON: {\"node_id\", \"index\", \"term\", \"first_log_index\", \"last_log_index\", \"applied_index\"}
       index 0: no snapshot
 With FILE: {\"file\", \"cluster_id\" or null, \"node_id\", \"index\", \"term\", \"members\": [id], \"rows\",
-            \"state_hash\"}";
+            \"state_hash\", \"complete_until_ms\"}";
 const TRIGGER_JSON: &str = "JSON: {\"node_id\", \"index\"}";
 
 #[derive(Debug, Subcommand)]
@@ -67,25 +69,26 @@ pub struct RestoreArgs {
     /// A file written by `snapshot save`
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// The data directory to create
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: PathBuf,
-    /// Id of the node that will use the directory; one of the members
-    #[arg(long, value_name = "NODE_ID", value_parser = clap::value_parser!(u64).range(1..))]
-    pub node_id: u64,
-    /// A voter of the new cluster; repeat the option for each, with the same list for every node
-    #[arg(long = "member", value_name = "id=N,peer=H:P,client=H:P,internal=H:P", required = true)]
-    pub members: Vec<MemberArg>,
+    #[command(flatten)]
+    pub node: NodeArgs,
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Save { file, force } => save(context, &file, force).await,
-        Command::Restore(args) => snapshot_restore::run(context, &args),
+        Command::Restore(args) => restore(context, &args),
         Command::Status { file: None } => status(context).await,
         Command::Status { file: Some(file) } => check(context, &file),
         Command::Trigger => trigger(context).await,
     }
+}
+
+fn restore(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
+    let target = args.node.target()?;
+    target.confirm(context)?;
+    let restored = target.restore(&args.file)?;
+    snapshot_expiry::warn_if_expired(&args.file);
+    context.output.print(&restored)
 }
 
 async fn save(context: &Context, target: &Path, force: bool) -> Result<(), Failure> {
@@ -109,6 +112,10 @@ async fn save(context: &Context, target: &Path, force: bool) -> Result<(), Failu
         }
     };
     let checksum = file.finish(end.bytes, &end.blake3, |partial| SnapshotFile::verify(partial).map(drop))?;
+    if begin.may_be_stale {
+        let node = begin.node_id;
+        note(&format!("roostctl: warning: node {node} reached no quorum, so the snapshot may lack the latest writes"));
+    }
     context.output.print(&Saved::new(target, end.bytes, &checksum, begin))
 }
 
@@ -126,6 +133,8 @@ struct Saved {
     index: u64,
     term: u64,
     state_hash: String,
+    complete_until_ms: Option<u64>,
+    may_be_stale: bool,
 }
 
 impl Saved {
@@ -139,6 +148,8 @@ impl Saved {
             index: begin.index,
             term: begin.term,
             state_hash: hex(&begin.state_hash),
+            complete_until_ms: complete_until_ms(target),
+            may_be_stale: begin.may_be_stale,
         }
     }
 }
@@ -154,6 +165,7 @@ impl Report for Saved {
             ("index", self.index.to_string()),
             ("term", self.term.to_string()),
             ("state_hash", self.state_hash.clone()),
+            snapshot_expiry::describe(self.complete_until_ms),
         ])
     }
 }
@@ -220,6 +232,7 @@ struct VerifiedSnapshot {
     members: Vec<u64>,
     rows: u64,
     state_hash: String,
+    complete_until_ms: Option<u64>,
 }
 
 impl From<SnapshotFile> for VerifiedSnapshot {
@@ -233,6 +246,7 @@ impl From<SnapshotFile> for VerifiedSnapshot {
             members: header.membership.membership().nodes().map(|(id, _)| *id).collect(),
             rows,
             state_hash: header.hash.to_string(),
+            complete_until_ms: complete_until_ms(&path),
         }
     }
 }
@@ -249,6 +263,7 @@ impl Report for VerifiedSnapshot {
             ("members", members.join(", ")),
             ("rows", self.rows.to_string()),
             ("state_hash", self.state_hash.clone()),
+            snapshot_expiry::describe(self.complete_until_ms),
         ])
     }
 }
@@ -285,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_saved_snapshot_as_json() {
-        let begin = SnapshotBegin { node_id: 2, cluster_id: "c".into(), index: 9, term: 3, state_hash: vec![0xab] };
+        let begin = SnapshotBegin { node_id: 2, index: 9, term: 3, state_hash: vec![0xab], ..Default::default() };
         let saved = Saved::new(Path::new("/b/file"), 3, &blake3::hash(b"abc"), begin);
         let json = serde_json::to_value(&saved).unwrap();
         assert_eq!((json["file"].as_str(), json["index"].as_u64()), (Some("/b/file"), Some(9)));

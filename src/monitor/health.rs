@@ -72,10 +72,16 @@ impl Monitor {
             members,
             of_nodes,
             timed("coordinator", "rootcoord", self.catalogue(asked)).await,
-            timed("coordinator", "streamingcoord", self.streaming(asked)).await,
+            timed("coordinator", "streamingcoord", self.streaming(asked, &nodes)).await,
             timed("coordinator", "datacoord", self.data(asked, &workers)).await,
             querycoord,
         ];
+        let access = self.strictness.problem().map(|problem| (State::Degraded, problem));
+        let access = access.map(|finding| checked("cluster", "access", finding, Duration::ZERO));
+        let mut main: Vec<Checked> = main.into_iter().chain(access).collect();
+        if let Some((problems, otherwise)) = self.backups.health()? {
+            main.push(checked("cluster", "backups", unless(&problems, State::Degraded, &otherwise), Duration::ZERO));
+        }
         let state = format!("{:?}", overall(&main, "parts").0);
         let checks = main.into_iter().chain(nodes).chain(collections).map(|(_, check)| check).collect();
         Ok(CheckHealthResponse { state, checks })
@@ -99,11 +105,13 @@ impl Monitor {
         Ok(unless(&found.reasons, state, "it gives timestamps, and no quota denies requests"))
     }
 
-    async fn streaming<T>(&self, asked: &CallContext<T>) -> Result<Finding, CallError> {
+    async fn streaming<T>(&self, asked: &CallContext<T>, nodes: &[Checked]) -> Result<Finding, CallError> {
         let (state, message) = self.metastore.list(&asked.call, channels).await?;
         let view = self.metastore.now()?;
         let mut problems = Vec::from_iter(wal_kind::disagreement(view.as_ref(), &self.root)?);
-        problems.extend(self.datacoord.quarantine()?);
+        let has_failed = |name: &str| nodes.iter().any(|(state, node)| *state == State::Unhealthy && node.name == name);
+        problems.extend(super::unfenced::waits(view.as_ref(), &self.root, has_failed)?);
+        problems.extend(self.datacoord.restore_problem()?);
         let replication = View::new(view.as_ref()).broadcasts().replication()?.map(|row| row.decoded()).transpose()?;
         if replication.is_some_and(|stored| !stored.cross_cluster_topology.is_empty()) {
             problems.push("replication between clusters is configured, but Roost replicates no data".to_owned());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use roost_core::access::{Accounts, GrantService, GrantSweeper, Guard, Hasher, PolicyCache, RootTask};
+use roost_core::access::{Accounts, GrantService, GrantSweeper, Guard, Hasher, PolicyCache, RootTask, Strictness};
 use roost_core::admin::operations::Operations;
 use roost_core::admin::readiness::Health;
 use roost_core::admin::{self, AdminService, InvariantGauge, MemberCalls};
@@ -28,6 +28,7 @@ use roost_core::proxies::{self, DroppedNames, ProxyStatuses, ProxyTask, QuotaRep
 use roost_core::quota::load::{Collector, NodeLoads};
 use roost_core::quota::{Gate, IgnoredQuotas};
 use roost_core::rpc::component::Component;
+use roost_datacoord::backup::Backups;
 use roost_datacoord::{DataCoord, WorkTask};
 use roost_querycoord::{QueryCoord, ServingTask};
 use roost_rootcoord::{CacheGauges, Catalog, CatalogService, DroppedCollectionGc, MetadataCache, RootCoordService};
@@ -39,6 +40,7 @@ use crate::gateway::Gateway;
 use crate::monitor::Monitor;
 use crate::server::ingress::{ForClients, Ingress};
 
+use super::admission::{InternalExemptions, Logins};
 use super::broadcast::BroadcastParts;
 use super::etcd::{EtcdServices, EtcdSettings};
 use super::streaming::StreamingParts;
@@ -97,6 +99,7 @@ pub struct Node {
     pub(super) etcd: Option<EtcdServices>,
     /// Rejects calls of Milvus' processes that are meant for another coordinator.
     pub(super) addressee: AddresseeLayer,
+    pub(super) exemptions: Arc<InternalExemptions>,
     /// All coordinators except RootCoord, whose parts are named above.
     pub(super) components: Vec<Arc<dyn Component>>,
     /// Ends the calls of clients: streams at once, and others once they are answered.
@@ -163,10 +166,13 @@ impl Node {
         let accounts = Accounts::new(metastore.clone(), hasher.clone(), access.security.clone());
         let root = RootTask::new(replica.clone(), proposer.clone(), hasher.clone(), access.security.clone());
         let policy = PolicyCache::new(replica.clone());
-        let guard = match access.security.authorization_enabled {
-            true => Some(Guard::new(replica.clone(), policy.clone(), hasher, access.security.clone())),
-            false => None,
-        };
+        // Wrong passwords must not fill the queue in which new ones are hashed.
+        let hasher = Hasher::new(access.security.bcrypt_cost);
+        let guard = || Guard::new(replica.clone(), policy.clone(), hasher, access.security.clone());
+        let guard = access.security.authorization_enabled.then(guard);
+        let strictness = Strictness::new(replica.clone(), config);
+        let logins = Logins::new(replica.clone(), peers.clone(), access.trusted_networks.clone());
+        let etcd = etcd.listening_at(config.listen.client, &strictness);
         let gate = match access.quota.is_on() {
             true => Some(Gate::new(replica.clone(), Arc::new(SystemClock::default()), access.quota.clone(), &metrics)?),
             false => None,
@@ -242,6 +248,8 @@ impl Node {
             gate: gate.clone(),
             data_plane: Some(data_plane.clone()),
             health: Some(health.clone()),
+            etcd: etcd.guard.clone(),
+            logins: Some(logins.clone()),
         };
         let ingress =
             Ingress::new(replica.clone(), peers.clone(), requests, metrics.clone(), calls_stop.clone(), clients)?;
@@ -276,13 +284,24 @@ impl Node {
             datacoord: datacoord.clone(),
             querycoord: querycoord.clone(),
         };
-        let monitor = Monitor::new(replica.clone(), metastore, rootcoord.clone(), versions, root_path);
+        let backups = Backups::new(replica.clone(), proposer.clone(), metastore.clone(), config);
+        let monitor = Monitor::new(
+            replica.clone(),
+            metastore,
+            rootcoord.clone(),
+            backups.clone(),
+            versions,
+            strictness.clone(),
+            root_path,
+        );
         let components: Vec<Arc<dyn Component>> = vec![
             Arc::new(streaming),
             Arc::new(broadcast),
             Arc::new(datacoord.clone()),
             Arc::new(querycoord.clone()),
+            Arc::new(backups),
             Arc::new(monitor.clone()),
+            Arc::new(logins.clone()),
         ];
         metrics.register(|registry| components.iter().for_each(|component| component.register(registry)));
         Ok(Node {
@@ -315,6 +334,7 @@ impl Node {
             admin: None,
             etcd,
             addressee,
+            exemptions: InternalExemptions::new(config.listen.internal, logins, strictness),
             components,
             stop_calls,
             calls_stop,
@@ -345,6 +365,7 @@ impl Node {
         if let Some(etcd) = &mut self.etcd {
             etcd.operate(node.clone(), others.clone(), self.peers.clone());
         }
+        self.monitor.backups.take_from(node.clone());
         self.monitor.admin.get_or_init(|| AdminService::new(node.clone(), others.clone()));
         self.admin = Some(AdminService::new(node, others).into_server());
         self

@@ -97,7 +97,8 @@ impl<M: Machine> Node for HostNode<M> {
 
     async fn pin_snapshot(&self) -> Result<SnapshotSource, Error> {
         // A node without a quorum may hold the last copy of the state, so it is saved in any case.
-        if let Err(error) = self.host.read_barrier((Instant::now() + limits::SNAPSHOT_BARRIER_WAIT).into()).await {
+        let barrier = self.host.read_barrier((Instant::now() + limits::SNAPSHOT_BARRIER_WAIT).into()).await;
+        if let Err(error) = &barrier {
             tracing::warn!(%error, "saving a snapshot that may lack the latest writes");
         }
         let (header, data) = self.host.pin_snapshot().await.map_err(unreadable)?;
@@ -107,6 +108,7 @@ impl<M: Machine> Node for HostNode<M> {
             index: header.last_log_id.map_or(0, |id| id.index()),
             term: header.last_log_id.map_or(0, |id| **id.committed_leader_id()),
             state_hash: hash_bytes(&header.hash),
+            may_be_stale: barrier.is_err(),
         };
         Ok(SnapshotSource { begin, write: Box::new(move |out: &mut dyn io::Write| data.write_to(out).map(drop)) })
     }

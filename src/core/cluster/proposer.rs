@@ -76,6 +76,11 @@ impl Proposer {
         }
     }
 
+    /// Returns the time that an entry would get now.
+    pub fn now_ms(&self) -> u64 {
+        self.clock.now_ms()
+    }
+
     /// Waits until this node's clock is trusted in `term`. A leader task waits for this once, before it proposes.
     pub async fn clock_settled(&self, term: u64) {
         self.clock.settling(term).await;

@@ -27,7 +27,7 @@ use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
 use crate::state::tables::{CLOCK, ID_COUNTER, REPLIES, REPLY_PAGES, RETIRED, SESSIONS};
-use crate::state::{View, garbage, journal, keyspace, pchannel, quarantine, worker};
+use crate::state::{View, backup, garbage, journal, keyspace, pchannel, quarantine, worker};
 
 /// Number of ids to skip: more than any cluster assigns between its last backup and its loss.
 const ID_MARGIN: i64 = 1 << 40;
@@ -57,6 +57,7 @@ pub fn restore(request: &Restore) -> io::Result<Restored> {
 }
 
 fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
+    backup::inherit(txn)?;
     skip_ids(txn)?;
     quarantine::begin(txn)?;
     worker::forget_all(txn)?;

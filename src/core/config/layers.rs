@@ -13,7 +13,7 @@ use super::{Args, Config, ConfigError};
 pub(super) const PREFIX: &str = "ROOST_";
 
 /// Sections that environment variables can set. Other variables with the prefix (`ROOST_HOME`) belong to the scripts.
-const SECTIONS: [&str; 21] = [
+const SECTIONS: [&str; 22] = [
     "node",
     "cluster",
     "listen",
@@ -30,6 +30,7 @@ const SECTIONS: [&str; 21] = [
     "streaming",
     "broadcast",
     "object_storage",
+    "backup",
     "index",
     "compaction",
     "query",

@@ -4,6 +4,7 @@
 
 mod address;
 mod args;
+mod backup;
 mod balance;
 mod broadcast;
 mod cloud;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use address::HostPort;
 pub use args::Args;
+pub use backup::{Backup, BackupLocation, BackupSchedule};
 pub use balance::{BALANCER_POLICIES, Settings, Weights};
 pub use broadcast::Broadcast;
 pub use cloud::CloudProvider;
@@ -101,6 +103,9 @@ pub struct Config {
     /// The storage for the files of Milvus' nodes.
     #[serde(deserialize_with = "sections::or_default")]
     pub object_storage: ObjectStorage,
+    /// Backups that the leader writes.
+    #[serde(deserialize_with = "sections::or_default")]
+    pub backup: Backup,
     /// The indexes that the server chooses.
     #[serde(deserialize_with = "sections::or_default")]
     pub index: Index,
@@ -125,6 +130,9 @@ pub struct Config {
     /// The data directory was created for this run of `--dev` and may be deleted afterwards.
     #[serde(skip)]
     pub ephemeral: bool,
+    /// `--dev` has chosen `cluster.secret` at random, so no caller knows it.
+    #[serde(skip)]
+    pub random_secret: bool,
 }
 
 impl Config {
@@ -178,14 +186,20 @@ impl Config {
     }
 
     /// Whether callers of the internal listener must send the secret, as Milvus' services there have no authentication.
-    /// True beyond loopback. Callers from `cluster.trusted_networks` may omit it for calls to Milvus' coordinators.
+    /// Milvus' processes in `cluster.trusted_networks` may omit it for calls to their coordinators.
     pub fn internal_needs_secret(&self) -> bool {
-        !self.listen.internal.ip().is_loopback()
+        !self.listen.internal.ip().is_loopback() || self.needs_secret_on_loopback()
     }
 
     /// Whether callers of the etcd API must send the secret, for the same reason.
     pub fn etcd_needs_secret(&self) -> bool {
-        self.etcd.enabled && !self.listen.client.ip().is_loopback()
+        self.etcd.enabled && (!self.listen.client.ip().is_loopback() || self.needs_secret_on_loopback())
+    }
+
+    /// Whether loopback is no exception. Behind a sidecar every caller comes from there, and could bypass the users'
+    /// passwords.
+    pub fn needs_secret_on_loopback(&self) -> bool {
+        self.security.authorization_enabled && self.cluster.secret.is_some() && !self.random_secret
     }
 
     /// Completes the settings of `--dev` that neither a flag nor the environment has set.
@@ -197,6 +211,7 @@ impl Config {
             self.ephemeral = true;
         }
         if self.cluster.secret.is_none() {
+            self.random_secret = true;
             self.cluster.secret = Some(Secret::new(format!("{:032x}", rand::random::<u128>())));
         }
         // Others cannot connect to a wildcard address, but on one machine loopback works.

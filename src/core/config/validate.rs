@@ -70,7 +70,8 @@ impl Config {
         self.milvus.check(&mut found);
         self.check_streaming(&mut found);
         self.check_broadcast(&mut found);
-        for (key, reason) in self.object_storage.faults().into_iter().chain(self.compaction.faults()) {
+        let backup = self.backup.faults(&self.object_storage, &self.node.data_dir);
+        for (key, reason) in self.object_storage.faults().into_iter().chain(self.compaction.faults()).chain(backup) {
             found.check(false, key, || reason);
         }
         self.check_security(&mut found);

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::BackupReply;
 use super::broadcast::BroadcastReply;
 use super::build::BuildReply;
 use super::codec;
@@ -98,6 +99,7 @@ pub enum Reply {
     Garbage(GarbageReply),
     /// The alarm is cleared, or was not raised.
     Disarmed,
+    Backup(BackupReply),
 }
 
 impl Reply {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use roost_core::pb::store;
+use roost_core::state::backup::Pins;
 use roost_core::state::garbage::{Discard, Forget, GarbageView, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
 use roost_core::state::{GarbageCommand, View};
 
@@ -68,6 +69,9 @@ impl Collector {
 
     /// Counts the files that a run would discard and delete.
     async fn show(&mut self, mut unused: Unused, loaded: &BTreeSet<i64>) -> Result<(), Halt> {
+        let pins = self.pins()?;
+        unused.segments.retain(|segment| !pins.keeps_record(segment.id, u64::MAX));
+        unused.indexes.retain(|index| !pins.keeps_record(index.build_id, u64::MAX));
         unused.indexes.retain(|index| !loaded.contains(&index.build_id));
         self.progress.segments = self.progress.segments.saturating_add(unused.segments.len() as u64);
         self.progress.indexes = self.progress.indexes.saturating_add(unused.indexes.len() as u64);
@@ -91,6 +95,11 @@ impl Collector {
         Ok(())
     }
 
+    /// Returns the backups whose files stay. They must be read after the records.
+    fn pins(&self) -> Result<Pins, Halt> {
+        Ok(Pins::read(self.replica.view()?.as_ref())?)
+    }
+
     /// Whether the files of a discarded record may be deleted now. Its age counts until the query nodes were asked,
     /// because orders that they finished later are not in their answers.
     fn is_ripe(&self, asked_ms: u64, at_ms: u64, collection_id: i64) -> Result<bool, Halt> {
@@ -103,10 +112,13 @@ impl Collector {
         let mut after = None;
         loop {
             let page = GarbageView::new(self.replica.view()?.as_ref()).discarded_segments(after, SEGMENTS_AT_ONCE)?;
-            let mut records = Vec::new();
+            let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(segment) = &row.segment else { continue };
                 after = Some(segment.id);
+                if pins.keeps_record(segment.id, row.at_ms) {
+                    continue;
+                }
                 if !loaded.contains(&segment.id) && self.is_ripe(asked_ms, row.at_ms, segment.collection_id)? {
                     records.push((segment.id, self.targets(names::of_segment(row), segment.collection_id).await?));
                 }
@@ -124,11 +136,14 @@ impl Collector {
         let mut after = None;
         loop {
             let page = GarbageView::new(self.replica.view()?.as_ref()).discarded_indexes(after, INDEXES_AT_ONCE)?;
-            let mut records = Vec::new();
+            let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(index) = &row.index else { continue };
                 let key = (index.segment_id, index.index_id);
                 after = Some(key);
+                if pins.keeps_record(index.build_id, row.at_ms) {
+                    continue;
+                }
                 if !loaded.contains(&index.build_id) && self.is_ripe(asked_ms, row.at_ms, index.collection_id)? {
                     records.push((key, self.targets(names::of_index(row), index.collection_id).await?));
                 }

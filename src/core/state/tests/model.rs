@@ -80,6 +80,7 @@ impl Model {
             | Command::Build(_)
             | Command::Serving(_)
             | Command::Import(_)
+            | Command::Backup(_)
             | Command::Garbage(_) => {
                 unreachable!("the catalogue does not depend on what data nodes and query nodes do")
             }

@@ -1,0 +1,149 @@
+//! The commands of backups, their stored bytes, and the files that they keep.
+
+use roost_raft::kv::MemTables;
+use roost_raft::machine::{ApplyContext, Machine};
+
+use super::*;
+use crate::state::{Command, Entry, Roost, codec};
+
+#[derive(Default)]
+struct Site {
+    tables: MemTables,
+}
+
+impl Site {
+    fn run(&mut self, at_ms: u64, command: BackupCommand) -> Reply {
+        let command = Command::Backup(command);
+        let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
+        let context = ApplyContext { index: at_ms, term: 1, leader: 1, apply_version: 10 };
+        let reply = self.write(|txn| Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap());
+        let rows = BACKUPS.page(&self.tables, &(), None, usize::MAX).unwrap();
+        assert_eq!(self.book().count as usize, rows.len());
+        Reply::decode(&reply).unwrap()
+    }
+
+    fn write<T>(&mut self, change: impl FnOnce(&mut Txn<'_>) -> T) -> T {
+        let mut txn = Txn::new(&self.tables);
+        let result = change(&mut txn);
+        let rows = txn.into_rows();
+        self.tables.commit(rows);
+        result
+    }
+
+    fn begin(&mut self, at_ms: u64) -> store::Backup {
+        let reply = self.run(at_ms, BackupCommand::Begin { series: at_ms as u32 });
+        let Reply::Backup(BackupReply::Begun { name }) = reply else { panic!("{reply:?}") };
+        BACKUPS.get(&self.tables, &name).unwrap().unwrap()
+    }
+
+    fn keep(&mut self, row: store::Backup) -> bool {
+        let row = store::Backup { ended_ms: row.begun_ms + 1, ..row };
+        self.run(row.ended_ms, BackupCommand::Keep(row.encode_to_vec())) == Reply::Backup(BackupReply::Done)
+    }
+
+    fn book(&self) -> store::BackupBook {
+        book(&self.tables).unwrap()
+    }
+
+    fn pins(&self) -> Pins {
+        Pins::read(&self.tables).unwrap()
+    }
+}
+
+#[test]
+fn a_backup_keeps_the_records_that_existed_at_its_snapshot() {
+    let mut site = Site::default();
+    let row = site.begin(1000);
+    assert_eq!(row.name, "19700101T000001Z-000003e8-000001");
+    assert!(site.pins().keeps_record(i64::MAX, 1000), "the snapshot may still be taken");
+    assert!(!site.pins().keeps_record(5, 999));
+    assert!(site.keep(store::Backup { next_id: 50, ..row.clone() }));
+    let pins = site.pins();
+    assert!(pins.keeps_record(49, 1000) && pins.keeps_record(49, u64::MAX));
+    assert!(!pins.keeps_record(50, 2000) && !pins.keeps_record(49, 999));
+    site.run(3000, BackupCommand::Remove { name: row.name });
+    assert!(!site.pins().keeps_record(49, 1000));
+}
+
+#[test]
+fn a_backup_keeps_files_that_may_lose_their_record() {
+    let mut site = Site::default();
+    let row = site.begin(1000);
+    assert!(site.pins().keeps_file("part_stats/1/2/v/8", 0) && !site.pins().keeps_file("insert_log/1/2/3/0/4", 0));
+    assert!(site.keep(store::Backup { open_ids: vec![3, 7], lists_open_ids: true, ..row }));
+    let pins = site.pins();
+    assert!(pins.keeps_file("part_stats/1/2/v/7", 0) && pins.keeps_file("stats_log/1/2/3/100/9", 0));
+    assert!(!pins.keeps_file("part_stats/1/2/v/8", 0) && !pins.keeps_file("stats_log/1/2/4/100/9", 0));
+}
+
+#[test]
+fn an_interrupted_backup_is_given_up_and_its_request_stays() {
+    let mut site = Site::default();
+    assert_eq!(site.run(10, BackupCommand::Ask), Reply::Backup(BackupReply::Asked { number: 1 }));
+    let (first, second) = (site.begin(1000), site.begin(2000));
+    assert!(!site.keep(first), "a deposed leader's backup does not count");
+    assert_eq!((site.book().wanted, site.book().attempts), (1, 2));
+    assert!(matches!(site.run(2000, BackupCommand::Remove { name: second.name.clone() }), Reply::Rejected(_)));
+    // This request came after the snapshot.
+    site.run(2000, BackupCommand::Ask);
+    assert!(site.keep(second));
+    assert_eq!((site.book().wanted, site.book().success_ms), (3, 2000));
+    site.begin(3000);
+    site.run(3001, BackupCommand::Fail { reason: "full".into() });
+    let book = site.book();
+    assert_eq!((book.wanted, book.failed_number, book.failures, book.count), (0, 3, 1, 1));
+    assert!(matches!(site.run(3002, BackupCommand::Keep(vec![0xff])), Reply::Rejected(_)));
+}
+
+#[test]
+fn a_restored_cluster_inherits_backups_and_begins_its_own_series() {
+    let mut site = Site::default();
+    let older = site.begin(1000);
+    assert!(site.keep(older.clone()));
+    let restored = site.begin(2000);
+    site.write(|txn| inherit(txn).unwrap());
+    let names: Vec<String> = kept(&site.tables).unwrap().into_iter().map(|row| row.name).collect();
+    assert_eq!(names, [restored.name.clone(), older.name.clone()]);
+    assert!(site.pins().keeps_record(id::next(&site.tables).unwrap() - 1, 2000));
+    let name = "19700101T000003Z-000003e8-000003".to_owned();
+    assert!(site.keep(store::Backup { name, begun_ms: 3000, later: true, ..store::Backup::default() }));
+    assert!(site.pins().keeps_file("insert_log/1/2/3/0/4", 2500));
+    assert!(!site.pins().keeps_file("insert_log/1/2/3/0/4", 3_600_000));
+    let name = "19700101T000003Z-0000aaaa-000003".to_owned();
+    assert!(!site.keep(store::Backup { name, begun_ms: 3000, ..store::Backup::default() }), "another cluster's");
+    let own = site.begin(4096);
+    assert_eq!((parse_name(&own.name), own.family.as_str()), (Some(("00001000", 3)), "000003e8"));
+    site.run(5000, BackupCommand::Remove { name: restored.name });
+    assert_eq!(site.book().ancestors["000003e8"], 2);
+}
+
+#[test]
+fn a_name_cannot_be_a_path() {
+    assert_eq!(parse_name("20260131T030000Z-5f3a09c1-000042"), Some(("5f3a09c1", 42)));
+    for wrong in ["", "a-b-1", "../../../1T0000Z-5f3a09c1-1", "20260131T030000Z-5f3a09c1-1/..", "notes.txt"] {
+        assert_eq!(parse_name(wrong), None, "{wrong}");
+    }
+}
+
+#[test]
+fn stored_bytes_are_pinned() {
+    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    for (command, golden) in [
+        (BackupCommand::Ask, "011a00"),
+        (BackupCommand::Begin { series: 7 }, "011a0107"),
+        (BackupCommand::Keep(vec![8, 9]), "011a02020809"),
+        (BackupCommand::Fail { reason: "r".into() }, "011a030172"),
+        (BackupCommand::Remove { name: "n".into() }, "011a04016e"),
+        (BackupCommand::Configure { drop_tolerance_ms: 5 }, "011a0505"),
+    ] {
+        assert_eq!(hex(codec::encode(&Command::Backup(command)).unwrap()), golden);
+    }
+    for (reply, golden) in [
+        (BackupReply::Done, "011d00"),
+        (BackupReply::Asked { number: 3 }, "011d0103"),
+        (BackupReply::Begun { name: "n".into() }, "011d02016e"),
+    ] {
+        assert_eq!(hex(Reply::Backup(reply).encode().unwrap()), golden);
+    }
+    assert_eq!([hex(BACKUP_BOOK.key(&())), hex(BACKUPS.key(&"n".to_owned()))], ["0c", "0d6e"]);
+}

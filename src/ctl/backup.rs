@@ -1,0 +1,288 @@
+//! `roostctl backup now|list|verify|restore|remove`. With a node's configuration, `list`, `verify` and `restore` read
+//! `backup.url` themselves and need no cluster.
+
+use std::hash::{BuildHasher, RandomState};
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+use tonic::{Request, Response, Status};
+
+use super::Context;
+use super::confirm::confirm;
+use super::data::time;
+use super::exit::{Failure, one_line};
+use super::output::{Done, Report, facts, note, table};
+use super::session::Secured;
+use super::snapshot_restore::{self, NodeArgs};
+use roost::config::{self, Config};
+use roost::datacoord::backup::{self, SCRATCH, Scratch, Vault};
+use roost::limits;
+use roost::pb::backup::backups_client::BackupsClient;
+use roost::pb::backup::*;
+use roost::pb::store::Backup;
+use roost::state::backup::parse_name;
+
+const NOW_JSON: &str = "\
+Waits until the backup is verified. --timeout limits each wait for the leader, not the whole backup.
+JSON: one of the backups of `backup list`";
+const LIST_JSON: &str = "\
+JSON: {\"backups\": [{\"name\", \"time_ms\", \"bytes\", \"index\", \"cluster_id\", \"node_id\", \"missing\": bool}]}
+      the newest first";
+const VERIFY_JSON: &str = "\
+The exit code is 1 if the backup cannot be restored, or if a file is missing.
+JSON: {\"name\", \"collections\", \"segments\", \"files\", \"missing_files\", \"examples\": [file]}";
+const RESTORE_JSON: &str = "\
+Stop the old cluster. Run the same command on every node, and then start them all. Nodes that restored different backups
+print different cluster ids and refuse each other. Old data is kept in DIR/replaced-<time>.
+JSON: {\"name\", \"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": folder with the old data or null}";
+const REMOVE_JSON: &str = "JSON: {\"kind\": \"backup\", \"name\", \"done\"}";
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Write a backup to backup.url
+    #[command(after_help = NOW_JSON)]
+    Now,
+    /// List the backups that the cluster keeps
+    #[command(after_help = LIST_JSON)]
+    List {
+        /// List all backups at the backup.url of this node's configuration instead (offline)
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
+    /// Restore a backup into a scratch folder, and check that the object store has its files
+    #[command(after_help = VERIFY_JSON)]
+    Verify {
+        /// The backup; the newest without it
+        name: Option<String>,
+        /// Do it here, in TMPDIR, with this node's configuration (offline)
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
+    /// Create the data of one member of a new cluster from a backup (offline)
+    #[command(after_help = RESTORE_JSON)]
+    Restore {
+        /// The backup; the newest without it
+        name: Option<String>,
+        #[command(flatten)]
+        node: NodeArgs,
+    },
+    /// Remove a backup before its time, so that its files can be collected
+    #[command(after_help = REMOVE_JSON)]
+    Remove { name: String },
+}
+
+pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Now => context.output.print(&now(context).await?),
+        Command::List { config: None } => {
+            let ListBackupsResponse { backups, missing, .. } = kept(context).await?;
+            let line = |backup: Backup| Line { missing: missing.contains(&backup.name), ..Line::from(backup) };
+            context.output.print(&List { backups: backups.into_iter().map(line).collect() })
+        }
+        Command::List { config: Some(file) } => {
+            let (backups, unreadable) = open(&load(file)?).await?.backups().await.map_err(failed)?;
+            unreadable.iter().for_each(|why| note(&format!("roostctl: warning: {}", one_line(why))));
+            context.output.print(&List { backups: backups.into_iter().map(Line::from).collect() })
+        }
+        Command::Verify { name, config: None } => report(context, verify_on_leader(context, name).await?),
+        Command::Verify { name, config: Some(file) } => report(context, verify_here(&load(file)?, name).await?),
+        Command::Restore { name, node } => restore(context, name, &node).await,
+        Command::Remove { name } => {
+            confirm(context.yes, &format!("Remove backup {}?", one_line(&name)))?;
+            let (session, asked) = (context.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
+            session.of(asked, |channel, request| async move { client(channel).remove_backup(request).await }).await?;
+            context.output.print(&Done { kind: "backup", name: &name, done: "removed" })
+        }
+    }
+}
+
+fn client(channel: Secured) -> BackupsClient<Secured> {
+    BackupsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
+}
+
+fn failed(why: String) -> Failure {
+    Failure::Failed(one_line(&why))
+}
+
+/// Makes a call that may be repeated. It outlasts the loss of a node, within the timeout.
+async fn ask<Q: Clone, A, F>(
+    context: &Context,
+    message: Q,
+    rpc: impl Fn(BackupsClient<Secured>, Request<Q>) -> F,
+) -> Result<A, Failure>
+where
+    F: Future<Output = Result<Response<A>, Status>>,
+{
+    let deadline = Instant::now() + context.dialer.timeout;
+    loop {
+        let session = context.dialer.with_leader().await?;
+        let call = async |channel, request| match rpc(client(channel), request).await {
+            Err(status) if is_passing(&status) && Instant::now() < deadline => Ok(Response::new(None)),
+            answer => answer.map(|answer| answer.map(Some)),
+        };
+        match session.of(message.clone(), call).await? {
+            Some(answer) => return Ok(answer),
+            None => sleep(limits::CTL_RETRY_PAUSE).await,
+        }
+    }
+}
+
+fn is_passing(status: &Status) -> bool {
+    status.code() == tonic::Code::Unavailable || super::exit::is_transport(status)
+}
+
+async fn kept(context: &Context) -> Result<ListBackupsResponse, Failure> {
+    ask(context, ListBackupsRequest {}, |mut client, request| async move { client.list_backups(request).await }).await
+}
+
+async fn now(context: &Context) -> Result<Line, Failure> {
+    let asked = StartBackupRequest {};
+    let rpc = ask(context, asked, |mut client, request| async move { client.start_backup(request).await });
+    let wanted = rpc.await?.number;
+    loop {
+        let ListBackupsResponse { backups, book, .. } = kept(context).await?;
+        let book = book.unwrap_or_default();
+        let suits = |(series, number): (&str, u64)| series == book.series && number >= wanted;
+        if let Some(backup) = backups.into_iter().rfind(|backup| parse_name(&backup.name).is_some_and(suits)) {
+            return Ok(Line::from(backup));
+        }
+        if book.failed_number >= wanted && !book.failure.is_empty() {
+            return Err(failed(format!("the backup has failed: {}", book.failure)));
+        }
+        if book.wanted == 0 {
+            return Err(failed("the backup was removed at once".to_owned()));
+        }
+        sleep(limits::CTL_RETRY_PAUSE).await;
+    }
+}
+
+async fn verify_on_leader(context: &Context, name: Option<String>) -> Result<Verification, Failure> {
+    let asked = VerifyBackupRequest { name: name.unwrap_or_default(), ticket: random() };
+    loop {
+        let rpc = ask(context, asked.clone(), |mut client, request| async move { client.verify_backup(request).await });
+        match rpc.await?.verification {
+            Some(verification) => return Ok(verification),
+            None => sleep(limits::CTL_RETRY_PAUSE).await,
+        }
+    }
+}
+
+async fn verify_here(config: &Config, name: Option<String>) -> Result<Verification, Failure> {
+    let vault = open(config).await?;
+    let found = find(&vault, name).await?;
+    let folder = std::env::temp_dir().join(format!("roost-verify-{:016x}", random()));
+    backup::verify(config, &vault, &found, Scratch::new(folder, None).map_err(failed)?).await.map_err(failed)
+}
+
+fn random() -> u64 {
+    RandomState::new().hash_one(std::process::id())
+}
+
+fn report(context: &Context, found: Verification) -> Result<(), Failure> {
+    context.output.print(&found)?;
+    match found.missing_files {
+        0 => Ok(()),
+        count => Err(failed(format!("the object store lacks {count} files of backup {}", found.name))),
+    }
+}
+
+fn load(file: PathBuf) -> Result<Config, Failure> {
+    snapshot_restore::load(&config::Args { config: Some(file), ..config::Args::default() })
+}
+
+async fn open(config: &Config) -> Result<Vault, Failure> {
+    Vault::open(config).await.map_err(failed)
+}
+
+async fn find(vault: &Vault, name: Option<String>) -> Result<Backup, Failure> {
+    if let Some(name) = name {
+        return vault.backup(&name).await.map_err(failed);
+    }
+    let (backups, unreadable) = vault.backups().await.map_err(failed)?;
+    match unreadable.first() {
+        Some(why) => Err(failed(format!("{why}. It may be the newest backup: name the one you mean"))),
+        None => backup::newest(&backups).cloned().map_err(failed),
+    }
+}
+
+async fn restore(context: &Context, name: Option<String>, node: &NodeArgs) -> Result<(), Failure> {
+    let (target, vault) = (node.target()?, open(&node.configuration()?).await?);
+    let found = find(&vault, name).await?;
+    target.confirm(context)?;
+    let scratch = scratch_in(&target.data_dir)?;
+    vault.download(&found, &scratch.file()).await.map_err(failed)?;
+    let node = target.restore(&scratch.file())?;
+    context.output.print(&Restored { name: found.name, node })
+}
+
+/// A container may have no other room than its volume.
+fn scratch_in(data_dir: &Path) -> Result<Scratch, Failure> {
+    std::fs::create_dir_all(data_dir).map_err(|error| Failure::io(data_dir.display(), &error))?;
+    Scratch::new(data_dir.join(SCRATCH), None).map_err(failed)
+}
+
+#[derive(Debug, Serialize)]
+struct Line {
+    name: String,
+    time_ms: u64,
+    bytes: u64,
+    index: u64,
+    cluster_id: String,
+    node_id: u64,
+    missing: bool,
+}
+
+impl From<Backup> for Line {
+    fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, .. }: Backup) -> Self {
+        Line { name, time_ms: begun_ms, bytes, index, cluster_id, node_id, missing: false }
+    }
+}
+
+impl Report for Line {
+    fn table(&self) -> String {
+        format!("backup {} is written and verified: {} bytes, up to entry {}", self.name, self.bytes, self.index)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct List {
+    backups: Vec<Line>,
+}
+
+impl Report for List {
+    fn table(&self) -> String {
+        let row = |line: &Line| {
+            let (name, state) = (line.name.clone(), if line.missing { "missing" } else { "kept" }.to_owned());
+            vec![name, time(line.time_ms), line.bytes.to_string(), line.node_id.to_string(), state]
+        };
+        table(&["NAME", "TIME", "BYTES", "NODE", "STATE"], self.backups.iter().map(row))
+    }
+}
+
+impl Report for Verification {
+    fn table(&self) -> String {
+        let mut pairs = vec![
+            ("backup", format!("{} restores", self.name)),
+            ("collections", self.collections.to_string()),
+            ("segments", self.segments.to_string()),
+            ("files", format!("{}, of which {} are missing", self.files, self.missing_files)),
+        ];
+        pairs.extend(self.examples.iter().map(|file| ("missing", one_line(file))));
+        facts(&pairs)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Restored {
+    name: String,
+    #[serde(flatten)]
+    node: snapshot_restore::Restored,
+}
+
+impl Report for Restored {
+    fn table(&self) -> String {
+        format!("backup {} is restored\n{}", self.name, self.node.table())
+    }
+}

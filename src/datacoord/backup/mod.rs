@@ -1,0 +1,133 @@
+//! Backups that the leader writes to `backup.url`. The log records them (`state/backup`), so that garbage collection
+//! keeps their files.
+//!
+//! - `task`: when a backup is due; `write`: its steps; `verify`: its trial restore;
+//! - `vault`: the files at the URL; `retention`: which of them stay;
+//! - `service`: the operators' API; `status`: health and metrics.
+
+mod retention;
+mod service;
+mod status;
+mod task;
+#[cfg(test)]
+mod tests;
+mod vault;
+mod verify;
+mod write;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use roost_core::admin::Node;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::{BackupSchedule, Config};
+use roost_core::pb::backup::backups_server::BackupsServer;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::rpc::component::{Component, limited};
+use tonic::service::Routes;
+
+pub use vault::{Vault, newest};
+pub use verify::{SCRATCH, Scratch, verify};
+
+const NO_URL: &str = "backup.url is not set";
+
+/// A node's part in backups. Cheap to clone.
+#[derive(Clone)]
+pub struct Backups {
+    metastore: Metastore,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    replica: Arc<dyn Replica>,
+    proposer: Arc<Proposer>,
+    config: Config,
+    schedule: Option<BackupSchedule>,
+    /// Takes the snapshots.
+    node: OnceLock<Arc<dyn Node>>,
+    /// Guards the scratch folder.
+    scratch: Arc<tokio::sync::Mutex<()>>,
+    findings: Mutex<Findings>,
+    verifications: Mutex<Vec<service::Verifying>>,
+}
+
+/// What this node has found in its term as the leader.
+#[derive(Default)]
+struct Findings {
+    /// Kept backups that are not at the URL.
+    missing: BTreeSet<String>,
+    /// Why the files at the URL could not be listed or deleted.
+    trouble: Option<String>,
+    waits_for_upgrade: bool,
+}
+
+impl Backups {
+    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, metastore: Metastore, config: &Config) -> Self {
+        let shared = Shared {
+            replica,
+            proposer,
+            config: config.clone(),
+            // The configuration was checked when it was loaded.
+            schedule: config.backup.parsed_schedule().unwrap_or_default(),
+            node: OnceLock::new(),
+            scratch: Arc::default(),
+            findings: Mutex::default(),
+            verifications: Mutex::default(),
+        };
+        Backups { metastore, shared: Arc::new(shared) }
+    }
+
+    /// Names the node whose snapshots become the backups.
+    pub fn take_from(&self, node: Arc<dyn Node>) {
+        self.shared.node.get_or_init(|| node);
+    }
+}
+
+impl Shared {
+    /// Waits until the scratch folder is free.
+    async fn scratch(&self) -> Result<Scratch, String> {
+        let turn = self.scratch.clone().lock_owned().await;
+        Scratch::new(self.config.node.data_dir.join(SCRATCH), Some(turn))
+    }
+}
+
+impl Component for Backups {
+    fn services(&self) -> &'static [&'static str] {
+        &["roost.backup.v1.Backups"]
+    }
+
+    fn add_to(&self, routes: Routes) -> Routes {
+        routes.add_service(limited!(BackupsServer<_>, self.clone()))
+    }
+
+    fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
+        vec![self.shared.clone()]
+    }
+
+    fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+        let shared = self.shared.clone();
+        Box::pin(async move {
+            tokio::select! {
+                () = shared.follow() => {}
+                _ = shutdown.requested() => {}
+            }
+        })
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        registry.register_collector(Box::new(status::BackupMetrics(self.shared.replica.clone())));
+    }
+}
+
+/// Runs work on a thread that may block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
+    done.and_then(|result| result).map_err(|error| error.to_string())
+}

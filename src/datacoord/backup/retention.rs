@@ -1,0 +1,129 @@
+//! Decides which backups stay. The log says which ones are kept, and files at `backup.url` follow it.
+//!
+//! A cluster deletes only files of its own series and of its ancestors'. Those of ancestors stay while garbage
+//! collection is held back, because a restored cluster may be a copy beside the original.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use roost_core::cluster::call_error::CallError;
+use roost_core::pb::store::{Backup, BackupBook};
+use roost_core::state::backup::{self, BackupCommand, parse_name};
+use roost_core::state::garbage::GarbageView;
+use roost_raft::kv::Read;
+
+use super::task::Halt;
+use super::vault::{backup_of, manifest_file};
+use super::{Shared, Vault};
+
+/// How long a read may wait for a majority.
+const READ_WAIT: Duration = Duration::from_secs(10);
+
+/// What one view says about backups.
+#[derive(Default)]
+pub(super) struct Catalog {
+    pub book: BackupBook,
+    /// The newest first.
+    pub kept: Vec<Backup>,
+    pub is_held: bool,
+}
+
+/// Whether the backups of ancestors must stay.
+pub(super) fn is_held(read: &dyn Read) -> io::Result<bool> {
+    Ok(!GarbageView::new(read).status()?.held.is_empty())
+}
+
+impl Catalog {
+    pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
+        Ok(Catalog { book: backup::book(read)?, kept: backup::kept(read)?, is_held: is_held(read)? })
+    }
+
+    pub(super) fn is_own(&self, name: &str) -> bool {
+        parse_name(name).is_some_and(|(series, _)| series == self.book.series)
+    }
+
+    /// Returns the backups to remove, the oldest first. Own ones count as the newest, whatever the clocks have done.
+    pub(super) fn surplus(&self, keep: usize) -> Vec<&str> {
+        let names = || self.kept.iter().map(|backup| backup.name.as_str());
+        let inherited = names().filter(|name| !self.is_own(name) && !self.is_held && self.book.success_ms != 0);
+        let mut surplus: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
+        surplus.reverse();
+        surplus
+    }
+
+    /// Returns the files of backups that were removed or given up, manifests first. The files must have been listed
+    /// before this view was taken.
+    pub(super) fn litter<'f>(&self, files: &'f BTreeSet<String>) -> Vec<&'f String> {
+        let mut known: BTreeSet<&str> = self.kept.iter().map(|backup| backup.name.as_str()).collect();
+        known.insert(&self.book.writing);
+        let is_given_up = |name: &str| {
+            let Some((series, number)) = parse_name(name) else { return false };
+            let is_over = |removed: &u64| number <= *removed || !files.contains(&manifest_file(name));
+            series == self.book.series || (!self.is_held && self.book.ancestors.get(series).is_some_and(is_over))
+        };
+        let is_litter = |file: &&String| backup_of(file).is_some_and(|name| !known.contains(name) && is_given_up(name));
+        let mut litter: Vec<&String> = files.iter().filter(is_litter).collect();
+        litter.sort_by_key(|file| !file.ends_with(".json"));
+        litter
+    }
+
+    /// Returns the row for a backup of an ancestor that the restored state does not describe.
+    pub(super) fn adopted(&self, found: Backup) -> Option<Backup> {
+        let (series, number) = parse_name(&found.name)?;
+        let removed = *self.book.ancestors.get(series)?;
+        match self.kept.iter().find(|kept| kept.name == found.name) {
+            // The restored backup itself, which was being written.
+            Some(kept) => (kept.pieces == 0).then_some(found),
+            None => {
+                let numbers = self.kept.iter().filter_map(|kept| parse_name(&kept.name));
+                let last = numbers.filter(|(other, _)| *other == series).map(|(_, number)| number).max()?;
+                (number > last.max(removed)).then_some(Backup { later: true, ..found })
+            }
+        }
+    }
+}
+
+impl Shared {
+    /// Records the backups that the old cluster made after the restored one, so that their files are kept too.
+    pub(super) async fn adopt(&self, term: u64, vault: &Vault) -> Result<(), Halt> {
+        let catalog = self.read(Catalog::read)?;
+        if catalog.book.ancestors.is_empty() || catalog.book.success_ms != 0 {
+            return Ok(());
+        }
+        let (found, _) = vault.backups().await?;
+        // The oldest first, because a newer row would hide them from the next leader.
+        for backup in found.into_iter().rev() {
+            if let Some(row) = catalog.adopted(backup) {
+                self.propose(term, BackupCommand::Keep(row.encode_to_vec())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the backups beyond `backup.keep`.
+    pub(super) async fn remove_surplus(&self, term: u64, vault: &Vault) -> Result<(), Halt> {
+        let catalog = self.read(Catalog::read)?;
+        for name in catalog.surplus(self.config.backup.keep as usize) {
+            // A backup must not be found once garbage collection may delete its files.
+            vault.delete(&manifest_file(name)).await?;
+            self.propose(term, BackupCommand::Remove { name: name.to_owned() }).await?;
+            tracing::info!(name, "a backup is removed");
+        }
+        Ok(())
+    }
+
+    /// Deletes the files of backups that are not kept. Returns the kept backups that this node cannot find.
+    pub(super) async fn sweep(&self, vault: &Vault) -> Result<BTreeSet<String>, Halt> {
+        let expected = self.read(backup::kept)?;
+        let files: BTreeSet<String> = vault.files().await?.into_iter().collect();
+        self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
+        let catalog = self.read(Catalog::read)?;
+        for file in catalog.litter(&files) {
+            vault.delete(file).await?;
+        }
+        let names = expected.into_iter().map(|backup| backup.name);
+        Ok(names.filter(|name| !files.contains(&manifest_file(name))).collect())
+    }
+}

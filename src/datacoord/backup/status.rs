@@ -1,0 +1,88 @@
+//! Tells operators whether backups work: in `roostctl health`, and in metrics.
+
+use std::fmt;
+use std::sync::Arc;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::BackupSchedule;
+use roost_core::pb::store::BackupBook;
+use roost_core::state::View;
+use roost_core::state::backup;
+
+use super::Backups;
+use super::retention::Catalog;
+
+/// A backup may take until the next one is due, and this time longer.
+const GRACE_MS: u64 = 60_000;
+
+/// Returns for how many minutes a backup has been due, if that is too long.
+pub(super) fn overdue_minutes(book: &BackupBook, schedule: &BackupSchedule, now_ms: u64) -> Option<u64> {
+    let due_ms = match (book.success_ms, book.first_ms) {
+        (0, 0) => return None,
+        (0, first_ms) => first_ms,
+        (success_ms, _) => schedule.next_ms(success_ms),
+    };
+    (now_ms > schedule.next_ms(due_ms).saturating_add(GRACE_MS)).then(|| (now_ms - due_ms) / 60_000)
+}
+
+impl Backups {
+    /// Returns the problems, and what to say if there are none. Returns `None` in a cluster without backups. Must run
+    /// on the leader.
+    pub fn health(&self) -> Result<Option<(Vec<String>, String)>, CallError> {
+        let shared = &self.shared;
+        let (catalog, now_ms) = shared.read(|read| Ok((Catalog::read(read)?, View::new(read).clock_ms()?)))?;
+        let Catalog { book, kept, .. } = &catalog;
+        let Some(url) = shared.config.backup.url() else {
+            let next = "set it, or use `roostctl backup remove`";
+            let problem = format!("{} backups keep files, but backup.url is not set: {next}", kept.len());
+            return Ok((!kept.is_empty()).then(|| (vec![problem], String::new())));
+        };
+        let (mut problems, findings) = (Vec::new(), shared.findings.lock());
+        if !book.failure.is_empty() {
+            problems.push(format!("the last backup has failed: {}", book.failure));
+        }
+        if let Some(minutes) = shared.schedule.as_ref().and_then(|schedule| overdue_minutes(book, schedule, now_ms)) {
+            problems.push(format!("a backup is overdue by {minutes} minutes"));
+        }
+        if findings.waits_for_upgrade && shared.schedule.is_some() {
+            problems.push("backups begin when all nodes run this version".to_owned());
+        }
+        problems.extend(findings.trouble.iter().map(|why| format!("old backups cannot be removed: {why}")));
+        // The old cluster may have removed an inherited one, and one at an earlier URL is not expected here.
+        let mut expected = kept.iter().filter(|backup| catalog.is_own(&backup.name) && backup.url == url);
+        if let Some(lost) = expected.find(|backup| findings.missing.contains(&backup.name)) {
+            let (name, node) = (&lost.name, lost.node_id);
+            let why = "it was deleted, or the nodes do not share the folder";
+            problems.push(format!("backup {name}, which node {node} wrote, is not at {url}: {why}"));
+        }
+        let newest = kept.first().map_or("none", |backup| backup.name.as_str());
+        Ok(Some((problems, format!("{} are kept, the newest is {newest}", kept.len()))))
+    }
+}
+
+/// The metrics are read from the state, so all nodes have the same.
+pub(super) struct BackupMetrics(pub Arc<dyn Replica>);
+
+impl fmt::Debug for BackupMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BackupMetrics")
+    }
+}
+
+impl Collector for BackupMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        // A node that cannot read its tables stops, and the other metrics say more about that.
+        let Ok(book) = self.0.view().and_then(|view| backup::book(view.as_ref())) else { return Ok(()) };
+        let success = ConstGauge::new(i64::try_from(book.success_ms / 1000).unwrap_or(i64::MAX));
+        let (name, help) = ("backup_last_success_timestamp_seconds", "When the last kept backup began; 0: never");
+        success.encode(encoder.encode_descriptor(name, help, None, success.metric_type())?)?;
+        let failures = ConstCounter::new(book.failures);
+        let (name, help) = ("backup_failures", "Backups of this cluster that have failed");
+        failures.encode(encoder.encode_descriptor(name, help, None, failures.metric_type())?)
+    }
+}

@@ -1,0 +1,128 @@
+//! The decisions about backups, and their files in a folder.
+
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use roost_core::admin::SnapshotSource;
+use roost_core::pb::store::{Backup, BackupBook};
+
+use super::retention::Catalog;
+use super::*;
+
+const OWN: &str = "0000000a";
+const ANCESTOR: &str = "0000000b";
+const OTHER: &str = "0000000c";
+
+fn backup(series: &str, number: u64) -> Backup {
+    let (name, family) = (format!("20260101T0000{number:02}Z-{series}-{number:06}"), "f".to_owned());
+    Backup { name, family, begun_ms: number, ended_ms: number, pieces: 1, ..Backup::default() }
+}
+
+/// A cluster that was restored from backup 3, and has made 5 and 6.
+fn catalog() -> Catalog {
+    let ancestors = [(ANCESTOR.to_owned(), 1)].into();
+    let book = BackupBook { series: OWN.into(), ancestors, success_ms: 6, ..BackupBook::default() };
+    let kept = vec![backup(OWN, 6), backup(OWN, 5), backup(ANCESTOR, 3), backup(ANCESTOR, 2)];
+    Catalog { book, kept, is_held: false }
+}
+
+#[test]
+fn the_oldest_backups_go_but_a_copy_removes_none_of_the_original() {
+    let mut catalog = catalog();
+    let names = |backups: &[Backup]| backups.iter().map(|backup| backup.name.clone()).collect::<Vec<_>>();
+    assert_eq!(catalog.surplus(1), names(&[backup(ANCESTOR, 2), backup(ANCESTOR, 3), backup(OWN, 5)]));
+    assert!(catalog.surplus(4).is_empty());
+    catalog.is_held = true;
+    assert_eq!(catalog.surplus(1), names(&[backup(OWN, 5)]));
+}
+
+#[test]
+fn litter_is_never_of_another_cluster() {
+    let mut catalog = catalog();
+    catalog.book.writing = backup(OWN, 7).name;
+    let file = |series, number, end| format!("{}.{end}", backup(series, number).name);
+    let own = [file(OWN, 4, "json"), file(OWN, 4, "000000.part"), file(OWN, 4, "000001.partial")];
+    let inherited = [file(ANCESTOR, 1, "json"), file(ANCESTOR, 9, "000000.part")];
+    let needed = [
+        file(OWN, 5, "json"),
+        file(OWN, 7, "000000.part"),
+        file(ANCESTOR, 2, "json"),
+        file(ANCESTOR, 8, "json"),
+        file(OTHER, 1, "000000.part"),
+        "notes.txt".to_owned(),
+    ];
+    let files: BTreeSet<String> = [&own[..], &inherited, &needed].concat().into_iter().collect();
+    assert_eq!(catalog.litter(&files), [&inherited[0], &own[0], &own[1], &own[2], &inherited[1]]);
+    catalog.is_held = true;
+    assert_eq!(catalog.litter(&files), Vec::from_iter(&own));
+}
+
+#[test]
+fn only_later_backups_of_an_ancestor_are_adopted() {
+    let mut catalog = catalog();
+    assert_eq!(catalog.adopted(backup(ANCESTOR, 4)), Some(Backup { later: true, ..backup(ANCESTOR, 4) }));
+    for known_or_foreign in [backup(ANCESTOR, 1), backup(ANCESTOR, 3), backup(OTHER, 9)] {
+        assert_eq!(catalog.adopted(known_or_foreign), None);
+    }
+    catalog.kept[2].pieces = 0;
+    assert_eq!(catalog.adopted(backup(ANCESTOR, 3)), Some(backup(ANCESTOR, 3)));
+}
+
+#[test]
+fn the_newest_backup_is_not_guessed_among_clusters() {
+    assert_eq!(newest(&catalog().kept), Ok(&backup(OWN, 6)));
+    let side_by_side = [backup(OWN, 6), backup(ANCESTOR, 5), backup(OWN, 4)];
+    let strangers = [backup(OWN, 6), Backup { family: "g".into(), ..backup(OTHER, 1) }];
+    for backups in [&side_by_side[..], &strangers] {
+        assert!(newest(backups).unwrap_err().contains("different clusters"));
+    }
+    assert!(newest(&[]).is_err());
+}
+
+#[test]
+fn a_backup_is_due_by_schedule_or_request_and_later_overdue() {
+    const HOUR_MS: u64 = 3_600_000;
+    let hourly = BackupSchedule::Every(Duration::from_millis(HOUR_MS));
+    let is_due = |book: &BackupBook, now_ms| task::is_due(book, Some(&hourly), now_ms);
+    let new = BackupBook::default();
+    assert!(is_due(&new, 1) && !task::is_due(&new, None, 1));
+    assert!(task::is_due(&BackupBook { wanted: 1, ..new.clone() }, None, 1));
+    let good = BackupBook { first_ms: 1, success_ms: HOUR_MS, ..new };
+    assert!(!is_due(&good, 2 * HOUR_MS - 1) && is_due(&good, 2 * HOUR_MS));
+    let failed = BackupBook { failure: "full".into(), failed_ms: 2 * HOUR_MS, ..good.clone() };
+    assert!(!is_due(&failed, 2 * HOUR_MS + 1000) && is_due(&failed, 2 * HOUR_MS + 300_000));
+    assert_eq!(status::overdue_minutes(&good, &hourly, 3 * HOUR_MS), None);
+    assert_eq!(status::overdue_minutes(&good, &hourly, 4 * HOUR_MS), Some(120));
+}
+
+#[tokio::test]
+async fn pieces_are_joined_and_checked() {
+    let home = tempfile::tempdir().unwrap();
+    let (folder, mut config) = (home.path().join("new/backups"), Config::default());
+    config.backup.url = Some(folder.display().to_string());
+    let vault = Vault::open(&config).await.unwrap();
+    assert_eq!(vault.backups().await.unwrap(), (vec![], vec![]));
+    let content = b"seven b".repeat(700_000);
+    let written = content.clone();
+    let source = SnapshotSource { begin: Default::default(), write: Box::new(move |out| out.write_all(&written)) };
+    let row = write::upload(&vault, Backup { pieces: 0, ..backup(OWN, 1) }, source).await.unwrap();
+    assert!(row.pieces == 2 && vault.backups().await.unwrap().0.is_empty(), "pieces alone are no backup");
+    vault.publish(&row).await.unwrap();
+    assert_eq!(vault.backups().await.unwrap().0, std::slice::from_ref(&row));
+    vault.download(&row, &home.path().join("whole")).await.unwrap();
+    assert!(std::fs::read(home.path().join("whole")).unwrap() == content);
+
+    let piece = folder.join(vault::piece_file(&row.name, 1));
+    assert_eq!(piece.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    std::fs::write(&piece, "other").unwrap();
+    assert!(vault.download(&row, &home.path().join("changed")).await.unwrap_err().contains("damaged"));
+    std::fs::remove_file(&piece).unwrap();
+    assert!(vault.download(&row, &home.path().join("short")).await.unwrap_err().contains("missing"));
+    std::fs::write(folder.join(vault::manifest_file(&row.name)), "{").unwrap();
+    assert_eq!(vault.backups().await.unwrap().1.len(), 1);
+
+    config.storage.min_free_bytes = u64::MAX;
+    let scratch = Scratch::new(home.path().join(SCRATCH), None).unwrap();
+    assert!(verify(&config, &vault, &row, scratch).await.unwrap_err().contains("free bytes"));
+    assert!(!home.path().join(SCRATCH).exists());
+}
