@@ -17,8 +17,8 @@ use roost::pb::roost_streaming::{
 };
 
 const LIST_JSON: &str = "JSON: {\"channels\": [{\"name\", \"state\", \"term\", \"node\", \"address\", \
-    \"access_mode\", \"vchannels\", \"pinned\", \"last_assigned_ms\", \"changed_ms\", \"removing\"}], \"version\", \
-    \"control_channel\", \"allow_rebalance\"}; node, pinned: a server id or null";
+    \"access_mode\", \"vchannels\", \"pinned\", \"last_assigned_ms\", \"changed_ms\", \"removing\", \"waits_for\"}], \
+    \"version\", \"control_channel\", \"allow_rebalance\"}; node, pinned: a server id or null";
 const DESCRIBE_JSON: &str = "JSON: one of the channels of `channel list`";
 const HISTORY_JSON: &str = "JSON: {\"terms\": [{\"term\", \"node\", \"address\", \"ordered_ms\", \"assigned_ms\"}]}; \
     assigned_ms: null if the node never took the channel";
@@ -177,7 +177,9 @@ impl Report for Channels {
         });
         let rows = table(&["CHANNEL", "STATE", "TERM", "NODE", "ADDRESS", "VCHANNELS", "PINNED"], rows);
         let rebalance = if self.allow_rebalance { "" } else { "\nrebalancing is off" };
-        format!("{rows}{rebalance}")
+        let note = |one: &ChannelView| Some(format!("\n{} waits for {}", one.name, one.waits_for.as_ref()?));
+        let notes: String = self.channels.iter().filter_map(note).collect();
+        format!("{rows}{notes}{rebalance}")
     }
 }
 
@@ -194,6 +196,7 @@ struct ChannelView {
     last_assigned_ms: u64,
     changed_ms: u64,
     removing: Vec<TermView>,
+    waits_for: Option<String>,
 }
 
 impl From<Channel> for ChannelView {
@@ -210,6 +213,7 @@ impl From<Channel> for ChannelView {
             last_assigned_ms: found.last_assigned_ms,
             changed_ms: found.changed_ms,
             removing: found.removing.into_iter().map(TermView::from).collect(),
+            waits_for: Some(found.waits_for).filter(|text| !text.is_empty()),
         }
     }
 }
@@ -230,6 +234,7 @@ impl Report for ChannelView {
             ("last assigned ms", self.last_assigned_ms.to_string()),
             ("in this state since ms", self.changed_ms.to_string()),
             ("not yet released by", removing.join(", ")),
+            ("waits for", self.waits_for.clone().unwrap_or_default()),
         ])
     }
 }

@@ -43,6 +43,7 @@ impl StreamingParts {
         loads: Arc<Loads>,
         config: config::Streaming,
         channel_prefix: String,
+        root: String,
         broadcast: &BroadcastParts,
     ) -> Self {
         let assignments = Assignments::new(replica.clone());
@@ -56,6 +57,7 @@ impl StreamingParts {
             assignments: assignments.clone(),
             config: Arc::new(config),
             channel_prefix,
+            root,
             policies: Policies::default(),
         });
         let reports = Reports::new(balancer.clone());

@@ -90,7 +90,11 @@ impl StreamingService {
                 allow_rebalance: !common.rebalance_off,
             })
         };
-        self.metastore.list(call, read).await
+        let mut listed = self.metastore.list(call, read).await?;
+        for channel in listed.channels.iter_mut().filter(|channel| !channel.removing.is_empty()) {
+            channel.waits_for = self.balancer.awaited(&channel.name)?;
+        }
+        Ok(listed)
     }
 
     async fn describe(&self, call: &Call, name: &str) -> Result<DescribeChannelResponse, CallError> {
@@ -99,7 +103,8 @@ impl StreamingService {
         let unknown = || Rejection::invalid(format!("there is no pchannel {}", shown(name)));
         let row = view.pchannel(name)?.ok_or_else(unknown)?;
         let terms = view.pchannel_terms(name)?.into_iter().map(term).collect();
-        Ok(DescribeChannelResponse { channel: Some(channel(&view, row)?), terms })
+        let channel = Channel { waits_for: self.balancer.awaited(name)?, ..channel(&view, row)? };
+        Ok(DescribeChannelResponse { channel: Some(channel), terms })
     }
 
     async fn move_channel(&self, call: &Call, request: MoveChannelRequest) -> Result<MoveChannelResponse, CallError> {
@@ -136,6 +141,7 @@ fn channel(view: &View<'_>, row: store::PChannel) -> Result<Channel, CallError> 
         changed_ms: row.changed_ms,
         pinned: row.pinned,
         removing: row.histories.into_iter().map(term).collect(),
+        waits_for: String::new(),
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The kernel closes the connections of such a process, and then refuses new ones. Both signs are required. A firewall
 //! can refuse connections to a live process, but does not close an idle one. A process that hangs, or whose machine is
-//! lost, shows neither sign.
+//! lost, shows neither sign. A forwarder that ends in front of a live process shows both, so they prove nothing.
 
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -36,7 +36,7 @@ pub struct Nodes {
     /// Milvus' name of the cluster.
     cluster: String,
     links: Mutex<BTreeMap<i64, NodeConnection>>,
-    /// Nodes whose process has ended, although their sessions may still exist.
+    /// Nodes that seem to have exited, although their sessions may still exist. Their logs fence.
     exited: Mutex<BTreeSet<i64>>,
 }
 
@@ -123,6 +123,9 @@ impl Nodes {
     }
 
     /// Removes a channel from `node` under a term. Succeeds also if the node does not hold the channel.
+    ///
+    /// A node ignores a repeated request at once, even while it still closes the log. Its status then shows whether it
+    /// has finished.
     pub async fn remove(
         &self,
         node: &store::StreamingNode,
@@ -132,9 +135,17 @@ impl Nodes {
         use StreamingCode::{ChannelNotExist, IgnoredOperation, UnmatchedChannelTerm};
         let link = self.link(node)?;
         let mut client = link.client();
-        let request = timed(StreamingNodeManagerRemoveRequest { pchannel: Some(channel) }, wait);
+        let request = timed(StreamingNodeManagerRemoveRequest { pchannel: Some(channel.clone()) }, wait);
         match link.in_turn(wait, client.remove(request)).await {
-            Err(NodeError::Refused { code: ChannelNotExist | IgnoredOperation | UnmatchedChannelTerm, .. }) => Ok(()),
+            Err(NodeError::Refused { code: ChannelNotExist, .. }) => Ok(()),
+            Err(ignored @ NodeError::Refused { code: IgnoredOperation | UnmatchedChannelTerm, .. }) => {
+                let status = self.status(node).await?;
+                let is_open = |info: &PChannelInfo| info.name == channel.name && info.term <= channel.term;
+                match status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(is_open) {
+                    true => Err(ignored),
+                    false => Ok(()),
+                }
+            }
             done => done.map(|_| ()),
         }
     }

@@ -2,13 +2,14 @@
 //!
 //! - this file: converts segments to Milvus' format; `ask`: read requests;
 //! - `save`: streaming nodes create segments and save their files; `channel`: checkpoints of vchannels;
-//! - `mark`: states that callers set; `former`: calls of older nodes;
+//! - `mark`: states that callers set; `former`: calls of older nodes; `rejected`: saves that were rejected;
 //! - `sweep`: drops remaining segments of large partitions and vchannels.
 
 mod ask;
 mod channel;
 mod former;
 mod mark;
+mod rejected;
 mod save;
 mod sweep;
 #[cfg(test)]
@@ -16,6 +17,7 @@ mod tests;
 
 use std::io;
 
+pub(crate) use rejected::RejectedSaves;
 pub use sweep::Sweeper;
 
 use roost_core::cluster::call_error::CallError;

@@ -335,3 +335,23 @@ async fn a_previous_owner_cannot_save_and_a_drop_may_be_repeated() {
     let confirm = data::GcConfirmRequest { collection_id: cluster.collection.id, partition_id: -1 };
     assert!(!datacoord.gc_confirm(asked(confirm)).await.unwrap().into_inner().gc_finished);
 }
+
+#[tokio::test]
+async fn saves_that_are_rejected_for_good_are_counted() {
+    let cluster = Cluster::new().await;
+    let mut registry = prometheus_client::registry::Registry::default();
+    roost_core::rpc::component::Component::register(&cluster.datacoord, &mut registry);
+    let save = async |request| cluster.service().save_binlog_paths(asked(request)).await.unwrap().into_inner().code;
+    assert_eq!(save(cluster.flushed()).await, 600);
+    cluster.alloc().await;
+    let base = Some(MsgBase { source_id: cluster.node + 1, ..Default::default() });
+    for _ in 0..2 {
+        assert_eq!(save(SaveBinlogPathsRequest { base: base.clone(), ..cluster.flushed() }).await, 500);
+    }
+    assert_eq!(save(cluster.flushed()).await, 0);
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    for line in ["segment_saves_rejected_total{code=\"500\"} 2\n", "segment_saves_rejected_total{code=\"600\"} 1\n"] {
+        assert!(text.contains(line), "{text}");
+    }
+}

@@ -3,6 +3,7 @@
 //! before any node is notified.
 //!
 //! - `control_loop`: the main loop; `control_loop/reconcile`: health checks; `control_loop/names`: names of channels;
+//!   `control_loop/returns`: channels that return to a previous owner; `control_loop/events`: reasons to plan;
 //! - `snapshot`: the policy's input; `planning`: turns its plan into orders; `report`: plans for operators;
 //! - `channel_collections`: the collections of each channel; `previous_owners`; `health`: the state of the nodes;
 //! - `operation`: one assignment on the nodes; `failures`: recent failures;
@@ -45,6 +46,7 @@ use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::{self, Replica};
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::wal_kind;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::PChannelState;
 use roost_core::pb::streaming::PChannelInfo;
@@ -70,6 +72,8 @@ pub struct Parts {
     pub config: Arc<config::Streaming>,
     /// The prefix of new channels' names.
     pub channel_prefix: String,
+    /// Milvus' etcd.rootPath, below which streaming nodes keep their recovery state.
+    pub root: String,
     pub policies: Registry,
 }
 
@@ -84,6 +88,7 @@ pub struct Balancer {
     assignments: Arc<Assignments>,
     config: Arc<config::Streaming>,
     channel_prefix: String,
+    root: Arc<str>,
     policies: Registry,
     interceptors: Interceptors,
     metrics: BalancerMetrics,
@@ -95,8 +100,19 @@ pub struct Balancer {
 
 impl Balancer {
     pub fn new(parts: Parts) -> Arc<Self> {
-        let Parts { replica, proposer, relay, clock, nodes, loads, assignments, config, channel_prefix, policies } =
-            parts;
+        let Parts {
+            replica,
+            proposer,
+            relay,
+            clock,
+            nodes,
+            loads,
+            assignments,
+            config,
+            channel_prefix,
+            root,
+            policies,
+        } = parts;
         let mut built_in: Vec<Arc<dyn Interceptor>> = Vec::new();
         if config.balancer_moves_per_s > 0.0 {
             built_in.push(Arc::new(RateLimit::new(config.balancer_moves_per_s, clock.clone())));
@@ -113,6 +129,7 @@ impl Balancer {
             assignments,
             config,
             channel_prefix,
+            root: root.into(),
             policies,
             interceptors,
             metrics: BalancerMetrics::default(),
@@ -147,6 +164,11 @@ impl Balancer {
         let row = View::new(self.replica.view()?.as_ref()).pchannel(pchannel)?;
         let row = row.filter(|row| row.state() == PChannelState::Assigned);
         Ok(row.and_then(|row| Some((row.node?.server_id, row.term))))
+    }
+
+    /// Returns what the channel's new node waits for, in words. Empty if there is nothing.
+    pub(crate) fn awaited(&self, pchannel: &str) -> io::Result<String> {
+        Ok(wal_kind::awaited(self.replica.view()?.as_ref(), &self.root, pchannel)?.unwrap_or_default())
     }
 
     /// Returns the assignments that clients receive, and every later change. Slow receivers see only the latest.

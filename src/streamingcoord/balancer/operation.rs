@@ -1,8 +1,8 @@
 //! Executes one assignment, from its committed term until the node confirms that it has the channel. First the previous
 //! owners release the channel, then the new owner takes it.
 //!
-//! The operation waits for a previous owner while that node lives and answers, but not beyond its timeout. After that,
-//! only the log can stop that node: Woodpecker rejects its appends, but Kafka and Pulsar do not.
+//! The operation waits until each previous owner has released the channel or its session has ended. Only if the log
+//! fences does it also go on when that node exits, is silent or takes too long.
 //! Taking a channel means opening its log, which may last many minutes. The balancer aborts the operation if the node
 //! dies.
 
@@ -14,12 +14,13 @@ use futures::future::join_all;
 use roost_core::cluster::replica::Replica;
 use roost_core::limits;
 use roost_core::nodes::streaming::{NodeError, Nodes};
+use roost_core::nodes::wal_kind;
 use roost_core::pb::store;
 use roost_core::pb::streaming::PChannelInfo;
 use roost_core::process::backoff::Backoff;
 use roost_core::state::{AssignOrder, worker};
 
-/// How long an unreachable previous owner may delay the assignment: as long as two sessions.
+/// How long an unreachable previous owner may delay the assignment of a log that fences: as long as two sessions.
 const NODE_SILENT_MAX: Duration = Duration::from_secs(30);
 /// How often the operation checks whether a node that it waits for is still alive.
 const NODE_LOOK: Duration = Duration::from_millis(200);
@@ -31,6 +32,8 @@ const NODE_RETRY_MAX: Duration = Duration::from_secs(1);
 pub struct Operation {
     pub nodes: Arc<Nodes>,
     pub replica: Arc<dyn Replica>,
+    /// Milvus' etcd.rootPath.
+    pub root: Arc<str>,
     /// The channel's committed row, in state ASSIGNING.
     pub row: store::PChannel,
     /// The timeout for the release, and again for the new owner.
@@ -79,21 +82,25 @@ impl Operation {
         PChannelInfo { name: self.row.name.clone(), term, access_mode: self.row.access_mode }
     }
 
-    /// Returns when the node has released the channel, is dead, or the time is up.
+    /// Returns when the node has released the channel or is dead. If the log fences, also when the time is up.
     async fn removed(&self, past: &store::PChannelTerm, started: Instant) {
         let node = past.node.clone().unwrap_or_default();
         let mut backoff = Backoff::new(NODE_RETRY_MIN, NODE_RETRY_MAX);
         let mut last_answer = Instant::now();
+        let mut warned = false;
         while self.lives(node.server_id) {
             let left = self.wait.saturating_sub(started.elapsed());
             if left.is_zero() || last_answer.elapsed() > NODE_SILENT_MAX {
-                tracing::warn!(
-                    node = node.server_id,
-                    term = past.term,
-                    "previous owner kept the channel; going on without it"
-                );
-                return;
+                let (node, term) = (node.server_id, past.term);
+                if self.is_fenced() {
+                    tracing::warn!(node, term, "previous owner kept the channel; going on without it");
+                    return;
+                }
+                if !std::mem::replace(&mut warned, true) {
+                    tracing::warn!(node, term, "previous owner keeps the channel; waiting, as the log does not fence");
+                }
             }
+            let left = if left.is_zero() { self.wait } else { left };
             let info = PChannelInfo { access_mode: past.access_mode, ..self.info(past.term) };
             let answer = tokio::select! {
                 answer = self.nodes.remove(&node, info, left) => answer,
@@ -119,12 +126,18 @@ impl Operation {
         }
     }
 
-    /// Whether the node is registered and has not exited. If the tables cannot be read, the timeout decides.
+    /// Whether the node may still append: it is registered, and has not exited from a log that fences.
     fn lives(&self, node: i64) -> bool {
         let found = self.replica.view().and_then(|view| {
             worker::find(view.as_ref(), node, store::WorkerRole::StreamingNode).map(|worker| worker.is_some())
         });
-        found.unwrap_or(true) && !self.nodes.exited().contains(&node)
+        found.unwrap_or(true) && !(self.nodes.exited().contains(&node) && self.is_fenced())
+    }
+
+    /// False if the tables cannot be read.
+    fn is_fenced(&self) -> bool {
+        let fences = self.replica.view().and_then(|view| wal_kind::fences(view.as_ref(), &self.root, &self.row.name));
+        fences.unwrap_or(false)
     }
 }
 

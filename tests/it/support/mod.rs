@@ -7,6 +7,7 @@ pub mod ctl;
 pub mod etcd;
 mod etcd_json;
 pub mod etcdctl;
+pub mod forwarder;
 pub mod hostile;
 pub mod intervals;
 pub mod node;

@@ -210,9 +210,15 @@ pub struct Run {
     /// Of each node
     #[arg(long, default_value_t = 8 << 30)]
     pub memory_bytes: u64,
-    /// A deliberate error: the logs accept appends under terms that are over
+    /// The address that a node registers instead of its own, as behind a forwarder; repeatable, from the first node on
+    #[arg(long = "advertise", value_name = "IP:PORT")]
+    pub advertised: Vec<SocketAddr>,
+    /// The logs are Pulsar's instead of Woodpecker's: they accept appends under terms that are over
     #[arg(long)]
     pub unfenced: bool,
+    /// A deliberate error: the logs are Woodpecker's, but accept such appends
+    #[arg(long, conflicts_with = "unfenced")]
+    pub broken_fence: bool,
     /// error, warn, info, debug or trace, or tracing directives
     #[arg(long, default_value = "info")]
     pub log_level: String,

@@ -107,7 +107,10 @@ fn failed(error: &io::Error) -> ExitCode {
 async fn simulate(run: Run) -> io::Result<()> {
     telemetry::init(&Log { level: run.log_level.clone(), format: LogFormat::Text }).map_err(io::Error::other)?;
     let (_trigger, shutdown) = shutdown::on_signals()?;
-    let wals = Arc::new(Wals::new(!run.unfenced));
+    if run.unfenced {
+        message::use_pulsar();
+    }
+    let wals = Arc::new(Wals::new(!run.unfenced && !run.broken_fence));
     let store = Store::new(run.store_root.clone(), run.store.clone());
     let world = World::new(wals.clone(), store, run.endpoints.clone(), run.secret.as_deref());
     let ways = Ways::of(&run);
@@ -118,6 +121,7 @@ async fn simulate(run: Run) -> io::Result<()> {
         let registrar = Registrar { registration: registration(&run, role), way: ways.take(run.register, number) };
         let mut node = Node::new(number, listener.local_addr()?, world.clone(), registrar);
         node.recording.clone_from(&run.record);
+        node.advertised = run.advertised.get(nodes.len()).copied();
         let node = Arc::new(node);
         tokio::spawn(node.clone().run(listener));
         nodes.push(node);

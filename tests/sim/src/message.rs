@@ -1,6 +1,7 @@
 //! What a streaming node reads in a message's properties and adds to them, by Milvus 2.6's short keys.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -90,8 +91,32 @@ struct LogMessageId {
     entry: u64,
 }
 
+/// Pulsar's id has the same fields, and is never empty.
+#[derive(prost::Message)]
+struct PulsarMessageId {
+    #[prost(uint64, required, tag = "1")]
+    ledger: u64,
+    #[prost(uint64, required, tag = "2")]
+    entry: u64,
+}
+
+static IS_PULSAR: AtomicBool = AtomicBool::new(false);
+
+/// Makes all logs of this process Pulsar's.
+pub fn use_pulsar() {
+    IS_PULSAR.store(true, Ordering::Relaxed);
+}
+
+fn wal_name() -> WalName {
+    if IS_PULSAR.load(Ordering::Relaxed) { WalName::Pulsar } else { WalName::WoodPecker }
+}
+
 fn encoded(offset: u64) -> Vec<u8> {
-    LogMessageId { segment: offset / SEGMENT_ENTRIES, entry: offset % SEGMENT_ENTRIES }.encode_to_vec()
+    let (segment, entry) = (offset / SEGMENT_ENTRIES, offset % SEGMENT_ENTRIES);
+    match wal_name() {
+        WalName::Pulsar => PulsarMessageId { ledger: segment, entry }.encode_to_vec(),
+        _ => LogMessageId { segment, entry }.encode_to_vec(),
+    }
 }
 
 fn decoded(bytes: &[u8]) -> Option<u64> {
@@ -99,9 +124,9 @@ fn decoded(bytes: &[u8]) -> Option<u64> {
     segment.checked_mul(SEGMENT_ENTRIES)?.checked_add(entry)
 }
 
-/// A message's id, as Woodpecker has them.
+/// A message's id.
 pub fn id(offset: u64) -> MessageId {
-    MessageId { id: BASE64_STANDARD.encode(encoded(offset)), wal_name: WalName::WoodPecker.into() }
+    MessageId { id: BASE64_STANDARD.encode(encoded(offset)), wal_name: wal_name().into() }
 }
 
 /// The offset that an id stands for.
@@ -115,14 +140,14 @@ pub fn position(vchannel: &str, offset: u64, timestamp: u64) -> MsgPosition {
         channel_name: vchannel.to_owned(),
         msg_id: encoded(offset),
         timestamp,
-        wal_name: WalName::WoodPecker.into(),
+        wal_name: wal_name().into(),
         ..MsgPosition::default()
     }
 }
 
 /// The offset of a place that the coordinator names. Milvus' nodes end at bytes that are none.
 pub fn offset_of(position: &MsgPosition) -> Option<u64> {
-    decoded(&position.msg_id).filter(|_| position.wal_name == i32::from(WalName::WoodPecker))
+    decoded(&position.msg_id).filter(|_| position.wal_name == i32::from(wal_name()))
 }
 
 pub fn vchannel(properties: &BTreeMap<String, String>) -> Option<&str> {

@@ -55,6 +55,8 @@ pub struct Node {
     violations: Mutex<Vec<String>>,
     /// The folder for copies of what its connections receive.
     pub recording: Option<PathBuf>,
+    /// The address that it registers, if that is not its own.
+    pub advertised: Option<SocketAddr>,
 }
 
 /// Tells of changes of a node's switches.
@@ -93,6 +95,7 @@ impl Node {
             leave,
             violations,
             recording: None,
+            advertised: None,
         }
     }
 

@@ -38,7 +38,8 @@ pub fn role_name(role: Role) -> &'static str {
 impl Registrar {
     /// Keeps a node registered until it leaves, and then does nothing, without end.
     pub async fn keep(&self, node: &Node) {
-        let registration = Registration { address: node.address().to_string(), ..self.registration.clone() };
+        let address = node.advertised.unwrap_or(node.address()).to_string();
+        let registration = Registration { address, ..self.registration.clone() };
         match &self.way {
             Way::Sessions(coordinators) => by_sessions(coordinators, registration, node).await,
             Way::Etcd(etcd) => by_etcd(etcd, &registration, node).await,

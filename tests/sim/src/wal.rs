@@ -54,7 +54,7 @@ pub struct Wals {
 struct Journal {
     last_tick: Mutex<u64>,
     violations: Mutex<Vec<String>>,
-    /// False: a deliberate error, by which checkers are seen to work.
+    /// False: appends under old terms are accepted, as by Kafka and Pulsar.
     fenced: bool,
 }
 

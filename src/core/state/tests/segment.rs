@@ -52,6 +52,38 @@ impl Cluster {
         }
     }
 
+    /// Registers a streaming node, and returns its server id.
+    fn register(&mut self, number: u8) -> i64 {
+        let register = worker::RegisterWorker {
+            request: vec![number],
+            role: store::WorkerRole::StreamingNode.into(),
+            address: format!("node:{number}"),
+            version: "2.6.20".into(),
+            hostname: String::new(),
+            labels: Default::default(),
+            capacity: None,
+            ttl_s: 60,
+        };
+        match self.world.run(Command::Worker(WorkerCommand::Register(register))) {
+            Reply::Worker(WorkerReply::Registered { server_id, .. }) => server_id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn pchannel(&self) -> store::PChannel {
+        self.world.view().pchannel(&self.collection.pchannels[0]).unwrap().unwrap()
+    }
+
+    fn assign(&mut self, node: i64) {
+        let store::PChannel { name, term, .. } = self.pchannel();
+        self.world.run(Command::PChannel(PChannelCommand::Assign { orders: vec![AssignOrder { name, term, node }] }));
+    }
+
+    fn assigned(&mut self) {
+        let store::PChannel { name, term, .. } = self.pchannel();
+        self.world.run(Command::PChannel(PChannelCommand::AssignDone { taken: vec![(name, term)] }));
+    }
+
     fn alloc(&mut self, segment_id: i64) {
         let command = AllocSegment {
             segment_id,
@@ -196,6 +228,34 @@ fn only_the_owner_of_the_log_can_report() {
         cluster.checkpoint(ts);
         assert_eq!(cluster.saved_ts(), Some(saved), "it never goes back");
     }
+}
+
+#[test]
+fn a_previous_owner_cannot_pass_its_rejected_save_when_the_channel_returns() {
+    let mut cluster = Cluster::new();
+    cluster.alloc(SEGMENT);
+    cluster.world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+    let (first, second) = (cluster.register(1), cluster.register(2));
+    cluster.node = first;
+    cluster.assign(first);
+    cluster.assigned();
+    cluster.checkpoint(5);
+
+    cluster.assign(second);
+    let save = cluster.save(SEGMENT, &files(1, false), 10);
+    assert_eq!(cluster.tell(save.clone()).unwrap_err().code(), 500);
+    cluster.assign(first);
+    let past_the_save = SaveCheckpoints { node: first, positions: vec![(cluster.vchannel(), position(20))] };
+    assert!(matches!(cluster.run(SegmentCommand::Checkpoints(past_the_save)), Err(Rejection::NotReady { .. })));
+    assert!(matches!(cluster.tell(save.clone()), Err(Rejection::NotReady { .. })));
+    assert_eq!(cluster.saved_ts(), Some(5));
+
+    cluster.assigned();
+    assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
+    // A node that did not have the channel before reports as soon as it is chosen.
+    cluster.node = second;
+    cluster.assign(second);
+    cluster.checkpoint(20);
 }
 
 #[test]

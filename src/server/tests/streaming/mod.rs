@@ -1,6 +1,7 @@
 //! Streaming nodes of a cluster of three whole servers: real manager services that share one log for each channel.
 
 mod triggers;
+mod unfenced;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -46,6 +47,8 @@ struct FakeNode {
     hangs: AtomicBool,
     /// The node could not open these channels under the first term, and ignores that term from then on.
     broken: AtomicBool,
+    /// The node is still closing its logs, and ignores repeated removals.
+    closes: AtomicBool,
 }
 
 impl FakeNode {
@@ -88,6 +91,9 @@ impl StreamingNodeManagerService for Manager {
     ) -> Result<Response<StreamingNodeManagerRemoveResponse>, Status> {
         let info = request.get_ref().pchannel.clone().unwrap();
         self.0.asked(&request, "remove", &info).await?;
+        if self.0.closes.load(Ordering::Relaxed) {
+            return Err(refusal(StreamingCode::IgnoredOperation, "it was told before"));
+        }
         match self.0.has.lock().remove(&info.name) {
             Some(_) => Ok(Response::new(StreamingNodeManagerRemoveResponse {})),
             None => Err(refusal(StreamingCode::ChannelNotExist, "it has it not")),
@@ -127,7 +133,14 @@ struct Site {
 }
 
 impl Site {
+    /// Starts a site whose logs fence.
     async fn start(streaming: roost_core::config::Streaming) -> Self {
+        let site = Site::start_without_logs(streaming).await;
+        site.record_logs(roost_core::pb::common::WalName::WoodPecker).await;
+        site
+    }
+
+    async fn start_without_logs(streaming: roost_core::config::Streaming) -> Self {
         let security = Security { bcrypt_cost: 4, ..Security::default() };
         let nodes = cluster_balanced(Some(Guard::open()), security, Quota::default(), streaming).await;
         Site { nodes, deeds: Arc::default() }

@@ -1,8 +1,10 @@
 //! The balancer's main loop while this node leads. Decisions are proposed under the leader's term. Assignments in
 //! progress are in the replicated state, so the next leader continues them.
 
+mod events;
 mod names;
 mod reconcile;
+mod returns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,8 +19,7 @@ use roost_core::nodes::streaming::NodeError;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::{self, PChannelState};
 use roost_core::state::limits::{MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED};
-use roost_core::state::{Command, Event, PChannelCommand, PChannelReply, Reply, View, quarantine};
-use roost_raft::apply::AppliedEvents;
+use roost_core::state::{Command, PChannelCommand, PChannelReply, Reply, View, quarantine};
 use roost_raft::mutation;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -40,8 +41,6 @@ use crate::policy::Policy;
 
 /// The balancer collects events for this long before it plans.
 const BALANCER_GATHER: Duration = Duration::from_millis(5);
-/// How long the balancer collects changes of collections before it plans for their vchannels.
-const BALANCER_VCHANNELS_GATHER: Duration = Duration::from_secs(1);
 /// How often the balancer of a restored cluster checks whether it may begin.
 const BALANCER_QUARANTINE_CHECK: Duration = Duration::from_millis(200);
 
@@ -200,8 +199,8 @@ impl<'b> LeaderState<'b> {
         if !execute {
             return Ok(Some(planned));
         }
+        let orders = self.released(planned.orders()).await?;
         self.retry_at = self.failures.next_due(now).or(self.retry_at.filter(|_| !self.named));
-        let orders = planned.orders();
         self.balancer.metrics.planned(started.elapsed(), planned.vetoes.len(), !orders.is_empty());
         for chunk in orders.chunks(MAX_PCHANNEL_ORDERS) {
             if mutation::active("assign-before-commit") {
@@ -266,7 +265,7 @@ impl<'b> LeaderState<'b> {
             let view = self.balancer.replica.view()?;
             let view = View::new(view.as_ref());
             if self.balancer.config.fail_over_on_exit {
-                self.exits.watch(&self.balancer.nodes, view.workers()?);
+                self.exits.watch(self.balancer, view.workers()?);
             }
             (view.pchannels_assigning()?, streaming_nodes(&view, &self.balancer.nodes.exited())?)
         };
@@ -296,6 +295,7 @@ impl<'b> LeaderState<'b> {
         let operation = Operation {
             nodes: self.balancer.nodes.clone(),
             replica: self.balancer.replica.clone(),
+            root: self.balancer.root.clone(),
             wait: Duration::from_millis(self.balancer.config.balancer_operation_timeout_ms),
             row,
         };
@@ -343,37 +343,6 @@ impl<'b> LeaderState<'b> {
                 self.retry_at = self.failures.next_due(now);
             }
         }
-    }
-
-    async fn handle_events(&mut self, batch: &AppliedEvents<Event>) -> Result<(), CallError> {
-        if batch.events.is_empty() {
-            // A snapshot has replaced the state.
-            return self.read_collections().await;
-        }
-        let cause = |event: &Event| match event {
-            Event::AssignmentsChanged { unsettled: true, .. } => Some(Cause::Channels),
-            Event::WorkerChanged { .. } => Some(Cause::Nodes),
-            other => ChannelCollections::concerns(other).then_some(Cause::VChannels),
-        };
-        let causes: BTreeSet<Cause> = batch.events.iter().filter_map(cause).collect();
-        if causes.contains(&Cause::VChannels) {
-            let view = self.balancer.replica.view()?;
-            let view = View::new(view.as_ref());
-            batch.events.iter().try_for_each(|event| self.collections.apply(&view, event))?;
-            // Thousands of collections may change at once, so their changes are collected.
-            self.vchannels_at.get_or_insert_with(|| Instant::now() + BALANCER_VCHANNELS_GATHER);
-        }
-        self.due.extend(causes.into_iter().filter(|cause| *cause != Cause::VChannels));
-        Ok(())
-    }
-
-    async fn read_collections(&mut self) -> Result<(), CallError> {
-        let replica = self.balancer.replica.clone();
-        let reading =
-            tokio::task::spawn_blocking(move || ChannelCollections::read(&View::new(replica.view()?.as_ref())));
-        self.collections = reading.await.map_err(|error| io::Error::other(error.to_string()))??;
-        self.due.insert(Cause::Begin);
-        Ok(())
     }
 
     async fn answer(&mut self, ask: PlanOrder) -> Result<(), CallError> {

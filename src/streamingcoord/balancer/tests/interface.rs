@@ -57,6 +57,7 @@ impl Leader {
             assignments: assignments.clone(),
             config: Arc::new(config::Streaming::default()),
             channel_prefix: "by-dev-rootcoord-dml".into(),
+            root: "by-dev".into(),
             policies: Registry::default(),
         });
         let leader = Leader { replica, proposer, assignments, balancer };

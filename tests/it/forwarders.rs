@@ -1,0 +1,97 @@
+//! A forwarder in front of a live streaming node ends. To the leader that looks like the exit of the node.
+
+use std::collections::BTreeSet;
+
+use roost::pb::sim::{Node, Power};
+use roost::state::PCHANNELS;
+
+use crate::support::forwarder::Forwarder;
+use crate::support::sim::Sim;
+use crate::support::{Cluster, program, soon};
+
+/// Roost, two streaming nodes whose sessions outlast the test, and the forwarder in front of the first one.
+struct Site {
+    cluster: Cluster,
+    sim: Sim,
+    forwarder: Forwarder,
+}
+
+impl Site {
+    async fn start(options: &[&str]) -> Self {
+        let settings = vec![
+            ("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into()),
+            ("ROOST_STREAMING_BALANCER_MIN_INTERVAL_MS", "0".into()),
+            ("ROOST_STREAMING_BALANCER_OPERATION_TIMEOUT_MS", "1000".into()),
+        ];
+        let cluster = Cluster::start_with(1, settings).await;
+        let mut forwarder = Forwarder::listen().unwrap();
+        let mut arguments =
+            vec!["--nodes=2".into(), "--ttl=3600".into(), format!("--advertise={}", forwarder.address())];
+        arguments.extend(options.iter().map(|option| option.to_string()));
+        arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
+        let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+        let first = soon("the simulation runs", async || sim.nodes().await.ok()?.into_iter().next()).await;
+        forwarder.forward(&first.address).unwrap();
+        let site = Site { cluster, sim, forwarder };
+        site.has_channels([usize::from(PCHANNELS) / 2; 2]).await;
+        // The position of its creation names the kind of log.
+        site.cluster.client(1).create("named").await.unwrap();
+        site.cluster.broadcasts_finished().await;
+        site
+    }
+
+    async fn has_channels(&self, counts: [usize; 2]) -> Vec<Node> {
+        soon("the nodes have their channels", async || {
+            let nodes = self.sim.nodes().await.ok()?;
+            nodes.iter().map(|node| node.channels.len()).eq(counts).then_some(nodes)
+        })
+        .await
+    }
+
+    /// Waits until the leader has logged this. No channel may be open on both nodes meanwhile.
+    async fn logs_with_one_writer(&self, line: &str) {
+        soon(line, async || {
+            let has_logged = self.cluster.log_of(1).contains(line);
+            assert_eq!(open_twice(&self.sim.nodes().await.unwrap()), [""; 0]);
+            has_logged.then_some(())
+        })
+        .await;
+    }
+}
+
+fn open_twice(nodes: &[Node]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let names = nodes.iter().flat_map(|node| &node.channels).map(|info| info.name.clone());
+    names.filter(|name| !seen.insert(name.clone())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_does_not_fence_never_has_two_writers() {
+    let mut site = Site::start(&["--unfenced"]).await;
+    let nodes = site.sim.nodes().await.unwrap();
+    let (old, new, name) = (nodes[0].server_id, nodes[1].server_id.to_string(), &nodes[0].channels[0].name);
+    site.forwarder.kill().await;
+    site.logs_with_one_writer("it keeps its channels for its session").await;
+    let health = site.cluster.ctl(&["health"]).await.stdout;
+    assert!(health.contains(&format!("8 channels wait for an answer of node {old}")), "{health}");
+
+    site.cluster.ctl(&["channel", "move", name, "--node", &new, "--no-wait"]).await.ok();
+    site.logs_with_one_writer("previous owner keeps the channel").await;
+    let awaited = format!("the release by node {old} or the end of its session");
+    for command in [&["health"][..], &["channel", "list"], &["channel", "describe", name]] {
+        let shown = site.cluster.ctl(command).await.stdout;
+        assert!(shown.contains(&awaited), "{shown}");
+    }
+
+    site.forwarder.forward(&nodes[0].address).unwrap();
+    site.cluster.ctl(&["--timeout", "60s", "channel", "move", name, "--node", &new]).await.ok();
+    assert!(site.sim.nodes().await.unwrap()[0].channels.iter().all(|info| info.name != *name));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_channels_of_woodpecker_move_before_the_session_ends() {
+    let mut site = Site::start(&[]).await;
+    site.sim.power(1, Power::Crashed).await.unwrap();
+    site.forwarder.kill().await;
+    site.has_channels([0, usize::from(PCHANNELS)]).await;
+}
