@@ -86,7 +86,7 @@ impl<'t> Guard<'_, 't> {
         Ok(Err(Rejection::Internal { detail }))
     }
 
-    /// Raises the alarm and returns how often it was raised. There is one row for each name, so their number is bounded.
+    /// Raises the alarm and returns how often it was raised. Each name has one row, so their number is bounded.
     fn raise(&mut self, name: &str, invariant: &str) -> io::Result<u64> {
         let name = name.to_owned();
         // A row that does not decode is replaced.
