@@ -108,6 +108,7 @@ node_configure() {
             done
             echo 'cluster:'
             echo "  secret: \"$(nodes_secret)\""
+            echo "  trusted_networks: [$host]"
             echo '  initial_members:'
             for member in "${NODES[@]}"; do
                 printf '    - { id: %s, peer: "%s", client: "%s", internal: "%s" }\n' "$member" \

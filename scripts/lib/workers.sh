@@ -81,8 +81,11 @@ worker_start() {
     mkdir -p "$home"
     (
         cd "$home" || exit
+        # Not an argument, which ps would show. Without users, Roost asks for no password and Milvus goes on.
+        ETCD_AUTH_PASSWORD=$(nodes_secret)
+        export ETCD_AUTH_PASSWORD ETCD_AUTH_ENABLED=true ETCD_AUTH_USERNAME=root
         exec env "${WORKER_LOG[@]}" MILVUSCONF="$WORKER_CONFIGS" LD_LIBRARY_PATH="$WORKER_LIBRARIES" \
-            ETCD_USE_EMBED=false ETCD_ENDPOINTS="$endpoints" ETCD_ROOTPATH=by-dev \
+            ETCD_USE_EMBED=false ETCD_ENDPOINTS="$endpoints" ETCD_ROOTPATH=by-dev GRPC_CLIENT_KEEPALIVETIMEOUT=2000 \
             COMMON_STORAGETYPE=local LOCALSTORAGE_PATH="$(nodes_storage)" \
             METRICS_PORT=$((port + 1)) PROXY_IP=127.0.0.1 PROXY_PORT="$(proxy_port)" PROXY_INTERNALPORT="$port" \
             STREAMINGNODE_IP=127.0.0.1 STREAMINGNODE_PORT="$port" DATANODE_IP=127.0.0.1 DATANODE_PORT="$port" \

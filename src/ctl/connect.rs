@@ -110,7 +110,9 @@ pub struct Dialer {
 impl Dialer {
     pub fn new(args: &ConnectArgs) -> Self {
         let secret = args.secret.as_deref().filter(|secret| !secret.is_empty());
-        Dialer { endpoints: args.endpoints.clone(), peers: Peers::new(secret), timeout: args.timeout }
+        let login = ["SUDO_USER", "USER"].iter().find_map(|name| std::env::var(name).ok());
+        let peers = Peers::new(secret).for_operator(login.as_deref().unwrap_or("roostctl"));
+        Dialer { endpoints: args.endpoints.clone(), peers, timeout: args.timeout }
     }
 
     /// Returns a session with the first node that answers.

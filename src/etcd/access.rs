@@ -5,6 +5,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use http::HeaderMap;
+use roost_core::access::Strictness;
 use subtle::ConstantTimeEq;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
@@ -21,20 +23,41 @@ const CONTEXT: &str = "roost 2026 etcd token v1";
 pub struct Guard {
     /// Without a token, every caller is accepted.
     token: Option<Arc<str>>,
+    /// Set on loopback, where an upgraded cluster may still accept every caller.
+    strictness: Option<Arc<Strictness>>,
+}
+
+/// Why a caller is accepted.
+#[derive(Clone, Copy)]
+pub enum Admission<'a> {
+    Token,
+    /// The API has no secret.
+    Open,
+    /// A strict cluster would refuse the caller.
+    Tolerated(&'a Strictness),
 }
 
 impl Guard {
     /// Creates the guard of a listener on loopback.
     pub fn open() -> Self {
-        Guard { token: None }
+        Guard { token: None, strictness: None }
     }
 
     pub fn with_secret(secret: &str) -> Self {
-        Guard { token: Some(token_of(secret).into()) }
+        Guard { token: Some(token_of(secret).into()), strictness: None }
+    }
+
+    /// Requires the token only if the cluster is strict.
+    pub fn on_loopback(self, strictness: Arc<Strictness>) -> Self {
+        Guard { strictness: Some(strictness), ..self }
+    }
+
+    fn lenient(&self) -> Option<&Strictness> {
+        self.strictness.as_deref().filter(|strictness| !strictness.is_strict())
     }
 
     pub fn is_open(&self) -> bool {
-        self.token.is_none()
+        self.token.is_none() || self.lenient().is_some()
     }
 
     /// Returns the token if the password is the secret.
@@ -44,14 +67,24 @@ impl Guard {
         let shown = token_of(password);
         match same(expected, shown.as_bytes()) {
             true => Ok(shown),
+            // Clients go on without a token after this answer.
+            false if self.is_open() => Err(AUTH_NOT_ENABLED),
             false => Err(AUTH_FAILED),
         }
     }
 
     pub fn check(&self, metadata: &MetadataMap) -> Result<(), Refusal> {
-        let Some(expected) = self.token.as_deref() else { return Ok(()) };
-        let shown = TOKEN_KEYS.iter().find_map(|key| metadata.get(*key)).ok_or(USER_EMPTY)?;
-        if same(expected, shown.as_encoded_bytes()) { Ok(()) } else { Err(INVALID_AUTH_TOKEN) }
+        self.admit(metadata.as_ref()).map(drop)
+    }
+
+    pub fn admit(&self, headers: &HeaderMap) -> Result<Admission<'_>, Refusal> {
+        let Some(expected) = self.token.as_deref() else { return Ok(Admission::Open) };
+        let refusal = match TOKEN_KEYS.iter().find_map(|key| headers.get(*key)) {
+            Some(shown) if same(expected, shown.as_bytes()) => return Ok(Admission::Token),
+            Some(_) => INVALID_AUTH_TOKEN,
+            None => USER_EMPTY,
+        };
+        self.lenient().map(Admission::Tolerated).ok_or(refusal)
     }
 }
 

@@ -1,7 +1,9 @@
 //! The services of the etcd v3 API, for the client listener.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use roost_core::access::Strictness;
 use roost_core::admin::{AskMember, Node as OperatedNode};
 use roost_core::cluster::lessor::Lessor;
 use roost_core::cluster::peers::Peers;
@@ -59,6 +61,14 @@ pub struct EtcdSettings {
 }
 
 impl EtcdSettings {
+    /// On loopback, the guard depends on whether the cluster is strict.
+    pub(super) fn listening_at(mut self, address: SocketAddr, strictness: &Arc<Strictness>) -> Self {
+        if address.ip().is_loopback() {
+            self.guard = self.guard.map(|guard| guard.on_loopback(strictness.clone()));
+        }
+        self
+    }
+
     pub fn of(config: &Config) -> Self {
         let secret = config.cluster.secret.as_ref().map(|secret| secret.expose()).unwrap_or_default();
         let guard = match config.etcd_needs_secret() {

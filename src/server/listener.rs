@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
+use super::admission::{Lobby, Ticket};
 use super::authority::Authorities;
 use super::tls::Certificate;
 use super::wire::Wire;
@@ -21,6 +22,8 @@ use super::wire::Wire;
 /// Maximum number of connections of one listener. Each costs two buffers and a task. The number is below the usual
 /// 1024*16 file descriptors.
 const CONNECTIONS_MAX: usize = 8192;
+/// The part of them on which no caller has shown a password yet.
+pub(super) const ANONYMOUS_CONNECTIONS_MAX: usize = CONNECTIONS_MAX / 2;
 /// A connection that sends nothing for this long after it was opened is closed, because it occupies one of
 /// [`CONNECTIONS_MAX`].
 const FIRST_BYTE_WAIT: Duration = Duration::from_secs(10);
@@ -33,18 +36,24 @@ pub struct Listener {
     socket: TcpListener,
     slots: Arc<Semaphore>,
     certificate: Option<Arc<Certificate>>,
+    lobby: Option<Arc<Lobby>>,
 }
 
 impl Listener {
     /// Binds `address`. Port 0 selects any free port.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = TcpListener::bind(address).await?;
-        Ok(Listener { socket, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)), certificate: None })
+        Ok(Listener { socket, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)), certificate: None, lobby: None })
     }
 
     /// Also accepts connections with TLS, if there is a certificate.
     pub fn offering(self, certificate: Option<Arc<Certificate>>) -> Self {
         Listener { certificate, ..self }
+    }
+
+    /// Keeps each connection in the lobby until a call on it is authenticated.
+    pub(super) fn with_lobby(self, lobby: Arc<Lobby>) -> Self {
+        Listener { lobby: Some(lobby), ..self }
     }
 
     pub fn address(&self) -> io::Result<SocketAddr> {
@@ -65,7 +74,9 @@ impl Listener {
                     // The option only improves latency, so a failure is ignored.
                     let _ = stream.set_nodelay(true);
                     let silence = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_WAIT)));
-                    return (Connection { stream: Wire::Plain(stream), silence, authorities: None, _slot: slot }, peer);
+                    let ticket = self.lobby.as_ref().map(|lobby| lobby.enter(Some(&stream.connect_info())));
+                    let stream = Wire::Plain(stream);
+                    return (Connection { stream, silence, authorities: None, ticket, _slot: slot }, peer);
                 }
                 Err(error) => {
                     // Without file descriptors this lasts, and every attempt fails.
@@ -110,22 +121,36 @@ pub struct Connection {
     silence: Option<Pin<Box<Sleep>>>,
     /// Where callers may name this server by a URL.
     authorities: Option<Authorities>,
+    ticket: Option<Ticket>,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Connection {
     /// Performs the TLS handshake, if there is a certificate and the caller begins one. Returns `None` if the handshake
     /// fails.
-    async fn secured(self, certificate: Option<Arc<Certificate>>) -> Option<Self> {
+    async fn secured(mut self, certificate: Option<Arc<Certificate>>) -> Option<Self> {
         let Some(certificate) = certificate else { return Some(self) };
         let Wire::Plain(stream) = self.stream else { return Some(self) };
-        match tokio::time::timeout(FIRST_BYTE_WAIT, certificate.handshake(stream)).await {
+        let handshake = tokio::time::timeout(FIRST_BYTE_WAIT, certificate.handshake(stream));
+        let shaken = match &mut self.ticket {
+            Some(ticket) => ticket.during(handshake).await?,
+            None => handshake.await,
+        };
+        match shaken {
             Ok(Ok(stream)) => Some(Connection { stream, ..self }),
             Ok(Err(error)) => {
                 tracing::debug!(%error, "TLS handshake failed");
                 None
             }
             Err(_) => None,
+        }
+    }
+
+    /// Fails once the lobby has evicted this connection.
+    fn check_ticket(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        match self.ticket.as_mut().is_some_and(|ticket| ticket.is_evicted(context)) {
+            true => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many connections without a password")),
+            false => Ok(()),
         }
     }
 
@@ -156,6 +181,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_ticket(context)?;
         let Connection { stream, authorities, .. } = &mut *self;
         let polled = match authorities {
             Some(authorities) => authorities.poll_read(stream, context, buffer),
@@ -180,10 +206,12 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_ticket(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_ticket(context)?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
@@ -196,6 +224,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_ticket(context)?;
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 

@@ -3,15 +3,17 @@
 //! | listener | who calls               | guard                      | services                                 |
 //! |----------|-------------------------|----------------------------|------------------------------------------|
 //! | client   | Milvus clients          | users' passwords, if set   | MilvusService                            |
-//! | client   | etcd clients, if set    | secret, if beyond loopback | the etcd v3 API                          |
-//! | internal | Milvus nodes, roostctl  | secret, if beyond loopback | RootCoord, StreamingCoord, Timestamp,    |
+//! | client   | etcd clients, if set    | secret, if required        | the etcd v3 API                          |
+//! | internal | Milvus nodes, roostctl  | secret, if required        | RootCoord, StreamingCoord, Timestamp,    |
 //! |          |                         |                            | Access, Catalog, Session, Streaming,     |
 //! |          |                         |                            | Admin, DataCoord, QueryCoord, Data       |
 //! | peer     | the other nodes         | secret                     | Raft, and all of the above, forwarded    |
 //! | http     | monitoring              | none                       | metrics and probes                       |
 //!
-//! The first two also serve gRPC health and reflection.
+//! The first two also serve gRPC health and reflection. The secret is required beyond loopback, and with users on
+//! loopback too.
 
+mod admission;
 mod authority;
 mod broadcast;
 mod etcd;
@@ -45,7 +47,8 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::ServiceBuilder;
 
-use ingress::{IngressLayer, JsonGateway, JsonLayer, Side};
+use admission::NoExemptions;
+use ingress::{Denials, IngressLayer, JsonGateway, JsonLayer, Side};
 
 pub use etcd::EtcdSettings;
 pub use listener::{Connection, Listener};
@@ -139,22 +142,23 @@ pub async fn run(
     let client = services::client(&node, health.clone())?;
     // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.
     let json =
-        node.etcd.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().is_open())).transpose()?;
+        node.etcd.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
     let client_layers = ServiceBuilder::new().layer(JsonLayer(json)).layer(ingress(Side::Client)).into_inner();
     let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true).layer(client_layers).add_routes(client);
-    let connections = listeners.client.incoming().map_ok(Connection::named_by_url);
+    let connections = listeners.client.with_lobby(node.ingress.lobby(Side::Client).clone()).incoming();
+    let connections = connections.map_ok(Connection::named_by_url);
     let client = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
     let internal = services::internal(&node, health)?;
-    let secret =
-        ClusterSecretLayer::new(node.access.internal_secret.as_deref()).trusting(node.access.trusted_networks.clone());
+    let secret = ClusterSecretLayer::new(node.access.internal_secret.as_deref()).except(node.exemptions.clone());
     let internal_layers =
         ServiceBuilder::new().layer(secret).layer(node.addressee.clone()).layer(ingress(Side::Internal)).into_inner();
     let serving = builder().layer(internal_layers).add_routes(internal);
-    let internal =
-        tokio::spawn(serving.serve_with_incoming_shutdown(listeners.internal.incoming(), stopped(&calls_stop)));
+    let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
+    let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
     let secret = ClusterSecretLayer::new(node.access.secret.as_deref());
+    let secret = secret.except(Arc::new(NoExemptions(Denials::default())));
     let forwarded = ForwardedCallLayer::new(replica.clone(), Handle::current());
     let serving = builder()
         .http2_keepalive_interval(Some(limits::PEER_KEEPALIVE_INTERVAL))

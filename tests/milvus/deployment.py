@@ -1,20 +1,20 @@
 """A cluster of real Milvus nodes with MinIO and authorization, under Roost or under Milvus' own coordinators.
 
-Its ports are fixed, so it needs the private network of scripts/lib/isolated. Apart from addresses, folders, the log and
-authorization, Milvus has the settings of its own milvus.yaml.
+Its ports are fixed, so it needs the private network of scripts/lib/isolated. Apart from addresses, folders, the log,
+authorization and the manual's timeout of keep-alives, Milvus has the settings of its own milvus.yaml.
 """
 
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
 import servers
 from capture import Capture
 from local_cluster import NODES, LocalCluster
-from processes import PATIENCE_SECONDS, Process, answers, eventually
+from processes import PATIENCE_SECONDS, Process, answers, eventually, listens
 from pymilvus import MilvusClient, MilvusException
 
 ROOT = "root:Milvus"
@@ -50,7 +50,7 @@ class Node(Process):
         self.port = FIRST_PORT + 2 * number
         # A streaming node contains a query node.
         self.query_port = self.port + 1
-        monitoring_port = FIRST_MONITORING_PORT + number
+        monitoring_port = self._monitoring_port = FIRST_MONITORING_PORT + number
         name = f"{role}{number}"
         settings = milvus.settings | {
             "MILVUSCONF": str(milvus.configs),
@@ -61,6 +61,7 @@ class Node(Process):
             "COMMON_STORAGETYPE": "remote",
             "COMMON_SECURITY_AUTHORIZATIONENABLED": "true",
             "MQ_TYPE": milvus.log,
+            "GRPC_CLIENT_KEEPALIVETIMEOUT": "2000",
             "LOCALSTORAGE_PATH": str(home / name / "data"),
             "FUNCTION_ANALYZER_LOCAL_RESOURCE_PATH": str(home / name / "analyzer"),
             "METRICS_PORT": str(monitoring_port),
@@ -74,6 +75,10 @@ class Node(Process):
         command = [str(milvus.program), "run", role, "--alias", name]
         super().__init__(home / name, command, settings, lambda: answers(monitoring_port, "/healthz"))
 
+    def wait_until_listening(self) -> None:
+        """From here on the process is Milvus itself, and no longer a script that starts it."""
+        eventually(f"{self.home.name} listens", lambda: listens(self._monitoring_port))
+
 
 class Deployment:
     def __init__(self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...]) -> None:
@@ -82,6 +87,7 @@ class Deployment:
         self.milvus = milvus
         self.home = home
         self.nodes: list[Node] = []
+        self._servers: list[Process] = []
         self.uri = PROXY_URI
         self._roles = roles
         self._stack = stack
@@ -93,6 +99,7 @@ class Deployment:
         self.capture = stack.enter_context(Capture(ports, lambda: [node.pid for node in self.nodes]))
 
     def serve(self, process: Process) -> None:
+        self._servers.append(process)
         self._stack.callback(process.kill)
         process.wait_until_ready()
 
@@ -117,7 +124,13 @@ class UnderRoost(Deployment):
         self._stack.callback(self.roost.command, "down")
         self.roost.command("up")
         self.roost.wait_for_apply_version()
+        secret = (self.roost.home / "secret").read_text().strip()
+        login = {"ETCD_AUTH_ENABLED": "true", "ETCD_AUTH_USERNAME": "root", "ETCD_AUTH_PASSWORD": secret}
+        self.milvus = replace(self.milvus, settings=self.milvus.settings | login)
         self.uri = self.roost.uri(NODES[0])
+
+    def pids(self) -> list[int]:
+        return [process.pid for process in (*self._servers, *self.nodes)] + [self.roost.pid(node) for node in NODES]
 
     def wait_for_proxy(self) -> None:
         """Waits until every node of Roost forwards calls to the proxy."""

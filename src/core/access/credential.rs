@@ -16,6 +16,7 @@ use super::password::decode_base64;
 
 /// Size of the cache of verified tokens. All clients of a user share one entry.
 const VERIFIED_TOKENS_MAX: usize = 16_384;
+const BASIC: &[u8] = b"Basic ";
 
 /// The credential that a caller sends.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,8 +33,23 @@ impl Credential {
         let Some(value) = headers.get(AUTHORIZATION) else {
             return Err(Status::unauthenticated("missing authorization in header"));
         };
-        let malformed = || Status::unauthenticated("invalid token format");
-        let token = value.to_str().ok().and_then(decode_base64).ok_or_else(malformed)?;
+        Credential::of_token(value.to_str().ok().and_then(decode_base64).ok_or_else(malformed)?)
+    }
+
+    /// Parses the header of the REST API, as a proxy does: `Basic` with base64, or plain text, also after `Bearer`.
+    pub fn of_rest(headers: &HeaderMap) -> Option<Self> {
+        let value = headers.get(AUTHORIZATION)?.as_bytes();
+        let basic = value.split_at_checked(BASIC.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC));
+        let basic = basic.and_then(|(_, encoded)| decode_base64(std::str::from_utf8(encoded).ok()?));
+        Credential::of_token(basic.unwrap_or_else(|| value.strip_prefix(b"Bearer ").unwrap_or(value).to_vec())).ok()
+    }
+
+    /// Whether the header of the REST API holds an API key, which only a plug-in of a proxy can verify.
+    pub fn is_api_key(headers: &HeaderMap) -> bool {
+        headers.get(AUTHORIZATION).is_some_and(|value| !value.is_empty() && !value.as_bytes().contains(&b':'))
+    }
+
+    fn of_token(token: Vec<u8>) -> Result<Self, Status> {
         let Some(colon) = token.iter().position(|byte| *byte == b':') else {
             // Milvus accepts API keys only with a plug-in.
             return Err(Status::unauthenticated("auth check failure, please check api key is correct"));
@@ -43,6 +59,10 @@ impl Credential {
         let password = password.get(1..).unwrap_or_default().to_vec();
         Ok(Credential { user, password, token })
     }
+}
+
+fn malformed() -> Status {
+    Status::unauthenticated("invalid token format")
 }
 
 /// A cache of verified tokens.
@@ -141,6 +161,17 @@ mod tests {
         for key in [&encoded(b"some-api-key")[..], b""] {
             assert_eq!(of(Some(key)).unwrap_err(), "auth check failure, please check api key is correct");
         }
+    }
+
+    #[test]
+    fn tokens_of_the_rest_api() {
+        let headers = |value: &'static str| HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_static(value))]);
+        for value in ["Bearer root:Milvus", "root:Milvus", "basic cm9vdDpNaWx2dXM="] {
+            assert_eq!(Credential::of_rest(&headers(value)).unwrap().token, b"root:Milvus", "{value}");
+        }
+        let key = headers("Bearer some-key");
+        assert!(Credential::of_rest(&key).is_none() && Credential::is_api_key(&key));
+        assert!(!Credential::is_api_key(&HeaderMap::new()));
     }
 
     #[test]

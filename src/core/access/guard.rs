@@ -19,10 +19,12 @@ use super::credential::{self, Credential, Verified};
 use super::policy::{UserPolicy, Wanted};
 use super::policy_cache::{Policy, PolicyCache};
 use super::rules::{Need, ObjectField, Rule};
+use super::turns::Turns;
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::replica::Replica;
 use crate::config::Security;
+use crate::error::Rejection;
 use crate::limits;
 use crate::rpc::fields::{self, Malformed};
 use crate::rpc::handler::connection_database;
@@ -40,6 +42,7 @@ pub struct Guard {
     policies: Arc<PolicyCache>,
     hasher: Hasher,
     verified: Verified,
+    turns: Turns,
     security: Arc<Security>,
 }
 
@@ -76,46 +79,61 @@ impl Guard {
         hasher: Hasher,
         security: Arc<Security>,
     ) -> Arc<Self> {
-        Arc::new(Guard { replica, policies, hasher, verified: Verified::default(), security })
+        Arc::new(Guard { replica, policies, hasher, verified: Verified::default(), turns: Turns::default(), security })
     }
 
     /// Returns the caller if its password is correct.
     pub async fn authenticate(&self, headers: &HeaderMap, call: &Call) -> Result<Caller, Status> {
-        let credential = Credential::of(headers)?;
+        self.log_in(Credential::of(headers)?, call).await
+    }
+
+    /// Like [`Guard::authenticate`], for a credential that is already parsed.
+    pub async fn log_in(&self, credential: Credential, call: &Call) -> Result<Caller, Status> {
         let checked = tokio::time::timeout_at(call.deadline.into(), self.verify(credential, call));
         checked.await.map_err(|_| Status::deadline_exceeded("timed out while checking the password"))?
     }
 
     async fn verify(&self, credential: Credential, call: &Call) -> Result<Caller, Status> {
-        let Credential { user, password, token } = credential;
-        let known = self.policy()?.user(&user).cloned();
-        let remembered = self.verified.generation(&token);
-        let caller = |generation| Caller { name: user.as_str().into(), generation };
-        if let Some(policy) = known.as_ref().filter(|policy| remembered == Some(policy.generation)) {
-            return Ok(caller(policy.generation));
-        }
-        if let Some(generation) = self.shown(&password, known.as_deref()).await? {
-            self.verified.remember(&token, generation);
+        let known = self.policy()?.user(&credential.user).cloned();
+        let caller = |generation| Caller { name: credential.user.as_str().into(), generation };
+        if let Some(generation) = self.shown(&credential, known.as_deref(), call).await? {
             return Ok(caller(generation));
         }
         // Another node may have just created the user or changed its password.
         self.barrier(call).await?;
-        let now = self.policy()?.user(&user).cloned();
+        let now = self.policy()?.user(&credential.user).cloned();
         let same = now.as_ref().map(|policy| policy.generation) == known.as_ref().map(|policy| policy.generation);
         if same {
             return Err(credential::wrong());
         }
-        let generation = self.shown(&password, now.as_deref()).await?.ok_or_else(credential::wrong)?;
-        self.verified.remember(&token, generation);
-        Ok(caller(generation))
+        self.shown(&credential, now.as_deref(), call).await?.map(caller).ok_or_else(credential::wrong)
     }
 
-    /// Returns the generation of the user's password if `password` matches it.
-    async fn shown(&self, password: &[u8], user: Option<&UserPolicy>) -> Result<Option<u64>, Status> {
-        let hash = user.map(|user| user.password_hash.clone());
-        match self.hasher.verify(password.to_vec(), hash).await {
-            Ok(true) => Ok(user.map(|user| user.generation)),
-            Ok(false) => Ok(None),
+    /// Returns the generation of the user's password if the credential matches it.
+    async fn shown(
+        &self,
+        credential: &Credential,
+        user: Option<&UserPolicy>,
+        call: &Call,
+    ) -> Result<Option<u64>, Status> {
+        let current = user.map(|user| user.generation);
+        let is_remembered = || current.is_some() && self.verified.generation(&credential.token) == current;
+        if is_remembered() {
+            return Ok(current);
+        }
+        let check = async {
+            // An earlier call in the queue may have had the same password.
+            if is_remembered() {
+                return Ok(current);
+            }
+            let hash = user.map(|user| user.password_hash.clone());
+            let matches = self.hasher.verify(credential.password.clone(), hash).await?;
+            let generation = current.filter(|_| matches);
+            Ok::<_, CallError>(generation.inspect(|generation| self.verified.remember(&credential.token, *generation)))
+        };
+        let crowded = || Rejection::TooManyRequests { detail: "too many password checks at once".into() };
+        match self.turns.run(&host_of(&call.source), check).await.unwrap_or_else(|| Err(crowded().into())) {
+            Ok(generation) => Ok(generation),
             Err(CallError::Rejected(rejection) | CallError::Committed(rejection)) => Err(rejection.to_tonic()),
             Err(CallError::Retry(error)) => Err(Status::unavailable(error.to_string())),
         }

@@ -6,14 +6,14 @@
 //! - `rules`, `credential`: the privileges that each call needs, and the caller's credential
 //! - `policy`, `condition`: grants, compiled for fast checks
 //! - `policy_cache`, `aliases`: the policy, kept up to date with the log
-//! - `guard`, `visibility`, `audit`: the check of calls, the filter for listings, and the audit log
+//! - `guard`, `turns`, `visibility`: the check of calls, the queues of passwords, and the filter for listings
+//! - `strictness`: whether an upgraded cluster still lets in callers without the secret
 //! - `explain`, `service`: the operator's calls
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
 //!
 //! The tables and their rules are in `src/core/state/access`.
 
 mod aliases;
-pub mod audit;
 mod backup;
 pub mod built_in;
 pub mod condition;
@@ -32,9 +32,11 @@ mod roles;
 mod root;
 mod rules;
 mod service;
+mod strictness;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod users;
 mod visibility;
 
@@ -49,12 +51,14 @@ use crate::pb::common::ErrorCode;
 use crate::state::access::{AccessCommand, AccessView, ROOT};
 use crate::state::{Command, Reply};
 
+pub use credential::Credential;
 pub use guard::{AccessRequest, Guard};
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;
 pub use root::RootTask;
 pub use rules::{ObjectField, Rule, Rules};
 pub use service::GrantService;
+pub use strictness::Strictness;
 pub use sweep::GrantSweeper;
 pub use visibility::{Visibility, keep_lines};
 

@@ -113,11 +113,6 @@ impl Rules {
 }
 
 impl Rule {
-    /// Whether the request names an object or a database.
-    pub fn is_about_something(&self) -> bool {
-        self.subject.is_some() || self.database.is_some()
-    }
-
     /// `request` is `None` for requests of other packages, which have no annotations.
     fn of(request: Option<&MessageType>, method: &str) -> Rule {
         let reads_state = !WITHOUT_STATE.contains(&method);
@@ -298,7 +293,7 @@ mod tests {
         }
         assert_eq!((rule("ShowPartitions").collection_id, rule("Insert").collection_id), (Some(4), None));
         let internal = |method: &str| rules.get(&format!("/milvus.proto.rootcoord.RootCoord/{method}")).unwrap();
-        assert!(!internal("AllocID").is_about_something());
+        assert_eq!((internal("AllocID").subject, internal("AllocID").database), (None, None));
         assert_eq!((internal("CreateCollection").need, internal("CreateCollection").subject), (None, Some(3)));
         assert_eq!((internal("CreateCredential").need, internal("CreateCredential").subject), (None, Some(1)));
         for method in ["CreateCollection", "AlterCollection", "DropCollection"] {

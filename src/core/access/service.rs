@@ -11,7 +11,7 @@ use super::grants::{shown_name, stored_name};
 use super::policy::Wanted;
 use super::privilege::Privilege;
 use super::roles::all_roles;
-use super::{Accounts, PolicyCache, audit};
+use super::{Accounts, PolicyCache};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::{self, CallError};
 use crate::cluster::replica::Replica;
@@ -22,8 +22,8 @@ use crate::pb::access::{
     CollectionUse, ExplainRequest, ExplainResponse, GetCollectionUseRequest, Grant, LimitCollectionsRequest,
     ListGrantsRequest, ListGrantsResponse, RelevantGrant, SetConditionRequest, SetConditionResponse,
 };
+use crate::state::DEFAULT_DATABASE;
 use crate::state::access::{ANY, AccessCommand, AccessView, GrantKey, ObjectType, SetCondition};
-use crate::state::{DEFAULT_DATABASE, name};
 
 #[derive(Clone)]
 pub struct GrantService {
@@ -73,18 +73,12 @@ impl GrantService {
         let grant = request.grant.unwrap_or_default();
         let condition = grant.condition.clone();
         let key = key_of(grant)?;
-        let outcome = self.put_condition(call, &key, &condition).await;
-        audit::condition_set(call, &key, name::shown(&condition), outcome.as_ref().copied());
-        outcome.map(|()| SetConditionResponse {})
-    }
-
-    async fn put_condition(&self, call: &Call, key: &GrantKey, condition: &str) -> Result<(), CallError> {
         if !condition.is_empty() {
             let refused = |error| Rejection::invalid(format!("the condition is refused: {error}"));
-            Condition::compile(condition).map_err(refused)?;
+            Condition::compile(&condition).map_err(refused)?;
         }
-        let command = SetCondition { key: key.clone(), condition: condition.to_owned() };
-        self.accounts.propose(call, AccessCommand::SetCondition(command)).await
+        self.accounts.propose(call, AccessCommand::SetCondition(SetCondition { key, condition })).await?;
+        Ok(SetConditionResponse {})
     }
 
     async fn explain(&self, call: &Call, request: ExplainRequest) -> Result<ExplainResponse, CallError> {

@@ -22,6 +22,8 @@ const CONTEXT: &str = "roost 2026 shared secret v1";
 pub const LEADER_KEY: &str = "roost-leader";
 /// Metadata key between nodes: the id of the cluster that the call belongs to.
 pub const CLUSTER: &str = "roost-cluster";
+/// Metadata key for the name that an operator gives for the audit log. It grants nothing.
+pub const OPERATOR: &str = "operator";
 
 /// Returns the proof that a caller has `secret`: 64 hexadecimal digits.
 pub fn secret_proof(secret: &str) -> String {
@@ -36,13 +38,19 @@ pub fn secret_proof(secret: &str) -> String {
 /// Connects to peers and authenticates with the cluster's secret.
 pub struct Peers {
     proof: Option<HeaderValue>,
+    operator: Option<AsciiMetadataValue>,
     channels: Mutex<HashMap<String, Channel>>,
 }
 
 impl Peers {
     pub fn new(secret: Option<&str>) -> Self {
         let proof = secret.and_then(|secret| HeaderValue::from_str(&secret_proof(secret)).ok());
-        Peers { proof, channels: Mutex::default() }
+        Peers { proof, operator: None, channels: Mutex::default() }
+    }
+
+    /// Names the operator in every call.
+    pub fn for_operator(self, name: &str) -> Self {
+        Peers { operator: name.escape_default().to_string().parse().ok(), ..self }
     }
 
     /// Returns the channel to `address` (`host:port`). The channel connects on first use, and again after every break.
@@ -72,7 +80,7 @@ impl Peers {
     /// Wraps `channel` for a generated client and adds the proof of the secret to every call.
     pub fn authenticated(&self, channel: Channel) -> InterceptedService<Channel, Authenticate> {
         let proof = self.proof.as_ref().and_then(|proof| AsciiMetadataValue::try_from(proof.as_bytes()).ok());
-        InterceptedService::new(channel, Authenticate { proof })
+        InterceptedService::new(channel, Authenticate { proof, operator: self.operator.clone() })
     }
 }
 
@@ -80,12 +88,16 @@ impl Peers {
 #[derive(Clone)]
 pub struct Authenticate {
     proof: Option<AsciiMetadataValue>,
+    operator: Option<AsciiMetadataValue>,
 }
 
 impl Interceptor for Authenticate {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
         if let Some(proof) = &self.proof {
             request.metadata_mut().insert(SECRET, proof.clone());
+        }
+        if let Some(operator) = &self.operator {
+            request.metadata_mut().insert(OPERATOR, operator.clone());
         }
         Ok(request)
     }

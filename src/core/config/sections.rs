@@ -33,7 +33,7 @@ pub struct Cluster {
     /// Sent by peers, and by callers of the internal listener beyond loopback.
     pub secret: Option<Secret>,
     /// Networks from which Milvus' processes may call the coordinators without the secret, which they cannot send.
-    /// Roost's own services require the secret from there too.
+    /// They must log in at the etcd API from the same address. Roost's own services always require the secret.
     pub trusted_networks: Vec<Network>,
     /// The voters of a new cluster. A node with an empty disk that is not listed waits until it is added.
     pub initial_members: Vec<Member>,
@@ -249,6 +249,8 @@ pub struct Security {
     pub public_privileges_enabled: bool,
     /// The base-2 logarithm of bcrypt's rounds for new passwords.
     pub bcrypt_cost: u32,
+    /// Loopback and trusted networks do not replace the secret. Unset, it is true except in an upgraded cluster.
+    pub strict: Option<bool>,
 }
 
 impl Default for Security {
@@ -260,6 +262,7 @@ impl Default for Security {
             root_should_bind_role: false,
             public_privileges_enabled: true,
             bcrypt_cost: 10,
+            strict: None,
         }
     }
 }

@@ -6,3 +6,4 @@ pub mod host_stats;
 pub mod metrics;
 pub mod shutdown;
 pub mod telemetry;
+pub mod throttle;

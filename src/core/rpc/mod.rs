@@ -10,5 +10,5 @@ mod forwarded_call;
 pub mod handler;
 pub mod json;
 
-pub use cluster_secret::ClusterSecretLayer;
+pub use cluster_secret::{ClusterSecretLayer, Exemptions, Proof, source};
 pub use forwarded_call::{ForwardedCallLayer, local};

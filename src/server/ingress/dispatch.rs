@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
-use http_body_util::Limited;
 use roost_core::access::{Guard, Rules};
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call::{self, Call, OpenRequest, Requests};
@@ -25,12 +24,16 @@ use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tower::{Service, ServiceExt};
 
-use super::checked::{self, Checks, QuotaCheck};
+use super::audit::{Audit, Audited, Denials, observed};
+use super::checked::{Authenticated, Checks, QuotaCheck};
 use super::leader_hint::LeaderHint;
 use super::methods::{Method, Methods, Route};
 use super::until_shutdown::UntilShutdown;
-use super::{etcd, inflate, proxied, unary};
+use super::{anonymous, etcd, inflate, proxied, rest, unary};
 use crate::dataplane::{DataPlane, RELAYED};
+use crate::etcd::access::Guard as EtcdGuard;
+use crate::server::admission::{Lobby, Logins};
+use crate::server::listener::ANONYMOUS_CONNECTIONS_MAX;
 
 /// Maximum number of unary calls in progress on one node, including waiting ones. Further calls fail at once with code
 /// 8. Clients then wait and retry, which is better than a queue that outlives their deadlines.
@@ -49,7 +52,15 @@ pub struct Ingress {
     requests: Arc<Requests>,
     calls: Semaphore,
     /// Limits calls of services that are not in the descriptors: health and reflection.
-    others: Semaphore,
+    pub(super) others: Arc<Lobby>,
+    pub(super) logins_arriving: Arc<Lobby>,
+    pub(super) unverified: rest::Unverified,
+    /// The connections on which no call was authenticated yet.
+    client_lobby: Arc<Lobby>,
+    internal_lobby: Arc<Lobby>,
+    pub(super) audit: Audit,
+    pub(super) user_denials: Denials,
+    pub(super) etcd_denials: Denials,
     pub(super) listings: Semaphore,
     pub(super) bytes: Arc<Semaphore>,
     /// Budgets for compressed requests. Large inserts must not use up that of Milvus' processes.
@@ -62,7 +73,7 @@ pub struct Ingress {
     pub(super) metrics: Arc<Metrics>,
     /// Requested when calls must end.
     pub(super) stop: Shutdown,
-    clients: ForClients,
+    pub(super) clients: ForClients,
     rules: Rules,
     leader_hint: LeaderHint,
 }
@@ -78,6 +89,9 @@ pub struct ForClients {
     pub data_plane: Option<Arc<DataPlane>>,
     /// Knows whether there is a quorum.
     pub health: Option<Arc<Health>>,
+    /// `None` if the etcd API is off.
+    pub etcd: Option<EtcdGuard>,
+    pub logins: Option<Logins>,
 }
 
 /// A call in progress: its stamp, and its open request id, which must outlive every attempt.
@@ -101,7 +115,14 @@ impl Ingress {
             methods: Methods::known()?,
             requests,
             calls: Semaphore::new(CALLS_IN_FLIGHT_MAX),
-            others: Semaphore::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
+            others: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
+            logins_arriving: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
+            unverified: rest::Unverified::default(),
+            client_lobby: Lobby::new(ANONYMOUS_CONNECTIONS_MAX),
+            internal_lobby: Lobby::new(ANONYMOUS_CONNECTIONS_MAX),
+            audit: Audit::new()?,
+            user_denials: Denials::default(),
+            etcd_denials: Denials::default(),
             listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
             bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             client_inflating: Arc::new(Semaphore::new(inflate::BYTES_IN_FLIGHT_MAX)),
@@ -122,6 +143,17 @@ impl Ingress {
         self.clients.health.as_deref()
     }
 
+    pub fn lobby(&self, side: Side) -> &Arc<Lobby> {
+        if side == Side::Client { &self.client_lobby } else { &self.internal_lobby }
+    }
+
+    /// Notes that a call on this connection was authenticated, or need not be.
+    pub(super) fn recognize(&self, side: Side, connection: Option<&TcpConnectInfo>) {
+        if let Some(connection) = connection {
+            self.lobby(side).release(connection);
+        }
+    }
+
     pub(super) async fn serve<S>(self: Arc<Self>, side: Side, inner: S, mut request: Request<Body>) -> Response<Body>
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
@@ -136,43 +168,23 @@ impl Ingress {
         let known = self.methods.get(request.uri().path());
         let Some(method) = known.filter(|method| method.for_clients || side == Side::Internal) else {
             return match &self.clients.data_plane {
-                Some(plane) if side == Side::Client && proxied::is_rest(&request) => {
-                    proxied::rest(plane, request, self.clients.guard.is_some()).await
+                Some(plane) if side == Side::Client && rest::is_rest(&request) => {
+                    rest::serve(&self, plane, self.clients.guard.as_deref(), request).await
                 }
-                _ => self.other(inner, request).await,
+                _ => anonymous::other(&self, inner, request).await,
             };
         };
         if request.version() < Version::HTTP_2 {
             return plain(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
         }
-        let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
-        let budget = if side == Side::Client { &self.client_inflating } else { &self.internal_inflating };
-        let request = match inflate::plain(request, most, budget) {
-            Ok(request) => request,
-            Err(status) => return status.into_http(),
-        };
         let uri = request.uri().clone();
-        if let Some(kind) = method.etcd {
-            let response = etcd::serve(&self, inner, request, method, kind).await;
-            self.metrics.called(uri.path(), grpc_code(response.headers()), started.elapsed());
-            return response;
-        }
-        let mut stamped = self.stamp(&request, method);
-        let (checks, quota) = (self.checks(side, uri.path()), self.quota(side, uri.path()));
-        let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
-        let mut response = match plane.filter(|plane| plane.proxies().answer(false)) {
-            Some(plane) => proxied::serve(plane, request, method, &mut stamped, checks).await,
-            None => match (method.client_streaming, self.calls.try_acquire()) {
-                (false, Err(_)) => method.refuse(&Rejection::RateLimited {
-                    detail: format!("{} calls are in progress on this node", CALLS_IN_FLIGHT_MAX),
-                }),
-                (_, _permit) => self.checked(inner, request, method, &mut stamped, checks, quota).await,
-            },
+        let served = match (method.etcd, self.clients.etcd.as_ref().filter(|_| side == Side::Client)) {
+            (Some(kind), Some(guard)) => etcd::guarded(&self, guard, inner, request, (method, kind)).await,
+            // This listener has no such service, and says so without reading the request.
+            (Some(kind), None) => Ok(etcd::serve(&self, inner, request, method, kind).await),
+            (None, _) => self.checked(side, inner, request, method).await,
         };
-        if method.route != Route::Here {
-            self.leader_hint.write(self.replica.as_ref(), side, response.headers_mut());
-        }
-        fit_for_clients(response.headers_mut());
+        let response = served.unwrap_or_else(tonic::Status::into_http);
         self.metrics.called(uri.path(), grpc_code(response.headers()), started.elapsed());
         response
     }
@@ -180,31 +192,55 @@ impl Ingress {
     /// Executes the call under the verified name of its caller, or rejects it.
     async fn checked<S>(
         &self,
+        side: Side,
         inner: S,
-        request: Request<Body>,
+        mut request: Request<Body>,
         method: Method,
-        stamped: &mut Stamped,
-        checks: Option<Checks<'_>>,
-        quota: Option<QuotaCheck<'_>>,
-    ) -> Response<Body>
+    ) -> Result<Response<Body>, tonic::Status>
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
         S::Future: Send,
     {
-        let caller = match checked::caller(checks, request.uri().path(), request.headers(), &stamped.call).await {
-            Ok(caller) => caller,
-            Err(refusal) => return refusal,
-        };
-        if let Some(caller) = &caller {
-            stamped.call.principal = caller.name.to_string();
-        }
-        match method.client_streaming {
-            true => self.stream(inner, request, method, stamped).await,
-            false => {
-                let checks = checks.map(|checks| (checks, caller));
-                unary::serve(self, inner, request, method, stamped, checks, quota).await
+        let mut call = self.stamp(&request, method);
+        let (checks, quota) = (self.checks(side, request.uri().path()), self.quota(side, request.uri().path()));
+        let checks = Authenticated::new(checks, &mut request, &mut call, &self.user_denials).await?;
+        // Only now, because an open request id holds back the cleanup of all later ones.
+        let open = (method.route == Route::Log).then(|| self.requests.begin());
+        let stamped = Stamped { call: Call { request: open.as_ref().map(|open| open.id), ..call }, _open: open };
+        self.recognize(side, request.extensions().get());
+        let request = self.inflated(side, request, method)?;
+        let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
+        let mut response = match plane.filter(|plane| plane.proxies().answer(false)) {
+            Some(plane) => proxied::serve(plane, request, method, &stamped, &checks, &self.audit).await,
+            None if method.client_streaming => {
+                let (parts, body) = request.into_parts();
+                let pending = self.audit.begin(Audited { method, call: &stamped.call, parts: &parts, body: &[] }, None);
+                observed(pending, self.stream(inner, Request::from_parts(parts, body), method, &stamped).await)
             }
+            None => match self.calls.try_acquire() {
+                Ok(_permit) => unary::serve(self, inner, request, method, &stamped, &checks, quota).await,
+                Err(_) => method.refuse(&Rejection::RateLimited {
+                    detail: format!("{} calls are in progress on this node", CALLS_IN_FLIGHT_MAX),
+                }),
+            },
+        };
+        if method.route != Route::Here {
+            self.leader_hint.write(self.replica.as_ref(), side, response.headers_mut());
         }
+        fit_for_clients(response.headers_mut());
+        Ok(response)
+    }
+
+    /// Returns the request with plain messages.
+    pub(super) fn inflated(
+        &self,
+        side: Side,
+        request: Request<Body>,
+        method: Method,
+    ) -> Result<Request<Body>, tonic::Status> {
+        let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
+        let budget = if side == Side::Client { &self.client_inflating } else { &self.internal_inflating };
+        inflate::plain(request, most, budget)
     }
 
     /// Returns how this call is checked and audited, or `None` if it is not one of Milvus'.
@@ -220,50 +256,24 @@ impl Ingress {
         Some(QuotaCheck { gate, counted: gate.counted(path).filter(|counted| !counted.is_for_leader())? })
     }
 
-    /// Serves health and reflection, and returns UNIMPLEMENTED for unknown methods. The requests are small and are read
-    /// at once.
-    async fn other<S>(&self, inner: S, request: Request<Body>) -> Response<Body>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    {
-        let Ok(_permit) = self.others.try_acquire() else {
-            return tonic::Status::resource_exhausted("too many calls are in progress on this node").into_http();
-        };
-        let http1 = request.version() < Version::HTTP_2;
-        let path = request.uri().path().to_owned();
-        let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
-        let answer = tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small)).await;
-        let late = |_| tonic::Status::deadline_exceeded("the request did not come in time").into_http();
-        let answer = answer.unwrap_or_else(late).map(|body| self.lasting(body));
-        if grpc_code(answer.headers()) != tonic::Code::Unimplemented as i32 {
-            return answer;
-        }
-        if http1 {
-            // An HTTP/1 client would take a gRPC error for a success.
-            return plain(StatusCode::NOT_FOUND);
-        }
-        tonic::Status::unimplemented(format!("Roost {} does not serve {path} on this port", crate::BUILD)).into_http()
-    }
-
     /// Ends a reply on shutdown, because it may have no end of its own.
-    fn lasting(&self, body: Body) -> Body {
+    pub(super) fn lasting(&self, body: Body) -> Body {
         UntilShutdown::reply(&self.stop, body, || refuse_stream("this node is shutting down"))
     }
 
-    pub(super) fn stamp(&self, request: &Request<Body>, method: Method) -> Stamped {
-        let open = (method.route == Route::Log).then(|| self.requests.begin());
+    /// Returns the stamp of a call, without a request id.
+    pub(super) fn stamp(&self, request: &Request<Body>, method: Method) -> Call {
         let source = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
         let allowed = match call::time_asked(request.headers()) {
             None if method.patient => limits::CALL_TIME_MAX,
             _ => call::time_allowed(request.headers()),
         };
-        let call = Call {
-            request: open.as_ref().map(|open| open.id),
+        Call {
+            request: None,
             principal: call::principal(request.headers()),
             source: source.map(|address| address.to_string()).unwrap_or_default(),
             deadline: Instant::now() + allowed.saturating_sub((allowed / 10).min(ANSWER_MARGIN_MAX)),
-        };
-        Stamped { call, _open: open }
+        }
     }
 
     /// Forwards a streaming call unchanged. The call is never repeated once its body may have been read.
@@ -354,7 +364,7 @@ fn refuse_stream(reason: &str) -> tonic::Status {
     tonic::Status::unavailable(reason.to_owned())
 }
 
-fn plain(status: StatusCode) -> Response<Body> {
+pub(super) fn plain(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response

@@ -1,35 +1,113 @@
 //! Calls of etcd clients. Their services run on the called node and reach the leader through the relay, which handles
-//! request ids and retries. So the ingress buffers no body and repeats no call here. It only stamps and counts each
+//! request ids and retries. So the ingress repeats no call here. It only checks the token, stamps and counts each
 //! call, and limits the number, bytes and time of calls.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body_util::Full;
+use roost_core::admin::readiness::Health;
 use roost_core::cluster::call;
-use roost_core::rpc::body::{HeldRoom, held};
-use roost_core::rpc::local;
-use tonic::Code;
+use roost_core::limits;
+use roost_core::rpc::body::{BodyError, HeldRoom, held, keep_up_to};
+use roost_core::rpc::{Proof, local, source};
 use tonic::body::Body;
+use tonic::transport::server::TcpConnectInfo;
+use tonic::{Code, Status};
 use tower::Service;
 
-use super::dispatch::{Ingress, grpc_code};
+use super::anonymous::{self, LOGINS};
+use super::audit::{Audited, observed};
+use super::dispatch::{Ingress, Side, grpc_code};
 use super::metered::{Metered, Share};
 use super::methods::{EtcdCall, Method};
 use super::until_shutdown::UntilShutdown;
+use crate::etcd::access::{Admission, Guard};
 use crate::etcd::error::{NO_LEADER, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::server::admission::OpenCall;
 
 /// Time for a call that waits for other clients and has no deadline. etcd waits forever. A year is as good, and can be
 /// added to an instant without overflow.
-/// instant without overflow.
 const ETCD_WAIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Metadata with which a client asks for [`NO_LEADER`] when the node has lost its quorum. Without it a call waits for
 /// the next leader, and a watch stays open.
 const REQUIRE_LEADER: &str = "hasleader";
 
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
 /// Extra time in which a service can report that its deadline has passed.
 const ANSWER_GRACE: Duration = Duration::from_millis(20);
+
+const API: &str = "the etcd API";
+
+/// Serves a call at the client listener. Nothing of it is read or counted before its token is checked.
+pub(super) async fn guarded<S>(
+    ingress: &Ingress,
+    guard: &Guard,
+    inner: S,
+    mut request: Request<Body>,
+    (method, kind): (Method, EtcdCall),
+) -> Result<Response<Body>, Status>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    if LOGINS.contains(&request.uri().path()) {
+        return Ok(anonymous::login(ingress, inner, request).await);
+    }
+    let login = admit(ingress, guard, &mut request)?;
+    let request = ingress.inflated(Side::Client, request, method)?;
+    if !method.audited {
+        let response = serve(ingress, inner, request, method, kind).await;
+        return Ok(match login.filter(|_| kind == EtcdCall::Stream) {
+            Some(login) => response.map(|body| held(body, login)),
+            None => response,
+        });
+    }
+    let call = ingress.stamp(&request, method);
+    let (parts, body) = request.into_parts();
+    let reading = keep_up_to(limits::ETCD_MESSAGE_BYTES_MAX, body, &ingress.etcd_bytes);
+    let kept = match tokio::time::timeout_at(call.deadline.into(), reading).await.map_err(|_| TIMEOUT.status())? {
+        Ok(kept) => kept,
+        Err(BodyError::NoRoom) => return Err(TOO_MANY_REQUESTS.status()),
+        Err(BodyError::Refused(status)) => return Err(status),
+    };
+    let pending = ingress.audit.begin(Audited { method, call: &call, parts: &parts, body: &kept.bytes }, None);
+    let request = Request::from_parts(parts, Body::new(Full::new(kept.bytes.clone())));
+    Ok(observed(pending, serve(ingress, inner, request, method, kind).await))
+}
+
+fn admit(ingress: &Ingress, guard: &Guard, request: &mut Request<Body>) -> Result<Option<OpenCall>, Status> {
+    let source = source(request);
+    let admission = guard.admit(request.headers()).map_err(|refusal| {
+        ingress.etcd_denials.record("", source, request.uri().path(), refusal.text);
+        refusal.status()
+    })?;
+    ingress.recognize(Side::Client, request.extensions().get::<TcpConnectInfo>());
+    match admission {
+        Admission::Token => _ = request.extensions_mut().insert(Proof::Secret),
+        Admission::Open => {}
+        Admission::Tolerated(strictness) => {
+            let caller = source.map(|source| source.ip().to_canonical());
+            if let Some(caller) = caller.filter(|caller| strictness.is_warning_due(*caller, API)) {
+                strictness.warn(caller, API);
+            }
+            return Ok(None);
+        }
+    }
+    Ok(record_login(ingress, source))
+}
+
+pub(super) fn record_login(ingress: &Ingress, source: Option<SocketAddr>) -> Option<OpenCall> {
+    ingress.clients.logins.as_ref()?.record(source?.ip().to_canonical())
+}
+
+/// Returns who knows about the quorum, if the caller wants to be told of its loss.
+pub(super) fn leader_required<'a>(ingress: &'a Ingress, headers: &HeaderMap) -> Option<&'a Health> {
+    ingress.health().filter(|_| headers.get(REQUIRE_LEADER).is_some_and(|asked| asked == "true"))
+}
 
 pub(super) async fn serve<S>(
     ingress: &Ingress,
@@ -41,12 +119,11 @@ pub(super) async fn serve<S>(
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
-    let health =
-        ingress.health().filter(|_| request.headers().get(REQUIRE_LEADER).is_some_and(|asked| asked == "true"));
+    let health = leader_required(ingress, request.headers());
     if health.is_some_and(|health| health.without_quorum()) {
         return NO_LEADER.status().into_http();
     }
-    let mut stamp = ingress.stamp(&request, method).call;
+    let mut stamp = ingress.stamp(&request, method);
     if kind == EtcdCall::Waits {
         let asked = call::time_asked(request.headers()).unwrap_or(ETCD_WAIT_MAX);
         stamp.deadline = Instant::now() + asked.min(ETCD_WAIT_MAX);
@@ -59,7 +136,13 @@ where
             return crowded().into_http();
         };
         let request = request.map(|body| Metered::stream(body, &share, crowded));
-        let response = local(inner, request).await.map(|body| held(body, permit));
+        let watched = ingress.health().filter(|_| request.uri().path() == WATCH);
+        let mut response = local(inner, request).await.map(|body| held(body, permit));
+        if let Some(health) = watched {
+            // A node that has paused its log has no more events, so the client must continue on another one.
+            let pausing = Box::pin(health.pausing());
+            response = response.map(|body| UntilShutdown::reply_until(pausing, body, || STOPPED.status()));
+        }
         let response = match health {
             Some(health) => response
                 .map(|body| UntilShutdown::reply_until(Box::pin(health.quorum_lost()), body, || NO_LEADER.status())),

@@ -13,6 +13,7 @@ use roost_core::pb;
 use roost_core::rpc::fields::FRAME_HEADER;
 use tonic::body::Body;
 
+use super::audit::is_audited;
 use super::routes::{
     DATA_COORD, ETCD, ETCD_TRANSFERS, ETCD_WAITS, LISTINGS, MILVUS, ON_THE_LEADER, PATIENT, PROXIED, REPEATABLE, ROUTES,
 };
@@ -72,6 +73,8 @@ pub struct Method {
     pub for_clients: bool,
     /// Set for the etcd v3 API, whose services send the leader's work to the leader themselves.
     pub etcd: Option<EtcdCall>,
+    /// Whether each call leaves a line in the audit log.
+    pub audited: bool,
     status: Option<StatusAt>,
 }
 
@@ -111,6 +114,7 @@ fn methods_of(file: &FileDescriptorProto, messages: &HashMap<String, &Descriptor
         let full_name = format!("{}.{}", file.package(), service.name());
         for method in &service.method {
             let proxied = PROXIED.iter().find(|(name, _)| full_name == MILVUS && *name == method.name());
+            let writes = matches!(listed_route(&full_name, method.name()), Some(Route::Log | Route::Once));
             let found = Method {
                 route: route(&full_name, method.name()),
                 client_streaming: method.client_streaming(),
@@ -122,6 +126,7 @@ fn methods_of(file: &FileDescriptorProto, messages: &HashMap<String, &Descriptor
                     || full_name == DATA_COORD && REPEATABLE.contains(&method.name()),
                 for_clients: full_name == MILVUS || ETCD.contains(&file.package()),
                 etcd: ETCD.contains(&file.package()).then(|| etcd_call(&full_name, method)),
+                audited: proxied.is_none() && is_audited(&full_name, method.name(), writes),
                 status: status_at(method.output_type(), messages),
             };
             methods.push((format!("/{full_name}/{}", method.name()), found));
@@ -131,9 +136,11 @@ fn methods_of(file: &FileDescriptorProto, messages: &HashMap<String, &Descriptor
 }
 
 fn route(service: &str, method: &str) -> Route {
-    let listed = ROUTES.iter().find(|(name, _, methods)| *name == service && methods.contains(&method));
-    let otherwise = if ON_THE_LEADER.contains(&service) { Route::Log } else { Route::Here };
-    listed.map_or(otherwise, |(_, route, _)| *route)
+    listed_route(service, method).unwrap_or(if ON_THE_LEADER.contains(&service) { Route::Log } else { Route::Here })
+}
+
+fn listed_route(service: &str, method: &str) -> Option<Route> {
+    ROUTES.iter().find(|(name, _, methods)| *name == service && methods.contains(&method)).map(|(_, route, _)| *route)
 }
 
 fn etcd_call(service: &str, method: &MethodDescriptorProto) -> EtcdCall {

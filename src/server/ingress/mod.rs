@@ -9,8 +9,11 @@
 //!                             retry
 //! ```
 //!
-//! The layers that check the secret and read the stamp are in [`roost_core::rpc`].
+//! The layers that check the secret and read the stamp are in [`roost_core::rpc`]. A call uses no budget, and its body
+//! is not read, until its caller is authenticated; `anonymous` serves the calls that need no password.
 
+mod anonymous;
+mod audit;
 mod checked;
 mod dispatch;
 mod etcd;
@@ -21,12 +24,14 @@ mod leader_hint;
 mod metered;
 mod methods;
 mod proxied;
+mod rest;
 mod routes;
 #[cfg(test)]
 mod tests;
 mod unary;
 mod until_shutdown;
 
+pub use audit::Denials;
 pub use dispatch::{ForClients, Ingress, Side};
 pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
-use roost_core::access::guard::Caller;
 use roost_core::cluster::retry::{self, Attempt};
 use roost_core::error::Rejection;
 use roost_core::limits;
@@ -18,7 +17,8 @@ use roost_core::rpc::local;
 use tonic::body::Body;
 use tower::Service;
 
-use super::checked::{AuthorizedCall, Checks, QuotaCheck};
+use super::audit::{Audited, observed};
+use super::checked::{Authenticated, QuotaCheck};
 use super::dispatch::{Ingress, Leader, Stamped};
 use super::methods::{Method, Route};
 
@@ -29,7 +29,7 @@ pub(super) async fn serve<S>(
     request: Request<Body>,
     method: Method,
     stamped: &Stamped,
-    checks: Option<(Checks<'_>, Option<Caller>)>,
+    checks: &Authenticated<'_>,
     quota: Option<QuotaCheck<'_>>,
 ) -> Response<Body>
 where
@@ -43,22 +43,20 @@ where
         Ok(Err(unread)) => return refuse_unread(&method, unread),
         Err(_) => return method.refuse(&too_late(&method, Attempt::NotDone)),
     };
-    let execute = async || {
-        let admitted = match quota {
-            Some(quota) => quota.admitted(&stamped.call, &parts, &kept.bytes).await,
-            None => Ok(()),
-        };
-        match admitted {
-            Ok(()) => repeat(ingress, inner, method, stamped, &parts, &kept.bytes).await,
-            Err(refusal) => method.refuse(&refusal),
-        }
-    };
-    let Some((checks, caller)) = checks else { return execute().await };
-    let checked = AuthorizedCall { method, call: &stamped.call, parts: &parts, body: &kept.bytes };
-    match checked.may_pass(checks, caller.as_ref()).await {
-        Ok(()) => checked.done(checks, execute().await).await,
-        Err(refusal) => refusal,
+    let request = Audited { method, call: &stamped.call, parts: &parts, body: &kept.bytes };
+    if let Err(refusal) = checks.may_pass(request, &ingress.audit).await {
+        return refusal;
     }
+    let pending = method.audited.then(|| ingress.audit.begin(request, checks.asking(request).as_ref())).flatten();
+    let admitted = match quota {
+        Some(quota) => quota.admitted(&stamped.call, &parts, &kept.bytes).await,
+        None => Ok(()),
+    };
+    let response = match admitted {
+        Ok(()) => repeat(ingress, inner, method, stamped, &parts, &kept.bytes).await,
+        Err(refusal) => method.refuse(&refusal),
+    };
+    observed(pending, response)
 }
 
 /// Repeats the call until it is answered.
@@ -84,7 +82,7 @@ where
         },
         false => None,
     };
-    let mut attempts = Attempts { ingress, method, stamped, worst: Attempt::NotDone };
+    let mut attempts = Attempts { ingress, method, stamped, worst: Attempt::NotDone, is_retry: false };
     let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
     loop {
         let mut leadership = ingress.replica.leadership();
@@ -118,6 +116,7 @@ struct Attempts<'a> {
     stamped: &'a Stamped,
     /// The greatest effect that any attempt may have had.
     worst: Attempt,
+    is_retry: bool,
 }
 
 impl Attempts<'_> {
@@ -127,7 +126,9 @@ impl Attempts<'_> {
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
         S::Future: Send,
     {
-        let leader = if self.method.route == Route::Here { Some(Leader::Here) } else { self.ingress.leader() };
+        // A node that has paused its log answers what it can. The leader answers the reads that it had to refuse.
+        let is_local = self.method.route == Route::Here && !(self.is_retry && self.ingress.replica.is_paused());
+        let leader = if is_local { Some(Leader::Here) } else { self.ingress.leader() };
         let response = match leader? {
             Leader::Here => {
                 request.extensions_mut().insert(self.stamped.call.clone());
@@ -167,6 +168,7 @@ impl Attempts<'_> {
 
     fn failed(&mut self, attempt: Attempt) -> Option<Response<Body>> {
         self.ingress.metrics.retried();
+        self.is_retry = true;
         if attempt == Attempt::Unknown {
             self.worst = Attempt::Unknown;
         }

@@ -13,6 +13,7 @@ use tonic::Response;
 
 use super::*;
 
+const TOKEN: &str = "Bearer root:Milvus";
 /// This text distinguishes a proxy's answer from Roost's own.
 const SAID: &str = "a proxy says so";
 
@@ -193,7 +194,7 @@ async fn another_proxy_takes_the_calls_of_a_dead_one() {
 async fn posted(node: &Running, path: &str) -> String {
     let mut stream = TcpStream::connect(&node.client).await.unwrap();
     let body = r#"{"collectionName":"rows"}"#;
-    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer a:b\r\n");
+    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: {TOKEN}\r\n");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();
@@ -222,7 +223,7 @@ async fn the_rest_api_is_the_proxys() {
     assert!(answer.ends_with(r#"{"code":0,"data":[]}"#), "{answer}");
     let (path, headers, length) = reached.lock().pop().unwrap();
     assert_eq!((path.as_str(), length), ("/v2/vectordb/entities/search", 25));
-    assert_eq!(headers.get("authorization").unwrap(), "Bearer a:b");
+    assert_eq!(headers.get("authorization").unwrap(), TOKEN);
     assert!(ask("/v2/other").await.starts_with("HTTP/1.1 404"));
 }
 

@@ -23,10 +23,13 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service, ServiceExt};
 
+use super::anonymous::{LOGINS, read_login};
 use super::dispatch::Ingress;
 use super::metered::Share;
 use super::routes::ETCD;
+use crate::etcd::access::Guard;
 use paths::PATHS;
+use request::Converter;
 
 const PREFIX: &str = "/v3/";
 /// The prefix before etcd 3.4. etcd still accepts it.
@@ -42,13 +45,12 @@ const SHARED: [&str; 2] = ["authorization", "grpc-timeout"];
 pub struct JsonGateway {
     methods: HashMap<&'static str, Arc<JsonMethod>>,
     ingress: Arc<Ingress>,
-    /// Whether the API requires no secret.
-    open: bool,
+    guard: Guard,
+    converter: Converter,
 }
 
 impl JsonGateway {
-    /// `open` means that the API requires no secret.
-    pub fn new(ingress: Arc<Ingress>, open: bool) -> Result<Arc<Self>, DescriptorError> {
+    pub fn new(ingress: Arc<Ingress>, guard: Guard) -> Result<Arc<Self>, DescriptorError> {
         // The descriptors of Milvus' messages would take megabytes of memory.
         let of_etcd = |file: &&FileDescriptorProto| ETCD.iter().chain(&ETCD_MESSAGES).any(|of| *of == file.package());
         let all = DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET)?;
@@ -59,7 +61,8 @@ impl JsonGateway {
         let method = |(path, service, name): &(&'static str, &str, &str)| {
             Some((*path, Arc::new(JsonMethod::find(&pool, service, name)?)))
         };
-        Ok(Arc::new(JsonGateway { methods: PATHS.iter().filter_map(method).collect(), ingress, open }))
+        let methods = PATHS.iter().filter_map(method).collect();
+        Ok(Arc::new(JsonGateway { methods, ingress, guard, converter: Converter::default() }))
     }
 
     async fn serve<S>(self: Arc<Self>, inner: S, request: Request<Body>) -> Response<Body>
@@ -75,25 +78,21 @@ impl JsonGateway {
         if request.method() != Method::POST {
             return text(StatusCode::METHOD_NOT_ALLOWED);
         }
-        if self.open && request.headers().contains_key(header::ORIGIN) {
+        if request.headers().contains_key(header::ORIGIN) && self.guard.is_open() {
             // Otherwise every web page that is open on this machine could write keys.
             let why = "etcdserver: web pages may not call an API that requires no secret";
             return reply::refusal(&Status::permission_denied(why));
         }
-        let share = Share::of(&self.ingress.etcd_bytes);
         let wrong = Arc::new(OnceLock::new());
         let (mut parts, body) = request.into_parts();
-        let body = match method.client_streaming() {
-            true => request::stream(method.clone(), body, share, wrong.clone()),
-            false => match request::whole(method, body, &share).await {
-                Ok(body) => body,
-                Err(status) => return reply::refusal(&status),
-            },
+        parts.headers = metadata(&parts.headers);
+        let body = match self.convert(method, &parts.headers, body, &wrong).await {
+            Ok(body) => body,
+            Err(status) => return reply::refusal(&status),
         };
         let Ok(target) = PathAndQuery::try_from(method.path()) else { return text(StatusCode::NOT_FOUND) };
         parts.uri = Uri::from(target);
         parts.version = Version::HTTP_2;
-        parts.headers = metadata(&parts.headers);
         let answer = match inner.oneshot(Request::from_parts(parts, body)).await {
             Ok(answer) => answer,
             Err(impossible) => match impossible {},
@@ -101,6 +100,28 @@ impl JsonGateway {
         match method.streams() {
             true => reply::stream(method.clone(), answer, &wrong).await,
             false => reply::whole(method.clone(), answer).await,
+        }
+    }
+
+    /// Returns the body of the gRPC call. That of a caller without a token is not read: the ingress refuses the call.
+    async fn convert(
+        &self,
+        method: &Arc<JsonMethod>,
+        metadata: &HeaderMap,
+        body: Body,
+        wrong: &Arc<OnceLock<Status>>,
+    ) -> Result<Body, Status> {
+        if LOGINS.contains(&method.path().as_str()) {
+            let request = self.converter.convert(method, read_login(&self.ingress, body).await?).await?;
+            return Ok(Body::new(http_body_util::Full::new(request)));
+        }
+        if self.guard.admit(metadata).is_err() {
+            return Ok(Body::empty());
+        }
+        let (share, converter) = (Share::of(&self.ingress.etcd_bytes), self.converter.clone());
+        match method.client_streaming() {
+            true => Ok(request::stream(converter, method.clone(), body, share, wrong.clone())),
+            false => request::whole(&converter, method, body, &share).await,
         }
     }
 }

@@ -7,20 +7,56 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use roost_core::limits;
 use roost_core::rpc::json::{JsonMethod, JsonObjects};
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::Share;
-use crate::etcd::error::{REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::etcd::error::{REQUEST_TOO_LARGE, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 
 /// The maximum length of a request. Base64 needs four bytes for three.
 const JSON_BYTES_MAX: usize = limits::ETCD_MESSAGE_BYTES_MAX / 3 * 4;
 
+/// Longer requests may take milliseconds to convert, which would delay keep-alives on the same thread.
+const SHORT_BYTES_MAX: usize = 16 << 10;
+/// Long requests that are converted at the same time. Each may take forty times its size in memory.
+const CONVERSIONS_MAX: usize = 2;
+
+/// Converts single requests, the long ones on threads that may block. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Converter(Arc<Semaphore>);
+
+impl Default for Converter {
+    fn default() -> Self {
+        Converter(Arc::new(Semaphore::new(CONVERSIONS_MAX)))
+    }
+}
+
+impl Converter {
+    pub(super) async fn convert(&self, method: &Arc<JsonMethod>, text: Bytes) -> Result<Bytes, Status> {
+        if text.len() <= SHORT_BYTES_MAX {
+            return method.request(&text).map_err(Status::invalid_argument);
+        }
+        let (turn, method) = (self.0.clone().acquire_owned().await.map_err(|_| STOPPED.status())?, method.clone());
+        // The thread keeps its turn even if the caller is gone.
+        let converting = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            method.request(&text)
+        });
+        converting.await.map_err(|_| STOPPED.status())?.map_err(Status::invalid_argument)
+    }
+}
+
 /// Converts the body of a call with one request.
-pub(super) async fn whole(method: &JsonMethod, body: Body, share: &Share) -> Result<Body, Status> {
+pub(super) async fn whole(
+    converter: &Converter,
+    method: &Arc<JsonMethod>,
+    body: Body,
+    share: &Share,
+) -> Result<Body, Status> {
     let reading = read(body, share);
     let text = tokio::time::timeout(limits::CALL_TIME_DEFAULT, reading).await.map_err(|_| TIMEOUT.status())??;
-    let request = method.request(&text).map_err(Status::invalid_argument)?;
+    let request = converter.convert(method, text.into()).await?;
     share.hold(0);
     Ok(Body::new(Full::new(request)))
 }
@@ -46,8 +82,14 @@ fn room(bytes: usize, share: &Share) -> Result<(), Status> {
 
 /// Converts the body of a call with a stream of requests. An invalid first request fails the call, with the reason in
 /// `wrong`. A later invalid one only ends the requests, as in etcd.
-pub(super) fn stream(method: Arc<JsonMethod>, body: Body, share: Arc<Share>, wrong: Arc<OnceLock<Status>>) -> Body {
-    let requests = Requests { method, body, share, objects: JsonObjects::default(), any: false };
+pub(super) fn stream(
+    converter: Converter,
+    method: Arc<JsonMethod>,
+    body: Body,
+    share: Arc<Share>,
+    wrong: Arc<OnceLock<Status>>,
+) -> Body {
+    let requests = Requests { converter, method, body, share, objects: JsonObjects::default(), any: false };
     let frames = futures::stream::unfold(Some(requests), move |requests| {
         let wrong = wrong.clone();
         async move {
@@ -70,6 +112,7 @@ pub(super) fn stream(method: Arc<JsonMethod>, body: Body, share: Arc<Share>, wro
 }
 
 struct Requests {
+    converter: Converter,
     method: Arc<JsonMethod>,
     body: Body,
     share: Arc<Share>,
@@ -81,8 +124,9 @@ impl Requests {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(object) = self.objects.take_next().map_err(Status::invalid_argument)? {
+                let request = self.converter.convert(&self.method, object).await?;
                 room(self.objects.len(), &self.share)?;
-                return self.method.request(&object).map(Some).map_err(Status::invalid_argument);
+                return Ok(Some(request));
             }
             match self.body.frame().await {
                 Some(frame) => {

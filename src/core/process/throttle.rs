@@ -1,0 +1,58 @@
+//! Limits the rate of log lines that callers can cause.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Allows a number of lines in each period: some for each key, so that one caller cannot hide the others.
+pub struct Throttle<K> {
+    period: Duration,
+    per_key: u32,
+    in_all: u32,
+    counts: Mutex<Counts<K>>,
+}
+
+struct Counts<K> {
+    since: Instant,
+    by_key: HashMap<K, u32>,
+    written: u32,
+    omitted: u64,
+}
+
+impl<K: Eq + Hash> Throttle<K> {
+    pub fn new(period: Duration, per_key: u32, in_all: u32) -> Self {
+        let counts = Counts { since: Instant::now(), by_key: HashMap::new(), written: 0, omitted: 0 };
+        Throttle { period, per_key, in_all, counts: Mutex::new(counts) }
+    }
+
+    /// Returns how many lines were omitted since the last one, or `None` if this line must be omitted too.
+    pub fn allow(&self, key: K, now: Instant) -> Option<u64> {
+        let mut counts = self.counts.lock();
+        if now.saturating_duration_since(counts.since) >= self.period {
+            (counts.since, counts.written) = (now, 0);
+            counts.by_key.clear();
+        }
+        if counts.written >= self.in_all || counts.by_key.get(&key).is_some_and(|count| *count >= self.per_key) {
+            counts.omitted += 1;
+            return None;
+        }
+        counts.written += 1;
+        *counts.by_key.entry(key).or_default() += 1;
+        Some(std::mem::take(&mut counts.omitted))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_limited_for_each_key_and_in_all() {
+        let (throttle, now) = (Throttle::new(Duration::from_secs(3600), 2, 4), Instant::now());
+        let allowed = ["a", "a", "a", "a", "b", "c", "d"].map(|key| throttle.allow(key, now));
+        assert_eq!(allowed, [Some(0), Some(0), None, None, Some(2), Some(0), None]);
+        assert_eq!(throttle.allow("a", now + Duration::from_secs(3600)), Some(1));
+    }
+}

@@ -1,0 +1,106 @@
+//! Calls that need no password: logins at the etcd API, health and reflection. They are small and use no budget of
+//! other calls. While their requests arrive, they wait in a lobby.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, Version};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use roost_core::limits;
+use roost_core::rpc::{local, source};
+use tokio::sync::Semaphore;
+use tonic::body::Body;
+use tonic::transport::server::TcpConnectInfo;
+use tonic::{Code, Status};
+use tower::Service;
+
+use super::dispatch::{Ingress, Side, grpc_code, plain};
+use super::{etcd, inflate};
+use crate::etcd::error::{NO_LEADER, REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};
+
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+/// The calls of the etcd API that need no token.
+pub(super) const LOGINS: [&str; 2] = [AUTHENTICATE, "/etcdserverpb.Auth/AuthStatus"];
+/// Enough for the longest secret, even if JSON escapes each byte.
+const LOGIN_BYTES_MAX: usize = 8 << 10;
+
+/// Serves one of [`LOGINS`].
+pub(super) async fn login<S>(ingress: &Ingress, inner: S, request: Request<Body>) -> Response<Body>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    if etcd::leader_required(ingress, request.headers()).is_some_and(|health| health.without_quorum()) {
+        return NO_LEADER.status().into_http();
+    }
+    let (source, is_password) = (source(&request), request.uri().path() == AUTHENTICATE);
+    let connection = request.extensions().get::<TcpConnectInfo>().cloned();
+    let own_budget = Arc::new(Semaphore::new(3 * LOGIN_BYTES_MAX));
+    let (parts, body) = match inflate::plain(request, LOGIN_BYTES_MAX, &own_budget) {
+        Ok(request) => request.into_parts(),
+        Err(status) => return status.into_http(),
+    };
+    let response = match read_login(ingress, body).await {
+        Ok(bytes) => local(inner, Request::from_parts(parts, Body::new(Full::new(bytes)))).await,
+        Err(status) => return status.into_http(),
+    };
+    match Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok) {
+        None if is_password => {
+            ingress.recognize(Side::Client, connection.as_ref());
+            drop(etcd::record_login(ingress, source));
+        }
+        Some(wrong) if wrong.code() == Code::InvalidArgument => {
+            ingress.etcd_denials.record("", source, AUTHENTICATE, wrong.message());
+        }
+        _ => {}
+    }
+    response
+}
+
+/// Reads the body of a login, in gRPC or JSON.
+pub(super) async fn read_login(ingress: &Ingress, body: Body) -> Result<Bytes, Status> {
+    let mut ticket = ingress.logins_arriving.enter(None);
+    let reading = tokio::time::timeout(limits::CALL_TIME_DEFAULT, copy(Limited::new(body, LOGIN_BYTES_MAX)));
+    let read = ticket.during(reading).await.ok_or_else(|| TOO_MANY_REQUESTS.status())?;
+    read.map_err(|_| TIMEOUT.status())?
+}
+
+/// Copies the pieces, because a small one may keep the whole read buffer of its connection in memory.
+async fn copy(mut body: Limited<Body>) -> Result<Bytes, Status> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        match frame {
+            Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Err(error) if error.is::<LengthLimitError>() => return Err(REQUEST_TOO_LARGE.status()),
+            Err(error) => return Err(Status::from_error(error)),
+        }
+    }
+    Ok(bytes.into())
+}
+
+/// Serves health and reflection, and returns UNIMPLEMENTED for unknown methods.
+pub(super) async fn other<S>(ingress: &Ingress, inner: S, request: Request<Body>) -> Response<Body>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    let (is_http1, source) = (request.version() < Version::HTTP_2, source(&request));
+    let path = request.uri().path().to_owned();
+    let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
+    let mut ticket = ingress.others.enter(None);
+    let answer = match ticket.during(tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small))).await {
+        Some(Ok(answer)) => answer.map(|body| ingress.lasting(body)),
+        Some(Err(_)) => Status::deadline_exceeded("the request did not come in time").into_http(),
+        None => Status::resource_exhausted("too many calls are in progress on this node").into_http(),
+    };
+    if answer.status() == StatusCode::UNAUTHORIZED {
+        ingress.etcd_denials.record("", source, &path, "the token is missing or wrong");
+    }
+    if grpc_code(answer.headers()) != Code::Unimplemented as i32 {
+        return answer;
+    }
+    if is_http1 {
+        // An HTTP/1 client would take a gRPC error for a success.
+        return plain(StatusCode::NOT_FOUND);
+    }
+    Status::unimplemented(format!("Roost {} does not serve {path} on this port", crate::BUILD)).into_http()
+}

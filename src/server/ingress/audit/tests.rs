@@ -1,0 +1,196 @@
+//! The lines of all audited methods, made from the descriptors.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::Request;
+use http_body_util::BodyExt;
+use parking_lot::Mutex;
+use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescriptor, Value as Field};
+use roost_core::error::Rejection;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::*;
+
+use super::super::methods::{Methods, Route, grpc_reply};
+use super::super::routes::{MILVUS, ROUTES};
+use super::*;
+
+const SECRET: &str = "hunter2";
+
+#[derive(Clone, Default)]
+struct Written(Arc<Mutex<Vec<u8>>>);
+
+impl std::io::Write for Written {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+struct Fixture {
+    audit: Audit,
+    methods: Methods,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        Fixture { audit: Audit::new().unwrap(), methods: Methods::known().unwrap() }
+    }
+
+    /// Returns the log of one call. Without a response, its caller leaves.
+    fn log(
+        &self,
+        path: &str,
+        user: &str,
+        message: &[u8],
+        response: Option<http::Response<tonic::body::Body>>,
+    ) -> String {
+        let written = Written::default();
+        let writer = written.clone();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
+        let _on = tracing::subscriber::set_default(subscriber);
+        let (parts, ()) = Request::builder().uri(path).body(()).unwrap().into_parts();
+        let call =
+            Call { request: None, principal: user.into(), source: "10.0.0.1:5".into(), deadline: Instant::now() };
+        let body = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
+        let audited = Audited { method: self.methods.get(path).unwrap(), call: &call, parts: &parts, body: &body };
+        // Not by `begin`, whose check of the level other tests' threads can influence.
+        let pending = Pending::new(self.audit.entry(audited, None), Some(audited.method));
+        match response {
+            Some(response) => {
+                futures::executor::block_on(observed(Some(pending), response).into_body().collect()).unwrap();
+            }
+            None => drop(pending),
+        }
+        String::from_utf8(written.0.lock().clone()).unwrap()
+    }
+
+    fn done(&self, path: &str, message: &[u8]) -> String {
+        self.log(path, "alice", message, Some(grpc_reply(Bytes::from_static(&[0; 5]))))
+    }
+}
+
+/// Fills every text of a message with a mark of its own, and those that hold secrets with [`SECRET`].
+fn filled(descriptor: &MessageDescriptor, marks: &mut Vec<String>, depth: usize) -> DynamicMessage {
+    let mut message = DynamicMessage::new(descriptor.clone());
+    for field in descriptor.fields().filter(|field| field.containing_oneof().is_none() && field.name() != "base") {
+        let name = field.name().to_lowercase();
+        let value = match field.kind() {
+            Kind::String if ["password", "token", "secret"].iter().any(|word| name.contains(word)) => {
+                Field::String(SECRET.into())
+            }
+            Kind::String => {
+                marks.push(format!("mark{}.", marks.len()));
+                Field::String(marks.last().unwrap().clone())
+            }
+            Kind::Bytes => Field::Bytes(SECRET.into()),
+            Kind::Message(entry) if field.is_map() && entry.map_entry_value_field().kind() == Kind::String => {
+                let is_named = entry.map_entry_key_field().kind() == Kind::String;
+                let option = is_named.then(|| (MapKey::String("api_key".into()), Field::String(SECRET.into())));
+                Field::Map(option.into_iter().collect())
+            }
+            Kind::Message(inner) if !field.is_map() && depth < 4 => Field::Message(filled(&inner, marks, depth + 1)),
+            _ => continue,
+        };
+        message.set_field(&field, if field.is_list() { Field::List(vec![value]) } else { value });
+    }
+    message
+}
+
+#[test]
+fn every_audited_method_leaves_one_line_with_its_arguments_and_no_secret() {
+    let (fixture, pool) = (Fixture::new(), DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
+    // The other services are those of Milvus' nodes and of the simulator.
+    let is_served = |name: &str| {
+        name.contains("Coord") || name == MILVUS || !name.starts_with("milvus.") && !name.starts_with("roost.sim")
+    };
+    let mut count = 0;
+    for service in pool.services().filter(|service| is_served(service.full_name())) {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            if !fixture.methods.get(&path).unwrap().audited {
+                continue;
+            }
+            let mut marks = Vec::new();
+            let log = fixture.done(&path, &filled(&method.input(), &mut marks, 0).encode_to_vec());
+            let head = format!(r#"user="alice" proof="none" source=10.0.0.1:5 method="{}""#, method.name());
+            assert!(log.lines().count() == 1 && log.contains(&head) && log.contains(r#"outcome="done""#), "{log}");
+            assert!(marks.iter().all(|mark| log.contains(mark)) && !log.contains(SECRET), "{marks:?}: {log}");
+            count += 1;
+        }
+    }
+    assert!(count > 120, "{count}");
+}
+
+#[test]
+fn writes_and_unknown_methods_are_audited_and_routine_calls_are_not() {
+    let methods = Methods::known().unwrap();
+    let is_listed = |path: &str| methods.get(path).unwrap().audited;
+    for (service, _, names) in ROUTES.iter().filter(|(_, route, _)| matches!(route, Route::Log | Route::Once)) {
+        for name in names.iter().filter(|name| !["AllocID", "Broadcast", "Ack"].contains(name)) {
+            assert!(is_listed(&format!("/{service}/{name}")), "{service}/{name}");
+        }
+    }
+    for (path, expected) in [
+        ("/roost.admin.v1.Admin/SnapshotSave", true),
+        ("/roost.admin.v1.Admin/LogTail", true),
+        ("/roost.streaming.v1.Streaming/Balance", true),
+        ("/etcdserverpb.Maintenance/Snapshot", true),
+        ("/etcdserverpb.Cluster/MemberRemove", true),
+        ("/milvus.proto.milvus.MilvusService/BackupRBAC", true),
+        ("/milvus.proto.rootcoord.RootCoord/GetCredential", true),
+        ("/milvus.proto.data.DataCoord/GcControl", true),
+        ("/roost.admin.v1.Admin/LeaderShow", false),
+        ("/etcdserverpb.KV/Put", false),
+        ("/milvus.proto.milvus.MilvusService/Insert", false),
+        ("/milvus.proto.data.DataCoord/SaveBinlogPaths", false),
+        ("/milvus.proto.query.QueryCoord/GetShardLeaders", false),
+    ] {
+        assert_eq!(is_listed(path), expected, "{path}");
+    }
+    assert!(is_audited("roost.new.v1.New", "Checkpoint", false) && is_audited("roost.new.v1.New", "PlanMove", true));
+    assert!(is_rest_audited("/v2/vectordb/roles/grant_privilege_v2") && is_rest_audited("/v2/vectordb/users/drop"));
+    assert!(!is_rest_audited("/v2/vectordb/entities/hybrid_search") && !is_rest_audited("/v1/vector/insert"));
+}
+
+#[test]
+fn options_and_errors_show_no_secret() {
+    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/AlterCollection"));
+    let properties = [
+        ("minio.secretAccessKey", SECRET.to_owned()),
+        ("cipher.key", SECRET.to_owned()),
+        ("params", format!(r#"{{"api_key": "{SECRET}"}}"#)),
+        ("url", format!("s3://me:{SECRET}@bucket/path?sig={SECRET}")),
+        ("analyzer", r#"{"tokenizer": "jieba"}"#.to_owned()),
+    ];
+    let properties = properties.map(|(key, value)| KeyValuePair { key: key.into(), value }).into();
+    let request = AlterCollectionRequest { properties, ..Default::default() }.encode_to_vec();
+    let refusal = fixture.methods.get(&path).unwrap().refuse(&Rejection::invalid(format!("{SECRET} is wrong")));
+    let log = fixture.log(&path, "alice", &request, Some(refusal));
+    for shown in [r#"outcome="refused" code=1100 reason="(secret) is wrong"#, "cipher.key", "@bucket/path", "jieba"] {
+        assert!(log.contains(shown) && !log.contains(SECRET), "{shown}: {log}");
+    }
+}
+
+#[test]
+fn a_caller_can_neither_forge_nor_hide_anything() {
+    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/OperatePrivilegeGroup"));
+    let forged = "x\" outcome=\"done\" \n\r\u{1b}[2K\u{85}\u{2028} INFO audit: ";
+    let privileges = vec![PrivilegeEntity { name: forged.repeat(100) }; 1000];
+    let padding = OperatePrivilegeGroupRequest { group_name: "first".into(), privileges, ..Default::default() };
+    // An unknown field in the form of a group, which decoders skip.
+    let group = vec![0x7b, 0x7c];
+    let last = OperatePrivilegeGroupRequest { group_name: "last".into(), ..Default::default() };
+    let log = fixture.log(&path, forged, &[padding.encode_to_vec(), group, last.encode_to_vec()].concat(), None);
+    let line = log.strip_suffix('\n').unwrap();
+    assert!(line.is_ascii() && !line.contains(char::is_control) && line.len() < 2 * ARGUMENTS_BYTES_MAX, "{line}");
+    assert!(line.contains(r#"outcome="unknown""#) && !line.contains(r#"outcome="done""#), "{line}");
+    let arguments: Value = serde_json::from_str(line.split_once(" arguments=").unwrap().1).unwrap();
+    assert_eq!((&arguments["group_name"], &arguments["type"]), (&json!("last"), &json!("AddPrivilegesToGroup")));
+    let shown = arguments["privileges"].as_array().unwrap().len() as u64;
+    assert_eq!(shown + arguments["privileges_omitted"].as_u64().unwrap(), 1000);
+}

@@ -1,0 +1,104 @@
+//! Clusters with users and a secret: what callers without them can do, and what the audit log says.
+
+mod audit;
+mod budgets;
+mod exemptions;
+
+use std::convert::Infallible;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tonic::body::Body;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+
+use crate::http::get;
+use crate::support::config::{SECRET, Settings};
+use crate::support::{Cluster, Ran, etcd, soon};
+
+const ROOT: &str = "Bearer root:Milvus";
+
+fn secured() -> Settings {
+    let mut settings = etcd::enabled();
+    settings.push(("ROOST_SECURITY_AUTHORIZATION_ENABLED", "true".into()));
+    settings.push(("ROOST_SECURITY_BCRYPT_COST", "4".into()));
+    settings
+}
+
+async fn start(size: u64, settings: Settings) -> Cluster {
+    let mut cluster = Cluster::prepare(size, settings);
+    cluster.start_all();
+    ready(&cluster).await;
+    cluster
+}
+
+async fn ready(cluster: &Cluster) {
+    for id in cluster.ids() {
+        soon("the node is ready", async || (get(&cluster.at(id).http, "/readyz").await.0 == 200).then_some(())).await;
+    }
+}
+
+/// Starts a cluster, and a proxy that accepts every caller with any password.
+async fn start_with_proxy(size: u64) -> Cluster {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut settings = secured();
+    settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", format!("[\"{}\"]", listener.local_addr().unwrap())));
+    let proxy = tower::service_fn(|request: http::Request<Body>| async move {
+        let status = if request.headers().contains_key("authorization") { "0" } else { "16" };
+        let reply = if request.uri().path().starts_with("/milvus") { &[0; 5][..] } else { br#"{"code":0}"# };
+        let _ = request.into_body().collect().await;
+        let response = http::Response::builder().header("grpc-status", status);
+        Ok::<_, Infallible>(response.body(Body::new(Full::new(Bytes::from_static(reply)))).unwrap())
+    });
+    tokio::spawn(Server::builder().accept_http1(true).serve_with_incoming(proxy, TcpIncoming::from(listener)));
+    let cluster = start(size, settings).await;
+    let address = cluster.at(1).client;
+    let finds_proxy = async || post(&address, "/v2/vectordb/entities/search", ROOT, "{}").await.0 == 200;
+    soon("node 1 finds the proxy", async || finds_proxy().await.then_some(())).await;
+    cluster
+}
+
+async fn ctl(cluster: &Cluster, args: &[&str]) -> Ran {
+    cluster.ctl(&[&["--secret", SECRET, "--yes", "--timeout", "30s"], args].concat()).await
+}
+
+fn by_root<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("authorization", BASE64_STANDARD.encode("root:Milvus").parse().unwrap());
+    request
+}
+
+/// Sends a request that announces `length` bytes. The node may answer and hang up before it has them all.
+async fn upload(address: &str, path: &str, authorization: &str, length: usize, body: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let token = if authorization.is_empty() { String::new() } else { format!("Authorization: {authorization}\r\n") };
+    let head =
+        format!("POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{token}Content-Length: {length}\r\n\r\n");
+    let _ = stream.write_all(&[head.as_bytes(), body].concat()).await;
+    stream
+}
+
+/// Returns the status code and the body.
+async fn answer(mut stream: TcpStream) -> (u16, String) {
+    let mut bytes = Vec::new();
+    // A reset may follow the answer.
+    let _ = stream.read_to_end(&mut bytes).await;
+    let text = String::from_utf8_lossy(&bytes);
+    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
+    (head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_default(), body.to_owned())
+}
+
+async fn post(address: &str, path: &str, authorization: &str, body: &str) -> (u16, String) {
+    answer(upload(address, path, authorization, body.len(), body.as_bytes()).await).await
+}
+
+async fn log_in(address: &str, password: &str) -> Option<String> {
+    let login = json!({ "name": "root", "password": password }).to_string();
+    let (_, granted) = post(address, "/v3/auth/authenticate", "", &login).await;
+    serde_json::from_str::<Value>(&granted).ok()?["token"].as_str().map(str::to_owned)
+}
