@@ -14,7 +14,7 @@ pub enum ProposeError {
     Busy,
     #[error("a proposal of {bytes} bytes is over the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("the NOSPACE alarm is raised: a member's disk is nearly full")]
+    #[error("the NOSPACE alarm is raised, and the voters that have disk space are no majority")]
     NoSpace,
     #[error("the command needs apply version {needed}; the cluster runs {current} until every member is upgraded")]
     Unsupported { needed: u32, current: u32 },
@@ -33,6 +33,8 @@ pub enum ReadError {
     NoQuorum,
     #[error("this node did not apply the entries up to the read index in time")]
     Behind,
+    #[error("this node is short of disk space and does not follow the log; use another node")]
+    Paused,
     #[error("this node has stopped")]
     Stopped,
 }

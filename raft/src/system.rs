@@ -12,10 +12,10 @@ use crate::codec;
 use crate::kv::{Read, Space, Txn};
 use crate::types::NodeId;
 
-/// A condition that prevents growth until an operator or the node itself clears it.
+/// A condition that needs attention until an operator or the node itself clears it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// A member's disk is nearly full; only urgent proposals are accepted.
+    /// A member's disk is nearly full. If the other voters are no majority, only urgent proposals are accepted.
     NoSpace,
     /// A member's state hash differed from that of most voters at an equal applied index. With node 0, no majority
     /// agrees on a hash.

@@ -1,29 +1,43 @@
-//! A disk that fills up. The cluster rejects writes with Milvus' disk code before anything breaks. Reads and drops
-//! still work, and the cluster recovers by itself when space is free again.
+//! Disks that fill up. One node withdraws, and the others continue. Without a majority that has space, the cluster
+//! rejects writes with Milvus' disk code before anything breaks. It recovers by itself when space is free again.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use roost::pb::admin::StatusRequest;
+use roost::pb::admin::admin_client::AdminClient;
+use roost::pb::etcd::api::watch_request::RequestUnion;
+use roost::pb::etcd::api::{
+    LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
+};
 use roost::pb::milvus::DropIndexRequest;
+use tokio_stream::StreamExt;
+use tonic::Code;
 
-use crate::support::client::{accepted, answered, new_index};
+use crate::http::get;
+use crate::support::client::{accepted, answered, channel, new_index};
+use crate::support::etcd::{EtcdClient, enabled, within};
+use crate::support::writers::Writers;
 use crate::support::{Cluster, soon};
 
 const MIB: usize = 1 << 20;
 const DISK_MIB: usize = 256;
 /// A node raises the alarm below this much free space. The alarm clears at one and a half times as much.
 const WATERMARK_MIB: usize = 96;
+/// Below the watermark, and so far below it that a node stops appending.
+const SHORT_MIB: usize = WATERMARK_MIB * 7 / 8;
+const LOW_MIB: usize = WATERMARK_MIB / 3;
 /// Milvus' "disk limit exceeded".
 const DISK_LIMIT: i32 = 7;
 
 /// A file system in memory, unmounted when the test ends.
-struct SmallDisk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Returns `None` and prints the reason where mounting is not permitted.
-    fn mount(at: &Path) -> Option<Self> {
+    pub fn mount(at: &Path) -> Option<Self> {
         fs::create_dir_all(at).unwrap();
         let size = format!("size={DISK_MIB}m");
         let mounting = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "roost-it"]).arg(at).output();
@@ -66,35 +80,118 @@ impl Drop for SmallDisk {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_writes_and_recovers() {
-    let watermark = (WATERMARK_MIB * MIB).to_string();
-    let mut cluster = Cluster::prepare(3, vec![("ROOST_STORAGE_MIN_FREE_BYTES", watermark)]);
-    let Some(disk) = SmallDisk::mount(&cluster.node(2).data_dir()) else { return };
+/// Starts three nodes. Node 2 is on a small disk.
+async fn start() -> Option<(Cluster, SmallDisk)> {
+    let mut settings = enabled();
+    settings.push(("ROOST_STORAGE_MIN_FREE_BYTES", (WATERMARK_MIB * MIB).to_string()));
+    let mut cluster = Cluster::prepare(3, settings);
+    let disk = SmallDisk::mount(&cluster.node(2).data_dir())?;
     cluster.start_all();
     cluster.ready().await;
+    assert!(disk.free_mib() > WATERMARK_MIB * 2, "the empty node leaves free space: {} MiB", disk.free_mib());
+    Some((cluster, disk))
+}
+
+/// Waits until `/readyz` of node 2 has this text.
+async fn reports(cluster: &Cluster, text: &str) {
+    soon(text, async || get(&cluster.at(2).http, "/readyz").await.1.contains(text).then_some(())).await;
+}
+
+async fn alarms_end(cluster: &Cluster) {
+    soon("the alarm has cleared", async || {
+        let alarms = cluster.ctl(&["-o", "json", "alarm", "list"]).await.json();
+        alarms["alarms"].as_array().unwrap().is_empty().then_some(())
+    })
+    .await;
+}
+
+async fn progress(writers: &Writers) {
+    let written = writers.count();
+    soon("writers make progress", async || (writers.count() > written + 20).then_some(())).await;
+}
+
+async fn last_log_index(cluster: &Cluster, id: u64) -> u64 {
+    let mut admin = AdminClient::new(channel(&cluster.at(id).internal));
+    admin.status(StatusRequest {}).await.unwrap().into_inner().last_log_index
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_full_disk_fails_no_call() {
+    let Some((mut cluster, disk)) = start().await else { return };
+    cluster.transfer_to(2).await;
+    let writers = Writers::start(&cluster, &[1, 2, 3], 1);
+    disk.fill_until(SHORT_MIB);
+    reports(&cluster, "node 2 is short of disk space").await;
+    soon("another node leads", async || (cluster.leader().await != 2).then_some(())).await;
+    progress(&writers).await;
+    disk.clear();
+    reports(&cluster, "OK").await;
+    alarms_end(&cluster).await;
+    assert_eq!(writers.refusals(&[1, 2, 3]), [""; 0]);
+    let mut acknowledged = writers.finish().await;
+
+    // A follower whose disk fills further stops appending, and sends its watchers to other nodes.
+    let create = WatchCreateRequest { key: b"key".into(), ..Default::default() };
+    let requests = tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let mut watch = EtcdClient::new(&cluster.at(2).client).watch;
+    let mut events = within(watch.watch(requests.chain(tokio_stream::pending()))).await.unwrap();
+    assert!(events.message().await.unwrap().unwrap().created);
+    let writers = Writers::start(&cluster, &[3], 1);
+    disk.fill_until(LOW_MIB);
+    reports(&cluster, "it has stopped following the log").await;
+    let ended = tokio::time::timeout(crate::support::etcd::CALL, events.message()).await.unwrap();
+    assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
+    let paused_at = last_log_index(&cluster, 2).await;
+    progress(&writers).await;
+    assert_eq!(last_log_index(&cluster, 2).await, paused_at);
+    cluster.client(1).create("meanwhile").await.unwrap();
+    cluster.client(2).describe("meanwhile").await.expect("the leader answers for the node");
+    soon("health names the node", async || {
+        let health = cluster.ctl(&["cluster", "health", "--allow-degraded"]).await;
+        (health.code == 0 && health.stdout.contains("node 2 raised NOSPACE")).then_some(())
+    })
+    .await;
+
+    disk.clear();
+    reports(&cluster, "OK").await;
+    alarms_end(&cluster).await;
+    assert_eq!(writers.refusals(&[3]), [""; 0]);
+    acknowledged.extend(writers.finish().await);
+    let names = cluster.client(2).names().await.unwrap();
+    assert!(acknowledged.iter().all(|name| names.contains(name)));
+    cluster.hash().await;
+    cluster.kill_all();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_beside_a_dead_node_refuses_writes_and_recovers() {
+    let Some((mut cluster, disk)) = start().await else { return };
     cluster.client(1).create("before").await.unwrap();
     let mut milvus = cluster.client(1).milvus.clone();
     accepted(answered(milvus.create_index(new_index("before"))).await.ok()).unwrap();
     cluster.ctl(&["load", "start", "before"]).await.ok();
-    assert!(disk.free_mib() > WATERMARK_MIB * 2, "the empty node leaves free space: {} MiB", disk.free_mib());
 
-    disk.fill_until(WATERMARK_MIB / 2);
-    let refusal = soon("writes are refused", async || {
-        cluster.client(1).create(&format!("more_{}", rand::random::<u32>())).await.err()
+    disk.fill_until(LOW_MIB);
+    reports(&cluster, "it has stopped following the log").await;
+    cluster.node(3).kill();
+    reports(&cluster, "OK").await;
+    soon("writes are refused", async || {
+        let refusal = cluster.client(1).create(&format!("more_{}", rand::random::<u32>())).await.err()?;
+        (refusal.code() == DISK_LIMIT && cluster.leader().await == 1).then_some(())
     })
     .await;
-    assert_eq!(refusal.code(), DISK_LIMIT, "{refusal:?}");
-    for id in cluster.ids() {
+    for id in [1, 2] {
         let client = cluster.client(id);
         assert_eq!(client.create("refused").await.unwrap_err().code(), DISK_LIMIT, "through node {id}");
         assert!(client.describe("before").await.is_ok(), "reads still work");
         client.timestamp().await.expect("timestamps still work");
     }
-    let alarms = cluster.ctl(&["-o", "json", "alarm", "list"]).await.json();
-    assert_eq!((&alarms["alarms"][0]["kind"], &alarms["alarms"][0]["node_id"]), (&"NOSPACE".into(), &2.into()));
-    let health = cluster.ctl(&["cluster", "health"]).await;
-    assert!(health.code == 6 && health.stdout.contains("NOSPACE"), "{health:?}");
+    soon("health reports the alarm", async || {
+        let health = cluster.ctl(&["cluster", "health", "--allow-degraded"]).await;
+        (health.code == 6 && health.stdout.contains("node 2 raised NOSPACE")).then_some(())
+    })
+    .await;
+    only_workers_get_keys(&EtcdClient::new(&cluster.at(1).client)).await;
     cluster.ctl(&["gc", "pause", "--minutes", "1"]).await.ok();
     cluster.ctl(&["gc", "resume"]).await.ok();
     cluster.ctl(&["--yes", "load", "release", "before"]).await.ok();
@@ -103,13 +200,24 @@ async fn a_full_disk_refuses_writes_and_recovers() {
     cluster.client(2).remove("before").await.expect("drops still work");
 
     disk.clear();
-    soon("writes recover automatically", async || cluster.client(3).create("after").await.ok()).await;
+    soon("writes recover automatically", async || cluster.client(1).create("after").await.ok()).await;
     assert!(cluster.client(2).describe("after").await.is_ok());
-    soon("the alarm has cleared", async || {
-        let alarms = cluster.ctl(&["-o", "json", "alarm", "list"]).await.json();
-        alarms["alarms"].as_array().unwrap().is_empty().then_some(())
-    })
-    .await;
-    cluster.hash().await;
+    alarms_end(&cluster).await;
     cluster.kill_all();
+}
+
+/// Registers as Milvus does: with a server id, a lease and a session key.
+async fn only_workers_get_keys(etcd: &EtcdClient) {
+    assert_eq!(etcd.put("by-dev/other", "1", 0).await.unwrap_err().code(), Code::ResourceExhausted);
+    let put = |key: &str, value: &str, lease| {
+        let put = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
+        let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
+        let mut kv = etcd.kv.clone();
+        async move { within(kv.txn(TxnRequest { success, ..Default::default() })).await.map_err(|error| error.code()) }
+    };
+    assert_eq!(put("by-dev/other", "1", 0).await, Err(Code::ResourceExhausted));
+    put("by-dev/meta/session/id", "8", 0).await.unwrap();
+    let lease = within(etcd.lease.clone().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 })).await.unwrap().id;
+    let session = r#"{"ServerID":7,"ServerName":"datanode","Address":"127.0.0.1:1","Version":"2.6.20"}"#;
+    put("by-dev/meta/session/datanode-7", session, lease).await.unwrap();
 }

@@ -72,6 +72,7 @@ impl<M: Machine> HostCore<M> {
         }
         let facts = NodeFacts { incarnation: self.identity.incarnation, apply_version, retired: false };
         let node = self.identity.node_id;
+        let mut is_accepted = false;
         loop {
             let known = system::node_facts(self.shared.engine.as_ref(), node).ok().flatten();
             if known == Some(facts) {
@@ -79,8 +80,12 @@ impl<M: Machine> HostCore<M> {
             }
             let command =
                 SystemCommand::Announce { node, incarnation: facts.incarnation, apply_version: facts.apply_version };
-            if let Ok(SystemReply::Refused(why)) = self.submit_system(&command).await {
-                return self.fail(&why);
+            // A paused node does not see its own entry.
+            if !(is_accepted && self.is_paused()) {
+                match self.submit_system(&command).await {
+                    Ok(SystemReply::Refused(why)) => return self.fail(&why),
+                    answer => is_accepted = answer.is_ok(),
+                }
             }
             tokio::time::sleep(ANNOUNCE_PAUSE).await;
         }

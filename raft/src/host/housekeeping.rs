@@ -15,7 +15,7 @@ use super::start::HostCore;
 use super::warnings::Warnings;
 use crate::machine::Machine;
 use crate::offload::blocking;
-use crate::system::{self, Alarm, AlarmKind, SystemCommand};
+use crate::system::{self, SystemCommand};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
@@ -28,10 +28,13 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let mut failure = core.failure();
     let mut comparing = HashComparison::new();
     let (mut members, mut warnings) = (BTreeSet::new(), Warnings::default());
+    let mut alarm_raised_at = None;
     while failure.borrow().is_none() {
+        core.update_space_alarm(&mut alarm_raised_at).await;
         // A failing check must not prevent the others.
         for checked in [
-            core.check_disk(&mut warnings).await,
+            core.check_ballast(),
+            core.resign_if_short().await,
             core.check_log().await,
             core.check_removals(&mut members),
             core.check_rest(&mut warnings).await,
@@ -78,37 +81,14 @@ impl<M: Machine> HostCore<M> {
         Ok(())
     }
 
-    async fn check_disk(&self, warnings: &mut Warnings) -> std::io::Result<()> {
-        let state = self.disk.state()?;
-        let alarm = Alarm { kind: AlarmKind::NoSpace, node: self.identity.node_id };
-        let raised = self.shared.system().alarms.contains(&alarm);
-        if raised {
-            warnings.over("full disk");
-        }
-        let command = match (state.short, state.ample, raised) {
-            (true, _, false) => {
-                // Without a leader the alarm cannot be raised, and every round tries again.
-                if let Some(times) = warnings.due("full disk") {
-                    tracing::error!(free_bytes = state.free, times, "the disk is nearly full; raising NOSPACE");
-                }
-                SystemCommand::RaiseAlarm(alarm)
-            }
-            (_, true, true) => SystemCommand::ClearAlarm(alarm),
-            _ => {
-                return if state.free < self.config.min_free_bytes / 4 {
-                    self.disk.drop_ballast()
-                } else {
-                    self.disk.keep_ballast()
-                };
-            }
-        };
-        self.try_submit(&command).await;
-        Ok(())
+    fn check_ballast(&self) -> std::io::Result<()> {
+        let is_needed = self.disk.state()?.free < self.config.min_free_bytes / 4;
+        if is_needed { self.disk.drop_ballast() } else { self.disk.keep_ballast() }
     }
 
-    /// Submits a command. If it is not accepted in time, a later round submits it again.
-    pub(super) async fn try_submit(&self, command: &SystemCommand) {
-        let _ = tokio::time::timeout(SUBMIT_TIMEOUT, self.submit_system(command)).await;
+    /// Submits a command, and returns whether it was accepted in time. If not, a later round submits it again.
+    pub(super) async fn try_submit(&self, command: &SystemCommand) -> bool {
+        matches!(tokio::time::timeout(SUBMIT_TIMEOUT, self.submit_system(command)).await, Ok(Ok(_)))
     }
 
     async fn check_log(&self) -> std::io::Result<()> {

@@ -142,6 +142,9 @@ impl<M: Machine> HostCore<M> {
         if let Some(target) = to.filter(|target| !voters.contains(target)) {
             return Err(ChangeError::Invalid(format!("node {target} is not a voter")));
         }
+        if let Some(target) = to.filter(|target| self.short_nodes().contains(target)) {
+            return Err(ChangeError::Invalid(format!("node {target} is short of disk space")));
+        }
         if voters.len() < 2 {
             return Err(ChangeError::Invalid("there is no other voter".into()));
         }
@@ -179,6 +182,7 @@ impl<M: Machine> HostCore<M> {
     /// Waits briefly for a voter that has the whole log. While the second value is held, no proposal is sent that this
     /// voter would lack.
     async fn successor(&self, wanted: Option<NodeId>) -> Option<(NodeId, Option<OwnedSemaphorePermit>)> {
+        let wanted = &self.candidates(wanted);
         let mut metrics = self.raft.metrics();
         let last = |metrics: &Metrics| metrics.last_log_index.unwrap_or(0);
         {
@@ -201,18 +205,22 @@ impl<M: Machine> HostCore<M> {
         Some((target, held))
     }
 
-    /// Returns the wanted voter, or the one that has most of the log. It must have answered within the lease and have
-    /// the log up to `index`.
-    fn ready_to_lead(&self, metrics: &Metrics, wanted: Option<NodeId>, index: u64) -> Option<NodeId> {
+    /// Returns the voters that may take over: the wanted one, else those that have disk space, else all.
+    fn candidates(&self, wanted: Option<NodeId>) -> BTreeSet<NodeId> {
+        let candidates = wanted.map_or_else(|| self.voters_with_space(), |wanted| BTreeSet::from([wanted]));
+        if candidates.is_empty() { self.voters() } else { candidates }
+    }
+
+    /// Returns the wanted voter that has most of the log. It must have answered within the lease and have the log up to
+    /// `index`.
+    fn ready_to_lead(&self, metrics: &Metrics, wanted: &BTreeSet<NodeId>, index: u64) -> Option<NodeId> {
         let answered = |id: &NodeId| {
             let acked = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
             Some(acked.elapsed() < self.config.lease())
         };
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
-        let candidates =
-            metrics.replication.iter().flatten().filter(|(id, _)| {
-                voters.contains(id) && **id != metrics.id && wanted.is_none_or(|wanted| wanted == **id)
-            });
+        let may_lead = |id: &NodeId| voters.contains(id) && *id != metrics.id && wanted.contains(id);
+        let candidates = metrics.replication.iter().flatten().filter(|(id, _)| may_lead(id));
         let matched = candidates.map(|(id, matched)| (matched.as_ref().map_or(0, |id| id.index()), *id));
         let ready = matched.filter(|(matched, id)| *matched >= index && answered(id) == Some(true));
         ready.max().map(|(_, id)| id)

@@ -9,7 +9,7 @@ use super::start::HostCore;
 use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
-use crate::system::{AlarmKind, SystemCommand, SystemReply};
+use crate::system::{SystemCommand, SystemReply};
 use crate::types::{Command, CommandKind, CommittedLeaderId, Outcome, TypeConfig};
 
 /// The largest proposal, in bytes. It is smaller than a peer message and large enough for any schema.
@@ -24,7 +24,7 @@ pub struct Proposal {
     pub command: Bytes,
     /// The apply version that the command needs.
     pub min_apply_version: u32,
-    /// Accepted while the NOSPACE alarm is raised, because it frees space or the cluster cannot run without it.
+    /// Accepted while the cluster is out of space, because it frees space or the cluster cannot run without it.
     pub urgent: bool,
     /// The term in which this node must be the leader. `None` accepts any term.
     pub term: Option<u64>,
@@ -79,7 +79,7 @@ impl<M: Machine> HostCore<M> {
         if needed > current {
             return Err(ProposeError::Unsupported { needed, current });
         }
-        if !proposal.urgent && system.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
+        if !proposal.urgent && self.is_out_of_space() {
             return Err(ProposeError::NoSpace);
         }
         Ok(())

@@ -20,6 +20,9 @@ impl<M: Machine> HostCore<M> {
         if mutation::active("read-without-barrier") {
             return Ok(self.shared.applied.borrow().map_or(0, |id| id.index()));
         }
+        if self.is_paused() {
+            return Err(ReadError::Paused);
+        }
         let index = timeout_at(deadline, self.read_index()).await.map_err(|_| ReadError::NoQuorum)??;
         let mut applied = self.shared.applied.subscribe();
         let reached = applied.wait_for(|applied| applied.is_some_and(|id| id.index() >= index));

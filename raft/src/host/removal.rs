@@ -56,10 +56,6 @@ impl<M: Machine> HostCore<M> {
         let now: BTreeSet<NodeId> = self.members().into_iter().map(|(id, _)| id).collect();
         members.difference(&now).try_for_each(|gone| self.note_removal(*gone))?;
         *members = now;
-        if self.removal().borrow().is_some() {
-            // All votes are rejected, and openraft logs each rejection.
-            self.raft.runtime_config().elect(false);
-        }
         Ok(())
     }
 }

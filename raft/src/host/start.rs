@@ -19,6 +19,7 @@ use super::clock::SuspendDetector;
 use super::config::HostConfig;
 use super::environment::Environment;
 use super::read::FollowerChecks;
+use super::shortage::{self, Shortage};
 use super::{bootstrap, housekeeping};
 use crate::apply::{AppliedEvents, StateShared, StateStore};
 use crate::error::StartError;
@@ -53,6 +54,7 @@ pub struct HostCore<M: Machine> {
     pub(super) log: LogStore,
     pub(super) wal: Wal,
     pub(crate) disk: DiskGuard,
+    pub(super) shortage: Mutex<Shortage>,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) follower_checks: FollowerChecks,
     pub(super) in_flight: Arc<Semaphore>,
@@ -196,6 +198,7 @@ impl<M: Machine> HostCore<M> {
             log,
             wal,
             disk: DiskGuard::new(&config.data_dir, config.min_free_bytes, config.ballast_bytes),
+            shortage: Mutex::default(),
             leadership,
             follower_checks: FollowerChecks::default(),
             in_flight: Arc::new(Semaphore::new(config.max_proposal_bytes_in_flight)),
@@ -210,6 +213,7 @@ impl<M: Machine> HostCore<M> {
             raft,
             config,
         });
+        core.measure_disk();
         core.spawn_tasks();
         Ok(core)
     }
@@ -220,11 +224,18 @@ impl<M: Machine> HostCore<M> {
         tokio::spawn(hold_elections(self.clone()));
         tokio::spawn(bootstrap::run(self.clone()));
         tokio::spawn(housekeeping::run(self.clone()));
+        tokio::spawn(shortage::run(self.clone()));
     }
 
     /// Returns whether the lease that this node may have granted before its restart has expired.
     pub(crate) fn may_vote(&self) -> bool {
         Instant::now() >= self.votes_after
+    }
+
+    /// Lets this node campaign, or forbids it. A removed node would get no votes, and openraft logs each rejection.
+    pub(super) fn allow_elections(&self) {
+        let is_member = self.removal().borrow().is_none();
+        self.raft.runtime_config().elect(self.may_vote() && is_member && self.withdrawal().is_none());
     }
 
     /// Marks this node as failed. The process should exit with this message.
@@ -356,5 +367,5 @@ async fn hold_elections<M: Machine>(core: Arc<HostCore<M>>) {
         return;
     }
     tokio::time::sleep_until(core.votes_after).await;
-    core.raft.runtime_config().elect(true);
+    core.allow_elections();
 }

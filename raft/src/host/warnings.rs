@@ -35,11 +35,6 @@ impl Warnings {
         reported.last = now;
         Some(std::mem::take(&mut reported.since))
     }
-
-    /// Forgets a condition that has ended, so that its next occurrence is logged at once.
-    pub(super) fn over(&mut self, condition: &'static str) {
-        self.reported.remove(condition);
-    }
 }
 
 #[cfg(test)]
@@ -60,7 +55,5 @@ mod tests {
         // It ended, and comes back later.
         tokio::time::advance(Duration::from_secs(86_400)).await;
         assert_eq!(warnings.due("slow"), Some(301));
-        warnings.over("full");
-        assert_eq!(warnings.due("full"), Some(1));
     }
 }

@@ -156,6 +156,7 @@ impl<M: Machine> Peer for PeerService<M> {
             initialized,
             your_incarnation: known.map(|facts| format!("{:016x}", facts.incarnation)).unwrap_or_default(),
             clock_ms: u64::try_from(clock.as_millis()).unwrap_or(u64::MAX),
+            short_of_space: self.host.is_short(),
         }))
     }
 }

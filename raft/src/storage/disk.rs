@@ -1,4 +1,4 @@
-//! Free disk space. Below a watermark, writes are refused before the disk is really full. A ballast file gives an
+//! Free disk space. Below a watermark, a node withdraws before the disk is really full. A ballast file gives an
 //! operator room to recover.
 
 use std::fs::{File, OpenOptions};
@@ -19,8 +19,19 @@ pub struct DiskState {
     pub free: u64,
     /// Free space is below the watermark, so the data must not grow.
     pub short: bool,
-    /// Free space is well above the watermark, so the alarm may be cleared.
-    pub ample: bool,
+}
+
+/// How much of the watermark is still free.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskLevel {
+    #[default]
+    Ample,
+    /// Less than the watermark.
+    Short,
+    /// Less than half of it.
+    Low,
+    /// Less than a sixteenth of it.
+    Exhausted,
 }
 
 impl DiskGuard {
@@ -32,11 +43,19 @@ impl DiskGuard {
     pub fn state(&self) -> io::Result<DiskState> {
         let stat = rustix::fs::statvfs(&self.dir)?;
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-        Ok(DiskState {
-            free,
-            short: free < self.min_free,
-            ample: free > self.min_free.saturating_add(self.min_free / 2),
-        })
+        Ok(DiskState { free, short: free < self.min_free })
+    }
+
+    /// Returns the level of a disk with `free` bytes. A shortage lasts until there is one and a half times the
+    /// watermark, so that the alarm does not come and go.
+    pub fn level(&self, free: u64, before: DiskLevel) -> DiskLevel {
+        let margin = if before == DiskLevel::Ample { 0 } else { self.min_free / 2 };
+        match free {
+            _ if free < self.min_free / 16 => DiskLevel::Exhausted,
+            _ if free < self.min_free / 2 => DiskLevel::Low,
+            _ if free < self.min_free.saturating_add(margin) => DiskLevel::Short,
+            _ => DiskLevel::Ample,
+        }
     }
 
     /// Returns whether `bytes` may be written without falling below the watermark.
@@ -89,6 +108,17 @@ mod tests {
     fn a_watermark_above_the_free_space_is_short() {
         let dir = tempfile::tempdir().unwrap();
         let state = DiskGuard::new(dir.path(), u64::MAX, 0).state().unwrap();
-        assert!(state.short && !state.ample);
+        assert!(state.short);
+    }
+
+    #[test]
+    fn a_shortage_ends_only_well_above_the_watermark() {
+        use DiskLevel::{Ample, Exhausted, Low, Short};
+        let guard = DiskGuard::new(Path::new("."), 160, 0);
+        let mut level = Ample;
+        for (free, expected) in [(160, Ample), (159, Short), (79, Low), (9, Exhausted), (239, Short), (240, Ample)] {
+            level = guard.level(free, level);
+            assert_eq!(level, expected, "{free}");
+        }
     }
 }

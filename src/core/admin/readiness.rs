@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use roost_raft::host::Withdrawal;
 use tokio::sync::watch;
 use tonic::Request;
 
@@ -35,6 +36,8 @@ pub struct Health {
     stopping: AtomicBool,
     /// Whether the last probe found no leader that confirms reads.
     unconfirmed: watch::Sender<bool>,
+    /// Whether the last probe found that this node does not follow the log, for lack of disk space.
+    paused: watch::Sender<bool>,
     /// Clients must log in, and the user `root` was not yet seen in this node's tables.
     lacks_root: AtomicBool,
 }
@@ -49,7 +52,8 @@ impl Health {
     ) -> Arc<Self> {
         let (stopping, unconfirmed) = (AtomicBool::new(false), watch::Sender::new(false));
         let lacks_root = AtomicBool::new(security.authorization_enabled);
-        Arc::new(Health { replica, peers, quota, loads, stopping, unconfirmed, lacks_root })
+        let paused = watch::Sender::new(false);
+        Arc::new(Health { replica, peers, quota, loads, stopping, unconfirmed, paused, lacks_root })
     }
 
     /// Returns whether clients must log in and have no user to do so. The leader creates `root` in a new cluster.
@@ -72,6 +76,8 @@ impl Health {
     /// Tries a linearizable read. The last leader stays known forever. So only this read reveals that no node leads any
     /// more, or that this node is isolated.
     pub async fn probe(&self) {
+        let is_paused = self.replica.is_paused();
+        self.paused.send_if_modified(|paused| std::mem::replace(paused, is_paused) != is_paused);
         let deadline = Instant::now() + HEALTH_CONFIRM_WAIT;
         let confirmed = self.replica.read_barrier(deadline).await.is_ok();
         self.unconfirmed.send_if_modified(|unconfirmed| std::mem::replace(unconfirmed, !confirmed) == confirmed);
@@ -84,12 +90,12 @@ impl Health {
 
     /// Waits until there was no quorum for so long.
     pub fn quorum_lost(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut unconfirmed = self.unconfirmed.subscribe();
-        async move {
-            if unconfirmed.wait_for(|unconfirmed| *unconfirmed).await.is_err() {
-                std::future::pending().await
-            }
-        }
+        until_set(self.unconfirmed.subscribe())
+    }
+
+    /// Waits until this node stops following the log for lack of disk space.
+    pub fn pausing(&self) -> impl Future<Output = ()> + Send + 'static {
+        until_set(self.paused.subscribe())
     }
 
     /// Returns why this node should receive no calls, or an empty list if it should.
@@ -100,6 +106,12 @@ impl Health {
         }
         if let Some(removed) = self.replica.removed() {
             reasons.push(removed);
+        } else if let Some(withdrawal) = self.replica.withdrawal() {
+            let effect = match withdrawal {
+                Withdrawal::Following => "it does not lead, and will soon stop following the log",
+                Withdrawal::Paused => "it has stopped following the log",
+            };
+            reasons.push(format!("node {} is short of disk space: {effect}", self.replica.node_id()));
         } else if self.replica.leadership().borrow().leader.is_none() {
             reasons.push("no leader is known".to_owned());
         } else if self.without_quorum() {
@@ -184,6 +196,12 @@ impl Health {
             subcomponent_states: vec![state],
             status: Some(common::Status::default()),
         }
+    }
+}
+
+async fn until_set(mut flag: watch::Receiver<bool>) {
+    if flag.wait_for(|is_set| *is_set).await.is_err() {
+        std::future::pending().await
     }
 }
 

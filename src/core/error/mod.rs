@@ -32,7 +32,7 @@ pub enum Rejection {
     TooManyRequests { detail: String },
     /// An error of the server that a retry does not resolve.
     Internal { detail: String },
-    /// The NOSPACE alarm is raised, so requests that need space are rejected.
+    /// Too many voters are short of disk space, so requests that need space are rejected.
     DiskFull { detail: String },
     /// A configured rate is exceeded.
     RateLimited { detail: String },

@@ -151,6 +151,15 @@ impl Cluster {
         leader
     }
 
+    /// Transfers the leadership to node `id`. A transfer may fail on a busy machine, and is then repeated.
+    pub async fn transfer_to(&mut self, id: u64) {
+        soon(&format!("the leadership is transferred to node {id}"), async || {
+            let is_done = self.ctl(&["--yes", "leader", "transfer", &id.to_string()]).await.code == 0;
+            (is_done && self.leader().await == id).then_some(())
+        })
+        .await;
+    }
+
     /// Returns term and leader, as a node reports them.
     pub async fn leader_of(&self, id: u64) -> Option<(u64, u64)> {
         let mut client = AdminClient::new(channel(&self.at(id).internal));

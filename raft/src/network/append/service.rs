@@ -24,6 +24,8 @@ use crate::record::Recorded;
 
 /// How long a new connection may take for its handshake.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay of a refusal, because the leader sends the same entries again at once. It waits at least a second.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(800);
 /// Requests of one connection that Raft has not answered. At this limit no more are read.
 const REQUESTS_MAX: usize = 64;
 /// Bytes of answers that the leader has not read. At this limit no more requests are read.
@@ -58,6 +60,11 @@ async fn serve<M: Machine>(host: Arc<HostCore<M>>, arrival: Accepted) -> io::Res
 }
 
 async fn append<M: Machine>(host: Arc<HostCore<M>>, request: Request) -> Answer {
+    // Heartbeats have no entries, so a paused node still knows its leader and grants the lease.
+    if !request.entries.is_empty() && host.is_paused() {
+        tokio::time::sleep(REFUSAL_PAUSE).await;
+        return Err("this node is short of disk space and appends no entries".to_owned());
+    }
     let prev = request.prev_log_id;
     let last = request.entries.last().map(|entry| entry.log_id).or(prev);
     match host.raft.append_entries(request).await {

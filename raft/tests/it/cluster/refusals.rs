@@ -72,6 +72,9 @@ async fn a_full_disk_stops_growth_until_there_is_room_again() {
     leader.propose(Proposal { urgent: true, ..proposal(&op) }).await.unwrap();
     drop(leader);
     cluster.kill(1);
+    cluster.launch(1).await;
+    cluster.leader().await.propose(Proposal { urgent: true, ..proposal(&op) }).await.unwrap();
+    cluster.kill(1);
     cluster.tune = |_| {};
     cluster.launch(1).await;
     let leader = cluster.leader().await;

@@ -4,4 +4,5 @@
 mod alone;
 mod harness;
 mod peers;
+mod shortage;
 mod transfer;

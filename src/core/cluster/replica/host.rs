@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use roost_raft::Host;
 use roost_raft::error::{ProposeError, ReadError};
+use roost_raft::host::Withdrawal;
 use roost_raft::kv::Read;
-use roost_raft::system::AlarmKind;
 use roost_raft::types::{Leadership, Member};
 use tokio::sync::watch;
 
@@ -76,7 +76,11 @@ impl Replica for HostReplica {
     }
 
     fn disk_full(&self) -> bool {
-        self.host.alarms().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace)
+        self.host.is_out_of_space()
+    }
+
+    fn withdrawal(&self) -> Option<Withdrawal> {
+        self.host.withdrawal()
     }
 
     fn removed(&self) -> Option<String> {
@@ -136,7 +140,9 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::NotLeader => Error::NotLeader,
-            ReadError::NoLeader | ReadError::NoQuorum | ReadError::Behind => Error::NoQuorum(error.to_string()),
+            ReadError::NoLeader | ReadError::NoQuorum | ReadError::Behind | ReadError::Paused => {
+                Error::NoQuorum(error.to_string())
+            }
             ReadError::Stopped => Error::Stopped(error.to_string()),
         }
     }

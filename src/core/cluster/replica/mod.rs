@@ -103,8 +103,19 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the cluster's alarms, one line each.
     fn alarms(&self) -> Vec<String>;
 
-    /// Returns whether a member's disk is nearly full, so that no command that needs space is accepted.
+    /// Returns whether the voters that have disk space are no majority, so that no command that needs space is
+    /// accepted.
     fn disk_full(&self) -> bool;
+
+    /// Returns how far this node has withdrawn from the cluster because it is short of disk space.
+    fn withdrawal(&self) -> Option<roost_raft::host::Withdrawal> {
+        None
+    }
+
+    /// Returns whether this node does not follow the log for that reason.
+    fn is_paused(&self) -> bool {
+        self.withdrawal() == Some(roost_raft::host::Withdrawal::Paused)
+    }
 
     /// Returns since when this node is removed from the cluster, and what to do, or `None` if it is not removed.
     fn removed(&self) -> Option<String> {

@@ -11,9 +11,11 @@ use super::error::KeyspaceError;
 use super::query::QueryError;
 use super::write::Writer;
 use super::{history, lease, txn};
-use crate::pb::etcd::kv;
+use crate::pb::etcd::api::request_op::Request as Op;
+use crate::pb::etcd::{api, kv};
 use crate::state::context::{CommandContext, Outcome};
-use crate::state::{Event, Reply};
+use crate::state::limits::MAX_SESSION_BYTES;
+use crate::state::{Event, Reply, worker};
 
 /// Requests are encoded as the wire messages and validated both by the proposer and by apply. The log stores variants
 /// by index: only append variants, never reorder, change or remove them.
@@ -111,6 +113,16 @@ impl KeyspaceCommand {
         !matches!(self, KeyspaceCommand::Put(_) | KeyspaceCommand::Txn(_) | KeyspaceCommand::GrantLease { .. })
     }
 
+    /// Whether the command may be a step of a registration: Milvus takes a server id, a lease and a session key.
+    pub fn is_registration(&self) -> bool {
+        match self {
+            KeyspaceCommand::GrantLease { .. } => true,
+            KeyspaceCommand::Put(request) => is_short(request) && decode(request).is_ok_and(|put| is_session(&put)),
+            KeyspaceCommand::Txn(request) => is_short(request) && decode(request).is_ok_and(|txn| puts_sessions(&txn)),
+            _ => false,
+        }
+    }
+
     /// Executes the command. A rejected command leaves neither rows nor events.
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         let (mark, before) = (ctx.txn.mark(), ctx.events.len());
@@ -150,6 +162,24 @@ impl KeyspaceCommand {
             KeyspaceCommand::ReclaimHistory => Ok(history::reclaim(txn)?),
         }
     }
+}
+
+/// Whether a request is no longer than a session with its key and comparisons. Longer ones are not worth decoding.
+fn is_short(request: &[u8]) -> bool {
+    request.len() <= 2 * MAX_SESSION_BYTES
+}
+
+fn is_session(put: &api::PutRequest) -> bool {
+    worker::is_below_sessions(&put.key)
+}
+
+/// Whether the transaction puts no other keys than those in the folder of sessions.
+fn puts_sessions(txn: &api::TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+        Some(Op::RequestPut(put)) => is_session(put),
+        Some(Op::RequestTxn(_)) => false,
+        Some(Op::RequestRange(_) | Op::RequestDeleteRange(_)) | None => true,
+    })
 }
 
 fn decode<T: Message + Default>(request: &[u8]) -> Result<T, QueryError> {

@@ -1,0 +1,102 @@
+//! Members that are short of disk space. Their watermarks are set above the free space of this machine.
+
+use std::time::Duration;
+
+use roost_raft::error::{ChangeError, ProposeError, ReadError};
+use roost_raft::host::{HostConfig, Proposal, Withdrawal};
+use roost_raft::storage::disk::DiskGuard;
+use tokio::time::{Instant, sleep};
+
+use super::harness::{Cluster, Disk, SimulatedHost, eventually, run};
+use crate::cluster::harness::proposal;
+use crate::support::Op;
+
+/// Leaves the node a quarter of its watermark: it appends only if the cluster needs it.
+fn make_low(config: &mut HostConfig) {
+    config.min_free_bytes = DiskGuard::new(&config.data_dir, 0, 0).state().unwrap().free * 4;
+}
+
+fn first_is_low(config: &mut HostConfig) {
+    if config.node_id == 1 {
+        make_low(config);
+    }
+}
+
+fn disks() -> Vec<Disk> {
+    (0..3).map(|_| Disk::new()).collect()
+}
+
+/// Returns the leader once node 1 has withdrawn and its alarm is in force.
+async fn after_withdrawal(cluster: &Cluster) -> SimulatedHost {
+    eventually(async || {
+        let leader = cluster.leader().await;
+        let is_paused = cluster.hosts[&1].withdrawal() == Some(Withdrawal::Paused);
+        (is_paused && leader.node_id() != 1 && !leader.alarms().is_empty()).then_some(leader)
+    })
+    .await
+}
+
+async fn accepts_only_urgent_proposals(cluster: &Cluster) {
+    let put = proposal(&Op::put("key", "value"));
+    eventually(async || {
+        let leader = cluster.leader().await;
+        leader.is_out_of_space().then_some(())?;
+        assert_eq!(leader.propose(put.clone()).await, Err(ProposeError::NoSpace));
+        leader.propose(Proposal { urgent: true, ..put.clone() }).await.ok()
+    })
+    .await;
+}
+
+#[test]
+fn one_short_voter_pauses_and_the_others_go_on() {
+    run(disks(), first_is_low, async |cluster| {
+        let (leader, short) = (after_withdrawal(&cluster).await, &cluster.hosts[&1]);
+        let paused_at = short.status().unwrap().last_log_index;
+        let written = leader.propose(proposal(&Op::put("key", "value"))).await.unwrap().index;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(short.status().unwrap().last_log_index, paused_at);
+        let now = leader.status().unwrap();
+        assert!(now.last_log_index <= written + 4, "the paused node does not repeat its requests: {now:?}");
+        assert_eq!(short.leadership().borrow().leader, Some(leader.node_id()));
+        assert_eq!(short.read_barrier(Instant::now() + Duration::from_secs(5)).await, Err(ReadError::Paused));
+        assert!(matches!(leader.start_transfer(Some(1)).await, Err(ChangeError::Invalid(_))));
+    });
+}
+
+#[test]
+fn the_alarm_of_a_dead_node_rejects_nothing() {
+    run(disks(), first_is_low, async |cluster| {
+        let leader = after_withdrawal(&cluster).await;
+        cluster.network.silence(1);
+        sleep(Duration::from_secs(10)).await;
+        leader.propose(proposal(&Op::put("key", "value"))).await.unwrap();
+    });
+}
+
+#[test]
+fn a_short_voter_stands_in_for_a_dead_one() {
+    for leader_dies in [false, true] {
+        run(disks(), first_is_low, async move |cluster| {
+            let leader = after_withdrawal(&cluster).await.node_id();
+            let dead = if leader_dies { leader } else { 5 - leader };
+            cluster.network.silence(dead);
+            eventually(async || cluster.hosts[&1].withdrawal().is_none().then_some(())).await;
+            accepts_only_urgent_proposals(&cluster).await;
+            cluster.network.heal(dead);
+            let put = proposal(&Op::put("key", "value"));
+            eventually(async || after_withdrawal(&cluster).await.propose(put.clone()).await.ok()).await;
+        });
+    }
+}
+
+#[test]
+fn voters_that_are_all_short_keep_a_leader() {
+    run(disks(), make_low, async |cluster| {
+        accepts_only_urgent_proposals(&cluster).await;
+        sleep(Duration::from_secs(5)).await;
+        let leadership = *cluster.leader().await.leadership().borrow();
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(*cluster.leader().await.leadership().borrow(), leadership);
+        assert!(cluster.hosts.values().all(|host| host.withdrawal().is_none()));
+    });
+}
