@@ -243,6 +243,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, READ_BYTES_MAX)?;
+        // openraft purges without waiting for the replication tasks that it has closed. An error would stop the node.
+        if self.state.lock().purged.is_some_and(|purged| start <= purged.index()) {
+            return Ok(Vec::new());
+        }
         match entries.first() {
             Some(first) if first.index() != start => Err(corrupt(format!("log entry {start} is missing"))),
             _ => Ok(entries),

@@ -67,6 +67,10 @@ fn compare(log: &mut LogStore, model: &Model) -> Result<(), TestCaseError> {
     let expected: Vec<Entry> = model.entries.values().map(|id| scripted(*id)).collect();
     prop_assert_eq!(block_on(log.try_get_log_entries(..)).unwrap(), expected.clone());
     let Some(first) = model.entries.keys().next() else { return Ok(()) };
+    if let Some(purged) = model.purged {
+        // The replication task of a deposed leader may still ask for purged entries.
+        prop_assert_eq!(block_on(log.limited_get_log_entries(purged.index, first + 1)).unwrap(), []);
+    }
     for skip in [0, expected.len() / 2] {
         let limited =
             block_on(log.limited_get_log_entries(first + skip as u64, first + expected.len() as u64)).unwrap();
