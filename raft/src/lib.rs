@@ -15,6 +15,7 @@ pub mod network;
 mod offload;
 pub mod random;
 pub mod record;
+pub mod recover;
 pub mod restore;
 mod runtime;
 pub mod snapshot;

@@ -10,6 +10,7 @@ mod cluster;
 mod crash;
 mod engines;
 mod logs;
+mod recover;
 mod simulated;
 mod snapshots;
 mod suite;
