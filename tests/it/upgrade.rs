@@ -181,6 +181,13 @@ async fn released_nodes_are_upgraded_and_downgraded_under_load() {
         cluster.node(id).program = program.clone();
         cluster.node(id).start();
         cluster.ready().await;
+        // Every node leads once, so the leadership passes between the two versions in both directions.
+        let first = cluster.leader().await;
+        for step in 0..3 {
+            cluster.transfer_to((first + step) % 3 + 1).await;
+            let written = writers.count();
+            soon("the new leader writes", async || (writers.count() > written + 6).then_some(())).await;
+        }
         cluster.hash().await;
     }
     let acknowledged = writers.finish().await;
