@@ -101,7 +101,13 @@ async fn one_command_line_restores_every_node_and_other_backups_stay_out() {
     cluster.node(3).start();
     cluster.ready().await;
     cluster.hash().await;
-    assert_eq!(kept(&cluster).await, [third.as_str(), second.as_str()]);
+    // The old cluster removed the first one after it had written the third.
+    assert_eq!(kept(&cluster).await, [third.as_str(), second.as_str(), first.as_str()]);
+    soon("only the first backup is missing", async || {
+        let listed = cluster.ctl(&["-o", "json", "--timeout=60s", "backup", "list"]).await.json();
+        ([0, 1, 2].map(|place| listed["backups"][place]["missing"] == true) == [false, false, true]).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

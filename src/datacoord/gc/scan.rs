@@ -47,7 +47,7 @@ impl Collector {
         let files: Vec<_> = files.into_iter().filter_map(named).collect();
         let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
         self.read(move |read| {
-            let files = without_pinned(read, files)?;
+            let pins = Pins::read(read)?;
             let (garbage, now_ms, mut matcher) =
                 (GarbageView::new(read), View::new(read).clock_ms()?, FileMatcher::new(read)?);
             let (ownership, mut found) = (garbage.ownership()?, Orphans::default());
@@ -66,7 +66,7 @@ impl Collector {
                 let Some(collection_id) = orphan else { continue };
                 if origin == Origin::Foreign {
                     found.foreign.push(file);
-                } else if dry || !garbage.is_paused(collection_id)? {
+                } else if !pins.keeps_file(&name, written_ms) && (dry || !garbage.is_paused(collection_id)?) {
                     found.files.push(Target { path: file.location, bytes: file.size, collection_id });
                 }
             }
@@ -74,15 +74,4 @@ impl Collector {
         })
         .await
     }
-}
-
-/// Removes the files that a kept backup may name.
-fn without_pinned(
-    read: &dyn roost_raft::kv::Read,
-    mut files: Vec<(String, ObjectMeta)>,
-) -> std::io::Result<Vec<(String, ObjectMeta)>> {
-    let pins = Pins::read(read)?;
-    let written_ms = |file: &ObjectMeta| u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
-    files.retain(|(name, file)| !pins.keeps_file(name, written_ms(file)));
-    Ok(files)
 }

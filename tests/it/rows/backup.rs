@@ -48,7 +48,8 @@ async fn a_backup_keeps_its_files_until_it_is_removed() {
     settings.push(("ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS", "0".to_owned()));
     // The marker of the original must be stale before the restored cluster may delete files.
     settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
-    let mut life = Life::begin_with(settings, 1).await;
+    settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "250".to_owned()));
+    let mut life = Life::begin_with(settings, 2).await;
     life.index().await;
     life.insert(0..3000, 0).await;
     life.flush().await;
@@ -81,8 +82,11 @@ async fn a_backup_keeps_its_files_until_it_is_removed() {
     life.release().await;
     let passing = life.replace(&of_first).await;
     life.replace(&passing).await;
-    life.ctl("gc run --dry-run --wait").await;
-    life.ctl("gc release").await;
+    eventually("the old cluster's marker is stale", RECOVERY, async || {
+        life.cluster.ctl(&["gc", "run", "--dry-run", "--wait"]).await;
+        (life.cluster.ctl(&["--yes", "gc", "release", "--adopt"]).await.code == 0).then_some(())
+    })
+    .await;
     life.collect_until_gone(&passing).await;
     for name in [&first, &second] {
         assert_eq!(life.ctl(&format!("backup verify {name}")).await["missing_files"], 0);

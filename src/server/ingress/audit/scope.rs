@@ -44,6 +44,7 @@ const ROUTINE: &[&str] = &[
     "UpdateChannelTimeTick",
     "UpdateSegmentStatistics",
     "ValidateAnalyzer",
+    "VerifyBackup",
 ];
 
 /// Last segments of the REST API's paths that read or write rows, or read metadata.
