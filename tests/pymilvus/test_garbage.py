@@ -27,7 +27,7 @@ KEPT = {
     "files2/insert_log/1/2/3/0/4",  # another root path
     "files/insert_log2/1/2/3/0/4",  # another folder
     "files/insert_log/notes.txt",  # not a name of Milvus
-    "files/insert_log/1/2/999999/0/4",  # an id that this cluster has not assigned
+    f"files/insert_log/1/2/{2**49}/0/4",  # an id that this cluster has not assigned
 }
 FOREIGN = f"files/insert_log/1/2/{2**63 - 1}/0/4"
 

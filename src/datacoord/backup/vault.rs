@@ -185,8 +185,8 @@ fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Returns the newest of these backups, which are sorted. Fails if they are from clusters that did not follow each other
-/// by a restore, because the newest one may then be another cluster's.
+/// Returns the newest of these backups, which are sorted. Fails if they are from clusters that did not follow each
+/// other by a restore, because the newest one may then be another cluster's.
 pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
     let newest = backups.first().ok_or("there is no backup")?;
     let series = |backup: &Backup| parse_name(&backup.name).map(|(series, _)| series.to_owned());

@@ -10,6 +10,7 @@ use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
 use roost_core::state::View;
+use roost_core::state::backup::Pins;
 use roost_core::state::garbage::GarbageView;
 use roost_core::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS};
 use roost_raft::kv::Read;
@@ -96,7 +97,10 @@ pub(super) fn describe(
 fn discarded(read: &dyn Read, id: i64) -> Result<DescribeSegmentResponse, CallError> {
     let found = GarbageView::new(read).discarded_segment(id)?;
     let found = found.ok_or(Rejection::SegmentNotFound { segment: id })?;
-    let text = "its files are being deleted (see `roostctl gc list` for errors)".to_owned();
+    let text = match Pins::read(read)?.keeps_record(id, found.at_ms) {
+        true => "a kept backup names its files (see `roostctl backup list`)".to_owned(),
+        false => "its files are being deleted (see `roostctl gc list` for errors)".to_owned(),
+    };
     Ok(DescribeSegmentResponse {
         segment: found.segment.map(line),
         causes: vec![Cause { lacks: DELETED.to_owned(), text }],
