@@ -1,6 +1,8 @@
 //! The cluster under test: three nodes at four places, so that one can be replaced, and the links between them. Clients
 //! connect to the nodes directly.
 
+mod simulated;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,23 +11,21 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use roost::pb::admin::admin_client::AdminClient;
 use roost::pb::admin::{Address, LeaderShowRequest, NodeStatus, StateHashRequest, StateHashResponse, StatusRequest};
-use roost::pb::session::session_client::SessionClient;
-use roost::pb::session::{DrainRequest, ListRequest, Worker};
-use roost::pb::sim::sim_client::SimClient;
-use roost::pb::sim::{Knobs, Power};
-use roost::pb::streaming::StreamingCode;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::fault::{Means, Trouble};
+use crate::ctl::Roostctl;
+use crate::fault::Means;
 use crate::node::{Node, Program, data_dir};
 use crate::proxy::Links;
 use crate::support::client::channel;
 use crate::support::config;
+use crate::support::forwarder::Forwarder;
 use crate::support::ports::{Addresses, Ports};
 use crate::support::sim::Sim;
+
+pub use simulated::{FORWARDED, SESSION, STREAMING, WORKERS, Wal};
 
 /// Voters of the cluster.
 pub const VOTERS: usize = 3;
@@ -45,20 +45,19 @@ const TUNING: &str = "etcd: { enabled: true, auto_compaction_revisions: 20000 }\
                       streaming: { balancer_check_interval_ms: 500, balancer_min_interval_ms: 0, \
                       balancer_operation_timeout_ms: 1500 }\n\
                       raft: { snapshot_log_bytes: 262144, keep_log_bytes: 524288";
-/// Number of simulated streaming nodes, number of simulated nodes of all roles, and their TTL. The streaming nodes have
-/// the first numbers. Nodes with even numbers register through the etcd API.
-pub const STREAMING: u32 = 4;
-pub const WORKERS: u32 = STREAMING + 3;
-pub const SESSION: Duration = Duration::from_secs(2);
-/// These ports are free, because there are fewer places.
-const SIM_PORTS: u64 = 9;
+
+/// The folders of the object store and of the backups.
+const STORE: &str = "store";
+const BACKUPS: &str = "backups";
 
 pub struct Cluster {
     // Declared before the directory, so that the processes have ended when it is removed.
     nodes: Vec<Option<Node>>,
     workers: Option<Sim>,
-    /// `roost-sim` and whether its logs are fenced, until the simulated nodes are started.
-    awaited: Option<(PathBuf, bool)>,
+    forwarders: Vec<Forwarder>,
+    /// `roost-sim`, until the simulated nodes are started.
+    awaited: Option<PathBuf>,
+    pub wal: Wal,
     pub links: Links,
     ports: Ports,
     home: TempDir,
@@ -72,12 +71,14 @@ pub struct Cluster {
 impl Cluster {
     /// Prepares disks, links and processes, and starts the first members, with the program `released` if there is one.
     pub async fn start(
-        program: Program,
+        mut program: Program,
         released: Option<PathBuf>,
-        workers: Option<(PathBuf, bool)>,
+        workers: Option<PathBuf>,
+        wal: Wal,
         data: &Path,
     ) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("roost-chaos-").tempdir_in(data)?;
+        program.settings = storage_settings(home.path())?;
         let ports = Ports::claim();
         let peers: Vec<SocketAddr> =
             (0..PLACES).map(|place| Ok(at(&ports, place).peer.parse()?)).collect::<Result<_>>()?;
@@ -86,7 +87,9 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: (0..PLACES).map(|_| None).collect(),
             workers: None,
+            forwarders: Vec::new(),
             awaited: workers,
+            wal,
             links,
             ports,
             home,
@@ -105,82 +108,6 @@ impl Cluster {
             cluster.node(place)?.start()?;
         }
         Ok(cluster)
-    }
-
-    /// Starts the simulated nodes, if they are still waiting and no node runs a released program, which may answer them
-    /// differently. If they were just started, returns the client that controls them.
-    pub fn admit_workers(&mut self) -> Result<Option<SimClient<Channel>>> {
-        let Some((sim, fenced)) = self.awaited.take_if(|_| self.released.is_none()) else { return Ok(None) };
-        let sim = self.start_workers(&sim, fenced)?;
-        let control = sim.control();
-        self.workers = Some(sim);
-        Ok(Some(control))
-    }
-
-    fn start_workers(&self, program: &Path, fenced: bool) -> Result<Sim> {
-        let mut arguments = vec![format!("--nodes={STREAMING}"), format!("--ttl={}", SESSION.as_secs())];
-        arguments.extend(["--query-nodes=2", "--data-nodes=1", "--register=both"].map(str::to_owned));
-        arguments.extend((0..PLACES).map(|place| format!("--endpoint={}", self.addresses(place).internal)));
-        arguments.extend((0..PLACES).map(|place| format!("--etcd-endpoint={}", self.addresses(place).client)));
-        arguments.extend((!fenced).then(|| "--unfenced".to_owned()));
-        let control = self.ports.of(SIM_PORTS).client;
-        Sim::start(program, self.home.path(), &control, &arguments).context("starting roost-sim")
-    }
-
-    /// Returns the simulated nodes, if they are running.
-    pub fn workers(&self) -> Option<&Sim> {
-        self.workers.as_ref()
-    }
-
-    /// Applies a fault to one of them.
-    pub async fn trouble(&self, number: u32, trouble: Trouble) -> Result<()> {
-        let Some(sim) = &self.workers else { return Ok(()) };
-        match trouble {
-            Trouble::Crash => sim.power(number, Power::Crashed).await?,
-            Trouble::Pause => sim.power(number, Power::Paused).await?,
-            Trouble::Isolate => sim.turn(number, Knobs { isolated: true, ..Knobs::default() }).await?,
-            Trouble::Slow(slow_ms) => sim.turn(number, Knobs { slow_ms, ..Knobs::default() }).await?,
-            Trouble::Reject => {
-                sim.turn(number, Knobs { reject: StreamingCode::Inner.into(), ..Knobs::default() }).await?;
-            }
-            Trouble::Leave => sim.power(number, Power::Stopped).await?,
-            Trouble::Drain => {
-                let nodes = sim.nodes().await?;
-                let server_id = nodes.get(number as usize - 1).map_or(0, |node| node.server_id);
-                // A node without a session has nothing to be drained.
-                self.drain(server_id, true).await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Tries node after node to set the drain order. Returns whether one of them accepted it.
-    pub async fn drain(&self, server_id: i64, draining: bool) -> bool {
-        for place in self.places() {
-            let mut sessions = SessionClient::new(channel(&self.addresses(place).internal));
-            let call = sessions.drain(DrainRequest { server_id, draining });
-            if matches!(timeout(ADMIN_CALL, call).await, Ok(Ok(_))) {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Returns the live workers according to the node at `place`.
-    pub async fn sessions(&self, place: usize) -> Result<Vec<Worker>, Status> {
-        let mut sessions = SessionClient::new(channel(&self.addresses(place).internal));
-        let answer = timeout(ADMIN_CALL, sessions.list(ListRequest::default())).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner().workers)
-    }
-
-    /// Ends all faults of simulated nodes, except an operator's orders.
-    pub async fn heal_workers(&self) -> Result<()> {
-        let Some(sim) = &self.workers else { return Ok(()) };
-        for number in 1..=WORKERS {
-            sim.turn(number, Knobs::default()).await?;
-            sim.power(number, Power::Running).await?;
-        }
-        Ok(())
     }
 
     /// Returns which faults are possible at the moment.
@@ -226,6 +153,15 @@ impl Cluster {
         let roostd = self.node(like)?.roostd.clone();
         self.put(free, self.newest_id, &[], roostd)?;
         Ok(free)
+    }
+
+    /// Returns the folder that is the object store.
+    pub fn store(&self) -> PathBuf {
+        self.home.path().join(STORE)
+    }
+
+    pub fn roostctl(&self) -> Roostctl {
+        Roostctl::beside(&self.program.roostd, (0..PLACES).map(|place| self.addresses(place).internal).collect())
     }
 
     /// Returns the program under test.
@@ -360,6 +296,26 @@ impl Drop for Cluster {
             let _ = Command::new("umount").arg(self.small_disk()).status();
         }
     }
+}
+
+/// Creates the folders for files and backups, and returns the settings that name them.
+///
+/// Files without a record keep their tolerance of a day. Nothing else protects a file that a node has not reported yet,
+/// and faults move the clocks by hours.
+fn storage_settings(home: &Path) -> Result<config::Settings> {
+    let (store, backups) = (home.join(STORE), home.join(BACKUPS));
+    std::fs::create_dir(&store)?;
+    std::fs::create_dir(&backups)?;
+    Ok(vec![
+        ("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()),
+        ("ROOST_OBJECT_STORAGE_ROOT_PATH", store.display().to_string()),
+        ("ROOST_OBJECT_STORAGE_GC_INTERVAL_MS", "2000".to_owned()),
+        ("ROOST_OBJECT_STORAGE_GC_SCAN_INTERVAL_MS", "20000".to_owned()),
+        ("ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "1000".to_owned()),
+        ("ROOST_BACKUP_URL", backups.display().to_string()),
+        ("ROOST_BACKUP_SCHEDULE", "20s".to_owned()),
+        ("ROOST_BACKUP_KEEP", "2".to_owned()),
+    ])
 }
 
 fn at(ports: &Ports, place: usize) -> Addresses {

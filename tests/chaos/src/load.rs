@@ -5,12 +5,14 @@
 
 mod appends;
 mod broadcasts;
+mod imports;
 mod keys;
 mod leases;
 mod names;
 mod numbers;
 mod owners;
 mod rows;
+mod upkeep;
 mod watchers;
 
 use std::collections::HashMap;
@@ -27,10 +29,13 @@ use tonic::{Response, Status};
 use crate::check::append::Append;
 use crate::check::broadcast::Acknowledged;
 use crate::check::order::Given;
+use crate::check::rows::Rows;
 use crate::check::{ddl, key, name, watch};
+use crate::cluster::Cluster;
 use crate::history::{Call, Clock, Violation};
 use crate::support::client::{Client, channel};
 use crate::support::ports::Addresses;
+use crate::work::{Done, Work};
 
 pub use keys::{read, write};
 pub use watchers::Watcher;
@@ -87,6 +92,9 @@ pub struct Through {
 pub struct Shared {
     pub clock: Clock,
     pub searches: Mutex<rows::Searches>,
+    /// The rows that the loaded collection must have.
+    pub rows: Mutex<Rows>,
+    pub done: Mutex<Done>,
     places: Vec<Through>,
     /// The places that have a member.
     active: RwLock<Vec<usize>>,
@@ -115,6 +123,11 @@ impl Shared {
 
     fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Counts work that has succeeded, or notes why it has not.
+    fn worked(&self, work: Work, outcome: Result<u64, String>) {
+        lock(&self.done).record(work, outcome);
     }
 
     fn found(&self, found: impl IntoIterator<Item = Violation>) {
@@ -158,6 +171,8 @@ impl Load {
         let shared = Arc::new(Shared {
             clock,
             searches: Mutex::default(),
+            rows: Mutex::default(),
+            done: Mutex::default(),
             places: addresses.iter().enumerate().map(through).collect(),
             active: RwLock::new(active),
             epoch: RwLock::default(),
@@ -190,7 +205,7 @@ impl Load {
     }
 
     /// Starts the clients for streaming and rows, if there are simulated nodes now.
-    pub fn use_workers(&mut self, sim: Option<SimClient<Channel>>) {
+    pub fn use_workers(&mut self, sim: Option<SimClient<Channel>>, cluster: &Cluster) {
         let Some(sim) = sim else { return };
         for number in 0..PRODUCERS {
             self.clients.spawn(appends::client(self.shared.clone(), number));
@@ -199,7 +214,10 @@ impl Load {
             self.clients.spawn(broadcasts::client(self.shared.clone(), number));
         }
         self.clients.spawn(rows::client(self.shared.clone(), sim.clone()));
-        self.clients.spawn(owners::client(self.shared.clone(), sim));
+        self.clients.spawn(owners::client(self.shared.clone(), sim, cluster.wal.fences()));
+        self.clients.spawn(upkeep::compactions(self.shared.clone()));
+        self.clients.spawn(upkeep::garbage(self.shared.clone()));
+        self.clients.spawn(upkeep::backups(self.shared.clone(), cluster.roostctl()));
     }
 
     /// Begins an epoch and returns the previous one. Its calls may still be in flight: see [`closed`].

@@ -5,6 +5,7 @@
 //! and disks ([`node`]), the network between the processes ([`proxy`]) and commands of an [`operator`]. [`load`]
 //! contains the clients. [`verify`] and [`workers`] check what must hold after the healing, with the pure functions of
 //! [`check`] over the [`history`]. Those two modules are this package's library, because the simulation uses them too.
+//! [`stored`] checks tables, files and backups, and [`work`] counts what was done with rows and files.
 //! [`mutation`] lists the deliberate errors that test the checkers.
 //!
 //! A seed repeats the faults and their order, but not the timing of threads and packets.
@@ -13,6 +14,7 @@
 //! packet loss below TCP (a lost chunk is delivered late, as TCP would deliver it).
 
 mod cluster;
+mod ctl;
 mod fault;
 #[allow(clippy::unwrap_used, reason = "shared with the crash tests")]
 #[path = "../../../raft/tests/it/crash/journal.rs"]
@@ -23,8 +25,10 @@ mod node;
 mod operator;
 mod proxy;
 mod run;
+mod stored;
 mod strike;
 mod verify;
+mod work;
 mod workers;
 
 /// Shared with the integration tests, which use more of it and panic where this program does not get.
@@ -39,6 +43,7 @@ mod workers;
 mod support {
     pub mod client;
     pub mod config;
+    pub mod forwarder;
     pub mod ports;
     pub mod sim;
     pub mod streaming;
@@ -53,6 +58,7 @@ use clap::Parser;
 // Re-exported under the names that this program's modules use.
 use roost_chaos::{check, history, request, shim};
 
+use crate::cluster::Wal;
 use crate::fault::Fault;
 use crate::mutation::Mutation;
 use crate::node::Program;
@@ -71,6 +77,9 @@ struct Options {
     /// Only faults whose description contains this text, one after the other.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// The kind of log. By default each kind gets a cluster, and half of the time and of the faults.
+    #[arg(long, value_enum)]
+    wal: Option<Wal>,
     /// Repeat the faults of another run.
     #[arg(long)]
     seed: Option<u64>,
@@ -83,7 +92,7 @@ struct Options {
     /// Data directory of the nodes.
     #[arg(long, value_name = "DIRECTORY", default_value = "/tmp")]
     data: PathBuf,
-    /// The server under test.
+    /// The server under test. `roostctl` must be beside it.
     #[arg(long, value_name = "FILE")]
     roostd: PathBuf,
     /// Directory with the roostd of a released version. The run begins with it and upgrades node by node.
@@ -111,9 +120,11 @@ async fn main() -> Result<ExitCode> {
             shim: shim.clone(),
             mutation: mutation.map(|mutation| mutation.name().to_owned()),
             trust_clock: mutation == Some(Mutation::TrustClock),
+            settings: Vec::new(),
         },
         released: released.clone().filter(|_| mutation.is_none() && options.only.is_none()),
-        workers: options.roost_sim.clone().map(|program| (program, mutation != Some(Mutation::AppendWithoutFence))),
+        workers: options.roost_sim.clone(),
+        wal: mutation.map_or(Wal::Woodpecker, Mutation::wal),
         data: options.data.clone(),
         seed,
         lasting: Duration::from_secs(options.seconds),
@@ -122,12 +133,11 @@ async fn main() -> Result<ExitCode> {
     };
     let chosen = if options.mutations { Mutation::ALL.to_vec() } else { options.mutation.clone() };
     if chosen.is_empty() {
-        let outcome = run(plan(None)).await?;
-        if let Some(kept) = &outcome.kept {
-            eprintln!("    disks and logs are kept in {}", kept.display());
-        }
-        println!("{}", outcome.summary(seed));
-        return Ok(if outcome.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        let wals = match (options.wal, &options.roost_sim) {
+            (None, Some(_)) => vec![Wal::Woodpecker, Wal::Pulsar],
+            (wal, _) => vec![wal.unwrap_or(Wal::Woodpecker)],
+        };
+        return run_each(&wals, || plan(None)).await;
     }
     let mut unseen = 0;
     let mut lines = Vec::new();
@@ -144,6 +154,26 @@ async fn main() -> Result<ExitCode> {
     lines.iter().for_each(|line| println!("{line}"));
     println!("chaos: {} of {} mutations detected by their checker — seed {seed}", lines.len() - unseen, lines.len());
     Ok(if unseen == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Divides a plan among these kinds of log. Only the first part begins with an upgrade.
+async fn run_each(wals: &[Wal], plan: impl Fn() -> Plan) -> Result<ExitCode> {
+    let parts = u32::try_from(wals.len())?;
+    for (part, wal) in wals.iter().copied().enumerate() {
+        eprintln!("==> {wal}");
+        let whole = plan();
+        let (lasting, faults_max, seed) = (whole.lasting / parts, whole.faults_max.div_ceil(parts.into()), whole.seed);
+        let released = whole.released.filter(|_| part == 0);
+        let outcome = run(Plan { wal, lasting, faults_max, released, ..whole }).await?;
+        if let Some(kept) = &outcome.kept {
+            eprintln!("    disks and logs are kept in {}", kept.display());
+        }
+        println!("{}", outcome.summary(seed));
+        if !outcome.violations.is_empty() {
+            return Ok(ExitCode::FAILURE);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns whether one of its checkers detected the mutation, and a line for the report.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
+use crate::cluster::Wal;
 use crate::fault::{Fault, Outage, Trouble, Who};
 use crate::history::Checker;
 
@@ -43,10 +44,16 @@ pub enum Mutation {
     TrustClock,
     /// Delegators get a target before they have its segments.
     SyncBeforeLoad,
+    /// A channel leaves a live node that has not released it, although its log does not fence.
+    BypassUnfencedOwner,
+    /// Garbage collection deletes files that live records name.
+    CollectLiveFiles,
+    /// Garbage collection deletes files that kept backups name.
+    CollectBackedUpFiles,
 }
 
 impl Mutation {
-    pub const ALL: [Mutation; 16] = [
+    pub const ALL: [Mutation; 19] = [
         Mutation::SkipWalSync,
         Mutation::ReadWithoutBarrier,
         Mutation::TsoWithoutLeaseCheck,
@@ -63,6 +70,9 @@ impl Mutation {
         Mutation::LeaseNotExtended,
         Mutation::TrustClock,
         Mutation::SyncBeforeLoad,
+        Mutation::BypassUnfencedOwner,
+        Mutation::CollectLiveFiles,
+        Mutation::CollectBackedUpFiles,
     ];
 
     /// Returns the value of ROOST_MUTATION.
@@ -84,6 +94,18 @@ impl Mutation {
             Mutation::LeaseNotExtended => "lease-not-extended",
             Mutation::TrustClock => "trust-clock",
             Mutation::SyncBeforeLoad => "sync-before-load",
+            Mutation::BypassUnfencedOwner => "bypass-unfenced-owner",
+            Mutation::CollectLiveFiles => "collect-live-files",
+            Mutation::CollectBackedUpFiles => "collect-backed-up-files",
+        }
+    }
+
+    /// Returns the kind of log on which the error shows.
+    pub fn wal(self) -> Wal {
+        match self {
+            Mutation::AppendWithoutFence => Wal::BrokenFence,
+            Mutation::BypassUnfencedOwner => Wal::Pulsar,
+            _ => Wal::Woodpecker,
         }
     }
 
@@ -108,6 +130,8 @@ impl Mutation {
             Mutation::AppendWithoutFence => vec![Fault::Worker(Trouble::Pause)],
             Mutation::AssignBeforeCommit => vec![Fault::Meanwhile(Trouble::Crash, Outage::Leader)],
             Mutation::AcknowledgeUnreached | Mutation::SyncBeforeLoad => vec![Fault::Worker(Trouble::Crash)],
+            Mutation::BypassUnfencedOwner => vec![Fault::Worker(Trouble::Forwarder)],
+            Mutation::CollectLiveFiles | Mutation::CollectBackedUpFiles => vec![Fault::Kill(Who::Follower)],
             Mutation::LeaseNotExtended => vec![Fault::Kill(Who::Leader)],
             Mutation::TrustClock => vec![Fault::Suspend { hidden: true, lasting: second * 5 / 2 }],
         }
@@ -131,6 +155,9 @@ impl Mutation {
             Mutation::AssignBeforeCommit => &[Checker::Committed, Checker::Channels],
             Mutation::AcknowledgeUnreached => &[Checker::Broadcasts],
             Mutation::LeaseNotExtended => &[Checker::Sessions, Checker::Lease],
+            Mutation::BypassUnfencedOwner => &[Checker::Writers],
+            Mutation::CollectLiveFiles => &[Checker::Files],
+            Mutation::CollectBackedUpFiles => &[Checker::Backups],
             Mutation::SyncBeforeLoad => &[Checker::Rows],
             Mutation::TrustClock => &[Checker::Keys, Checker::Revisions, Checker::Timestamps],
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use crate::journal::Journal;
+use crate::support::config::Settings;
 
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
@@ -28,6 +29,8 @@ pub struct Program {
     pub mutation: Option<String>,
     /// Whether nodes are configured to trust their clocks, even if those hide pauses.
     pub trust_clock: bool,
+    /// Settings that a released program does not get, because it may not know them.
+    pub settings: Settings,
 }
 
 pub struct Node {
@@ -132,6 +135,9 @@ impl Node {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
+        if self.roostd == self.program.roostd {
+            command.envs(self.program.settings.iter().cloned());
+        }
         if let Some(mutation) = &self.program.mutation {
             command.env("ROOST_MUTATION", mutation);
         }

@@ -12,14 +12,15 @@ use rand::seq::SliceRandom;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::{Cluster, PLACES};
-use crate::fault::{Fault, Means, Stage};
+use crate::cluster::{Cluster, PLACES, Wal};
+use crate::fault::{Fault, Means, Stage, Trouble};
 use crate::history::{Checker, Clock, Violation};
-use crate::load::{Load, closed};
+use crate::load::{Load, closed, lock};
 use crate::node::Program;
 use crate::strike::Strike;
 use crate::verify::{self, Memory};
-use crate::workers;
+use crate::work::{self, Done, Work};
+use crate::{stored, workers};
 
 /// Duration of the load before each fault.
 const CALM: Duration = Duration::from_millis(400);
@@ -35,8 +36,9 @@ pub struct Plan {
     pub program: Program,
     /// The roostd of a released version, from which the run upgrades.
     pub released: Option<PathBuf>,
-    /// `roost-sim`, if streaming nodes are used, and whether their logs are fenced.
-    pub workers: Option<(PathBuf, bool)>,
+    /// `roost-sim`, if streaming nodes are used.
+    pub workers: Option<PathBuf>,
+    pub wal: Wal,
     /// Data directory of the nodes.
     pub data: PathBuf,
     pub seed: u64,
@@ -53,6 +55,8 @@ pub struct Outcome {
     pub faults: u64,
     pub violations: Vec<Violation>,
     pub memory: Memory,
+    pub wal: Wal,
+    pub done: Done,
     pub took: Duration,
     /// The largest delay of a timer in this program. A machine that is too busy misses every time limit.
     pub late: Duration,
@@ -65,14 +69,15 @@ impl Outcome {
     pub fn summary(&self, seed: u64) -> String {
         let memory = &self.memory;
         format!(
-            "chaos: {} — seed {seed}, {} faults in {} s, {} operations answered, {} left open, {} watch events, \
-             {} appends, {} broadcasts, {} searches, {} histories undecided, slowest recovery {:.1} s, \
-             timers up to {:.1} s late",
+            "chaos: {} — seed {seed}, {}, {} faults in {} s, {} operations answered, {} left open, \
+             {} watch events, {} appends, {} broadcasts, {} searches, {}, {} histories undecided, \
+             slowest recovery {:.1} s, timers up to {:.1} s late",
             if self.violations.is_empty() {
                 "no violation".to_owned()
             } else {
                 format!("{} VIOLATIONS", self.violations.len())
             },
+            self.wal,
             self.faults,
             self.took.as_secs(),
             memory.operations,
@@ -81,6 +86,7 @@ impl Outcome {
             memory.appends,
             memory.broadcasts,
             memory.searches,
+            self.done,
             memory.undecided,
             memory.slowest.as_secs_f64(),
             self.late.as_secs_f64(),
@@ -94,7 +100,7 @@ pub async fn run(plan: Plan) -> Result<Outcome> {
     let mut watching = JoinSet::new();
     watching.spawn(watch_timers(late.clone()));
     let mut random = StdRng::seed_from_u64(plan.seed);
-    let mut cluster = Cluster::start(plan.program, plan.released, plan.workers, &plan.data).await?;
+    let mut cluster = Cluster::start(plan.program, plan.released, plan.workers, plan.wal, &plan.data).await?;
     if !cluster.can_fill() {
         eprintln!("    no small disk could be mounted: skipping faults of full disks");
     }
@@ -105,13 +111,11 @@ pub async fn run(plan: Plan) -> Result<Outcome> {
     }
     let addresses: Vec<_> = (0..PLACES).map(|place| cluster.addresses(place)).collect();
     let mut load = Load::start(Clock::start(), &addresses, cluster.places());
-    load.use_workers(cluster.admit_workers()?);
+    load.use_workers(cluster.admit_workers().await?, &cluster);
     let mut memory = Memory::default();
     let mut violations = verify::alive(&mut cluster, &load, &mut memory).await?;
     memory.slowest = Duration::ZERO;
-    // Start with one fault of each kind, so that a short run covers them all.
-    let mut waiting = Fault::tour(cluster.means_in_time());
-    waiting.shuffle(&mut random);
+    let mut waiting = tour(&cluster, &mut random);
     let (mut faults, mut rounds) = (0, 0);
     while violations.is_empty() && began.elapsed() < plan.lasting && faults < plan.faults_max {
         rounds += 1;
@@ -132,20 +136,46 @@ pub async fn run(plan: Plan) -> Result<Outcome> {
         let meanwhile = backdrop.as_ref().map(|backdrop| format!("; meanwhile: {backdrop}")).unwrap_or_default();
         eprintln!("[{:6.1} s] {faults:3}: {fault}{meanwhile}", began.elapsed().as_secs_f64());
         violations = round(&fault, backdrop.as_ref(), &mut cluster, &load, &mut random, &mut memory).await?;
-        load.use_workers(cluster.admit_workers()?);
+        load.use_workers(cluster.admit_workers().await?, &cluster);
         for violation in violations.iter().take(SHOWN) {
             eprintln!("{violation}");
         }
     }
     if violations.is_empty() {
+        if cluster.workers().is_some() && plan.faults.is_none() {
+            violations.extend(all_work(&cluster, &load, upgrades).await);
+        }
         violations.extend(verify::all_keys(&cluster, &load, &memory).await);
         violations.extend(load.take_found());
         violations.iter().take(SHOWN).for_each(|violation| eprintln!("{violation}"));
     }
+    let done = lock(&load.shared.done).clone();
     load.stop().await;
     let kept = if violations.is_empty() { None } else { Some(cluster.keep()) };
     let late = Duration::from_millis(late.load(Ordering::Relaxed));
-    Ok(Outcome { faults, violations, memory, took: began.elapsed(), late, kept })
+    Ok(Outcome { faults, violations, memory, wal: plan.wal, done, took: began.elapsed(), late, kept })
+}
+
+/// Returns one fault of each kind, the first one last. The two kinds of log take them from opposite ends, so that short
+/// runs cover most of them together. Both begin with the fault that tells them apart.
+fn tour(cluster: &Cluster, random: &mut StdRng) -> Vec<Fault> {
+    let mut tour = Fault::tour(cluster.means_in_time());
+    tour.shuffle(random);
+    if !cluster.wal.fences() {
+        tour.reverse();
+    }
+    tour.sort_by_key(|fault| *fault == Fault::Worker(Trouble::Forwarder));
+    tour
+}
+
+/// Checks that each kind of work has succeeded. An upgraded cluster deletes no file until its operator allows that.
+async fn all_work(cluster: &Cluster, load: &Load, is_upgraded: bool) -> Vec<Violation> {
+    let mut required = vec![Work::Flushes, Work::Imports, Work::Compactions, Work::Backups];
+    required.extend((!is_upgraded).then_some(Work::DeletedFiles));
+    let mut found = work::succeeded(load, &required).await;
+    found.extend(stored::check(cluster, load).await);
+    found.extend(lock(&load.shared.done).lacking(&[Work::VerifiedBackups]));
+    found
 }
 
 /// Records the largest delay of a timer in milliseconds.
@@ -203,9 +233,16 @@ async fn round(
         return Ok(found);
     }
     found.extend(verify::equal_hashes(cluster).await?);
+    let (stored, observed) = tokio::join!(stored::check(cluster, load), observed(cluster, load, memory));
+    found.extend(stored.into_iter().chain(observed));
     found.extend(verify::no_alarm(cluster).await);
+    Ok(found)
+}
+
+/// Ends the epoch, and checks what its clients observed.
+async fn observed(cluster: &Cluster, load: &Load, memory: &mut Memory) -> Vec<Violation> {
     let epoch = Arc::new(closed(load.next_epoch()).await);
-    found.extend(workers::settled(cluster, &epoch, memory).await);
+    let mut found = workers::settled(cluster, &epoch, memory).await;
     found.extend(workers::searched(cluster, load, memory).await);
     verify::last_reads(cluster, load, &epoch).await;
     let (upto, late) = verify::watchers_arrive(cluster, load, epoch.number).await;
@@ -214,5 +251,5 @@ async fn round(
     found.extend(verify::names(cluster, load, &epoch, memory).await);
     found.extend(tokio::task::block_in_place(|| verify::history(&epoch, watched, upto, memory)));
     found.extend(load.take_found());
-    Ok(found)
+    found
 }

@@ -14,7 +14,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, HIDES_PAUSES, SESSION, SMALL_DISK, STREAMING, WORKERS};
+use crate::cluster::{Cluster, FORWARDED, HIDES_PAUSES, SESSION, SMALL_DISK, STREAMING, WORKERS};
 use crate::fault::{Fault, Outage, Trouble, Who};
 use crate::load::Load;
 use crate::proxy::Rule;
@@ -172,7 +172,7 @@ impl Strike<'_> {
 
     /// Applies the fault to one streaming node, and sometimes to another node.
     async fn trouble(&mut self, trouble: Trouble) -> Result<()> {
-        let first = self.random.random_range(1..=STREAMING);
+        let first = self.random.random_range(1..=if trouble == Trouble::Forwarder { FORWARDED } else { STREAMING });
         let second = self.random.random_range(1..=WORKERS);
         self.cluster.trouble(first, trouble).await?;
         if second != first {

@@ -125,14 +125,20 @@ pub async fn equal_hashes(cluster: &mut Cluster) -> anyhow::Result<Vec<Violation
     }
 }
 
-/// Checks that no node has detected a difference between its state and the leader's.
+/// Checks that no node has detected a difference between its state and the leader's, or a broken invariant.
 pub async fn no_alarm(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
     for place in cluster.places() {
         let mut admin = cluster.admin(place);
         if let Ok(Ok(list)) = timeout(Duration::from_secs(2), admin.alarm_list(AlarmListRequest {})).await {
-            let corrupt = list.into_inner().alarms.into_iter().find(|alarm| alarm.kind == "CORRUPT");
-            found.extend(corrupt.map(|alarm| Checker::Hash.found(format!("place {place} raised {alarm:?}"))));
+            for alarm in list.into_inner().alarms {
+                let checker = match alarm.kind.as_str() {
+                    "CORRUPT" => Checker::Hash,
+                    "INVARIANT" => Checker::Invariants,
+                    _ => continue,
+                };
+                found.push(checker.found(format!("place {place} raised {alarm:?}")));
+            }
         }
     }
     found

@@ -37,7 +37,7 @@ pub async fn settled(cluster: &Cluster, epoch: &Epoch, memory: &mut Memory) -> V
     }
 }
 
-/// Waits until the loaded collection answers a further search.
+/// Waits until the loaded collection answers a further search, and has the rows of the imports that are completed.
 pub async fn searched(cluster: &Cluster, load: &Load, memory: &mut Memory) -> Option<Violation> {
     cluster.workers()?;
     let (began, searches) = (Instant::now(), || lock(&load.shared.searches));
@@ -50,6 +50,14 @@ pub async fn searched(cluster: &Cluster, load: &Load, memory: &mut Memory) -> Op
         sleep(ASK_EVERY).await;
     }
     memory.slowest = memory.slowest.max(began.elapsed());
+    let unseen = || lock(&load.shared.rows).imported().clone();
+    let due = unseen();
+    while let Some(key) = unseen().intersection(&due).next().copied() {
+        if began.elapsed() > ALIVE_IN * 2 {
+            return Some(Checker::Rows.found(format!("key {key} of a completed import is never found")));
+        }
+        sleep(ASK_EVERY).await;
+    }
     None
 }
 
@@ -76,7 +84,7 @@ async fn logs(cluster: &Cluster, sim: &Sim, epoch: &Epoch, memory: &mut Memory) 
     memory.appends += appends.len() as u64;
     memory.broadcasts += acknowledged.len() as u64;
     memory.checked_broadcast = upto;
-    let mut found = append::explained(&appends, &wals.wals);
+    let mut found = append::explained(&appends, &wals.wals, cluster.wal.fences());
     found.extend(wals.violations.into_iter().map(|what| Checker::Channels.found(what)));
     found.extend(broadcast::explained(&acknowledged, &wals.wals, after, upto));
     let early = sim.early_deaths().await.map_err(text)?;
@@ -133,7 +141,8 @@ pub async fn stop_draining(cluster: &Cluster) -> Vec<Violation> {
 
 /// Returns the reason if the cluster has not converged.
 async fn converged(cluster: &Cluster, sim: &Sim) -> Result<(), String> {
-    let nodes = sim.nodes().await.map_err(|status| status.to_string())?;
+    let mut nodes = sim.nodes().await.map_err(|status| status.to_string())?;
+    nodes.iter_mut().for_each(|node| node.address = cluster.registered_address(node));
     let live: BTreeSet<(i64, String)> = nodes.iter().map(|node| (node.server_id, node.address.clone())).collect();
     let mut held = BTreeMap::new();
     for node in nodes {

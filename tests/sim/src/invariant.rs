@@ -6,10 +6,15 @@ use roost::pb::sim::{BroadcastPart, Wal};
 
 /// In words: where a message was accepted under an older term than one before it, or a term had two owners.
 pub fn violations(wals: &[Wal]) -> Vec<String> {
-    wals.iter().flat_map(of_one).collect()
+    wals.iter().flat_map(|wal| of_one(wal, true)).collect()
 }
 
-fn of_one(wal: &Wal) -> Vec<String> {
+/// The same for logs that do not fence. They accept the messages of a node that has outlived its session.
+pub fn violations_without_fence(wals: &[Wal]) -> Vec<String> {
+    wals.iter().flat_map(|wal| of_one(wal, false)).collect()
+}
+
+fn of_one(wal: &Wal, fences: bool) -> Vec<String> {
     let (name, mut found) = (&wal.pchannel, Vec::new());
     let mut owners: BTreeMap<i64, i64> = BTreeMap::new();
     let (mut highest, mut next) = (i64::MIN, None);
@@ -19,7 +24,7 @@ fn of_one(wal: &Wal) -> Vec<String> {
         if owner != id {
             found.push(format!("{name}: term {term} had two owners, nodes {owner} and {id}"));
         }
-        if term < highest && epoch.accepted > 0 {
+        if fences && term < highest && epoch.accepted > 0 {
             found.push(format!("{name}: offset {offset} was accepted under term {term}, after term {highest}"));
         }
         if next.is_some_and(|next| next != offset) {

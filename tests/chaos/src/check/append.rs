@@ -18,8 +18,8 @@ pub struct Append {
 
 /// Checks that the logs follow their rules and contain every acknowledged message, once and under the requested term.
 /// Epochs that a log has discarded are not compared.
-pub fn explained(appends: &[Append], wals: &[Wal]) -> Vec<Violation> {
-    let mut found: Vec<String> = invariant::violations(wals);
+pub fn explained(appends: &[Append], wals: &[Wal], fences: bool) -> Vec<Violation> {
+    let mut found = if fences { invariant::violations(wals) } else { invariant::violations_without_fence(wals) };
     let by_name: HashMap<&str, &[Epoch]> =
         wals.iter().map(|wal| (wal.pchannel.as_str(), wal.epochs.as_slice())).collect();
     let mut seen: HashMap<(&str, u64), &Append> = HashMap::new();
@@ -55,17 +55,18 @@ mod tests {
     #[test]
     fn messages_in_the_log_are_accepted() {
         let acknowledged = [append(2, 7, 10), append(3, 8, 12), append(1, 5, 3)];
-        assert!(explained(&acknowledged, &wal()).is_empty(), "the log has discarded offset 3");
+        assert!(explained(&acknowledged, &wal(), true).is_empty(), "the log has discarded offset 3");
     }
 
     #[test]
     fn messages_missing_from_the_log_are_reported() {
         for wrong in [append(2, 7, 12), append(3, 7, 12), append(3, 8, 13)] {
-            assert_eq!(explained(std::slice::from_ref(&wrong), &wal()).len(), 1, "{wrong:?}");
+            assert_eq!(explained(std::slice::from_ref(&wrong), &wal(), true).len(), 1, "{wrong:?}");
         }
-        assert_eq!(explained(&[append(2, 7, 11), append(2, 7, 11)], &wal()).len(), 1, "one offset, two messages");
+        assert_eq!(explained(&[append(2, 7, 11), append(2, 7, 11)], &wal(), true).len(), 1, "one offset, two messages");
         let mut late = wal();
         late[0].epochs.push(Epoch { term: 2, server_id: 7, first_offset: 13, accepted: 1 });
-        assert_eq!(explained(&[], &late).len(), 1, "accepted under an older term");
+        assert_eq!(explained(&[], &late, true).len(), 1, "accepted under an older term");
+        assert!(explained(&[], &late, false).is_empty());
     }
 }

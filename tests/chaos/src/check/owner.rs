@@ -1,6 +1,6 @@
 //! Compares the channels that streaming nodes hold with the committed assignments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Checker, Violation};
 
@@ -23,9 +23,31 @@ pub fn committed(held: &[Held], facts: &BTreeMap<String, (i64, i64)>) -> Vec<Vio
     held.iter().filter(wrong).map(|one| Checker::Committed.found(text(one))).collect()
 }
 
+/// Checks that no pchannel was open on two nodes with sessions. The nodes are not queried at one instant, so `held` and
+/// `again` are two successive answers: what both contain was held between them. `live` was read after them.
+pub fn one_writer(held: &[Held], again: &[Held], live: &BTreeSet<i64>) -> Vec<Violation> {
+    let mut writers = BTreeMap::new();
+    let mut found = Vec::new();
+    for one in held.iter().filter(|one| again.contains(one) && live.contains(&one.server_id)) {
+        if let Some(other) = writers.insert(&one.pchannel, one) {
+            found.push(Checker::Writers.found(format!("{other:?} and {one:?}")));
+        }
+    }
+    found
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_holders_count_only_at_the_same_time_and_with_sessions() {
+        let held = |term, server_id| Held { pchannel: "dml_0".into(), term, server_id };
+        let (both, live) = ([held(4, 7), held(5, 8)], BTreeSet::from([7, 8]));
+        assert_eq!(one_writer(&both, &both, &live).len(), 1);
+        assert!(one_writer(&both, &both[1..], &live).is_empty(), "it moved while the nodes were queried");
+        assert!(one_writer(&both, &both, &BTreeSet::from([8])).is_empty(), "one has outlived its session");
+    }
 
     #[test]
     fn a_node_holds_nothing_that_was_not_committed() {

@@ -1,20 +1,23 @@
-//! One loaded collection, whose rows are inserted, deleted, flushed and searched through the simulated nodes.
+//! One loaded collection, whose rows are inserted, imported, deleted, flushed and searched through the simulated nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost::pb::milvus::LoadCollectionRequest;
+use roost::pb::internal::ImportRequestInternal;
+use roost::pb::milvus::{LoadCollectionRequest, ShowPartitionsRequest};
 use roost::pb::sim::sim_client::SimClient;
 use roost::pb::sim::{FlushRequest, RowsRequest, WriteRequest};
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
-use super::{Fate, PAUSE, Shared, fate, lock};
-use crate::check::rows::Rows;
+use super::{Fate, PAUSE, Shared, fate, imports, lock};
 use crate::support::client::{Client, Refusal, accepted, answered, new_collection, new_index};
+use crate::work::Work;
 
-const NAME: &str = "rows";
+pub const NAME: &str = "rows";
 const INSERTED_AT_ONCE: i64 = 4;
+/// Older rows are deleted. This many are enough for index files in both shards.
+const ROWS_MAX: usize = 3000;
 const FLUSH_EVERY: Duration = Duration::from_secs(3);
 
 /// The searches so far.
@@ -29,44 +32,57 @@ pub struct Searches {
 pub async fn client(shared: Arc<Shared>, sim: SimClient<Channel>) {
     for attempt in (0..).take_while(|_| !shared.stopped()) {
         match load(shared.through(attempt).milvus).await {
-            Ok(id) => _ = tokio::join!(write_and_search(&shared, sim.clone(), id), flush(&shared, sim.clone(), id)),
+            Ok(import) => {
+                let id = import.collection_id;
+                let (writes, flushes) = (write_and_search(&shared, sim.clone(), id), flush(&shared, sim.clone(), id));
+                tokio::join!(writes, flushes, imports::client(&shared, import));
+            }
             Err(refusal) => lock(&shared.searches).failure = format!("not loaded: {refusal:?}"),
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Returns the collection's id. Each of these calls may be repeated.
-async fn load(mut client: Client) -> Result<i64, Refusal> {
+/// Returns a request to import no files into the collection. Each of these calls may be repeated.
+async fn load(mut client: Client) -> Result<ImportRequestInternal, Refusal> {
     let mut create = new_collection(NAME);
     create.get_mut().shards_num = 2;
     accepted(Some(answered(client.milvus.create_collection(create)).await?))?;
     accepted(Some(answered(client.milvus.create_index(new_index(NAME))).await?))?;
     let load = LoadCollectionRequest { collection_name: NAME.into(), ..Default::default() };
     accepted(Some(answered(client.milvus.load_collection(load)).await?))?;
-    Ok(client.describe(NAME).await?.collection_id)
+    let described = client.describe(NAME).await?;
+    let partitions = ShowPartitionsRequest { collection_name: NAME.into(), ..Default::default() };
+    let partitions = answered(client.milvus.show_partitions(partitions)).await?;
+    accepted(partitions.status)?;
+    Ok(ImportRequestInternal {
+        collection_id: described.collection_id,
+        partition_i_ds: partitions.partition_i_ds,
+        schema: described.schema,
+        ..Default::default()
+    })
 }
 
 async fn write_and_search(shared: &Shared, mut sim: SimClient<Channel>, collection_id: i64) {
-    let (mut rows, mut acknowledged) = (Rows::default(), false);
-    for turn in (1..).take_while(|_| !shared.stopped()) {
+    let mut acknowledged = false;
+    while !shared.stopped() {
         match fate(sim.rows(RowsRequest { collection_id })).await {
             Fate::Answered(found) => {
-                shared.found(rows.exact(&found.keys));
+                shared.found(lock(&shared.rows).exact(&found.keys));
                 lock(&shared.searches).answered += u64::from(acknowledged);
             }
             Fate::Unknown(status) => lock(&shared.searches).failure = status.to_string(),
             Fate::Unsent => {}
         }
-        let first = turn * INSERTED_AT_ONCE;
-        let (inserts, deletes) = ((first..first + INSERTED_AT_ONCE).collect(), vec![rand::random_range(0..first)]);
+        let inserts = lock(&shared.rows).new_keys(INSERTED_AT_ONCE);
+        let deletes = lock(&shared.rows).to_delete(ROWS_MAX, rand::random_range(0..usize::MAX));
         let write = WriteRequest { collection_id, inserts, deletes, ..Default::default() };
         let outcome = fate(sim.write(write.clone())).await;
         acknowledged = matches!(outcome, Fate::Answered(_));
         if let Fate::Unknown(status) = outcome {
             lock(&shared.searches).failure = format!("not written: {status}");
         }
-        rows.write(&write.inserts, &write.deletes, acknowledged);
+        lock(&shared.rows).write(&write.inserts, &write.deletes, acknowledged);
         sleep(PAUSE).await;
     }
 }
@@ -75,6 +91,11 @@ async fn write_and_search(shared: &Shared, mut sim: SimClient<Channel>, collecti
 async fn flush(shared: &Shared, mut sim: SimClient<Channel>, collection_id: i64) {
     while !shared.stopped() {
         sleep(FLUSH_EVERY).await;
-        fate(sim.flush(FlushRequest { collection_id })).await;
+        let outcome = match fate(sim.flush(FlushRequest { collection_id })).await {
+            Fate::Answered(_) => Ok(1),
+            Fate::Unknown(status) => Err(status.to_string()),
+            Fate::Unsent => Ok(0),
+        };
+        shared.worked(Work::Flushes, outcome);
     }
 }
