@@ -214,8 +214,11 @@ mod tests {
         assert_eq!(first.len(), PLACES);
         (5000..5100).for_each(|id| queue.add(ticket(id, 2, WorkKind::Index)));
         assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.collection_id).collect::<Vec<_>>(), [2; SHARE]);
-        first[..50].iter().for_each(|ticket| queue.end(*ticket, Ended::Gone, now));
-        assert_eq!(take_all(&mut queue, now).iter().filter(|ticket| ticket.collection_id == 2).count(), 50 - SHARE);
+        first[..PLACES / 4].iter().for_each(|ticket| queue.end(*ticket, Ended::Gone, now));
+        assert_eq!(
+            take_all(&mut queue, now).iter().filter(|ticket| ticket.collection_id == 2).count(),
+            PLACES / 4 - SHARE
+        );
         queue.add(ticket(6000, 1, WorkKind::Sort));
         assert_eq!(queue.next(now).unwrap().id, 6000, "sorts have their own places");
     }

@@ -184,6 +184,11 @@ fn written(request: &ImportRequest, rows_of_file: i64) -> QueryImportResponse {
     let rows = rows_of_file * request.files.len() as i64;
     assert!(ids.end - ids.begin > rows * request.vchannels.len() as i64);
     let segment = |(log, segment): (i64, &roost_core::pb::data::ImportRequestSegment)| {
+        // The first segment of a shard gets the remainder.
+        let of_shard = request.request_segments.iter().filter(|other| other.vchannel == segment.vchannel);
+        let count = of_shard.clone().count() as i64;
+        let is_first = of_shard.map(|other| other.segment_id).min() == Some(segment.segment_id);
+        let rows = rows / count + if is_first { rows % count } else { 0 };
         let binlog = Binlog {
             entries_num: rows,
             timestamp_from: request.ts,
