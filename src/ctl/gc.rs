@@ -248,7 +248,11 @@ impl Report for Status {
         };
         let mut lines = Vec::new();
         if let Some(reason) = &self.held {
-            let next = if self.reviewed { "`gc release` allows them" } else { "start with `gc run --dry-run`" };
+            let next = match self.runs.iter().find(|run| run.scan && run.ended_ms.is_some()) {
+                Some(run) if run.missing_files > 0 => format!("files are missing, see `gc show {}`", run.id),
+                _ if self.reviewed => "`gc release` allows them".to_owned(),
+                _ => "start with `gc run --dry-run`".to_owned(),
+            };
             lines.push(format!("deletions are held back because {}: {next}", one_line(reason)));
         }
         lines.extend(self.pauses.iter().map(|Pause { collection_id, ticket, until_ms }| {
@@ -320,6 +324,10 @@ mod tests {
         assert_eq!(lines[0], "deletions are held back because the cluster was restored: `gc release` allows them");
         assert!(lines[1].starts_with("paused for all collections until 1970-01-01"), "{people}");
         assert!(lines[3].starts_with("3    completed  yes"), "{people}");
+
+        let run = GarbageRun { id: 4, scan: true, ended_ms: 1, missing_files: 2, ..GarbageRun::default() };
+        let people = Status { runs: vec![Run::from(run)], ..status }.table();
+        assert!(people.contains("restored: files are missing, see `gc show 4`"), "{people}");
     }
 
     #[test]

@@ -31,6 +31,8 @@ fn on(store: &Path, changes: &[(&'static str, &str)]) -> Cluster {
 async fn started(mut cluster: Cluster) -> Cluster {
     cluster.start_all();
     cluster.ready().await;
+    // This command changes nothing. It succeeds once the apply version has risen, and ids begin at the time.
+    soon("the apply version rises", async || (run(&cluster, "gc resume").await.code == 0).then_some(())).await;
     cluster
 }
 
@@ -74,8 +76,6 @@ async fn metric_is(cluster: &Cluster, name: &str, holds: impl Fn(u64) -> bool) {
 
 /// Writes a file with an id of this cluster, as its streaming node would.
 async fn write_file(cluster: &Cluster, store: &Path) -> PathBuf {
-    // Ids begin at the time only once the cluster has its apply version.
-    run(cluster, "gc resume").await.ok();
     cluster.client(1).create("books").await.unwrap();
     let id = cluster.client(1).describe("books").await.unwrap().collection_id;
     let folder = store.join(format!("insert_log/{id}/{id}/{id}/0"));
@@ -95,7 +95,7 @@ async fn release(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_younger_cluster_keeps_the_files_of_an_older_one_that_has_no_marker() {
     let store = tempfile::tempdir().unwrap();
-    let older = Cluster::start(1).await;
+    let older = started(Cluster::prepare(1, Settings::new())).await;
     let foreign = write_file(&older, store.path()).await;
     let younger = started(on(store.path(), &[QUICK_HEARTBEAT])).await;
     let own = write_file(&younger, store.path()).await;
@@ -121,7 +121,6 @@ async fn a_younger_cluster_keeps_the_files_of_an_older_one_that_has_no_marker() 
 async fn a_restored_copy_and_its_original_hold_each_other_until_one_is_stopped() {
     let store = tempfile::tempdir().unwrap();
     let mut original = started(on(store.path(), &[(QUICK_HEARTBEAT.0, "3600000")])).await;
-    run(&original, "gc resume").await.ok();
     health_is(&original, "Healthy", "").await;
     let copy = restored(on(store.path(), &[QUICK_HEARTBEAT]), &backup(&original).await).await;
     health_is(&copy, "Degraded", "restored from a backup: look at `roostctl gc run --dry-run --wait`").await;

@@ -328,11 +328,22 @@ fn a_run_whose_row_version_9_has_deleted_is_dropped_when_its_turn_comes() {
     }
 }
 
+/// Ids begin at the time only if the clock is far from zero.
+const TODAY_MS: u64 = 1_800_000_000_000;
+
+/// Returns a new cluster and its first id.
+fn world_of_today() -> (World, i64) {
+    let mut world = World::default();
+    assert_eq!(world.begun_at(TODAY_MS), None);
+    let Reply::IdsAllocated { first, .. } = world.run(alloc(1)) else { panic!("no ids") };
+    (world, first)
+}
+
 #[test]
 fn a_cluster_owns_the_ids_that_it_has_assigned_since_its_creation_or_restore() {
     let mut world = World::default();
-    world.begun_at(START_MS);
-    let now_ms = START_MS + HOUR_MS;
+    world.begun_at(TODAY_MS);
+    let now_ms = TODAY_MS + HOUR_MS;
     let Reply::IdsAllocated { first, .. } = world.run_at(now_ms, None, alloc(10)) else { panic!("no ids") };
     let origins = |world: &World, ids: [i64; 4]| ids.map(|id| world.garbage().ownership().unwrap().origin(id, now_ms));
     let ids = [first - 1, first, first + 9, first + 10];
@@ -346,15 +357,15 @@ fn a_cluster_owns_the_ids_that_it_has_assigned_since_its_creation_or_restore() {
 #[test]
 fn an_upgraded_cluster_owns_the_ids_since_its_creation() {
     let mut world = World { apply_version: 9, ..World::default() };
-    let Reply::IdsAllocated { first, .. } = world.run(alloc(10)) else { panic!("no ids") };
+    let Reply::IdsAllocated { first, .. } = world.run_at(TODAY_MS, None, alloc(10)) else { panic!("no ids") };
     assert_eq!(OWNERSHIP.get(&world.tables, &()).unwrap(), None, "older binaries must get the same state");
     let ownership = world.garbage().ownership().unwrap();
-    assert_eq!([first - 1, first].map(|id| ownership.origin(id, START_MS)), [Origin::Foreign, Origin::Own]);
+    assert_eq!([first - 1, first].map(|id| ownership.origin(id, TODAY_MS)), [Origin::Foreign, Origin::Own]);
 }
 
 #[test]
 fn missing_files_forbid_a_release() {
-    let (mut world, _) = world();
+    let (mut world, _) = world_of_today();
     let mut findings = Findings::default();
     findings.add_missing("default.c", 6);
     world.review(findings);
@@ -364,36 +375,35 @@ fn missing_files_forbid_a_release() {
     }
     world.review(Findings::default());
     world.collect(GarbageCommand::Release);
-    let run = world.begun_at(START_MS + HOUR_MS).unwrap();
+    let run = world.begun_at(TODAY_MS + HOUR_MS).unwrap();
     assert!(world.garbage().run(run).unwrap().unwrap().scan, "files may have vanished since the dry run");
 
     let mut failed = Progress::default();
     failed.fail("the store is down");
     world.collect(GarbageCommand::End { run, progress: failed });
-    let run = world.begun_at(START_MS + 2 * HOUR_MS).unwrap();
+    let run = world.begun_at(TODAY_MS + 2 * HOUR_MS).unwrap();
     assert!(world.garbage().run(run).unwrap().unwrap().scan, "the comparison is still owed");
 }
 
 #[test]
 fn a_release_covers_only_the_foreign_files_of_its_dry_run() {
-    let (mut world, collection) = world();
+    let (mut world, first_id) = world_of_today();
     let foreign = |written_ms| {
         let mut findings = Findings { listed_until_ms: written_ms, ..Findings::default() };
         findings.add_foreign("insert_log/1/2/3/0/4", 9, written_ms);
         findings
     };
-    let origin =
-        |world: &World, written_ms| world.garbage().ownership().unwrap().origin(collection.id - 99, written_ms);
+    let origin = |world: &World, written_ms| world.garbage().ownership().unwrap().origin(first_id - 1, written_ms);
     world.rejected(Command::Garbage(GarbageCommand::Adopt));
-    world.review(Findings { foreign_active: true, ..foreign(START_MS) });
+    world.review(Findings { foreign_active: true, ..foreign(TODAY_MS) });
     assert!(world.rejected(Command::Garbage(GarbageCommand::Release)).reason().contains("was writing files"));
-    world.review(foreign(START_MS));
+    world.review(foreign(TODAY_MS));
     world.collect(GarbageCommand::Release);
-    world.review(foreign(START_MS));
-    assert_eq!((world.is_held(), origin(&world, START_MS)), (false, Origin::Foreign));
+    world.review(foreign(TODAY_MS));
+    assert_eq!((world.is_held(), origin(&world, TODAY_MS)), (false, Origin::Foreign));
 
     world.collect(GarbageCommand::Adopt);
-    assert_eq!([START_MS, START_MS + 1].map(|ms| origin(&world, ms)), [Origin::Adopted, Origin::Foreign]);
-    world.review(foreign(START_MS + 1));
+    assert_eq!([TODAY_MS, TODAY_MS + 1].map(|ms| origin(&world, ms)), [Origin::Adopted, Origin::Foreign]);
+    world.review(foreign(TODAY_MS + 1));
     assert!(world.is_held());
 }
