@@ -1,6 +1,7 @@
 //! A collection is dropped and brought back by `roostctl`, while garbage collection runs.
 
 use std::fs;
+use std::process::Stdio;
 
 use serde_json::Value;
 
@@ -8,7 +9,7 @@ use super::RECOVERY;
 use super::files::files_in;
 use super::life::{Life, NAME};
 use super::operator::items;
-use crate::support::eventually;
+use crate::support::{Ran, ctl, eventually};
 
 impl Life {
     async fn drop_and_collect(&mut self) {
@@ -89,5 +90,40 @@ async fn garbage_collection_ends_the_chance_and_leaves_nothing() {
     })
     .await;
     life.cluster.ctl(&["collection", "undrop", NAME]).await.refused(1, "garbage collection has taken it");
+    life.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes half a minute"]
+async fn a_new_leader_finishes_the_undrop_of_many_segments() {
+    let mut life = Life::begin().await;
+    life.index().await;
+    for number in 0..140 {
+        let partition_id = life.partition(&format!("part{number}")).await;
+        life.insert(20 * number..20 * (number + 1), partition_id).await;
+    }
+    life.flush().await;
+    life.drop_and_collect().await;
+    eventually("more segments are kept than one entry moves", RECOVERY, async || {
+        (life.dropped().await[0]["segments"].as_i64()? > 256).then_some(())
+    })
+    .await;
+
+    let leader = life.cluster.leader().await;
+    let mut command = ctl::command(&life.cluster.endpoints(), &["--timeout", "60", "collection", "undrop", NAME]);
+    let running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("the undrop has begun", RECOVERY, async || {
+        life.dropped().await.iter().all(|entry| entry["state"] != "kept").then_some(())
+    })
+    .await;
+    life.cluster.restart(leader);
+    // The command fails if it was connected to the leader.
+    println!("{:?}", Ran::new(running.wait_with_output().await.unwrap()));
+    let client = life.client();
+    eventually("the collection is back", RECOVERY, async || client.describe(NAME).await.ok()).await;
+    life.load().await;
+    life.check("undropped under a new leader").await;
+    life.indexed(2800).await;
+    life.ctl("doctor").await;
     life.end().await;
 }

@@ -12,7 +12,7 @@ use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::{SEGMENT_INDEXES, SEGMENT_WORKS, WORKS};
 
-/// Ends the works that have outlasted the drop. They name the old vchannel, where nobody would read their results.
+/// Ends the works that have outlasted the drop. They name the old vchannel, whose segments no query node loads.
 pub(in crate::state) fn end_works(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), Refusal> {
     for (_, reference) in SEGMENT_WORKS.page(ctx.txn, &segment_id, None, usize::MAX)? {
         let work = WORKS.get(ctx.txn, &reference.id)?.ok_or_else(|| WORKS.missing(&reference.id))?;

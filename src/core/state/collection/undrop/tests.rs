@@ -9,8 +9,8 @@ use crate::pb::store::WorkKind;
 use crate::state::build::put_index;
 use crate::state::garbage::Discard;
 use crate::state::limits::ERASED_ROWS;
-use crate::state::segment::AllocSegment;
-use crate::state::tables::{INDEX_TOTALS, SEGMENT_SWEEPS, STREAMING};
+use crate::state::segment::{AllocSegment, FilesChange, SaveSegment};
+use crate::state::tables::{INDEX_TOTALS, PCHANNEL_ROWS, SEGMENT_SWEEPS, STREAMING};
 use crate::state::testing::segments::{flushed, write};
 use crate::state::testing::*;
 use crate::state::*;
@@ -225,8 +225,30 @@ fn late_calls_about_a_retired_vchannel_change_nothing_live() {
     shelf.drop_as("books");
     shelf.undrop("books");
     let (collection_id, partition_id, vchannel) = (shelf.old.id, shelf.partition, shelf.old.vchannels[0].clone());
+    let (name, node) = (shelf.old.pchannels[0].clone(), store::StreamingNode { server_id: 3, ..Default::default() });
+    let owned = store::PChannel { name: name.clone(), node: Some(node), ..Default::default() };
+    shelf.edit(|txn| PCHANNEL_ROWS.put(txn, &name, &owned));
     let before = shelf.world.facts();
     shelf.world.run(Command::Segment(SegmentCommand::DropChannel { vchannel: vchannel.clone() }));
+    let none = store::SegmentFiles::default();
+    let save = SaveSegment {
+        segment_id: 5000,
+        collection_id,
+        partition_id,
+        vchannel: vchannel.clone(),
+        node: 3,
+        level: SegmentLevel::L1.into(),
+        storage_version: 2,
+        flushed: true,
+        dropped: true,
+        unsorted: true,
+        files: FilesChange::between(0, &none, &none),
+        saved: None,
+        begins: Vec::new(),
+        manifest_path: String::new(),
+    };
+    let saved = shelf.world.run(Command::Segment(SegmentCommand::Save(Box::new(save))));
+    assert_eq!(saved, Reply::Segment(SegmentReply::Done));
     assert_eq!(shelf.world.facts(), before);
     let (storage_version, created_by_streaming) = (2, true);
     let late =
