@@ -365,3 +365,16 @@ fn a_file_is_read_however_it_was_saved() {
         assert_says(&resolve(bytes).unwrap_err(), &[cause, "roost.yaml"]);
     }
 }
+
+#[test]
+fn with_users_loopback_needs_a_secret_that_was_configured() {
+    let needs = |variables: &[(&str, &str)]| {
+        let config = Config::resolve(&Args { dev: true, ..Args::default() }, &environment(variables)).unwrap();
+        (config.internal_needs_secret(), config.etcd_needs_secret())
+    };
+    let users = ("ROOST_SECURITY_AUTHORIZATION_ENABLED", "true");
+    let secret = ("ROOST_CLUSTER_SECRET", "0123456789abcdef");
+    assert_eq!(needs(&[users, secret]), (true, true));
+    assert_eq!(needs(&[secret]), (false, false));
+    assert_eq!(needs(&[users]), (false, false), "no caller knows the random secret of --dev");
+}

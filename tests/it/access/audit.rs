@@ -16,7 +16,9 @@ fn lines(cluster: &Cluster, texts: &[&str]) -> Vec<String> {
 
 async fn assert_one_line(cluster: &Cluster, method: &str, texts: &[&str]) {
     let method = format!("method=\"{method}\"");
-    let found = soon(&method, async || Some(lines(cluster, &[&method])).filter(|found| !found.is_empty())).await;
+    // During an election roostctl repeats a call that was unavailable.
+    let answered = || Vec::from_iter(lines(cluster, &[&method]).into_iter().filter(|line| !line.contains("code=-14")));
+    let found = soon(&method, async || Some(answered()).filter(|found| !found.is_empty())).await;
     assert!(found.len() == 1 && found[0].contains("source=127.0.0.1:"), "{found:?}");
     assert!(texts.iter().all(|text| found[0].contains(text)), "{texts:?}: {found:?}");
 }
@@ -44,12 +46,16 @@ async fn changes_and_commands_leave_one_line_with_their_arguments() {
     let file = cluster.home().join("backup");
     let commands: [(&[&str], &str, &[&str]); 7] = [
         (&["role", "grant", "r", "alice"], "OperateUserRole", &[done, "AddUserToRole", r#""role_name":"r""#]),
-        (&["grant", "add", "r", "ClusterAdmin"], "OperatePrivilege", &[done, "ClusterAdmin", r#""type":"Grant""#]),
+        (
+            &["grant", "add", "r", "Search", "--collection", "books"],
+            "OperatePrivilege",
+            &[done, "Search", r#""type":"Grant""#],
+        ),
         (&["grant", "condition", "r", "Insert", "weekday < 6"], "SetCondition", &["refused", "weekday < 6"]),
         (&["snapshot", "save", file.to_str().unwrap()], "SnapshotSave", &[done]),
         (&["gc", "pause", "--minutes", "30", "--ticket", "night"], "PauseGarbageCollection", &[done, "night"]),
         (&["node", "freeze", "4711"], "Freeze", &["refused", "4711"]),
-        (&["leader", "transfer", "2"], "LeaderTransfer", &[":2}"]),
+        (&["leader", "transfer", "2"], "LeaderTransfer", &[r#""to":2"#]),
     ];
     for (words, method, texts) in commands {
         let mut command = ctl::command(&cluster.endpoints(), &[&["--secret", SECRET, "--yes"], words].concat());

@@ -67,9 +67,12 @@ async fn unfinished_uploads_to_the_rest_api_do_not_fill_the_budget_of_reads() {
     uploads.extend(unfinished(&address, search, "Bearer root:wrong", 4, 1024).await);
     // Only a proxy can judge API keys, so they are passed on within a budget of their own.
     assert_eq!(post(&address, search, "Bearer key", "{}").await.0, 200);
-    let _with_keys = unfinished(&address, search, "Bearer key", 40, 1024).await;
-    let is_full = async || post(&address, search, "Bearer key", "{}").await.0 == 503;
-    soon("that budget is full", async || is_full().await.then_some(())).await;
+    let mut with_keys = Vec::new();
+    soon("that budget is full", async || {
+        with_keys.extend(unfinished(&address, search, "Bearer key", 8, 1024).await);
+        (post(&address, search, "Bearer key", "{}").await.0 == 503).then_some(())
+    })
+    .await;
     let query = QueryRequest { collection_name: "books".into(), ..QueryRequest::default() };
     let queried = cluster.client(1).milvus.query(by_root(query)).await.unwrap().into_inner();
     assert_eq!(queried.status, None, "the proxy has answered");
