@@ -114,6 +114,7 @@ pub async fn run(plan: Plan) -> Result<Outcome> {
     load.use_workers(cluster.admit_workers().await?, &cluster);
     let mut memory = Memory::default();
     let mut violations = verify::alive(&mut cluster, &load, &mut memory).await?;
+    violations.extend(workers::spread(&cluster).await);
     memory.slowest = Duration::ZERO;
     let mut waiting = tour(&cluster, &mut random);
     let (mut faults, mut rounds) = (0, 0);

@@ -9,7 +9,7 @@ use roost::pb::session::Worker;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{append, broadcast};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, STREAMING};
 use crate::history::{Checker, Violation};
 use crate::load::{Epoch, Load, lock};
 use crate::support::client::channel;
@@ -34,6 +34,21 @@ pub async fn settled(cluster: &Cluster, epoch: &Epoch, memory: &mut Memory) -> V
     match logs(cluster, sim, epoch, memory).await {
         Ok(found) => found,
         Err(why) => vec![Checker::Liveness.found(format!("after {seen}: {why}"))],
+    }
+}
+
+/// Waits until every streaming node has a channel, so that the first fault meets some.
+pub async fn spread(cluster: &Cluster) -> Option<Violation> {
+    let (sim, began) = (cluster.workers()?, Instant::now());
+    loop {
+        let nodes = sim.nodes().await.unwrap_or_default();
+        if nodes.iter().filter(|node| !node.channels.is_empty()).count() == STREAMING as usize {
+            return None;
+        }
+        if began.elapsed() > ALIVE_IN * 2 {
+            return Some(Checker::Liveness.found(format!("a streaming node gets no channel: {nodes:?}")));
+        }
+        sleep(ASK_EVERY).await;
     }
 }
 

@@ -2,7 +2,9 @@
 //! queue for all simulated nodes: a real node that dies leaves this to the next reader of the log.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures::StreamExt;
 use tokio::sync::mpsc;
 
 use crate::limits;
@@ -11,6 +13,9 @@ use roost::pb::common::ImmutableMessage;
 use roost::pb::streaming::BroadcastAckRequest;
 use roost::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
 use roost::process::backoff::Backoff;
+
+/// Real nodes acknowledge in all their logs at once. One at a time would hold up every flush behind a busy catalogue.
+const AT_ONCE: usize = 16;
 
 /// Hands messages to the task that acknowledges them.
 #[derive(Clone)]
@@ -34,14 +39,21 @@ impl Acks {
 }
 
 async fn run(endpoints: Vec<String>, peers: Peers, mut messages: mpsc::Receiver<Arc<ImmutableMessage>>) {
-    let mut asked = endpoints.iter().cycle();
-    while let Some(message) = messages.recv().await {
-        let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
-        for endpoint in asked.by_ref() {
-            let Err(why) = acknowledge(&peers, endpoint, &message).await else { break };
-            tracing::debug!(endpoint, why, "cannot acknowledge a part of a broadcast");
-            tokio::time::sleep(backoff.pause()).await;
-        }
+    // The endpoint that answered last.
+    let asked = AtomicUsize::new(0);
+    let insist = |message: Arc<ImmutableMessage>| insist(&endpoints, &asked, &peers, message);
+    futures::stream::poll_fn(|context| messages.poll_recv(context)).for_each_concurrent(AT_ONCE, insist).await;
+}
+
+async fn insist(endpoints: &[String], asked: &AtomicUsize, peers: &Peers, message: Arc<ImmutableMessage>) {
+    let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
+    loop {
+        let turn = asked.load(Ordering::Relaxed);
+        let Some(endpoint) = endpoints.get(turn % endpoints.len().max(1)) else { return };
+        let Err(why) = acknowledge(peers, endpoint, &message).await else { return };
+        tracing::debug!(endpoint, why, "cannot acknowledge a part of a broadcast");
+        asked.store(turn.wrapping_add(1), Ordering::Relaxed);
+        tokio::time::sleep(backoff.pause()).await;
     }
 }
 

@@ -7,7 +7,7 @@ use roost::pb::internal::ImportRequestInternal;
 use roost::pb::milvus::{LoadCollectionRequest, ShowPartitionsRequest};
 use roost::pb::sim::sim_client::SimClient;
 use roost::pb::sim::{FlushRequest, RowsRequest, WriteRequest};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use super::{Fate, PAUSE, Shared, fate, imports, lock};
@@ -19,6 +19,8 @@ const INSERTED_AT_ONCE: i64 = 4;
 /// Older rows are deleted. This many are enough for index files in both shards.
 const ROWS_MAX: usize = 3000;
 const FLUSH_EVERY: Duration = Duration::from_secs(3);
+/// A flush waits for saves and checkpoints, so it takes longer than other calls.
+const FLUSHED_IN: Duration = Duration::from_secs(20);
 
 /// The searches so far.
 #[derive(Default)]
@@ -64,6 +66,15 @@ async fn load(mut client: Client) -> Result<ImportRequestInternal, Refusal> {
 }
 
 async fn write_and_search(shared: &Shared, mut sim: SimClient<Channel>, collection_id: i64) {
+    // The simulated proxy spreads keys over the shards that the logs know. They know all once a search is answered.
+    while !shared.stopped() {
+        match fate(sim.rows(RowsRequest { collection_id })).await {
+            Fate::Answered(_) => break,
+            Fate::Unknown(status) => lock(&shared.searches).failure = status.to_string(),
+            Fate::Unsent => {}
+        }
+        sleep(PAUSE).await;
+    }
     let mut acknowledged = false;
     while !shared.stopped() {
         match fate(sim.rows(RowsRequest { collection_id })).await {
@@ -91,10 +102,9 @@ async fn write_and_search(shared: &Shared, mut sim: SimClient<Channel>, collecti
 async fn flush(shared: &Shared, mut sim: SimClient<Channel>, collection_id: i64) {
     while !shared.stopped() {
         sleep(FLUSH_EVERY).await;
-        let outcome = match fate(sim.flush(FlushRequest { collection_id })).await {
-            Fate::Answered(_) => Ok(1),
-            Fate::Unknown(status) => Err(status.to_string()),
-            Fate::Unsent => Ok(0),
+        let outcome = match timeout(FLUSHED_IN, sim.flush(FlushRequest { collection_id })).await {
+            Ok(answer) => answer.map(|_| 1).map_err(|status| status.to_string()),
+            Err(_) => Err(format!("no answer within {FLUSHED_IN:?}")),
         };
         shared.worked(Work::Flushes, outcome);
     }
