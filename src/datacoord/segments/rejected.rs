@@ -27,7 +27,7 @@ impl RejectedSaves {
 
     /// Logs and counts the failed save, unless its node will repeat it.
     pub(super) fn record(&self, request: &SaveBinlogPathsRequest, error: &CallError) {
-        let CallError::Rejected(rejection) = error else { return };
+        let (CallError::Rejected(rejection) | CallError::Committed(rejection)) = error else { return };
         let code = rejection.code();
         if !FINAL_CODES.contains(&code) {
             return;
