@@ -182,8 +182,12 @@ impl Strike<'_> {
     }
 
     async fn last(&mut self, trouble: Trouble, lasts: Duration) {
-        // A background fault does not wait.
-        let beyond = if trouble == Trouble::Pause && !lasts.is_zero() { SESSION } else { Duration::ZERO };
+        // These must outlast a session, and a busy leader's wrong move. A background fault does not wait.
+        let beyond = if matches!(trouble, Trouble::Pause | Trouble::Forwarder) && !lasts.is_zero() {
+            SESSION
+        } else {
+            Duration::ZERO
+        };
         sleep(lasts + beyond).await;
     }
 
