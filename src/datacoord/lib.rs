@@ -59,6 +59,7 @@ use tonic::service::Routes;
 
 pub use automatic::index_problems;
 use gc::StoreProbe;
+pub use gc::is_orphan;
 pub use index_calls::definition;
 use operator::OperatorService;
 use restored::QuarantineTask;

@@ -19,11 +19,12 @@ pub mod proto {
     tonic::include_proto!("roost.peer.v1");
 }
 
-pub use append::AppendService;
 pub(crate) use append::append_service;
+pub use append::{AppendService, put_request as put_append, request as decode_append};
 pub use channel::{Dial, Duplex, Wire, break_when_dead, connect, dial_tcp};
 pub use client::{PeerClient, Transport};
 pub use demux::{Accepted, demux};
+pub use frames::Frames;
 pub use handshake::APPENDS;
 pub use identity::{Claims, Identity, SECRET_KEY, Secret};
 pub use service::PeerService;

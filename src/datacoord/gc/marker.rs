@@ -43,7 +43,7 @@ pub(super) fn written_ms(file: &ObjectMeta) -> u64 {
 }
 
 /// The markers in a store, as one cluster sees them.
-pub(super) struct Markers<'s> {
+pub(crate) struct Markers<'s> {
     store: &'s Store,
     cluster_id: String,
     /// The name of the own marker.
@@ -52,7 +52,7 @@ pub(super) struct Markers<'s> {
 }
 
 impl<'s> Markers<'s> {
-    pub(super) fn new(store: &'s Store, replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<Self> {
+    pub(crate) fn new(store: &'s Store, replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<Self> {
         let database = View::new(replica.view()?.as_ref()).database_by_id(DEFAULT_DATABASE_ID)?;
         let (cluster_id, created_ms) = (replica.cluster_id(), database.map_or(0, |row| row.created_utc_ms()));
         // Clusters with the same configuration have the same id.
@@ -72,16 +72,26 @@ impl<'s> Markers<'s> {
         Ok(self.foreign().await?.first().map(reason))
     }
 
-    /// Deletes the markers of other clusters. Fails, and deletes none, if one of them is fresh.
-    pub(super) async fn dismiss(&self) -> Result<(), String> {
-        let foreign = self.foreign().await?;
-        for (name, file) in &foreign {
+    /// Fails if another cluster has a fresh marker.
+    pub(crate) async fn check_alone(&self) -> Result<(), String> {
+        self.check_stale(&self.foreign().await?).await
+    }
+
+    async fn check_stale(&self, markers: &[(String, ObjectMeta)]) -> Result<(), String> {
+        for (name, file) in markers {
             let left_s = self.fresh_until_ms(name, file).await?.saturating_sub(now_ms()).div_ceil(1000);
             if left_s > 0 {
                 let advice = format!("stop it or give it another root path. Its marker is fresh for {left_s} s more");
                 return Err(format!("another cluster still uses the same root path (see {name}): {advice}"));
             }
         }
+        Ok(())
+    }
+
+    /// Deletes the markers of other clusters. Fails, and deletes none, if one of them is fresh.
+    pub(super) async fn dismiss(&self) -> Result<(), String> {
+        let foreign = self.foreign().await?;
+        self.check_stale(&foreign).await?;
         let paths: Vec<_> = foreign.into_iter().map(|(_, file)| file.location).collect();
         match self.store.delete(&paths).await.pop() {
             Some((path, why)) => Err(format!("cannot delete {path}: {why}")),

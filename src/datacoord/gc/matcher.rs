@@ -103,6 +103,24 @@ pub(super) struct FileMatcher<'v> {
     last: Option<(i64, Record)>,
 }
 
+/// Whether a scan of this state takes the file for garbage. For the fuzzer, which needs no store.
+pub fn is_orphan(read: &dyn Read, name: &str) -> io::Result<bool> {
+    Ok(FileMatcher::new(read)?.orphan(name)?.is_some())
+}
+
+/// Whether the folders of a file have numbers where Milvus' nodes write them, in their spelling.
+fn is_expected(parts: &[&str]) -> bool {
+    let numbers = match parts.first().copied().unwrap_or_default() {
+        PARTITION_STATS => 2,
+        INDEXES => 4,
+        TEXTS | OLD_JSON => 5,
+        JSON => 6,
+        _ => 3,
+    };
+    let is_number = |part: &&str| part.parse::<i64>().is_ok_and(|number| number.to_string() == *part);
+    parts.len() > numbers + 1 && parts.iter().skip(1).take(numbers).all(is_number)
+}
+
 /// The record of a segment.
 #[derive(Clone)]
 enum Record {
@@ -147,7 +165,7 @@ impl<'v> FileMatcher<'v> {
     pub(super) fn orphan(&mut self, name: &str) -> io::Result<Option<i64>> {
         let parts: Vec<&str> = name.split('/').collect();
         let number = |place: usize| parts.get(place).and_then(|part| part.parse::<i64>().ok());
-        let Some(folder) = parts.first().copied() else { return Ok(None) };
+        let Some(folder) = parts.first().copied().filter(|_| is_expected(&parts)) else { return Ok(None) };
         // The position of the collection's id, if a segment's id follows two positions later.
         let place = match folder {
             "insert_log" | "stats_log" | "delta_log" | "bm25_stats" => 1,

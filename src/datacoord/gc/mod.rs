@@ -43,6 +43,8 @@ use self::loaded::QueryNodes;
 use super::work::drive::Shared;
 use crate::objects::Store;
 
+pub(crate) use marker::Markers;
+pub use matcher::is_orphan;
 pub(super) use probe::StoreProbe;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.

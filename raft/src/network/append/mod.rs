@@ -23,7 +23,8 @@ type Request = AppendEntriesRequest<TypeConfig>;
 /// A peer's answer to a request: Raft's result, or the reason why its Raft did not return one.
 type Answer = Result<StreamAppendResult<TypeConfig>, String>;
 
-fn put_request(frames: &mut Frames, request: &Request) -> io::Result<()> {
+/// Queues a request as one frame.
+pub fn put_request(frames: &mut Frames, request: &Request) -> io::Result<()> {
     frames.put(|out| {
         let head = (request.vote.to_record(), request.prev_log_id.to_record(), request.leader_commit.to_record());
         codec::sized(out, |out| codec::encode_into(&head, out))?;
@@ -31,7 +32,8 @@ fn put_request(frames: &mut Frames, request: &Request) -> io::Result<()> {
     })
 }
 
-fn request(frame: Bytes) -> io::Result<Request> {
+/// Decodes the frame of a request.
+pub fn request(frame: Bytes) -> io::Result<Request> {
     let mut parts = codec::decode_batch(frame)?.into_iter();
     let head = parts.next().ok_or_else(|| codec::corrupt("an append without a record"))?;
     let (vote, prev_log_id, leader_commit) = codec::decode(&head)?;

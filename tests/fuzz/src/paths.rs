@@ -1,0 +1,71 @@
+//! Names of files in the object store, as garbage collection finds them and as nodes report them. An input is a name.
+
+use std::sync::LazyLock;
+
+use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::store::{Collection, IdCounter};
+use roost_core::state::tables::ID_COUNTER;
+use roost_core::state::testing::segments::{flushed, write};
+use roost_datacoord::{files, is_orphan};
+use roost_raft::kv::{MemTables, Txn};
+
+/// The only segment that has a record.
+const LIVE: i64 = 333;
+
+static STATE: LazyLock<MemTables> = LazyLock::new(|| {
+    let mut tables = MemTables::default();
+    let mut txn = Txn::new(&tables);
+    ID_COUNTER.put(&mut txn, &(), &IdCounter { next: 1000 });
+    let collection = Collection { id: 111, vchannels: vec!["log_111v0".into()], ..Collection::default() };
+    let (segment, files) = flushed(LIVE, &collection, 10);
+    write(&mut txn, &segment, &files);
+    let rows = txn.into_rows();
+    tables.commit(rows);
+    tables
+});
+
+/// No file with rows of the live segment is garbage, and neither is a name that no node of Milvus writes. A reported
+/// file keeps its number.
+pub fn check(input: &[u8]) -> bool {
+    let Ok(name) = std::str::from_utf8(input) else { return false };
+    check_reported(name);
+    if !is_orphan(&*STATE, name).unwrap() {
+        return false;
+    }
+    let parts: Vec<&str> = name.split('/').collect();
+    if parts[0] == "insert_log" {
+        let ids: Vec<i64> = parts[1..4].iter().map(|part| part.parse().unwrap()).collect();
+        assert!(name.starts_with(&format!("insert_log/{}/{}/{}/", ids[0], ids[1], ids[2])), "{name}");
+        assert_ne!(ids[2], LIVE);
+    }
+    true
+}
+
+fn check_reported(name: &str) {
+    let binlogs = vec![Binlog { log_path: name.to_owned(), ..Binlog::default() }];
+    let Ok(stored) = files::without_paths(&[FieldBinlog { binlogs, ..FieldBinlog::default() }]) else { return };
+    assert_eq!(stored[0].binlogs[0].log_id, files::log_id(name).unwrap_or_default());
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let names = [
+        "insert_log/111/222/334/100/444",
+        "stats_log/111/222/333/100/444",
+        "delta_log/111/-1/334/444",
+        "bm25_stats/111/222/334/101/444",
+        "text_log/555/1/111/222/333/101/meta.json",
+        "json_stats/2/555/1/111/222/333/101/shared_key_index/meta.json",
+        "json_key_index_log/555/1/111/222/333/101/meta.json",
+        "index_files/555/1/222/333/HNSW",
+        "part_stats/111/222/log_111v0/666",
+        "analyze_stats/555/1/111/222/101/centroids",
+    ];
+    names.map(|name| name.as_bytes().to_vec()).to_vec()
+}
+
+#[test]
+fn names_that_only_resemble_those_of_milvus_are_kept() {
+    for name in ["insert_log/111/222_log/111/334/09+/444", "insert_log/111/222/+334/100/4", "insert_log/111/222/334"] {
+        assert!(!check(name.as_bytes()), "{name}");
+    }
+}
