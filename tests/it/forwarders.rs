@@ -18,26 +18,30 @@ struct Site {
 
 impl Site {
     async fn start(options: &[&str]) -> Self {
+        let mut site = Site::without_forwarding(options).await;
+        let first = soon("the simulation runs", async || site.sim.nodes().await.ok()?.into_iter().next()).await;
+        site.forwarder.forward(&first.address).unwrap();
+        site.has_channels([usize::from(PCHANNELS) / 2; 2]).await;
+        // The position of its creation names the kind of log.
+        site.cluster.client(1).create("named").await.unwrap();
+        site.cluster.broadcasts_finished().await;
+        site
+    }
+
+    async fn without_forwarding(options: &[&str]) -> Self {
         let settings = vec![
             ("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into()),
             ("ROOST_STREAMING_BALANCER_MIN_INTERVAL_MS", "0".into()),
             ("ROOST_STREAMING_BALANCER_OPERATION_TIMEOUT_MS", "1000".into()),
         ];
         let cluster = Cluster::start_with(1, settings).await;
-        let mut forwarder = Forwarder::listen().unwrap();
+        let forwarder = Forwarder::listen().unwrap();
         let mut arguments =
             vec!["--nodes=2".into(), "--ttl=3600".into(), format!("--advertise={}", forwarder.address())];
         arguments.extend(options.iter().map(|option| option.to_string()));
         arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
         let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
-        let first = soon("the simulation runs", async || sim.nodes().await.ok()?.into_iter().next()).await;
-        forwarder.forward(&first.address).unwrap();
-        let site = Site { cluster, sim, forwarder };
-        site.has_channels([usize::from(PCHANNELS) / 2; 2]).await;
-        // The position of its creation names the kind of log.
-        site.cluster.client(1).create("named").await.unwrap();
-        site.cluster.broadcasts_finished().await;
-        site
+        Site { cluster, sim, forwarder }
     }
 
     async fn has_channels(&self, counts: [usize; 2]) -> Vec<Node> {
@@ -52,7 +56,7 @@ impl Site {
     async fn logs_with_one_writer(&self, line: &str) {
         soon(line, async || {
             let has_logged = self.cluster.log_of(1).contains(line);
-            assert_eq!(open_twice(&self.sim.nodes().await.unwrap()), [""; 0]);
+            assert_eq!(open_twice(&self.sim.nodes().await.unwrap_or_default()), [""; 0]);
             has_logged.then_some(())
         })
         .await;
@@ -93,5 +97,13 @@ async fn the_channels_of_woodpecker_move_before_the_session_ends() {
     let mut site = Site::start(&[]).await;
     site.sim.power(1, Power::Crashed).await.unwrap();
     site.forwarder.kill().await;
+    site.has_channels([0, usize::from(PCHANNELS)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_never_reached_holds_up_no_channel() {
+    let mut site = Site::without_forwarding(&["--unfenced"]).await;
+    site.forwarder.kill().await;
+    site.logs_with_one_writer("node gets no channel").await;
     site.has_channels([0, usize::from(PCHANNELS)]).await;
 }

@@ -3,6 +3,7 @@
 
 mod events;
 mod names;
+mod reachable;
 mod reconcile;
 mod returns;
 
@@ -199,7 +200,8 @@ impl<'b> LeaderState<'b> {
         if !execute {
             return Ok(Some(planned));
         }
-        let orders = self.released(planned.orders()).await?;
+        let orders = self.reachable(planned.orders()).await?;
+        let orders = self.released(orders).await?;
         self.retry_at = self.failures.next_due(now).or(self.retry_at.filter(|_| !self.named));
         self.balancer.metrics.planned(started.elapsed(), planned.vetoes.len(), !orders.is_empty());
         for chunk in orders.chunks(MAX_PCHANNEL_ORDERS) {
