@@ -7,7 +7,7 @@ use roost_core::config::Compaction;
 
 use super::poll::Stopped;
 
-/// Each attempt gets the configured time once more, up to this multiple. So a task that is only slow ends too.
+/// The third attempt gets this multiple of the configured time, as it is a compaction's last. So a slow task ends too.
 const FACTOR_MAX: u32 = 8;
 
 pub(crate) struct TimeLimit {
@@ -19,7 +19,7 @@ pub(crate) struct TimeLimit {
 impl TimeLimit {
     /// `used` is the time for which the attempt has run already.
     pub(crate) fn new(settings: &Compaction, attempt: i64, used: Duration) -> Self {
-        let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).clamp(1, FACTOR_MAX);
+        let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).saturating_pow(2).clamp(1, FACTOR_MAX);
         let allowed = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
         let ends = Instant::now().checked_add(allowed.saturating_sub(used)).filter(|_| !allowed.is_zero());
         TimeLimit { allowed, ends }
@@ -46,7 +46,7 @@ mod tests {
         };
         const HOUR: u64 = 3_600_000;
         assert!(!is_exceeded(HOUR, 1, 0) && is_exceeded(HOUR, 1, 1));
-        assert!(!is_exceeded(HOUR, 3, 2) && is_exceeded(HOUR, 3, 3));
+        assert!(!is_exceeded(HOUR, 2, 3) && is_exceeded(HOUR, 2, 4) && !is_exceeded(HOUR, 3, 7));
         assert!(!is_exceeded(HOUR, i64::MAX, 7) && is_exceeded(HOUR, 1000, 8));
         assert!(!is_exceeded(0, 1, 1000) && !is_exceeded(u64::MAX, 8, 1000));
     }
