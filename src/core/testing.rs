@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_raft::kv::{MemTables, Read, Txn};
+use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, Visit};
 use roost_raft::machine::{ApplyContext, Machine};
 use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::Leadership;
@@ -43,7 +43,8 @@ pub struct SoloReplica {
 }
 
 pub struct Tables {
-    rows: MemTables,
+    /// Views share them until the next write.
+    rows: Arc<MemTables>,
     index: u64,
     /// The current leader's term. Proposals and checks of a deposed replica fail even before it notices.
     term: u64,
@@ -51,10 +52,22 @@ pub struct Tables {
     all_events: broadcast::Sender<Arc<AppliedEvents<Event>>>,
 }
 
+struct SharedRows(Arc<MemTables>);
+
+impl Read for SharedRows {
+    fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.0.get(space, key)
+    }
+
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.0.scan(space, range, reverse, visit)
+    }
+}
+
 impl Default for Tables {
     fn default() -> Self {
         let (events, all_events) = (broadcast::Sender::new(EVENTS_MAX), broadcast::Sender::new(EVENTS_MAX));
-        Tables { rows: MemTables::default(), index: 0, term: 0, events, all_events }
+        Tables { rows: Arc::default(), index: 0, term: 0, events, all_events }
     }
 }
 
@@ -105,10 +118,10 @@ impl SoloReplica {
         let mut tables = self.tables.lock();
         tables.index += 1;
         let (events, rows) = {
-            let mut txn = Txn::new(&tables.rows);
+            let mut txn = Txn::new(tables.rows.as_ref());
             (change(&mut txn), txn.into_rows())
         };
-        tables.rows.commit(rows);
+        Arc::make_mut(&mut tables.rows).commit(rows);
         tables.publish(events);
     }
 
@@ -161,12 +174,12 @@ impl Replica for SoloReplica {
         let context = ApplyContext { index: tables.index, term, leader: self.id, apply_version };
         let mut events = Vec::new();
         let (reply, rows) = {
-            let mut txn = Txn::new(&tables.rows);
+            let mut txn = Txn::new(tables.rows.as_ref());
             let reply = Roost.apply(&context, &proposal.command, &mut txn, &mut events).unwrap();
             assert!(!txn.is_doubted(), "{:?}", crate::state::invariant::alarms(&txn));
             (reply, txn.into_rows())
         };
-        tables.rows.commit(rows);
+        Arc::make_mut(&mut tables.rows).commit(rows);
         if !events.is_empty() {
             tables.publish(events);
         }
@@ -184,7 +197,7 @@ impl Replica for SoloReplica {
     }
 
     fn view(&self) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(self.tables.lock().rows.clone()))
+        Ok(Box::new(SharedRows(self.tables.lock().rows.clone())))
     }
 
     fn events(&self) -> Events {

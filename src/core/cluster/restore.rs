@@ -2,7 +2,7 @@
 //! rest.
 //!
 //! - Timestamps need no change: an oracle starts at the clock or at the stored bound, whichever is later.
-//! - Ids are skipped, so that none is assigned twice.
+//! - Ids are skipped, so that none is assigned twice. They go on from the time, in case the backup is restored again.
 //! - Request sessions are deleted. A restored node takes a new boot number from its own clock. If that clock is behind
 //!   the old node's, a kept session would reject all its requests as too old. No late copy of an old request can
 //!   arrive, because forwarded calls name their cluster.
@@ -26,11 +26,9 @@ pub use roost_raft::restore::{Restored, in_use};
 use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
+use crate::state::id::RESTORE_MARGIN;
 use crate::state::tables::{CLOCK, ID_COUNTER, REPLIES, REPLY_PAGES, RETIRED, SESSIONS};
 use crate::state::{View, backup, garbage, journal, keyspace, pchannel, quarantine, worker};
-
-/// Number of ids to skip: more than any cluster assigns between its last backup and its loss.
-const ID_MARGIN: i64 = 1 << 40;
 
 /// Number of revisions of the key space to skip, for the same reason.
 const REVISION_MARGIN: i64 = 1_000_000_000;
@@ -71,7 +69,7 @@ fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
 
 /// Skips the ids that the old cluster may have assigned after the backup, because none may be assigned again.
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
-    let next = View::new(txn).next_id()?.checked_add(ID_MARGIN);
+    let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
     ID_COUNTER.put(txn, &(), &IdCounter { next });
     Ok(())
@@ -173,8 +171,31 @@ mod tests {
         assert!(RETIRED.page(&tables, &(), None, 9).unwrap().is_empty());
         assert_eq!(CLOCK.get(&tables, &()).unwrap(), Some(Clock { now_ms: 5000, ..Clock::default() }));
         let reply = apply(&mut tables, 100, 8000, 0);
-        assert!(matches!(reply, Reply::IdsAllocated { first, .. } if first > ID_MARGIN), "{reply:?}");
+        assert!(matches!(reply, Reply::IdsAllocated { first, .. } if first > RESTORE_MARGIN), "{reply:?}");
         assert_eq!(CLOCK.get(&rewritten(MemTables::default()), &()).unwrap(), None);
+    }
+
+    #[test]
+    fn two_restores_of_one_backup_assign_different_ids() {
+        const CREATED_MS: u64 = 1_800_000_000_000;
+        let allocate = |txn: &mut Txn<'_>, at_ms| {
+            let command = Command::AllocId(AllocId { count: 1_000_000 });
+            let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
+            let context = ApplyContext { index: 1, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
+            let reply = Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap();
+            let Ok(Reply::IdsAllocated { first, count }) = Reply::decode(&reply) else { panic!("no ids") };
+            first..first + i64::from(count)
+        };
+        let restored_at = |at_ms| {
+            let tables = MemTables::default();
+            let mut txn = Txn::new(&tables);
+            allocate(&mut txn, CREATED_MS);
+            rewrite(&mut txn).unwrap();
+            let first = allocate(&mut txn, at_ms);
+            assert_eq!(allocate(&mut txn, at_ms + 1000).start, first.end);
+            first
+        };
+        assert!(restored_at(CREATED_MS + 60_000).end < restored_at(CREATED_MS + 120_000).start);
     }
 
     #[test]
@@ -263,7 +284,7 @@ mod tests {
             let applied = host.read_barrier(deadline).await.unwrap();
             assert!(applied > restored.index, "start {start}: {applied}");
             let view = host.view().unwrap();
-            assert_eq!(View::new(&view).next_id().unwrap(), 500 + ID_MARGIN);
+            assert_eq!(View::new(&view).next_id().unwrap(), 500 + RESTORE_MARGIN);
             assert_eq!(host.status().unwrap().cluster_id, Some(restored.cluster_id));
             host.stop().await;
             drop((view, host));

@@ -21,11 +21,13 @@ use crate::pb::store;
 /// The first apply version whose ids begin at the time.
 const TIMED_SINCE: u32 = 9;
 /// The first apply version that records the first of these ids, which tells own files from those of other clusters.
-const FIRST_KEPT_SINCE: u32 = 10;
+pub(super) const FIRST_KEPT_SINCE: u32 = 10;
 /// Lower ids are from older versions, whose counter began at [`FIRST_ID`], or the clock is almost at zero.
 const LOWEST_TIMED: i64 = 1 << 50;
 /// Ids per millisecond. More than are ever allocated, so the time stays ahead of the counter.
 const IDS_PER_MS_BITS: u32 = 18;
+/// The ids that a restore skips: more than any cluster assigns between its last backup and its loss.
+pub const RESTORE_MARGIN: i64 = 1 << 40;
 
 /// Allocates `count` consecutive ids for the caller: row ids, segments, tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,10 @@ pub(super) fn take(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<i64, 
         if ctx.apply_version >= FIRST_KEPT_SINCE && is_timed(first) {
             garbage::begin_at(ctx.txn, first)?;
         }
+    } else if ctx.apply_version >= FIRST_KEPT_SINCE && garbage::first_id(ctx.txn)? == first {
+        // This is the first id after a restore. An earlier restore of the same backup began at an earlier time.
+        first = first.max(of_time(ctx.now_ms).unwrap_or(0).saturating_add(RESTORE_MARGIN));
+        garbage::begin_at(ctx.txn, first)?;
     }
     let next = first
         .checked_add(i64::from(count))

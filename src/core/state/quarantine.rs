@@ -23,6 +23,8 @@ pub const WOODPECKER: &str = "woodpecker/";
 const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
 /// Its value is the length of the quarantine in seconds.
 const KEY: &[u8] = b"roost/quarantine";
+/// It stays after the quarantine.
+const RESTORED: &[u8] = b"roost/restored";
 /// Milvus' shipped `common.session.ttl`, for a backup without a session of a streaming node.
 const SHIPPED_TTL_S: i64 = 15;
 
@@ -34,7 +36,8 @@ pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
     // A node misses its keep-alives for one TTL, and then asks for its lease for another one before it ends.
     let seconds = longest_ttl_s(txn)?.saturating_mul(2).saturating_add(1);
     let put = PutRequest { key: KEY.to_vec(), value: seconds.to_string().into_bytes(), ..PutRequest::default() };
-    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put]).map_err(io::Error::other)
+    let restored = PutRequest { key: RESTORED.to_vec(), ..PutRequest::default() };
+    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put, restored]).map_err(io::Error::other)
 }
 
 fn longest_ttl_s(read: &dyn Read) -> io::Result<i64> {
@@ -49,6 +52,11 @@ fn longest_ttl_s(read: &dyn Read) -> io::Result<i64> {
 pub fn length(read: &dyn Read) -> io::Result<Option<Duration>> {
     let seconds = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
     Ok(keyspace::get(read, KEY)?.map(|row| Duration::from_secs(seconds(&row.value).unwrap_or_default())))
+}
+
+/// Whether the cluster began with a quarantine, so that its logs may hold messages of another one.
+pub fn is_restored(read: &dyn Read) -> io::Result<bool> {
+    Ok(keyspace::get(read, RESTORED)?.is_some())
 }
 
 /// Whether clients may not change this key during a quarantine.

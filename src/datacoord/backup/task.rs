@@ -140,8 +140,11 @@ impl Shared {
         }
         drop(turn);
         let location = self.config.backup.location(&self.config.object_storage);
+        if !matches!(location, Ok(Some(BackupLocation::Folder(_)))) {
+            return;
+        }
         let mut swept = Swept::default();
-        while matches!(location, Ok(Some(BackupLocation::Folder(_)))) {
+        loop {
             tokio::time::sleep(RETRY_DELAY).await;
             let leads = self.replica.leadership().borrow().is_self;
             if leads || !swept.take(self).unwrap_or(false) {

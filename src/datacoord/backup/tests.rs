@@ -73,7 +73,8 @@ fn the_newest_backup_is_not_guessed_among_clusters() {
     assert_eq!(newest(&catalog().kept), Ok(&backup(OWN, 6)));
     let side_by_side = [backup(OWN, 6), backup(ANCESTOR, 5), backup(OWN, 4)];
     let strangers = [backup(OWN, 6), Backup { family: "g".into(), ..backup(OTHER, 1) }];
-    for backups in [&side_by_side[..], &strangers] {
+    let trial_of_an_old_one = [backup(OWN, 2), backup(ANCESTOR, 5), backup(ANCESTOR, 1)];
+    for backups in [&side_by_side[..], &strangers, &trial_of_an_old_one] {
         assert!(newest(backups).unwrap_err().contains("different clusters"));
     }
     assert!(newest(&[]).is_err());

@@ -191,8 +191,12 @@ pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
     let newest = backups.first().ok_or("there is no backup")?;
     let series = |backup: &Backup| parse_name(&backup.name).map(|(series, _)| series.to_owned());
     let first_own = backups.iter().rposition(|backup| series(backup) == series(newest)).unwrap_or(0);
+    // A restored cluster goes on with the number of its backup. If the old one got further, the restore may be a trial.
+    let number = |backup: &Backup| parse_name(&backup.name).map(|(_, number)| number);
+    let lowest_own = backups.get(first_own).and_then(number);
     let is_rival = |(place, backup): &(usize, &Backup)| {
-        backup.family != newest.family || (*place < first_own && series(backup) != series(newest))
+        let overlaps = *place < first_own || number(backup) >= lowest_own;
+        backup.family != newest.family || (overlaps && series(backup) != series(newest))
     };
     match backups.iter().enumerate().find(is_rival) {
         None => Ok(newest),

@@ -1,7 +1,12 @@
-//! The leader task that ends the quarantine of a restored cluster (`roost_core::state::quarantine`).
+//! Milvus' logs after a restore. They have gone on since the backup, and streaming nodes replay them.
+//!
+//! - `woodpecker`: its keys and files; `closed`: drops in the replayed part;
+//! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`).
 
+mod closed;
 mod woodpecker;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,11 +23,16 @@ use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_core::state::{Command, Reply, quarantine};
 
+use self::woodpecker::Log;
 use crate::DataCoord;
+use crate::gc::Markers;
 use crate::objects::Store;
 
 /// etcd's limit on the operations of a transaction is 128.
 const PUTS_AT_ONCE: usize = 100;
+
+/// The numbers of the segments that have files, by log.
+type Segments = BTreeMap<i64, BTreeSet<i64>>;
 
 /// Waits until the old cluster's streaming nodes have ended, and prepares Milvus' logs for new ones.
 pub(crate) struct QuarantineTask {
@@ -42,24 +52,38 @@ impl QuarantineTask {
 
     async fn prepare_logs(&self, leading: LeaderTerm) -> Result<(), CallError> {
         let logs = woodpecker::logs(self.replica.view()?.as_ref())?;
-        let store = if logs.is_empty() { None } else { self.store().await? };
-        for log in logs {
-            let stored = match &store {
-                Some(store) => log.stored_segments(store).await.map_err(unavailable)?,
-                None => Default::default(),
-            };
-            self.put_all(leading, log.reconcile(&stored)).await?;
+        let (store, stored) = match self.stored_segments(&logs).await {
+            Ok(found) => found.unzip(),
+            Err(why) if self.storage.is_configured() => {
+                return Err(unavailable(format!("Woodpecker's files cannot be listed: {why}")));
+            }
+            // Milvus' nodes may use a store that Roost was never told of.
+            Err(_) => (None, None),
+        };
+        let stored = stored.unwrap_or_default();
+        // An original that still runs appends to the same logs.
+        if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
+            Markers::new(&store, self.replica.as_ref(), &self.storage)?.check_alone().await.map_err(unavailable)?;
+        }
+        for log in &logs {
+            self.put_all(leading, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()))).await?;
         }
         let skip = woodpecker::skip_log_ids(self.replica.view()?.as_ref())?;
         self.put_all(leading, Vec::from_iter(skip)).await
     }
 
-    /// Returns the store, unless Woodpecker's files cannot be in it.
-    async fn store(&self) -> Result<Option<Store>, CallError> {
-        if !self.storage.is_configured() || self.storage.kind == StorageKind::Local {
+    /// Returns the store and the logs' segments in it, or `None` if Woodpecker's files cannot be there.
+    async fn stored_segments(&self, logs: &[Log]) -> Result<Option<(Store, Segments)>, String> {
+        // Beside a local store, they are in a folder that only streaming nodes know.
+        if logs.is_empty() || self.storage.kind == StorageKind::Local {
             return Ok(None);
         }
-        Store::connect(&self.storage).await.map(Some).map_err(unavailable)
+        let store = Store::connect(&self.storage).await?;
+        let mut stored = Segments::new();
+        for log in logs {
+            stored.insert(log.id, log.stored_segments(&store).await?);
+        }
+        Ok(Some((store, stored)))
     }
 
     async fn put_all(&self, leading: LeaderTerm, puts: Vec<PutRequest>) -> Result<(), CallError> {
@@ -79,8 +103,8 @@ impl QuarantineTask {
     }
 }
 
-fn unavailable(why: String) -> CallError {
-    Rejection::Unavailable { detail: format!("Woodpecker's files cannot be listed: {why}") }.into()
+fn unavailable(detail: String) -> CallError {
+    Rejection::Unavailable { detail }.into()
 }
 
 #[tonic::async_trait]
@@ -94,7 +118,9 @@ impl Cleanup for QuarantineTask {
     }
 
     async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
-        let Some(length) = quarantine::length(self.replica.view()?.as_ref())? else { return Ok(()) };
+        let length = quarantine::length(self.replica.view()?.as_ref())?;
+        // A quarantine never begins later.
+        let Some(length) = length else { return std::future::pending().await };
         if *self.waited_in.lock() != Some(leading) {
             let seconds = length.as_secs();
             tracing::info!(seconds, "restored cluster: waiting until the old streaming nodes have ended");
@@ -111,9 +137,10 @@ impl Cleanup for QuarantineTask {
 }
 
 impl DataCoord {
-    /// Returns why a restored cluster assigns no channel yet. Must run on the leader.
-    pub fn quarantine(&self) -> Result<Option<String>, CallError> {
-        let Some(length) = quarantine::length(self.metastore.now()?.as_ref())? else { return Ok(None) };
+    /// Returns what a restore has left to wait for or to do. Must run on the leader.
+    pub fn restore_problem(&self) -> Result<Option<String>, CallError> {
+        let view = self.metastore.now()?;
+        let Some(length) = quarantine::length(view.as_ref())? else { return Ok(closed::problem(view.as_ref())?) };
         let why = self.quarantine.failure.lock().clone().unwrap_or_else(|| {
             format!("it waits {} s, until the streaming nodes of the old cluster have ended", length.as_secs())
         });

@@ -51,7 +51,7 @@ struct SegmentMeta {
 /// The log of one pchannel, as its keys describe it.
 pub(super) struct Log {
     key: String,
-    id: i64,
+    pub id: i64,
     /// The values of its segments' keys, by number.
     segments: BTreeMap<i64, Vec<u8>>,
 }

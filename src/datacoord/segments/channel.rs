@@ -41,7 +41,9 @@ impl DataCoord {
     ) -> Result<DropVirtualChannelResponse, CallError> {
         let vchannel = &asked.message.channel_name;
         let command = || SegmentCommand::DropChannel { vchannel: vchannel.clone() };
-        while self.submit(asked, command()).await? == SegmentReply::More {}
+        if !self.is_replayed_drop(&asked.call, vchannel).await? {
+            while self.submit(asked, command()).await? == SegmentReply::More {}
+        }
         Ok(DropVirtualChannelResponse { status: Some(common::Status::default()) })
     }
 }

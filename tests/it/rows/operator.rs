@@ -26,7 +26,11 @@ fn holders(plan: &Value) -> BTreeSet<i64> {
 
 impl Life {
     pub(super) async fn on_two_nodes() -> Self {
-        let mut life = Life::begin_with(Settings::new(), SESSION_S).await;
+        Self::on_two_nodes_with(Settings::new()).await
+    }
+
+    pub(super) async fn on_two_nodes_with(settings: Settings) -> Self {
+        let mut life = Life::begin_with(settings, SESSION_S).await;
         life.insert(0..3000, 0).await;
         life.flush().await;
         life.index().await;

@@ -12,9 +12,9 @@ use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CollectionState, CompactionPlanState, WorkKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::id;
 use crate::state::limits::MAX_LOG_IDS;
 use crate::state::tables::{COLLECTIONS, INDEXES, SEGMENT_INDEXES, SEGMENT_WORKS, SEGMENTS, WORK_QUEUE, WORKS};
+use crate::state::{garbage, id};
 
 /// The place in the queue of works that were assigned to a node.
 pub const GIVEN: u8 = 0;
@@ -182,7 +182,9 @@ pub(super) fn give(ctx: &mut CommandContext<'_, '_>, command: &AssignWork) -> Re
     (work.given_index, work.given_ms) = (ctx.index, ctx.now_ms);
     work.logs = command.logs.into();
     work.first_log = if command.logs == 0 { 0 } else { id::take(ctx, command.logs)? };
-    if is_compaction(work.kind()) || work.kind() == WorkKind::Sort || work.attempt > 1 {
+    // The original of a restored cluster may have written files under the work's id.
+    let is_inherited = ctx.apply_version >= id::FIRST_KEPT_SINCE && work.id < garbage::first_id(ctx.txn)?;
+    if is_compaction(work.kind()) || work.kind() == WorkKind::Sort || work.attempt > 1 || is_inherited {
         work.plan_id = id::take(ctx, 1)?;
     }
     if matches!(work.kind(), WorkKind::Merge | WorkKind::Cluster) {

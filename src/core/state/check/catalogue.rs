@@ -23,7 +23,7 @@ fn is_created(collection: &Collection) -> bool {
 fn names(checker: &mut Checker<'_>) {
     let name = |&id: &i64, row: store::Database| [(row.name, Reference { id })];
     checker.index((&DATABASES, &DATABASE_NAMES), name, |_, named| named.id);
-    let name = |&id: &i64, row: Collection| is_created(&row).then(|| ((row.database_id, row.name), Reference { id }));
+    let name = |&id: &i64, row: Collection| is_created(&row).then_some(((row.database_id, row.name), Reference { id }));
     checker.index((&COLLECTIONS, &COLLECTION_NAMES), name, |_, named| named.id);
     for (index, of_created) in [(&DATABASE_COLLECTIONS, true), (&DROPPING, false)] {
         let entry =

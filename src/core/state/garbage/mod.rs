@@ -27,6 +27,7 @@ use super::table::Table;
 use crate::pb::store;
 
 pub use discard::{Discard, Forget, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
+pub(super) use ownership::first_id;
 pub use ownership::{Findings, Origin, Ownership, begin_at};
 pub use run::{Progress, RESTORED, Schedule, Step, hold_back};
 pub use view::GarbageView;

@@ -99,10 +99,12 @@ impl Ownership {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
         let row = OWNERSHIP.get_or_default(read, &())?;
         let created_ms = DATABASES.get(read, &DEFAULT_DATABASE_ID)?.map_or(0, |row| row.created_utc_ms());
-        // Older versions did not record the first id, but it is not from before the cluster's creation.
-        let first = Some(row.first_id).filter(|first| id::is_timed(*first)).or(id::of_time(created_ms));
+        let next = id::next(read)?;
+        // Older versions did not record the first id. Their counter began at the creation, or later with an upgrade.
+        let estimate = id::of_time(created_ms).map(|created| created.max(next.saturating_sub(id::RESTORE_MARGIN)));
+        let first = Some(row.first_id).filter(|first| id::is_timed(*first)).or(estimate);
         Ok(Ownership {
-            ids: first.unwrap_or(i64::MAX)..id::next(read)?,
+            ids: first.unwrap_or(i64::MAX)..next,
             since_ms: GARBAGE.get_or_default(read, &())?.since_ms,
             adopted_until_ms: row.adopted_until_ms,
         })
@@ -130,6 +132,11 @@ pub fn begin_at(txn: &mut Txn<'_>, first_id: i64) -> io::Result<()> {
     let row = OWNERSHIP.get_or_default(txn, &())?;
     OWNERSHIP.put(txn, &(), &store::GarbageOwnership { first_id, ..row });
     Ok(())
+}
+
+/// Returns what [`begin_at`] has recorded, or 0.
+pub(in crate::state) fn first_id(read: &dyn Read) -> io::Result<i64> {
+    Ok(OWNERSHIP.get_or_default(read, &())?.first_id)
 }
 
 /// Forgets what the original of a restored cluster has owned and found.

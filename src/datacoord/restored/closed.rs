@@ -1,0 +1,66 @@
+//! Collections that the old cluster dropped after the backup.
+//!
+//! Streaming nodes replay that drop from their logs, close the vchannels and report it. The restored collection keeps
+//! its segments all the same. Only new vchannels make it writable again, and an undrop gives it these.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use prost::Message;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::LeaderTerm;
+use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
+use roost_core::pb::store::Collection;
+use roost_core::state::keyspace::{self, KeyspaceCommand};
+use roost_core::state::segment::collection_of;
+use roost_core::state::{Command, View, quarantine};
+use roost_raft::kv::Read;
+
+use crate::DataCoord;
+
+/// Followed by the name of a vchannel. Keys of the etcd API need no new apply version.
+const CLOSED: &str = "roost/closed/";
+const CLOSED_END: &str = "roost/closed0";
+
+/// Returns the collection that uses the vchannel now.
+fn user_of(read: &dyn Read, vchannel: &str) -> io::Result<Option<Collection>> {
+    let collection = View::new(read).collection_by_id(collection_of(vchannel).unwrap_or_default())?;
+    Ok(collection.filter(|collection| collection.vchannels.iter().any(|own| own == vchannel)))
+}
+
+impl DataCoord {
+    /// Records the vchannel and returns true if its drop is not this cluster's, which drops the collection first.
+    pub(crate) async fn is_replayed_drop(&self, call: &Call, vchannel: &str) -> Result<bool, CallError> {
+        let is_replayed = {
+            let view = self.metastore.view(call).await?;
+            quarantine::is_restored(view.as_ref())? && user_of(view.as_ref(), vchannel)?.is_some()
+        };
+        if is_replayed {
+            tracing::warn!(vchannel, "the log has a drop from after the backup; the collection keeps its rows");
+            let put = PutRequest { key: format!("{CLOSED}{vchannel}").into_bytes(), ..PutRequest::default() };
+            let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));
+            // The call has no request id, and a repetition does no harm.
+            let term = self.quarantine.replica.leadership().borrow().term;
+            self.quarantine.propose(LeaderTerm { term }, command).await?;
+        }
+        Ok(is_replayed)
+    }
+}
+
+/// Returns a sentence for operators about the collections with a closed vchannel.
+pub(super) fn problem(read: &dyn Read) -> io::Result<Option<String>> {
+    let all = RangeRequest { key: CLOSED.into(), range_end: CLOSED_END.into(), ..RangeRequest::default() };
+    let mut names = BTreeSet::new();
+    for row in keyspace::range(read, &all).map_err(io::Error::other)?.kvs {
+        let key = String::from_utf8_lossy(&row.key);
+        names.extend(user_of(read, key.trim_start_matches(CLOSED))?.map(|collection| collection.name));
+    }
+    let names = Vec::from_iter(names).join(", ");
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "collections that were dropped after the backup take no writes: {names}; \
+             run `roostctl collection drop NAME`, then `roostctl collection undrop NAME`"
+        )
+    }))
+}
