@@ -87,11 +87,11 @@ class Deployment:
         self.milvus = milvus
         self.home = home
         self.nodes: list[Node] = []
-        self._servers: list[Process] = []
         self.uri = PROXY_URI
         self._roles = roles
         self._stack = stack
-        self.serve(servers.minio(home / "minio"))
+        self.store = servers.minio(home / "minio")
+        self.serve(self.store)
         servers.store().make_bucket(servers.BUCKET)
         if milvus.log == "kafka":
             self.serve(servers.kafka(home / "kafka"))
@@ -99,7 +99,6 @@ class Deployment:
         self.capture = stack.enter_context(Capture(ports, lambda: [node.pid for node in self.nodes]))
 
     def serve(self, process: Process) -> None:
-        self._servers.append(process)
         self._stack.callback(process.kill)
         process.wait_until_ready()
 
@@ -128,9 +127,6 @@ class UnderRoost(Deployment):
         login = {"ETCD_AUTH_ENABLED": "true", "ETCD_AUTH_USERNAME": "root", "ETCD_AUTH_PASSWORD": secret}
         self.milvus = replace(self.milvus, settings=self.milvus.settings | login)
         self.uri = self.roost.uri(NODES[0])
-
-    def pids(self) -> list[int]:
-        return [process.pid for process in (*self._servers, *self.nodes)] + [self.roost.pid(node) for node in NODES]
 
     def wait_for_proxy(self) -> None:
         """Waits until every node of Roost forwards calls to the proxy."""

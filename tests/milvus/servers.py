@@ -1,5 +1,6 @@
 """The servers that Milvus depends on, at the addresses of its shipped settings."""
 
+import json
 import subprocess
 from pathlib import Path
 
@@ -14,6 +15,17 @@ KAFKA = "127.0.0.1:9092"
 
 def store() -> Minio:
     return Minio("127.0.0.1:9000", access_key="minioadmin", secret_key="minioadmin", secure=False)
+
+
+def files(prefix: str) -> set[str]:
+    """The bucket must allow listings without a signature, because the store's clock may differ from this process'."""
+    anonymous = Minio("127.0.0.1:9000", secure=False)
+    return {file.object_name for file in anonymous.list_objects(BUCKET, prefix, recursive=True)}
+
+
+def allow_listings() -> None:
+    allowed = {"Effect": "Allow", "Principal": "*", "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{BUCKET}"}
+    store().set_bucket_policy(BUCKET, json.dumps({"Version": "2012-10-17", "Statement": [allowed]}))
 
 
 def minio(home: Path) -> Process:

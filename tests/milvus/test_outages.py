@@ -1,95 +1,20 @@
 """Processes are killed while clients write and flush. No acknowledged row may be lost."""
 
-import itertools
-import threading
+import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
-import grpc
 import pytest
 import table
 from deployment import ROLES, ROOT, UnderRoost
 from life import WAITING
 from local_cluster import NODES
-from processes import eventually
-from pymilvus import MilvusClient, MilvusException
+from pymilvus import MilvusClient
 from table import NAME
+from traffic import Traffic, assert_nothing_is_lost, keys_once_served
 
 pytestmark = pytest.mark.real_nodes
-
-BATCH = 10
-CALL_SECONDS = 30
-FAILURES = (MilvusException, grpc.RpcError)
-
-
-class Traffic:
-    """One thread inserts and another flushes. Their calls may fail during an outage."""
-
-    def __init__(self, client: MilvusClient) -> None:
-        self.client = client
-        self.sent: set[int] = set()
-        self.acknowledged: set[int] = set()
-        self.flushes = 0
-        self._stop = threading.Event()
-
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        threads = [threading.Thread(target=work) for work in (self._insert, self._flush)]
-        for thread in threads:
-            thread.start()
-        try:
-            yield
-        finally:
-            self._stop.set()
-            for thread in threads:
-                thread.join()
-
-    def wait_for_progress(self) -> None:
-        """Waits for two of each call, because the first may have begun earlier."""
-        rows = len(self.acknowledged) + 2 * BATCH
-        flushes = self.flushes + 2
-        eventually("inserts succeed", lambda: len(self.acknowledged) >= rows)
-        eventually("flushes succeed", lambda: self.flushes >= flushes)
-
-    def _insert(self) -> None:
-        for start in itertools.count(step=BATCH):
-            if self._stop.wait(0.1):
-                return
-            keys = range(start, start + BATCH)
-            self.sent.update(keys)
-            with suppress(*FAILURES):
-                self.client.insert(NAME, [table.row(key) for key in keys], timeout=CALL_SECONDS)
-                self.acknowledged.update(keys)
-
-    def _flush(self) -> None:
-        while not self._stop.wait(1):
-            with suppress(*FAILURES):
-                self.client.flush(NAME, timeout=CALL_SECONDS)
-                self.flushes += 1
-
-
-def keys_once_served(client: MilvusClient) -> set[int]:
-    """Returns the first answer. An error is allowed while a node is replaced, but no incomplete answer."""
-    answers: list[dict[int, int]] = []
-
-    def is_served() -> bool:
-        with suppress(*FAILURES):
-            answers.append(table.versions(client))
-        return bool(answers)
-
-    eventually("the collection is served", is_served)
-    return set(answers[0])
-
-
-def assert_nothing_is_lost(client: MilvusClient, traffic: Traffic) -> None:
-    found = keys_once_served(client)
-    assert traffic.acknowledged <= found <= traffic.sent
-    # Sorting needs a data node, and the new load takes all rows from files.
-    table.flush_and_sort(client)
-    client.release_collection(NAME, **WAITING)
-    client.load_collection(NAME, **WAITING)
-    assert found <= set(table.versions(client)) <= traffic.sent
 
 
 @pytest.fixture
@@ -131,6 +56,44 @@ def test_the_leader_of_roost_is_killed(cluster: UnderRoost, loaded: MilvusClient
     finally:
         cluster.roost.command("up")
         cluster.wait_for_proxy()
+
+
+@contextmanager
+def lost(cluster: UnderRoost, node: int) -> Iterator[None]:
+    """The node's machine is gone without closing a connection: its process hangs, and no packet gets an answer."""
+    ports = cluster.roost.ports(node)
+    drops = [f"pref 10 ipproto tcp {end} {port} blackhole" for port in ports for end in ("sport", "dport")]
+    # Rules in front of the table of local addresses also hold for loopback.
+    change_routes(["add pref 100 table local", "del pref 0", *(f"add {drop}" for drop in drops)])
+    cluster.roost.command("pause", str(node))
+    try:
+        yield
+    finally:
+        change_routes([*(f"del {drop}" for drop in drops), "add pref 0 table local", "del pref 100"])
+        cluster.roost.command("resume", str(node))
+
+
+def change_routes(rules: list[str]) -> None:
+    subprocess.run(["ip", "-batch", "-"], input="".join(f"rule {rule}\n" for rule in rules), text=True, check=True)
+
+
+def test_the_leader_of_roost_hangs(cluster: UnderRoost, loaded: MilvusClient) -> None:
+    leader = cluster.roost.leader()
+    survivor = next(node for node in NODES if node != leader)
+    client = MilvusClient(cluster.roost.uri(survivor), token=ROOT, **WAITING)
+    traffic = Traffic(client)
+    with traffic.running():
+        traffic.wait_for_progress()
+        with lost(cluster, leader):
+            began = time.monotonic()
+            traffic.wait_for_progress()
+            keys_once_served(client)
+            gap = time.monotonic() - began
+    print(f"inserts, flushes and a Strong query work {gap:.1f} s after the leader hung")
+    # With Milvus' shipped timeout of keep-alives it takes over 20 s.
+    assert gap < 18
+    cluster.wait_for_proxy()
+    assert_nothing_is_lost(client, traffic)
 
 
 def test_a_flush_waits_for_a_channel_that_moves(cluster: UnderRoost, loaded: MilvusClient) -> None:

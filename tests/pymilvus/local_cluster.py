@@ -45,6 +45,12 @@ class LocalCluster:
     def pid(self, node: int) -> int:
         return int((self.home / f"node{node}/roostd.pid").read_text())
 
+    def config(self, node: int) -> Path:
+        return self.home / f"node{node}/roost.yaml"
+
+    def ports(self, node: int) -> list[int]:
+        return [first + step * (node - 1) + self.offset for first, step in PORTS]
+
     def alive(self, node: int) -> bool:
         try:
             state = Path(f"/proc/{self.pid(node)}/stat").read_text().rpartition(") ")[2][:1]

@@ -1,0 +1,179 @@
+"""Roost is restored while Milvus' processes run. The rows of the backup, and all later ones, must be there."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import clock
+import pytest
+import servers
+import table
+from deployment import Milvus, UnderRoost, under_roost
+from life import WAITING, compact
+from local_cluster import NODES
+from processes import eventually
+from pymilvus import MilvusClient
+from table import NAME
+from traffic import Traffic, keys_once_served
+
+SHARDS = 2
+THIRTY_HOURS = 30 * 3600
+
+
+@pytest.fixture
+def cluster(milvus: Milvus, tmp_path: Path) -> Iterator[UnderRoost]:
+    settings = {
+        "ROOST_QUOTA_FLUSH": "{enabled: false}",
+        "ROOST_BACKUP_URL": f"s3://{servers.BUCKET}/backups",
+        # The restored cluster waits until the marker of the old one is stale.
+        "ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS": "5000",
+    }
+    # As shipped, Woodpecker begins a new segment every 10 minutes.
+    milvus = replace(milvus, settings={"WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL": "5s"})
+    with under_roost(milvus, tmp_path, **settings) as running:
+        servers.allow_listings()
+        yield running
+
+
+def ctl(cluster: UnderRoost, *arguments: str) -> Any:
+    return json.loads(cluster.roost.command("ctl", "-o", "json", "--yes", "--timeout", "300", *arguments))
+
+
+def restore(cluster: UnderRoost, *command: str) -> None:
+    """Milvus' processes are left alone."""
+    for node in NODES:
+        cluster.roost.kill(node)
+    for node in NODES:
+        ctl(cluster, *command, "--config", str(cluster.roost.config(node)))
+    cluster.roost.command("up")
+
+
+def restart_milvus(cluster: UnderRoost, seconds_ahead: int = 0) -> MilvusClient:
+    """Starts each process again once it has ended by itself, as a supervisor does."""
+    for node in cluster.nodes:
+        eventually(f"{node.home.name} ends", lambda node=node: not node.running)
+        node.start()
+        if seconds_ahead:
+            node.wait_until_listening()
+            clock.set_ahead(node.pid, seconds_ahead)
+    for node in cluster.nodes:
+        node.wait_until_ready()
+    cluster.wait_for_proxy()
+    return cluster.client()
+
+
+def wait_for_new_log_segments(cluster: UnderRoost) -> None:
+    """Under traffic, until Woodpecker has closed segments that began after this call."""
+
+    def closed() -> int:
+        return sum(name.endswith("/footer.blk") for name in servers.files("files/wp/"))
+
+    enough = closed() + 3 * SHARDS
+    if cluster.milvus.log == "woodpecker":
+        eventually("Woodpecker begins new segments", lambda: closed() >= enough)
+
+
+def release_closed_log_segments() -> None:
+    """Woodpecker does this after some idle minutes. Only the lock keeps a later writer out of a closed segment."""
+    for name in servers.files("files/wp/"):
+        if name.endswith("/footer.blk"):
+            servers.store().remove_object(servers.BUCKET, name.replace("footer.blk", "write.lock"))
+
+
+def write_and_flush(client: MilvusClient, keys: range) -> None:
+    table.insert(client, keys)
+    table.flush_and_sort(client)
+
+
+def assert_rows(client: MilvusClient, keys: set[int]) -> None:
+    """Each row is there once, also after a new load, which takes all rows from files."""
+    assert keys_once_served(client) == keys
+    table.flush_and_sort(client)
+    client.release_collection(NAME, **WAITING)
+    client.load_collection(NAME, **WAITING)
+    assert set(table.versions(client)) == keys
+    assert table.count(client) == len(keys)
+
+
+def test_a_backup_of_yesterday(cluster: UnderRoost) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    table.load(client)
+    for first in (0, 100, 200):
+        write_and_flush(client, range(first, first + 100))
+    table.insert(client, range(300, 350))
+    ctl(cluster, "backup", "now")
+
+    write_and_flush(client, range(350, 400))
+    compact(client, NAME)
+    write_and_flush(client, range(400, 450))
+    files = servers.files("files/insert_log/")
+    # One run discards a record, and one at least 10 minutes later deletes its files.
+    for seconds in (0, THIRTY_HOURS // 2, THIRTY_HOURS):
+        for pid in (cluster.store.pid, *map(cluster.roost.pid, NODES), *(node.pid for node in cluster.nodes)):
+            clock.set_ahead(pid, seconds)
+        client.flush(NAME, **WAITING)
+        ctl(cluster, "gc", "run", "--wait")
+
+    def garbage_is_deleted() -> bool:
+        ctl(cluster, "gc", "run", "--wait")
+        return bool(files - servers.files("files/insert_log/"))
+
+    eventually("segments that no backup names are deleted", garbage_is_deleted)
+    table.insert(client, range(450, 500))
+
+    # roostctl has the machine's time, and the store rejects requests of another day.
+    clock.set_ahead(cluster.store.pid, 0)
+    restore(cluster, "backup", "restore")
+    for pid in (cluster.store.pid, *map(cluster.roost.pid, NODES)):
+        clock.set_ahead(pid, THIRTY_HOURS)
+    client = restart_milvus(cluster, THIRTY_HOURS)
+    table.insert(client, range(500, 600))
+    assert_rows(client, set(range(600)))
+
+
+def test_a_snapshot_under_traffic(cluster: UnderRoost, tmp_path: Path) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    table.load(client)
+    file = str(tmp_path / "backup.roost")
+    before = Traffic(client)
+    with before.running():
+        before.wait_for_progress()
+        ctl(cluster, "snapshot", "save", file)
+        wait_for_new_log_segments(cluster)
+        release_closed_log_segments()
+        before.wait_for_progress()
+        restore(cluster, "snapshot", "restore", file)
+        client = restart_milvus(cluster)
+    after = Traffic(client, first_key=10**6)
+    with after.running():
+        after.wait_for_progress()
+    found = keys_once_served(client)
+    assert before.acknowledged | after.acknowledged <= found <= before.sent | after.sent
+    assert_rows(client, found)
+
+
+def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    table.load(client)
+    write_and_flush(client, range(100))
+    ctl(cluster, "backup", "now")
+    client.drop_collection(NAME, **WAITING)
+    client.create_collection("later", schema=table.schema(), **WAITING)
+
+    restore(cluster, "backup", "restore")
+    client = restart_milvus(cluster)
+    eventually("health names it", lambda: "collection undrop" in cluster.roost.command("ctl", "health", check=False))
+    assert client.list_collections(**WAITING) == [NAME]
+    assert keys_once_served(client) == set(range(100))
+
+    ctl(cluster, "collection", "drop", NAME)
+    ctl(cluster, "collection", "undrop", NAME)
+    assert "collection undrop" not in cluster.roost.command("ctl", "health", check=False)
+    client.load_collection(NAME, **WAITING)
+    table.insert(client, range(100, 200))
+    assert_rows(client, set(range(200)))
