@@ -343,6 +343,7 @@ fn every_file_is_compiled() {
             || path.starts_with("src/bin/") && path.matches('/').count() == 2
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
             || matches!(path, "tests/bench/src/main.rs" | "tests/chaos/src/main.rs" | "tests/chaos/src/lib.rs")
+            || matches!(path, "tests/fuzz/src/lib.rs" | "tests/fuzz/src/main.rs")
             || matches!(path, "tests/sim/src/lib.rs" | "tests/sim/src/main.rs")
             || matches!(path, "tests/simulation/src/main.rs" | "tests/simulation/tests/seeds.rs")
     };

@@ -66,6 +66,9 @@ class Process:
         eventually(f"{self.home.name} is ready; see {self.log}", lambda: not self.running or self._ready())
         assert self.running, f"{self.home.name} ended; the end of {self.log}:\n{self.log.read_text()[-3000:]}"
 
+    def wait_until_ended(self) -> None:
+        self._child.wait(PATIENCE_SECONDS)
+
     def kill(self) -> None:
         self._child.kill()
         self._child.wait()

@@ -10,7 +10,7 @@ import clock
 import pytest
 import servers
 import table
-from deployment import Milvus, UnderRoost, under_roost
+from deployment import ROLES, Milvus, UnderRoost, under_roost
 from life import WAITING, compact
 from local_cluster import NODES
 from processes import eventually
@@ -32,7 +32,7 @@ def cluster(milvus: Milvus, tmp_path: Path) -> Iterator[UnderRoost]:
     }
     # As shipped, Woodpecker begins a new segment every 10 minutes.
     milvus = replace(milvus, settings={"WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL": "5s"})
-    with under_roost(milvus, tmp_path, **settings) as running:
+    with under_roost(milvus, tmp_path, ROLES, **settings) as running:
         servers.allow_listings()
         yield running
 
@@ -53,7 +53,7 @@ def restore(cluster: UnderRoost, *command: str) -> None:
 def restart_milvus(cluster: UnderRoost, seconds_ahead: int = 0) -> MilvusClient:
     """Starts each process again once it has ended by itself, as a supervisor does."""
     for node in cluster.nodes:
-        eventually(f"{node.home.name} ends", lambda node=node: not node.running)
+        node.wait_until_ended()
         node.start()
         if seconds_ahead:
             node.wait_until_listening()

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use futures::executor::block_on;
-use openraft::raft::{StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse};
 use roost_raft::network::{APPENDS, Claims, Frames, MESSAGE_BYTES_MAX, decode_append, put_append};
+use roost_raft::record::{
+    AppendRefusedRecord, LogIdRecord, TransferLeaderRecord, VoteRequestRecord, VoteResponseRecord,
+};
 use roost_raft::system::SystemCommand;
-use roost_raft::types::{Member, Membership, TypeConfig, Vote};
+use roost_raft::types::{Member, Membership, Vote};
 use roost_raft::{codec, record};
 
 use crate::pieces::Pieces;
@@ -46,10 +48,10 @@ fn is_record(bytes: &[u8]) -> bool {
         codec::decode::<(String, Claims)>(bytes).is_ok(),
         codec::decode::<SystemCommand>(bytes).is_ok(),
         record::decode::<Vote>(bytes).is_ok(),
-        record::decode::<VoteRequest<TypeConfig>>(bytes).is_ok(),
-        record::decode::<VoteResponse<TypeConfig>>(bytes).is_ok(),
-        record::decode::<TransferLeaderRequest<TypeConfig>>(bytes).is_ok(),
-        record::decode::<Result<StreamAppendResult<TypeConfig>, String>>(bytes).is_ok(),
+        codec::decode::<VoteRequestRecord>(bytes).is_ok(),
+        codec::decode::<VoteResponseRecord>(bytes).is_ok(),
+        codec::decode::<TransferLeaderRecord>(bytes).is_ok(),
+        codec::decode::<Result<Result<Option<LogIdRecord>, AppendRefusedRecord>, String>>(bytes).is_ok(),
     ];
     decoded.contains(&true)
 }

@@ -57,8 +57,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "json_stats/2/555/1/111/222/333/101/shared_key_index/meta.json",
         "json_key_index_log/555/1/111/222/333/101/meta.json",
         "index_files/555/1/222/333/HNSW",
-        "part_stats/111/222/log_111v0/666",
-        "analyze_stats/555/1/111/222/101/centroids",
+        "part_stats/112/222/log_112v0/666",
+        "analyze_stats/555/1/112/222/101/centroids",
     ];
     names.map(|name| name.as_bytes().to_vec()).to_vec()
 }

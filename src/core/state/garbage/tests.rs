@@ -350,7 +350,8 @@ fn a_cluster_owns_the_ids_that_it_has_assigned_since_its_creation_or_restore() {
     assert_eq!(origins(&world, ids), [Origin::Foreign, Origin::Own, Origin::Own, Origin::Foreign]);
 
     world.write(|txn| hold_back(txn, RESTORED).unwrap());
-    world.run(alloc(1));
+    let Reply::IdsAllocated { first: later, .. } = world.run(alloc(1)) else { panic!("no ids") };
+    let ids = [first, first + 9, later - 1, later];
     assert_eq!(origins(&world, ids), [Origin::Foreign, Origin::Foreign, Origin::Foreign, Origin::Own]);
 }
 
