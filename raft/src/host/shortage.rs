@@ -46,6 +46,7 @@ pub(super) struct Shortage {
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerSpace {
     is_short: bool,
+    is_out_of_space: bool,
     misses: u32,
 }
 
@@ -82,15 +83,22 @@ impl<M: Machine> HostCore<M> {
             return None;
         }
         let voters = self.voters();
-        let is_needed = voters.contains(&self.node_id()) && self.is_out_of_space();
         // The only voter has no leader to follow, and must campaign after a restart.
         let follows = !self.leadership.borrow().is_self && voters.iter().any(|voter| *voter != self.node_id());
         match level {
             DiskLevel::Exhausted if follows => Some(Withdrawal::Paused),
-            _ if is_needed => None,
+            _ if self.is_needed() => None,
             DiskLevel::Low if follows => Some(Withdrawal::Paused),
             _ => Some(Withdrawal::Following),
         }
+    }
+
+    /// Whether a majority needs this node although it is short. The leader may lack a voter that this node reaches.
+    pub(crate) fn is_needed(&self) -> bool {
+        let leader = self.leadership.borrow().leader;
+        let of_leader = leader.and_then(|leader| self.shortage.lock().peers.get(&leader).copied());
+        let lacks_majority = of_leader.is_some_and(|leader| leader.is_out_of_space) || self.is_out_of_space();
+        self.is_short() && lacks_majority && self.voters().contains(&self.node_id())
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -167,23 +175,24 @@ impl<M: Machine> HostCore<M> {
     async fn ask_voters(&self) {
         let mut voters = if self.short_nodes().is_empty() { BTreeSet::new() } else { self.voters() };
         voters.remove(&self.node_id());
-        let answers = join_all(voters.iter().map(|voter| self.ask_if_short(*voter))).await;
+        let answers = join_all(voters.iter().map(|voter| self.ask_for_space(*voter))).await;
         let mut shortage = self.shortage.lock();
         shortage.peers.retain(|id, _| voters.contains(id));
         for (voter, answer) in voters.into_iter().zip(answers) {
             let peer = shortage.peers.entry(voter).or_default();
             match answer {
-                Some(is_short) => *peer = PeerSpace { is_short, misses: 0 },
+                Some(answer) => *peer = answer,
                 None => peer.misses = peer.misses.saturating_add(1),
             }
         }
     }
 
-    async fn ask_if_short(&self, node: NodeId) -> Option<bool> {
+    async fn ask_for_space(&self, node: NodeId) -> Option<PeerSpace> {
         let client = self.transport.client(node, &self.member(node)?);
         let mut rpc = client.rpc().ok()?;
         let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(HelloRequest {})));
         let reply = asked.await.ok()?.ok()?.into_inner();
-        (reply.node_id == node && reply.initialized).then_some(reply.short_of_space)
+        let space = PeerSpace { is_short: reply.short_of_space, is_out_of_space: reply.out_of_space, misses: 0 };
+        (reply.node_id == node && reply.initialized).then_some(space)
     }
 }

@@ -104,13 +104,14 @@ impl<M: Machine> Peer for PeerService<M> {
         self.check(request.metadata(), true)?;
         let busy = |_| Status::unavailable("this node is receiving another snapshot");
         let _one = self.receiving.clone().try_acquire_owned().map_err(busy)?;
-        if self.host.disk.state().is_ok_and(|state| state.short) {
+        let is_needed = self.host.is_needed();
+        if self.host.disk.takes(0, is_needed).is_ok_and(|takes| !takes) {
             return Err(Status::resource_exhausted("this node's disk is nearly full; it accepts no snapshot"));
         }
         let (vote, file) = receive_snapshot(request.into_inner(), &self.host.snapshot_dir).await?;
         // The previous rows stay until the snapshot is installed.
         let rows = std::fs::metadata(&file.path).map_err(fatal)?.len();
-        if self.host.disk.takes(rows).is_ok_and(|takes| !takes) {
+        if self.host.disk.takes(rows, is_needed).is_ok_and(|takes| !takes) {
             return Err(Status::resource_exhausted("this node's disk has no room for the snapshot's rows"));
         }
         if file.header.cluster_id.is_some() && file.header.cluster_id != self.host.identity.cluster_id() {
@@ -157,6 +158,7 @@ impl<M: Machine> Peer for PeerService<M> {
             your_incarnation: known.map(|facts| format!("{:016x}", facts.incarnation)).unwrap_or_default(),
             clock_ms: u64::try_from(clock.as_millis()).unwrap_or(u64::MAX),
             short_of_space: self.host.is_short(),
+            out_of_space: self.host.is_out_of_space(),
         }))
     }
 }

@@ -17,8 +17,6 @@ pub struct DiskGuard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskState {
     pub free: u64,
-    /// Free space is below the watermark, so the data must not grow.
-    pub short: bool,
 }
 
 /// How much of the watermark is still free.
@@ -43,7 +41,7 @@ impl DiskGuard {
     pub fn state(&self) -> io::Result<DiskState> {
         let stat = rustix::fs::statvfs(&self.dir)?;
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-        Ok(DiskState { free, short: free < self.min_free })
+        Ok(DiskState { free })
     }
 
     /// Returns the level of a disk with `free` bytes. A shortage lasts until there is one and a half times the
@@ -58,9 +56,11 @@ impl DiskGuard {
         }
     }
 
-    /// Returns whether `bytes` may be written without falling below the watermark.
-    pub fn takes(&self, bytes: u64) -> io::Result<bool> {
-        Ok(self.state()?.free >= self.min_free.saturating_add(bytes))
+    /// Returns whether `bytes` may be written without falling below the watermark. If the cluster needs this node, only
+    /// the last sixteenth must stay free.
+    pub fn takes(&self, bytes: u64, is_needed: bool) -> io::Result<bool> {
+        let reserve = if is_needed { self.min_free / 16 } else { self.min_free };
+        Ok(self.state()?.free >= reserve.saturating_add(bytes))
     }
 
     /// Creates the ballast file if there is ample space for it.
@@ -105,10 +105,11 @@ mod tests {
     }
 
     #[test]
-    fn a_watermark_above_the_free_space_is_short() {
+    fn below_the_watermark_only_a_needed_node_takes_data() {
         let dir = tempfile::tempdir().unwrap();
-        let state = DiskGuard::new(dir.path(), u64::MAX, 0).state().unwrap();
-        assert!(state.short);
+        let free = DiskGuard::new(dir.path(), 0, 0).state().unwrap().free;
+        let guard = DiskGuard::new(dir.path(), 4 * free, 0);
+        assert!(!guard.takes(0, false).unwrap() && guard.takes(0, true).unwrap());
     }
 
     #[test]

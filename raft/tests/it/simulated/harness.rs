@@ -63,6 +63,7 @@ pub struct Network(Arc<Mutex<Wiring>>);
 struct Wiring {
     listening: BTreeMap<String, UnboundedSender<DuplexStream>>,
     silent: BTreeSet<NodeId>,
+    cut: Vec<[NodeId; 2]>,
 }
 
 fn address(node: NodeId) -> String {
@@ -76,13 +77,20 @@ impl Network {
         self.0.lock().silent.insert(node);
     }
 
+    /// Drops only the messages between two nodes.
+    pub fn cut(&self, pair: [NodeId; 2]) {
+        self.0.lock().cut.push(pair);
+    }
+
     /// New connections work again. On earlier ones, lost data stays lost.
     pub fn heal(&self, node: NodeId) {
         self.0.lock().silent.remove(&node);
     }
 
     fn loses(&self, ends: &[String; 2]) -> bool {
-        self.0.lock().silent.iter().any(|node| ends.contains(&address(*node)))
+        let wiring = self.0.lock();
+        let is_end = |node: &NodeId| ends.contains(&address(*node));
+        wiring.silent.iter().any(is_end) || wiring.cut.iter().any(|pair| pair.iter().all(is_end))
     }
 
     fn listen(&self, node: NodeId) -> UnboundedReceiver<DuplexStream> {

@@ -90,6 +90,33 @@ fn a_short_voter_stands_in_for_a_dead_one() {
 }
 
 #[test]
+fn a_short_voter_stands_in_for_one_that_only_the_leader_cannot_reach() {
+    run(disks(), first_is_low, async |cluster| {
+        after_withdrawal(&cluster).await;
+        cluster.network.cut([2, 3]);
+        eventually(async || cluster.hosts[&1].withdrawal().is_none().then_some(())).await;
+        accepts_only_urgent_proposals(&cluster).await;
+    });
+}
+
+#[test]
+fn a_short_voter_that_is_needed_takes_a_snapshot() {
+    let tune = |config: &mut HostConfig| {
+        first_is_low(config);
+        (config.snapshot_log_bytes, config.keep_log_bytes) = (1 << 10, 1 << 10);
+    };
+    run(disks(), tune, async |cluster| {
+        let leader = after_withdrawal(&cluster).await;
+        let paused_at = cluster.hosts[&1].status().unwrap().last_log_index;
+        while leader.status().unwrap().first_log_index <= paused_at + 1 {
+            leader.propose(proposal(&Op::put("key", "value"))).await.unwrap();
+        }
+        cluster.network.silence(5 - leader.node_id());
+        accepts_only_urgent_proposals(&cluster).await;
+    });
+}
+
+#[test]
 fn voters_that_are_all_short_keep_a_leader() {
     run(disks(), make_low, async |cluster| {
         accepts_only_urgent_proposals(&cluster).await;
