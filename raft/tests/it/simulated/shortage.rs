@@ -109,7 +109,8 @@ fn a_short_voter_that_is_needed_takes_a_snapshot() {
         let leader = after_withdrawal(&cluster).await;
         let paused_at = cluster.hosts[&1].status().unwrap().last_log_index;
         while leader.status().unwrap().first_log_index <= paused_at + 1 {
-            leader.propose(proposal(&Op::put("key", "value"))).await.unwrap();
+            leader.propose(proposal(&Op::put("key", "v".repeat(1 << 18)))).await.unwrap();
+            sleep(Duration::from_millis(500)).await;
         }
         cluster.network.silence(5 - leader.node_id());
         accepts_only_urgent_proposals(&cluster).await;
