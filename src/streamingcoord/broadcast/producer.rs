@@ -101,6 +101,13 @@ impl Producer {
     pub(super) async fn open(connection: Introduced, owner: Owner) -> Result<Self, Error> {
         let opening = tokio::time::timeout(PRODUCE_WAIT, Self::create(connection, &owner));
         let created = opening.await.unwrap_or_else(|_| Err(owner.broken("no answer in time")));
+        let created = created.map_err(|error| match error {
+            // A restarted node has its predecessor's address, and answers like this until the old session has ended.
+            Error::Refused { error, .. } if error.code() == StreamingCode::IgnoredOperation => {
+                owner.broken(error.cause)
+            }
+            other => other,
+        });
         let (requests, answers) = created?;
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         let pump = tokio::spawn(pump(answers, waiting.clone())).abort_handle();
