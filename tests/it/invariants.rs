@@ -90,7 +90,8 @@ fn prepare(size: u64, programs: Option<&Path>) -> Cluster {
 
 /// Lets as many dry runs as are kept pass a run that waits for the end of a pause.
 async fn pass_a_waiting_run(cluster: &Cluster) {
-    cluster.ctl(&["gc", "pause"]).await.ok();
+    // A new cluster rejects the command until it has raised its apply version.
+    soon("the pause is accepted", async || (cluster.ctl(&["gc", "pause"]).await.code == 0).then_some(())).await;
     cluster.ctl(&["gc", "run"]).await.ok();
     for _ in 0..20 {
         for _ in 0..4 {
