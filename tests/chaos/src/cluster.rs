@@ -313,7 +313,7 @@ fn storage_settings(home: &Path) -> Result<config::Settings> {
         ("ROOST_OBJECT_STORAGE_GC_SCAN_INTERVAL_MS", "20000".to_owned()),
         ("ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "1000".to_owned()),
         ("ROOST_BACKUP_URL", backups.display().to_string()),
-        ("ROOST_BACKUP_SCHEDULE", "20s".to_owned()),
+        ("ROOST_BACKUP_SCHEDULE", "45s".to_owned()),
         ("ROOST_BACKUP_KEEP", "2".to_owned()),
     ])
 }

@@ -95,6 +95,8 @@ pub struct Shared {
     /// The rows that the loaded collection must have.
     pub rows: Mutex<Rows>,
     pub done: Mutex<Done>,
+    /// Held to request a backup or to verify one. Requests would replace a large backup faster than it is verified.
+    pub backups: tokio::sync::Mutex<()>,
     places: Vec<Through>,
     /// The places that have a member.
     active: RwLock<Vec<usize>>,
@@ -173,6 +175,7 @@ impl Load {
             searches: Mutex::default(),
             rows: Mutex::default(),
             done: Mutex::default(),
+            backups: tokio::sync::Mutex::default(),
             places: addresses.iter().enumerate().map(through).collect(),
             active: RwLock::new(active),
             epoch: RwLock::default(),

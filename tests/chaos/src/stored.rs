@@ -67,6 +67,7 @@ async fn tables(roostctl: &Roostctl) -> Attempt {
 
 /// Verifies the oldest backup, whose files have been at risk for the longest time.
 async fn backups(roostctl: &Roostctl, load: &Load) -> Attempt {
+    let _turn = load.shared.backups.lock().await;
     let Some(name) = kept(roostctl).await?.pop() else { return Ok(None) };
     for attempt in 1.. {
         let Err(failed) = roostctl.json(&["backup", "verify", &name]).await else { break };

@@ -37,6 +37,9 @@ const CHANNEL_NOT_AVAILABLE: i32 = 503;
 const STORAGE_VERSION: i64 = 2;
 /// Records that are taken in between two looks at the clock.
 const TURN: usize = 64;
+/// How many records the checkpoint of an idle channel stays behind. A real one follows the time ticks. Without that,
+/// each new owner would read the log, and acknowledge its broadcasts, from the oldest idle collection on.
+const IDLE_LAG: u64 = 256;
 
 /// Saves the rows and deletes of one pchannel while its node owns it.
 pub struct Flusher {
@@ -88,9 +91,10 @@ impl Flusher {
                 let read = self.open.wal.read(next, TURN);
                 let Some(last) = read.last() else { break };
                 next = last.offset + 1;
-                for record in read {
-                    self.take(&record).await?;
+                for record in &read {
+                    self.take(record).await?;
                 }
+                self.advance(last, IDLE_LAG);
             }
             tokio::select! {
                 _ = end.changed() => {}
@@ -158,11 +162,7 @@ impl Flusher {
             return Ok(());
         }
         if kind == MessageType::FlushAll {
-            for (vchannel, channel) in &mut self.channels {
-                if record.time_tick > channel.last.timestamp {
-                    channel.last = message::position(vchannel, record.offset, record.time_tick);
-                }
-            }
+            self.advance(record, 0);
             for vchannel in self.channels.keys().cloned().collect::<Vec<_>>() {
                 self.save_deletes(&vchannel).await?;
             }
@@ -253,6 +253,16 @@ impl Flusher {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Moves the channels that are at least `lag` records behind to a record that has been taken.
+    fn advance(&mut self, record: &Record, lag: u64) {
+        for (vchannel, channel) in &mut self.channels {
+            let behind = record.offset.saturating_sub(message::offset_of(&channel.last).unwrap_or_default());
+            if behind >= lag && record.time_tick > channel.last.timestamp {
+                channel.last = message::position(vchannel, record.offset, record.time_tick);
+            }
+        }
     }
 
     fn begin(&mut self, vchannel: &str, record: &Record) {

@@ -72,6 +72,7 @@ pub async fn garbage(shared: Arc<Shared>) {
 pub async fn backups(shared: Arc<Shared>, roostctl: Roostctl) {
     while !shared.stopped() {
         sleep(BACK_UP_EVERY).await;
+        let _turn = shared.backups.lock().await;
         let outcome = roostctl.json(&["backup", "now"]).await;
         shared.worked(Work::Backups, outcome.map(|_| 1).map_err(|failed| failed.text));
     }
