@@ -3,46 +3,32 @@
 //! - `segments`: segments and vchannels; `files`: names of files; `objects`: the object store;
 //! - `recovery`: which segments and log positions make up a collection;
 //! - `flush`: flushes; `statistics`: numbers of rows, and sizes;
-//! - `index`: index calls of clients, by name; `index_calls`: those of Milvus' proxies, by id;
-//! - `progress`: progress of indexes; `builds`: finished indexes;
-//! - `params`, `kinds`, `rules`, `metrics`, `scalar`, `path`: validate the parameters of an index;
-//! - `automatic`: the index that the server chooses;
-//! - `work`: the tasks of data nodes;
+//! - `index`: the definitions of indexes, and their progress;
+//! - `task`: the tasks of data nodes; `data_nodes`: the nodes that run tasks and imports;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
 //! - `restored`: prepares Milvus' logs after a restore;
 //! - `undrop`: dropped collections that can be brought back;
 //! - `backup`: backups of the whole state, whose files garbage collection keeps;
 //! - `operator`: the operators' API; `pages`: Milvus' web pages.
 
-mod automatic;
 pub mod backup;
-pub mod builds;
 mod compaction;
+mod data_nodes;
 pub mod files;
 mod flush;
 mod gc;
 mod import;
 mod index;
-mod index_calls;
-mod kinds;
-mod metrics;
 mod objects;
 mod operator;
 mod pages;
-mod params;
-mod path;
-mod progress;
 pub mod recovery;
 mod restored;
-mod rules;
-mod scalar;
 pub mod segments;
 mod service;
 pub mod statistics;
-#[cfg(test)]
-mod tests;
+mod task;
 mod undrop;
-mod work;
 
 use std::sync::Arc;
 
@@ -57,13 +43,12 @@ use roost_core::rpc::component::{Component, limited};
 use roost_streamingcoord::broadcast::LogWriter;
 use tonic::service::Routes;
 
-pub use automatic::index_problems;
 use gc::StoreProbe;
 pub use gc::is_orphan;
-pub use index_calls::definition;
+pub use index::{builds, definition, index_problems};
 use operator::OperatorService;
 use restored::QuarantineTask;
-pub use work::WorkTask;
+pub use task::WorkTask;
 
 /// The DataCoord service. Cheap to clone.
 #[derive(Clone)]

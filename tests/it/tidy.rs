@@ -46,13 +46,14 @@ impl Source {
 
     fn is_test(&self) -> bool {
         // The simulated nodes are a program, although they are below `tests`.
-        let path = self.path.strip_prefix("tests/sim/src/").unwrap_or(&self.path);
+        let path = self.path.strip_prefix("tests/fake_milvus/src/").unwrap_or(&self.path);
         path.split('/').any(|part| matches!(part, "tests" | "tests.rs" | "testing" | "testing.rs"))
     }
 
     /// Returns whether the code is part of the product.
     fn is_product(&self) -> bool {
-        ["src/", "raft/src/", "tests/sim/src/"].iter().any(|start| self.path.starts_with(start)) && !self.is_test()
+        ["src/", "raft/src/", "tests/fake_milvus/src/"].iter().any(|start| self.path.starts_with(start))
+            && !self.is_test()
     }
 }
 
@@ -335,7 +336,7 @@ fn modules_used(text: &str) -> Vec<&str> {
 #[test]
 fn every_file_is_compiled() {
     let sources = sources();
-    let build_scripts = ["src/build.rs", "src/core/build.rs", "raft/build.rs", "tests/sim/build.rs"];
+    let build_scripts = ["src/build.rs", "src/core/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
     let mut reached = BTreeSet::from(build_scripts.map(str::to_owned));
     let is_root = |path: &str| {
         path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())
@@ -344,7 +345,7 @@ fn every_file_is_compiled() {
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
             || matches!(path, "tests/bench/src/main.rs" | "tests/chaos/src/main.rs" | "tests/chaos/src/lib.rs")
             || matches!(path, "tests/fuzz/src/lib.rs" | "tests/fuzz/src/main.rs")
-            || matches!(path, "tests/sim/src/lib.rs" | "tests/sim/src/main.rs")
+            || matches!(path, "tests/fake_milvus/src/lib.rs" | "tests/fake_milvus/src/main.rs")
             || matches!(path, "tests/simulation/src/main.rs" | "tests/simulation/tests/seeds.rs")
     };
     let mut open: Vec<String> = sources.iter().map(|source| source.path.clone()).filter(|path| is_root(path)).collect();

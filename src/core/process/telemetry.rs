@@ -8,6 +8,25 @@ use tracing_subscriber::filter::{EnvFilter, ParseError};
 
 use crate::config::{Log, LogFormat};
 
+/// Log targets of released versions, and where their code is now.
+const MOVED: &[(&str, &str)] = &[
+    ("roost_core::state::build", "roost_core::state::task"),
+    ("roost_datacoord::work", "roost_datacoord::task"),
+    ("roost_datacoord::work::node", "roost_datacoord::data_nodes"),
+    ("roost_datacoord::work::nodes", "roost_datacoord::data_nodes"),
+    ("roost_datacoord::work::poll", "roost_datacoord::data_nodes::poll"),
+    ("roost_datacoord::index_calls", "roost_datacoord::index::by_id"),
+    ("roost_datacoord::automatic", "roost_datacoord::index::automatic"),
+    ("roost_datacoord::builds", "roost_datacoord::index::builds"),
+    ("roost_datacoord::kinds", "roost_datacoord::index::kinds"),
+    ("roost_datacoord::metrics", "roost_datacoord::index::metric_types"),
+    ("roost_datacoord::params", "roost_datacoord::index::params"),
+    ("roost_datacoord::path", "roost_datacoord::index::path"),
+    ("roost_datacoord::progress", "roost_datacoord::index::progress"),
+    ("roost_datacoord::rules", "roost_datacoord::index::rules"),
+    ("roost_datacoord::scalar", "roost_datacoord::index::scalar"),
+];
+
 /// Logging could not start.
 #[derive(Debug, Error)]
 pub enum Error {
@@ -31,11 +50,29 @@ pub fn init(log: &Log) -> Result<(), Error> {
     .map_err(Error::Installed)
 }
 
-/// Parses tracing directives. One for `roost::MODULE` also holds in the crate that defines the module.
+/// Parses tracing directives. One for `roost::MODULE` also holds in the crate that defines the module, and one for a
+/// module that has moved holds in its new place.
 pub fn filter(directives: &str) -> Result<EnvFilter, ParseError> {
-    let modules = directives.split(',').filter_map(|directive| directive.trim().strip_prefix("roost::"));
-    let in_crates: String = modules.map(|module| format!("roost_core::{module},roost_{module},")).collect();
-    EnvFilter::builder().parse(in_crates + directives)
+    let given = directives.split(',').map(str::trim);
+    let in_crates: Vec<String> = given.clone().flat_map(in_crates).collect();
+    let moved = in_crates.iter().map(String::as_str).chain(given).flat_map(in_new_places);
+    let implied: String = moved.chain(in_crates.iter().cloned()).map(|directive| directive + ",").collect();
+    EnvFilter::builder().parse(implied + directives)
+}
+
+fn in_crates(directive: &str) -> Vec<String> {
+    let Some(module) = directive.strip_prefix("roost::") else { return Vec::new() };
+    vec![format!("roost_core::{module}"), format!("roost_{module}")]
+}
+
+fn in_new_places(directive: &str) -> impl Iterator<Item = String> {
+    let end = directive.find(['[', '=']).unwrap_or(directive.len());
+    let (target, rest) = directive.split_at(end);
+    // A target selects every module whose path begins with it.
+    MOVED.iter().filter_map(move |(old, new)| match target.strip_prefix(old) {
+        Some(below) => Some(format!("{new}{below}{rest}")),
+        None => (old.starts_with(target) && !new.starts_with(target)).then(|| format!("{new}{rest}")),
+    })
 }
 
 #[cfg(test)]
@@ -52,6 +89,18 @@ mod tests {
             assert!(!enabled!(target: "roost_core::quota", Level::DEBUG));
             assert!(!enabled!(target: "roost_streamingcoord::balancer", Level::ERROR));
             assert!(enabled!(target: "roost_streamingcoord::broadcast", Level::INFO));
+        });
+    }
+
+    #[test]
+    fn a_released_target_selects_its_code_after_a_move() {
+        let filter = filter("info,roost::datacoord::work=debug,roost_core::state::build::queue=off").unwrap();
+        tracing::subscriber::with_default(tracing_subscriber::fmt().with_env_filter(filter).finish(), || {
+            assert!(enabled!(target: "roost_datacoord::task::drive", Level::DEBUG));
+            assert!(enabled!(target: "roost_datacoord::data_nodes::poll", Level::DEBUG));
+            assert!(!enabled!(target: "roost_datacoord::gc", Level::DEBUG));
+            assert!(!enabled!(target: "roost_core::state::task::queue", Level::ERROR));
+            assert!(enabled!(target: "roost_core::state::task::order", Level::INFO));
         });
     }
 }

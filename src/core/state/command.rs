@@ -8,7 +8,6 @@ pub use super::access::AccessCommand;
 pub use super::alias::AliasCommand;
 pub use super::backup::BackupCommand;
 pub use super::broadcast::BroadcastCommand;
-pub use super::build::BuildCommand;
 pub use super::collection::{CollectionChange, Conditional, CreateCollection, DropCollection};
 use super::context::{CommandContext, Outcome};
 pub use super::database::{AlterDatabase, CreateDatabase, DropDatabase};
@@ -24,6 +23,7 @@ pub use super::pchannel::PChannelCommand;
 pub use super::property::AlterCollectionProperties;
 pub use super::segment::SegmentCommand;
 pub use super::serving::ServingCommand;
+pub use super::task::BuildCommand;
 pub use super::tso::ExtendTso;
 pub use super::worker::WorkerCommand;
 

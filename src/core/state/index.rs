@@ -13,7 +13,7 @@ use super::limits::{MAX_INDEXES, scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{INDEX_STARTS, INDEX_TOTALS, INDEXES, LOADS};
-use super::{build, collection, id, schema};
+use super::{collection, id, schema, task};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::param_key::METRIC_TYPE;
@@ -142,7 +142,7 @@ impl CreateIndex {
         }
         let index_id = id::take(ctx, 1)?;
         INDEXES.put(ctx.txn, &(collection.id, index_id), &store::Index { id: index_id, ..wanted });
-        build::index_created(ctx, &collection, index_id)?;
+        task::index_created(ctx, &collection, index_id)?;
         ctx.events.push(Event::IndexCreated { collection_id: collection.id, index_id });
         super::load::preload(ctx, &collection)?;
         Ok(IndexReply::Created { index_id, existed: false })

@@ -147,7 +147,6 @@ mod alias;
 mod apply;
 pub mod backup;
 pub mod broadcast;
-pub mod build;
 mod channel;
 pub mod check;
 mod clock;
@@ -183,6 +182,7 @@ pub mod serving;
 pub mod system_field;
 mod table;
 pub mod tables;
+pub mod task;
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
 pub mod testing;
@@ -201,7 +201,6 @@ use roost_raft::machine::{ApplyContext, Machine};
 
 pub use alias::AliasCommand;
 pub use broadcast::{BroadcastCommand, BroadcastReply};
-pub use build::{BuildCommand, BuildReply};
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
 pub use collection::undrop;
@@ -234,6 +233,7 @@ pub use serving::{
     ServingReply, UNBOUNDED, Waiting, group_label,
 };
 pub use table::Table;
+pub use task::{BuildCommand, BuildReply};
 pub use view::View;
 pub use worker::{RegisterWorker, WorkerCommand, WorkerReply};
 

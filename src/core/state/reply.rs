@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupReply;
 use super::broadcast::BroadcastReply;
-use super::build::BuildReply;
 use super::codec;
 use super::garbage::GarbageReply;
 use super::import::ImportReply;
@@ -15,6 +14,7 @@ use super::load::LoadReply;
 use super::pchannel::PChannelReply;
 use super::segment::SegmentReply;
 use super::serving::ServingReply;
+use super::task::BuildReply;
 use super::worker::WorkerReply;
 use crate::error::Rejection;
 

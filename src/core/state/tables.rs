@@ -88,7 +88,7 @@ pub const TRUNCATIONS: Table<String, store::Truncation> = Table::new(0xd7, "trun
 
 /// Keyed by id.
 pub const WORKS: Table<i64, store::Work> = Table::new(0xd8, "work");
-/// Keyed by place in the queue (`build::place`), id.
+/// Keyed by place in the queue (`task::place`), id.
 pub const WORK_QUEUE: Table<(u8, i64), store::Present> = Table::new(0xd9, "work queue");
 /// Keyed by segment, `store::WorkKind`, index. Rows refer to the work.
 pub const SEGMENT_WORKS: Table<(i64, u8, i64), store::Reference> = Table::new(0xda, "segment's work");

@@ -7,13 +7,13 @@ use roost_raft::kv::Read;
 
 use super::access::AccessView;
 use super::broadcast::BroadcastView;
-use super::build::BuildView;
 use super::import::ImportView;
 use super::segment::SegmentView;
 use super::tables::{
     ALIASES, BALANCE, COLLECTION_LINES, COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES,
     DATABASE_USE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
 };
+use super::task::BuildView;
 use super::worker::{self, WorkerChanges};
 use super::{
     ChannelNames, RequestId, alias, channel, clock, collection, database, dedup, id, index, partition, pchannel,

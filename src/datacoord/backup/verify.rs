@@ -22,8 +22,8 @@ use roost_raft::types::Member;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Vault, blocking};
-use crate::builds::FOLDER as INDEXES;
 use crate::files::{Kind, Place, path};
+use crate::index::builds::FOLDER as INDEXES;
 use crate::objects::Store;
 
 /// The scratch folder in a data directory. The node removes it when it starts.

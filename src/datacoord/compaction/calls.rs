@@ -16,7 +16,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::store::{self, CompactionPlanState, WorkKind};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::build::{OrderCompaction, QUEUED_MERGES_SINCE};
+use roost_core::state::task::{OrderCompaction, QUEUED_MERGES_SINCE};
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 
 use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};

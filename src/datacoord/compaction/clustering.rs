@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store;
-use roost_core::state::build::EndClustering;
+use roost_core::state::task::EndClustering;
 use roost_core::state::{BuildCommand, View};
 
 use crate::objects::Store;
-use crate::work::drive::Shared;
+use crate::task::drive::Shared;
 
 /// The folder of the statistics, below the root path of the object store.
 pub(crate) const FOLDER: &str = "part_stats";

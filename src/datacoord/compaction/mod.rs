@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 use roost_core::config::Compaction;
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 
-use super::work::drive::Shared;
+use super::task::drive::Shared;
 use changes::Changes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;

@@ -2,7 +2,7 @@
 //! million of them.
 
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 
 /// A time that never comes, and a log position after all others.
 pub(super) const NEVER: u64 = u64::MAX;

@@ -9,14 +9,14 @@ use std::time::{self, Duration};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::config::Compaction;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 use roost_core::state::{BuildCommand, Command, View};
 use tokio::time::Instant;
 
 use super::changes::{Changed, Changes};
 use super::picture::Collection;
 use super::{RoundMetrics, policy, portions, read};
-use crate::work::drive::Shared;
+use crate::task::drive::Shared;
 
 /// Changes within this time are handled together.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::build::Covered;
 use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE, TTL_SECONDS};
+use roost_core::state::task::Covered;
 use roost_core::state::vector::{is_vector, vector_fields};
 use roost_core::state::{View, physical_ms, switch};
 

@@ -18,7 +18,7 @@ use roost_core::testing::SoloReplica;
 
 use super::picture::{ClusteringKey, Collection, NEVER};
 use super::*;
-use crate::work::nodes::DataNodes;
+use crate::data_nodes::DataNodes;
 
 struct Solo {
     replica: Arc<SoloReplica>,

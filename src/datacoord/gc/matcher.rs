@@ -9,14 +9,14 @@ use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
 use roost_core::state::View;
-use roost_core::state::build::GIVEN;
 use roost_core::state::garbage::GarbageView;
 use roost_core::state::import::ImportView;
+use roost_core::state::task::GIVEN;
 use roost_raft::kv::Read;
 
 use super::names::{JSON, OLD_JSON, TEXTS};
-use crate::builds::FOLDER as INDEXES;
 use crate::compaction::clustering::FOLDER as PARTITION_STATS;
+use crate::index::builds::FOLDER as INDEXES;
 
 /// The folders whose files are checked.
 pub(super) const FOLDERS: [&str; 10] = [

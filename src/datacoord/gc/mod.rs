@@ -40,7 +40,7 @@ use roost_core::state::{GarbageCommand, GarbageReply, View};
 
 use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
-use super::work::drive::Shared;
+use super::task::drive::Shared;
 use crate::objects::Store;
 
 pub(crate) use marker::Markers;

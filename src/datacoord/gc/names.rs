@@ -3,8 +3,8 @@
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store;
 
-use crate::builds::FOLDER as INDEXES;
 use crate::files::{Kind, Place, path};
+use crate::index::builds::FOLDER as INDEXES;
 
 /// The folders of text indexes, and of statistics of JSON fields in their current and their older format.
 pub(super) const TEXTS: &str = "text_log";

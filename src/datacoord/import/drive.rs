@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::task::{Task, propose};
 use super::{order, space};
-use crate::work::drive::Shared;
+use crate::task::drive::Shared;
 
 /// Tasks of one job that wait for a node or run at the same time.
 const IMPORT_TASKS_AT_ONCE: usize = 64;

@@ -15,7 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
 use super::drive::{Job, drive};
-use crate::work::drive::Shared;
+use crate::task::drive::Shared;
 
 /// How long users can ask for an ended job (Milvus: dataCoord.import.taskRetention).
 const IMPORT_KEPT_MS: u64 = 10_800_000;

@@ -9,7 +9,7 @@ use roost_core::pb::store;
 use roost_core::state::pairs;
 
 use super::task::Subject;
-use crate::work::node::{Order, TaskName};
+use crate::data_nodes::node::{Order, TaskName};
 
 const SCAN: &str = "PreImport";
 const WRITE: &str = "Import";

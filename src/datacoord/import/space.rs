@@ -9,7 +9,7 @@ use roost_core::state::{View, pairs};
 
 use super::options;
 use crate::compaction::full_bytes;
-use crate::work::drive::Shared;
+use crate::task::drive::Shared;
 
 /// The size of a segment with deletes (Milvus: dataNode.segment.deleteBufBytes).
 const DELETES_BYTES: i64 = 16 << 20;

@@ -8,17 +8,17 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::process::backoff::Backoff;
-use roost_core::state::build::place_of;
 use roost_core::state::import::{AssignImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
+use roost_core::state::task::place_of;
 use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
 
 use super::answer::{Answer, answer};
 use super::order;
-use crate::work::drive::Shared;
-use crate::work::node::DataNode;
-use crate::work::nodes::Turn;
-use crate::work::poll::{Poll, Stopped};
-use crate::work::time_limit::TimeLimit;
+use crate::data_nodes::Turn;
+use crate::data_nodes::node::DataNode;
+use crate::data_nodes::poll::{Poll, Stopped};
+use crate::task::drive::Shared;
+use crate::task::time_limit::TimeLimit;
 
 /// How often the progress of a task is committed, for users.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

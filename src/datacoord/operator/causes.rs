@@ -7,8 +7,8 @@ use roost_core::config::ObjectStorage;
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, WorkKind};
 use roost_core::state::View;
-use roost_core::state::build::is_compaction;
 use roost_core::state::tables::PARTITIONS;
+use roost_core::state::task::is_compaction;
 use roost_core::state::vector::vector_fields;
 use roost_raft::kv::Read;
 

@@ -19,7 +19,7 @@ use roost_raft::kv::Read;
 use super::causes::Explainer;
 use super::page::{self, Cursor};
 use super::segments;
-use crate::progress::Progress;
+use crate::index::progress::Progress;
 
 const STATES: [&str; 3] = ["building", "finished", "failed"];
 /// Maximum number of segments that are checked to explain one index.

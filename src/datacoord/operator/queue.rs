@@ -6,7 +6,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::pb::store;
-use roost_core::state::build::{FailAttempt, is_compaction};
+use roost_core::state::task::{FailAttempt, is_compaction};
 use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
 use roost_raft::kv::Read;
 

@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::store::{self, WorkKind, WorkerRole};
-use roost_core::state::build::{AssignWork, FinishWork, OrderCompaction, SortedSegment, WorkOutput};
+use roost_core::state::task::{AssignWork, FinishWork, OrderCompaction, SortedSegment, WorkOutput};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, World, create_collection};
 use roost_core::state::worker::RegisterWorker;

@@ -13,7 +13,7 @@ use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::build::{AssignWork, FinishWork, OrderCompaction};
+use roost_core::state::task::{AssignWork, FinishWork, OrderCompaction};
 use roost_core::state::testing::segments::write;
 use roost_core::state::testing::*;
 use roost_core::state::{BuildCommand, BuildReply, Command, IndexCommand, Reply};

@@ -12,8 +12,8 @@ use roost_core::state::undrop::UndropView;
 use roost_raft::kv::Read;
 
 use crate::DataCoord;
-use crate::builds::folder;
 use crate::files::{Kind, Place, path};
+use crate::index::builds::folder;
 use crate::objects::Store;
 
 /// Segments that are read at once.

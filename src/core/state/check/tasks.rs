@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use super::checker::{Checker, in_key, listed};
 use crate::pb::store::{self, CompactionPlanState, ImportStage, Reference, Work, WorkKind};
-use crate::state::build::{GIVEN, is_compaction, place_of};
 use crate::state::garbage::{
     COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, OWNERSHIP, PAUSES, RUNS,
 };
 use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::state::table::Name;
 use crate::state::tables::*;
+use crate::state::task::{GIVEN, is_compaction, place_of};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     queue(checker);

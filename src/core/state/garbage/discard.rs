@@ -11,7 +11,6 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, WorkKind};
 use crate::state::LOGICAL_BITS;
-use crate::state::build::BuildView;
 use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
@@ -20,6 +19,7 @@ use crate::state::tables::{
     CHECKPOINTS, COLLECTION_LINES, COLLECTION_SEGMENTS, COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES,
     SEGMENT_WORKS, SEGMENTS,
 };
+use crate::state::task::BuildView;
 
 /// Maximum number of segments in one command. The lists of their files can be long.
 pub const SEGMENTS_AT_ONCE: usize = 64;

@@ -18,7 +18,7 @@ use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
 use crate::state::tables::SEGMENTS;
-use crate::state::{build, id, segment};
+use crate::state::{id, segment, task};
 
 /// Milvus' dataCoord.import.preAllocateIDExpansionFactor, and the columns that it adds to those of the user.
 const IDS_PER_VALUE: i64 = 10;
@@ -177,7 +177,7 @@ pub(super) fn retry(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> 
         return Ok(ImportReply::Gone);
     };
     job.failures = job.failures.saturating_add(1);
-    job.failure = build::shortened(reason);
+    job.failure = task::shortened(reason);
     IMPORT_JOBS.put(ctx.txn, &id, &job);
     Ok(ImportReply::Done)
 }
@@ -341,7 +341,7 @@ pub(super) fn release(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -> Answer 
         }
         row.set_state(SegmentState::Flushed);
         segment::write(ctx.txn, &row)?;
-        build::follow(ctx, &row)?;
+        task::follow(ctx, &row)?;
     }
     task.released = u32::try_from(next).unwrap_or(u32::MAX);
     IMPORT_TASKS.put(ctx.txn, &key, &task);

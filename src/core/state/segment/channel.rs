@@ -13,7 +13,6 @@ use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::broadcast::message::pchannel_of;
-use crate::state::build;
 use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
@@ -21,6 +20,7 @@ use crate::state::limits::scaled;
 use crate::state::pchannel;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
+use crate::state::task;
 
 /// The checkpoint's timestamp of a dropped vchannel, which is never read again.
 const DROPPED_TS: u64 = u64::MAX;
@@ -189,5 +189,5 @@ pub(in crate::state) fn delete_channel(txn: &mut Txn<'_>, vchannel: &str) -> io:
     let vchannel = vchannel.to_owned();
     CHECKPOINTS.delete(txn, &vchannel);
     TRUNCATIONS.delete(txn, &vchannel);
-    build::channel_deleted(txn, &vchannel)
+    task::channel_deleted(txn, &vchannel)
 }

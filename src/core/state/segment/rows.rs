@@ -13,7 +13,7 @@ use crate::state::context::CommandContext;
 use crate::state::event::Event;
 use crate::state::table::{Name, Table};
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
-use crate::state::{build, journal};
+use crate::state::{journal, task};
 
 const ENCODED_FILES: Table<i64, EncodedFiles> = SEGMENT_FILES.read_as();
 
@@ -33,10 +33,10 @@ pub(in crate::state) fn write(txn: &mut Txn<'_>, row: &store::Segment) -> io::Re
     if old.as_ref() == Some(row) {
         return Ok(());
     }
-    build::segment_written(txn, old.as_ref(), row)?;
+    task::segment_written(txn, old.as_ref(), row)?;
     count(txn, old.as_ref(), Some(row))?;
     if row.state() == SegmentState::Dropped {
-        build::segment_dropped(txn, row)?;
+        task::segment_dropped(txn, row)?;
         format::dropped(txn, row)?;
     }
     let is_listed = |old: &store::Segment| {
@@ -109,7 +109,7 @@ pub fn insert(
 ) -> io::Result<()> {
     SEGMENT_FILES.put(txn, &row.id, files);
     write(txn, row)?;
-    indexes.iter().try_for_each(|index| build::put_index(txn, index))
+    indexes.iter().try_for_each(|index| task::put_index(txn, index))
 }
 
 /// Drops a live segment. Its record and files stay until they are collected.

@@ -8,10 +8,10 @@ use super::{FilesChange, Position, SegmentReply, format, returned, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
-use crate::state::build;
 use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::SEGMENTS;
+use crate::state::task;
 
 /// Idempotent. An outdated command never reverts a segment: it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +114,7 @@ impl SaveSegment {
         if row.state != state || (of_deletes && self.files.base == 0) {
             rows::announce(ctx, &row)?;
         }
-        build::follow(ctx, &row)
+        task::follow(ctx, &row)
     }
 
     /// Records where segments begin. The earliest position counts, because later deletes may concern the segment.

@@ -9,7 +9,6 @@ use super::{DROPPED_AT_ONCE, SegmentReply, collection_of, rows, state_key};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
-use crate::state::build;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
@@ -17,6 +16,7 @@ use crate::state::table::Name;
 use crate::state::tables::{
     CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_INDEXES, SEGMENT_SWEEPS, SEGMENTS, TRUNCATIONS,
 };
+use crate::state::task;
 
 /// The first apply version in which a segment with indexes cannot return to an earlier state.
 const STAYS_FLUSHED_SINCE: u32 = 10;
@@ -77,7 +77,7 @@ pub(in crate::state) fn partition_dropped(
     collection_id: i64,
     partition_id: i64,
 ) -> Result<(), Refusal> {
-    build::partition_dropped(ctx.txn, collection_id, partition_id)?;
+    task::partition_dropped(ctx.txn, collection_id, partition_id)?;
     sweep_partition(ctx, (collection_id, partition_id), &store::SegmentSweep::default())?;
     Ok(())
 }

@@ -7,9 +7,9 @@ use super::{START_MS, TS};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store;
-use crate::state::build::follow;
 use crate::state::context::CommandContext;
 use crate::state::tables::SEGMENT_FILES;
+use crate::state::task::follow;
 use crate::state::{Event, Roost, segment};
 
 /// Returns a flushed segment with the given number of rows in two column groups, as a streaming node writes it.

@@ -2,7 +2,7 @@
 //! values skip most segments.
 
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 
 use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group};
 

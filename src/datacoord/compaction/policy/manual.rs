@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 
 use super::{cluster, deletes, is_deleting, is_merging, merge, pack};
 use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group, Segment};

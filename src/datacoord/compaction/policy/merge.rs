@@ -1,7 +1,7 @@
 //! Merges of small segments, and rewrites of segments with many deleted or expired rows.
 
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 
 use super::USELESS_PERCENT;
 use super::pack::{self, Pack};

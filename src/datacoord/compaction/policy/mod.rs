@@ -17,7 +17,7 @@ mod tests;
 
 use roost_core::config::Compaction;
 use roost_core::pb::store::WorkKind;
-use roost_core::state::build::OrderCompaction;
+use roost_core::state::task::OrderCompaction;
 
 use super::picture::{Channel, Collection};
 

@@ -3,8 +3,8 @@
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store::{GarbageRunState, WorkKind};
 use roost_core::state::BuildCommand;
-use roost_core::state::build::{AssignWork, BuiltIndex, FinishWork, WorkOutput};
 use roost_core::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_WORKS, WORK_QUEUE, WORKS};
+use roost_core::state::task::{AssignWork, BuiltIndex, FinishWork, WorkOutput};
 
 use super::*;
 
@@ -159,7 +159,7 @@ async fn files_of_unfinished_works_and_unknown_files_stay() {
         rows::Work { id: work, segment_id: OLD, first_log: work + 50, logs: 10, node: 3, ..rows::Work::default() };
     site.write(|txn| {
         WORKS.put(txn, &work, &row);
-        WORK_QUEUE.put(txn, &(roost_core::state::build::GIVEN, work), &rows::Present {});
+        WORK_QUEUE.put(txn, &(roost_core::state::task::GIVEN, work), &rows::Present {});
     });
     let kept = [
         // The new segment, deletes for an existing one, and logs with reserved ids.

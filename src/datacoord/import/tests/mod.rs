@@ -18,8 +18,8 @@ use roost_core::config::{Compaction, ObjectStorage, Quota, StorageKind};
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::internal::ImportJobState;
 use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
-use roost_core::state::build::{AssignWork, FinishWork, SortedSegment, WorkOutput};
 use roost_core::state::import::{ImportView, SubmitImport};
+use roost_core::state::task::{AssignWork, FinishWork, SortedSegment, WorkOutput};
 use roost_core::state::testing::imports::{arrivals, enable_streaming, submit};
 use roost_core::state::testing::{TS, create_collection};
 use roost_core::state::{
@@ -29,8 +29,8 @@ use roost_core::testing::SoloReplica;
 use tokio::task::JoinHandle;
 
 use super::{progress, run};
-use crate::work::drive::Shared;
-use crate::work::nodes::DataNodes;
+use crate::data_nodes::DataNodes;
+use crate::task::drive::Shared;
 use node::{FakeNode, ROWS};
 
 /// The files of [`submit`].

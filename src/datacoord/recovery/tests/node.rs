@@ -2,7 +2,7 @@
 
 use prost::Message;
 use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::build::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
+use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
 
 use super::{Cluster, ROWS, Row, is_deleted};
 

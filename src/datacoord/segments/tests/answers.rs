@@ -9,7 +9,7 @@ use roost_core::pb::index::{DescribeIndexRequest, GetIndexStatisticsRequest, Ind
 use roost_core::pb::internal::ImportRequestInternal;
 use roost_core::pb::milvus::{GetCompactionPlansRequest, ManualCompactionRequest};
 use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::build::{AssignWork, BuiltIndex, CompactedSegment, FinishWork, SortedSegment, WorkOutput};
+use roost_core::state::task::{AssignWork, BuiltIndex, CompactedSegment, FinishWork, SortedSegment, WorkOutput};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, index_of};
 use roost_core::state::{AddField, BuildCommand, CollectionChange, CreateIndex, FieldLimits, IndexCommand, RequestId};

@@ -15,7 +15,7 @@ use crate::state::limits::{ERASED_ROWS, Limits, MAX_INDEXES, scaled};
 use crate::state::reply::Reply;
 use crate::state::table::Table;
 use crate::state::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
-use crate::state::{build, segment};
+use crate::state::{segment, task};
 
 /// The next step of a dropped collection, whatever its state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,9 +121,9 @@ fn revive(
     let vchannel = shard.and_then(|shard| collection.vchannels.get(shard as usize));
     let vchannel = vchannel.ok_or_else(|| SEGMENTS.corrupt(&SEGMENTS.key(&kept.id), "its vchannel has no shard"))?;
     let id = kept.id;
-    build::end_works(ctx, id)?;
+    task::end_works(ctx, id)?;
     segment::revive(ctx, kept, vchannel)?;
-    Ok(build::revive_indexes(ctx.txn, id)?)
+    Ok(task::revive_indexes(ctx.txn, id)?)
 }
 
 /// Undoes [`bring_back`]. The segments are remembered as at the first drop, so that another attempt can follow.
@@ -148,7 +148,7 @@ fn queue_work(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollectio
     let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), scaled(ERASED_ROWS))?;
     for ((_, partition_id, id), _) in &page {
         let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
-        build::follow(ctx, &segment)?;
+        task::follow(ctx, &segment)?;
         (row.after_partition, row.after_segment) = (*partition_id, *id);
     }
     match page.len() == scaled(ERASED_ROWS) {

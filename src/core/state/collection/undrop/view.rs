@@ -7,10 +7,10 @@ use roost_raft::kv::Read;
 use super::{AT_ONCE, DROPPED, DUE, KEPT_INDEXES, KEPT_SEGMENTS};
 use crate::pb::common::IndexState;
 use crate::pb::store;
-use crate::state::build::BuildView;
 use crate::state::clock;
 use crate::state::import::ImportView;
 use crate::state::tables::{COLLECTION_LINES, SUBJECT_BROADCASTS};
+use crate::state::task::BuildView;
 
 /// Queries over what drops remember.
 #[derive(Clone, Copy)]

@@ -12,7 +12,7 @@ use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::WorkKind;
-use crate::state::build::{AssignWork, BuiltIndex, FinishWork, SortedSegment, WorkOutput};
+use crate::state::task::{AssignWork, BuiltIndex, FinishWork, SortedSegment, WorkOutput};
 use crate::state::testing::imports::{PATHS, arrivals, enable_streaming, submit};
 use crate::state::testing::*;
 use crate::state::*;

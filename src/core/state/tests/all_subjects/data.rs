@@ -7,12 +7,12 @@ use super::dice::Dice;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::{self, ImportStage, WorkKind};
-use crate::state::build::*;
 use crate::state::garbage::*;
 use crate::state::import::tables::{IMPORT_JOBS, IMPORT_TASKS};
 use crate::state::import::*;
 use crate::state::segment::*;
 use crate::state::tables::*;
+use crate::state::task::*;
 use crate::state::testing::*;
 use crate::state::{Command, limits};
 

@@ -1,9 +1,9 @@
 //! An example of each command, in the order of the variants. Of two flags, each is set alone in some example.
 
-use crate::state::build::*;
 use crate::state::garbage::*;
 use crate::state::import::*;
 use crate::state::segment::*;
+use crate::state::task::*;
 
 fn position() -> Position {
     Position { message_id: vec![21], group: "g".into(), timestamp: 22, wal: 23 }

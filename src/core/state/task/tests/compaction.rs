@@ -1,0 +1,390 @@
+//! Tests of merges and of deletes that are written into other segments.
+
+use super::*;
+use crate::pb::msg::MsgPosition;
+use crate::pb::store::CompactionPlanState;
+use crate::state::segment::SetState;
+use crate::state::tables::TRUNCATIONS;
+use crate::state::task::{CompactedSegment, OrderCompaction, WrittenDeletes};
+
+const PARTITION: i64 = 7;
+const BYTES: i64 = 1 << 30;
+
+fn at(collection: &store::Collection, timestamp: u64) -> Option<MsgPosition> {
+    Some(MsgPosition { channel_name: collection.vchannels[0].clone(), timestamp, ..MsgPosition::default() })
+}
+
+fn deltalogs(log_id: i64, rows: i64) -> Vec<FieldBinlog> {
+    let log = Binlog { log_id, entries_num: rows, log_size: 10, ..Binlog::default() };
+    vec![FieldBinlog { field_id: 100, binlogs: vec![log], ..FieldBinlog::default() }]
+}
+
+impl World {
+    fn put_segment(&mut self, segment: &store::Segment, files: &store::SegmentFiles) {
+        let rows = {
+            let mut txn = Txn::new(&self.tables);
+            write(&mut txn, segment, files);
+            txn.into_rows()
+        };
+        self.tables.commit(rows);
+    }
+
+    /// Adds a sorted segment whose rows begin at this time.
+    pub(super) fn add_sorted(&mut self, id: i64, collection: &store::Collection, begin_ts: u64) {
+        let (segment, files) = flushed(id, collection, 2000);
+        let (start_position, dml_position) = (at(collection, begin_ts), at(collection, begin_ts + 9));
+        let segment = store::Segment { sorted: true, invisible: false, start_position, dml_position, ..segment };
+        self.put_segment(&segment, &files);
+    }
+
+    /// Adds a level 0 segment with deletes up to this time.
+    fn add_deletes(&mut self, id: i64, collection: &store::Collection, partition_id: i64, last_ts: u64) {
+        let (segment, _) = flushed(id, collection, 0);
+        let segment = store::Segment {
+            partition_id,
+            level: SegmentLevel::L0.into(),
+            invisible: false,
+            start_position: at(collection, last_ts - 1),
+            dml_position: at(collection, last_ts),
+            deleted_rows: 5,
+            ..segment
+        };
+        self.put_segment(&segment, &store::SegmentFiles { deltalogs: deltalogs(id + 1, 5), ..Default::default() });
+    }
+
+    pub(super) fn order_compactions(&mut self, orders: Vec<OrderCompaction>) -> Vec<i64> {
+        match self.build_command(BuildCommand::Compact(orders)) {
+            BuildReply::Ordered { works } => works,
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn known_segment(&self, id: i64) -> store::Segment {
+        self.view().segments().get(id).unwrap().unwrap()
+    }
+
+    fn known_work(&self, id: i64) -> store::Work {
+        self.view().builds().work(id).unwrap().unwrap()
+    }
+
+    fn plan_state(&self, compaction: i64, plan: usize) -> CompactionPlanState {
+        self.view().builds().compaction(compaction).unwrap().unwrap().plans[plan].state()
+    }
+}
+
+pub(super) fn order(kind: WorkKind, collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
+    OrderCompaction {
+        kind: kind.into(),
+        collection_id: collection.id,
+        partition_id: PARTITION,
+        vchannel: collection.vchannels[0].clone(),
+        inputs: inputs.to_vec(),
+        max_bytes: BYTES,
+        request: 0,
+    }
+}
+
+fn deletes(collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
+    OrderCompaction { partition_id: -1, ..order(WorkKind::Deletes, collection, inputs) }
+}
+
+fn merged(id: i64, rows: i64, collection: &store::Collection) -> CompactedSegment {
+    let files = if rows == 0 { store::SegmentFiles::default() } else { flushed(0, collection, rows).1 };
+    let (manifest_path, files) = (String::new(), files.encode_to_vec());
+    CompactedSegment { id, is_sorted: true, content: SortedSegment { rows, storage_version: 2, manifest_path, files } }
+}
+
+fn written(segment_id: i64, log_id: i64) -> WrittenDeletes {
+    let files = store::SegmentFiles { deltalogs: deltalogs(log_id, 3), ..store::SegmentFiles::default() };
+    WrittenDeletes { segment_id, files: files.encode_to_vec() }
+}
+
+#[test]
+fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    for id in [5000, 5001] {
+        world.add_sorted(id, &collection, TS);
+    }
+    let orders = vec![order(WorkKind::Merge, &collection, &[5000, 5001]), order(WorkKind::Merge, &collection, &[9])];
+    let begin = BuildCommand::BeginCompaction { collection_id: collection.id, orders };
+    let BuildReply::Begun { id, works } = world.build_command(begin.clone()) else { panic!("not begun") };
+    assert!(id > 0 && works[0] > 0 && works[1] == 0, "{id} {works:?}");
+    assert_eq!(world.plan_state(id, 0), CompactionPlanState::Executing);
+    assert!(world.view().builds().is_compacting(5001).unwrap());
+    // Both segments are busy now.
+    assert_eq!(world.build_command(begin), BuildReply::Begun { id: -1, works: vec![0, 0] });
+
+    assert_eq!(world.give_work(works[0]), BuildReply::Given { attempt: 1 });
+    let work = world.known_work(works[0]);
+    let new = work.first_segment;
+    let foreign =
+        FinishWork { id: work.id, attempt: 1, made: WorkOutput::Compacted(vec![merged(5000, 10, &collection)]) };
+    assert_eq!(world.rejected(Command::Build(BuildCommand::Finish(foreign))).code(), 1100);
+    let made = vec![merged(new, 3500, &collection), merged(new + 1, 0, &collection)];
+    assert_eq!(world.finish_work(work.id, 1, WorkOutput::Compacted(made)), BuildReply::Done);
+    let (whole, empty) = (world.known_segment(new), world.known_segment(new + 1));
+    assert!(whole.sorted && whole.created_by_compaction && !whole.invisible && !whole.created_by_streaming);
+    assert_eq!((whole.state(), whole.level(), whole.rows), (SegmentState::Flushed, SegmentLevel::L1, 3500));
+    assert_eq!((&whole.compaction_from[..], whole.partition_id), (&[5000, 5001][..], PARTITION));
+    assert_eq!((whole.last_expire_ts, empty.state()), (START_MS << LOGICAL_BITS, SegmentState::Dropped));
+    assert_eq!(whole.start_position.unwrap().timestamp, TS + 1);
+    assert_eq!(whole.dml_position.unwrap().timestamp, TS + 9);
+    for id in [5000, 5001] {
+        let old = world.known_segment(id);
+        assert!(old.state() == SegmentState::Dropped && old.compacted && old.compacted_to == [new, new + 1]);
+        assert!(!world.view().builds().is_compacting(id).unwrap());
+    }
+    let record = world.view().builds().compaction(id).unwrap().unwrap();
+    let [plan] = &record.plans[..] else { panic!("{record:?}") };
+    assert_eq!((plan.state(), &plan.targets[..]), (CompactionPlanState::Completed, &[new, new + 1][..]));
+    assert!(world.view().builds().compactions_of_channel(&collection.vchannels[0]).unwrap().is_empty());
+}
+
+#[test]
+fn a_clustering_makes_segments_that_are_sorted_later() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    let work = world.order_compactions(vec![order(WorkKind::Cluster, &collection, &[5000])])[0];
+    world.give_work(work);
+    let new = world.known_work(work).first_segment;
+    world.finish_work(work, 1, WorkOutput::Compacted(vec![merged(new, 2000, &collection)]));
+    let segment = world.known_segment(new);
+    assert!(segment.level() == SegmentLevel::L2 && !segment.sorted);
+    let [sort] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
+    assert_eq!((sort.kind(), sort.segment_id), (WorkKind::Sort, new));
+    world.give_work(sort.id);
+    world.finish_work(sort.id, 1, sorted(2000, &flushed(0, &collection, 2000).1));
+    let segment = world.known_segment(sort.id + 1);
+    assert!(segment.level() == SegmentLevel::L2 && segment.sorted && segment.created_by_compaction);
+}
+
+#[test]
+fn deletes_move_into_the_segments_with_older_rows() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    world.add_sorted(5001, &collection, TS + 50);
+    world.add_sorted(5002, &collection, TS + 200);
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert_eq!(world.give_work(work), BuildReply::Given { attempt: 1 });
+    assert_eq!(world.known_work(work).targets, [5000, 5001]);
+    let made = WorkOutput::Deletes(vec![written(5002, 1)]);
+    let foreign = BuildCommand::Finish(FinishWork { id: work, attempt: 1, made });
+    assert_eq!(world.rejected(Command::Build(foreign)).code(), 1100);
+    assert_eq!(world.finish_work(work, 1, WorkOutput::Deletes(vec![written(5000, 77)])), BuildReply::Done);
+    assert_eq!((world.known_segment(5000).deleted_rows, world.known_segment(5001).deleted_rows), (3, 0));
+    assert_eq!(world.view().segments().files(5000).unwrap().deltalogs, deltalogs(77, 3));
+    let old = world.known_segment(6000);
+    assert!(old.state() == SegmentState::Dropped && old.compacted);
+
+    // No row is older than these deletes.
+    world.add_deletes(6010, &collection, -1, TS);
+    let work = world.order_compactions(vec![deletes(&collection, &[6010])])[0];
+    assert_eq!(world.give_work(work), BuildReply::Done);
+    assert_eq!(world.known_segment(6010).state(), SegmentState::Dropped);
+    assert!(world.all_works().is_empty());
+}
+
+#[test]
+fn deletes_wait_for_rows_that_are_still_growing() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    let (segment, _) = flushed(5000, &collection, 10);
+    // No streaming node has reported yet where the segment begins.
+    let growing = store::Segment { state: SegmentState::Growing.into(), invisible: false, ..segment };
+    world.put_segment(&growing, &store::SegmentFiles::default());
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    assert_eq!(world.order_compactions(vec![deletes(&collection, &[6000])]), [0]);
+    let later = store::Segment { start_position: at(&collection, TS + 100), ..growing.clone() };
+    world.put_segment(&later, &store::SegmentFiles::default());
+    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert!(work > 0);
+    // The segment is now known to begin earlier.
+    world.put_segment(&growing, &store::SegmentFiles::default());
+    assert_eq!(world.give_work(work), BuildReply::Gone);
+    assert_eq!(world.known_segment(6000).state(), SegmentState::Flushed);
+    assert!(!world.view().builds().is_compacting(6000).unwrap());
+}
+
+#[test]
+fn merges_and_deletes_of_a_partition_exclude_each_other() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    world.add_sorted(5001, &collection, TS);
+    world.add_deletes(6000, &collection, PARTITION, TS + 100);
+    world.add_deletes(6010, &collection, PARTITION + 1, TS + 100);
+    let merge = |id| order(WorkKind::Merge, &collection, &[id]);
+    let delete = |partition_id, id| OrderCompaction { partition_id, ..deletes(&collection, &[id]) };
+    let first = world.order_compactions(vec![merge(5000)])[0];
+    let works = world.order_compactions(vec![delete(PARTITION, 6000), delete(PARTITION + 1, 6010)]);
+    assert!(works[0] == 0 && works[1] > 0, "{works:?}");
+    let failed = BuildCommand::Fail { id: first, attempt: 0, reason: "no such file".into() };
+    assert_eq!(world.build_command(failed), BuildReply::Done);
+    let works = world.order_compactions(vec![delete(PARTITION, 6000), merge(5000), merge(5001)]);
+    assert!(works[0] > 0 && works[1..] == [0, 0], "{works:?}");
+}
+
+#[test]
+fn deletes_begin_after_running_sorts_and_before_others() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.flush_rows(5000, &collection, 2000);
+    world.flush_rows(5001, &collection, 2000);
+    let [first, second] = [0, 1].map(|number| world.all_works()[number].id);
+    assert_eq!(world.give_work(first), BuildReply::Given { attempt: 1 });
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert_eq!((world.give_work(work), world.give_work(second)), (BuildReply::Held, BuildReply::Held));
+    assert!(world.view().builds().is_held(&world.known_work(second)).unwrap());
+    // The sort is repeated on another node, or the deletes would wait for ever.
+    assert_eq!(world.give_work(first), BuildReply::Given { attempt: 2 });
+    world.finish_work(first, 2, sorted(2000, &flushed(0, &collection, 2000).1));
+    assert_eq!(world.give_work(work), BuildReply::Given { attempt: 1 });
+    assert_eq!(world.known_work(work).targets, [first + 1, 5001]);
+    assert_eq!(world.give_work(second), BuildReply::Held);
+    world.finish_work(work, 1, WorkOutput::Deletes(vec![written(5001, 77)]));
+    assert_eq!(world.give_work(second), BuildReply::Given { attempt: 1 });
+}
+
+#[test]
+fn deletes_go_before_a_sort_that_no_node_finishes() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.flush_rows(5000, &collection, 2000);
+    let sort = world.all_works()[0].id;
+    world.give_work(sort);
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert_eq!(world.give_work(work), BuildReply::Held);
+    assert_eq!(world.build_command(BuildCommand::GiveUp { id: sort, attempt: 1 }), BuildReply::Done);
+    assert_eq!((world.give_work(sort), world.give_work(work)), (BuildReply::Held, BuildReply::Given { attempt: 1 }));
+}
+
+#[test]
+fn a_result_that_lacks_later_changes_is_made_again() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    let merge = world.order_compactions(vec![order(WorkKind::Merge, &collection, &[5000])])[0];
+    world.give_work(merge);
+    let new = world.known_work(merge).first_segment;
+    let segment = store::Segment { files_revision: world.index + 1, ..world.known_segment(5000) };
+    world.put_segment(&segment, &flushed(0, &collection, 2000).1);
+    let late = WorkOutput::Compacted(vec![merged(new, 2000, &collection)]);
+    assert_eq!(world.finish_work(merge, 1, late.clone()), BuildReply::Outdated);
+    assert_eq!(world.finish_work(merge, 1, late.clone()), BuildReply::Gone);
+    assert_eq!((world.known_segment(5000).state(), world.known_work(merge).node), (SegmentState::Flushed, 0));
+    let BuildReply::Given { attempt } = world.give_work(merge) else { panic!("not given") };
+    assert_ne!(world.known_work(merge).first_segment, new, "each attempt makes its own segments");
+    assert_eq!(world.finish_work(merge, 1, late), BuildReply::Gone);
+    let made = merged(world.known_work(merge).first_segment, 1990, &collection);
+    assert_eq!(world.finish_work(merge, attempt, WorkOutput::Compacted(vec![made])), BuildReply::Done);
+
+    // Rows that the deletes concern were added after the node got them.
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    world.give_work(work);
+    world.add_sorted(5010, &collection, TS + 50);
+    assert_eq!(world.finish_work(work, 1, WorkOutput::Deletes(Vec::new())), BuildReply::Outdated);
+    world.give_work(work);
+    assert!(world.known_work(work).targets.contains(&5010));
+}
+
+#[test]
+fn dropped_segments_end_their_compactions() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    for id in [5000, 5001, 5002] {
+        world.add_sorted(id, &collection, TS);
+    }
+    let orders = vec![order(WorkKind::Merge, &collection, &[5000, 5001]), order(WorkKind::Merge, &collection, &[5002])];
+    let begin = BuildCommand::BeginCompaction { collection_id: collection.id, orders };
+    let BuildReply::Begun { id, works } = world.build_command(begin) else { panic!("not begun") };
+    works.iter().for_each(|work| assert_eq!(world.give_work(*work), BuildReply::Given { attempt: 1 }));
+    let drop = SetState { segments: vec![5000], state: SegmentState::Dropped.into() };
+    world.run(Command::Segment(SegmentCommand::SetState(drop)));
+    let made =
+        |world: &World, work| WorkOutput::Compacted(vec![merged(world.known_work(work).first_segment, 9, &collection)]);
+    let first = made(&world, works[0]);
+    assert_eq!(world.finish_work(works[0], 1, first), BuildReply::Gone);
+    assert_eq!(world.plan_state(id, 0), CompactionPlanState::Failed);
+    assert_eq!(world.known_segment(5001).state(), SegmentState::Flushed);
+    assert!(!world.view().builds().is_compacting(5001).unwrap());
+
+    let second = made(&world, works[1]);
+    world.run(drop_collection("", "books"));
+    assert_eq!(world.finish_work(works[1], 1, second), BuildReply::Gone);
+    assert_eq!(world.plan_state(id, 1), CompactionPlanState::Failed);
+    assert_eq!(world.order_compactions(vec![order(WorkKind::Merge, &collection, &[5001])]), [0]);
+    assert!(world.view().builds().compactions_of_channel(&collection.vchannels[0]).unwrap().is_empty());
+}
+
+#[test]
+fn rows_from_before_a_truncation_are_not_merged() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    let merge = order(WorkKind::Merge, &collection, &[5000]);
+    let work = world.order_compactions(vec![merge.clone()])[0];
+    world.give_work(work);
+    let truncation = store::Truncation { until_ts: TS + 100 };
+    let rows = {
+        let mut txn = Txn::new(&world.tables);
+        TRUNCATIONS.put(&mut txn, &collection.vchannels[0], &truncation);
+        txn.into_rows()
+    };
+    world.tables.commit(rows);
+    let made = merged(world.known_work(work).first_segment, 2000, &collection);
+    assert_eq!(world.finish_work(work, 1, WorkOutput::Compacted(vec![made])), BuildReply::Gone);
+    assert_eq!(world.order_compactions(vec![merge]), [0]);
+    assert_eq!(world.known_segment(5000).state(), SegmentState::Flushed);
+}
+
+#[test]
+fn a_failed_compaction_frees_its_segments() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    let orders = vec![order(WorkKind::Merge, &collection, &[5000])];
+    let begin = BuildCommand::BeginCompaction { collection_id: collection.id, orders };
+    for state in [CompactionPlanState::Failed, CompactionPlanState::Timeout] {
+        let BuildReply::Begun { id, works } = world.build_command(begin.clone()) else { panic!("not begun") };
+        world.give_work(works[0]);
+        let end = match state {
+            CompactionPlanState::Failed => BuildCommand::Fail { id: works[0], attempt: 1, reason: "disk".into() },
+            _ => BuildCommand::GiveUp { id: works[0], attempt: 1 },
+        };
+        assert_eq!(world.build_command(end.clone()), BuildReply::Done);
+        assert_eq!((world.build_command(end), world.plan_state(id, 0)), (BuildReply::Gone, state));
+    }
+    assert!(world.all_works().is_empty());
+}
+
+#[test]
+fn unfit_segments_are_not_compacted() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    world.flush_rows(5001, &collection, 2000);
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    let merge = |inputs: &[i64]| order(WorkKind::Merge, &collection, inputs);
+    let unfit = vec![
+        merge(&[]),
+        merge(&[5000, 5000]),
+        merge(&[5000, 5001]),
+        merge(&[6000]),
+        deletes(&collection, &[5000]),
+        OrderCompaction { partition_id: PARTITION + 1, ..merge(&[5000]) },
+        OrderCompaction { vchannel: "other".into(), ..merge(&[5000]) },
+        OrderCompaction { max_bytes: 0, ..merge(&[5000]) },
+    ];
+    assert_eq!(world.order_compactions(unfit.clone()), vec![0; unfit.len()]);
+    let sort = OrderCompaction { kind: WorkKind::Sort.into(), ..merge(&[5000]) };
+    assert_eq!(world.rejected(Command::Build(BuildCommand::Compact(vec![sort]))).code(), 1100);
+    let many = BuildCommand::Compact(vec![merge(&[5000]); 257]);
+    assert_eq!(world.rejected(Command::Build(many)).code(), 1102);
+}

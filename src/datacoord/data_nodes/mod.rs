@@ -1,0 +1,177 @@
+//! The registered data nodes, and the queue of tasks that wait for one. The node with the most free slots gets the
+//! first task in the queue, in which collections take turns. Nodes are asked for their free slots only while a task
+//! waits.
+//!
+//! - `node`: calls to a data node; `poll`: waits for the end of a task;
+//! - `abandoned`: attempts that a node must be told to drop.
+
+mod abandoned;
+pub(crate) mod node;
+pub(crate) mod poll;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use roost_core::cluster::replica::Replica;
+use roost_core::limits;
+use roost_core::nodes::milvus_channel::dial_for_term;
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::View;
+use tokio::sync::{Notify, oneshot};
+
+use abandoned::Abandoned;
+use node::{DataNode, Error};
+use std::time::Duration;
+
+/// How long a node may take to report its free slots, because the other nodes wait for it.
+const DATA_NODE_ROOM_WAIT: Duration = Duration::from_secs(1);
+/// How often data nodes are asked for free slots while a task waits (Milvus: indexCoord.scheduler.interval).
+const SLOTS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Assigns tasks to data nodes.
+pub(crate) struct DataNodes {
+    replica: Arc<dyn Replica>,
+    /// The cluster's name in Milvus.
+    cluster: String,
+    known: Mutex<BTreeMap<i64, DataNode>>,
+    waiting: Mutex<BTreeMap<Position, Waiting>>,
+    /// Notified when a task starts to wait.
+    asked: Notify,
+    pub(crate) abandoned: Abandoned,
+}
+
+/// A task that wants a node.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// Tasks with a lower place go first.
+    pub(crate) place: u8,
+    pub(crate) collection_id: i64,
+    pub(crate) id: i64,
+}
+
+/// The place of a task, its round, and its id. In each round of a place, a collection has one task.
+type Position = (u8, u64, i64);
+
+struct Waiting {
+    collection_id: i64,
+    /// The slots that the task needs.
+    room: i64,
+    given: oneshot::Sender<DataNode>,
+}
+
+/// Removes a task from the queue when it no longer waits.
+struct QueueGuard<'n>(&'n DataNodes, Position);
+
+impl Drop for QueueGuard<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.lock().remove(&self.1);
+    }
+}
+
+impl DataNodes {
+    pub(crate) fn new(replica: Arc<dyn Replica>, cluster: String) -> Arc<Self> {
+        let (known, waiting) = (Mutex::default(), Mutex::default());
+        Arc::new(DataNodes { replica, cluster, known, waiting, asked: Notify::new(), abandoned: Abandoned::default() })
+    }
+
+    /// Waits for a node with free slots.
+    pub(crate) async fn take(&self, turn: Turn, room: i64) -> DataNode {
+        loop {
+            let (given, taken) = oneshot::channel();
+            let position = self.enter(turn, Waiting { collection_id: turn.collection_id, room, given });
+            let _leaving = QueueGuard(self, position);
+            self.asked.notify_one();
+            if let Ok(node) = taken.await {
+                return node;
+            }
+        }
+    }
+
+    /// Queues a task for the round after the last one of its collection, or else for the present round.
+    fn enter(&self, turn: Turn, task: Waiting) -> Position {
+        let mut waiting = self.waiting.lock();
+        let mut of_place = waiting.range((turn.place, 0, i64::MIN)..=(turn.place, u64::MAX, i64::MAX));
+        let present = of_place.clone().next().map_or(0, |((_, round, _), _)| *round);
+        let own = of_place.rfind(|(_, other)| other.collection_id == turn.collection_id);
+        let position = (turn.place, own.map_or(present, |((_, round, _), _)| round.saturating_add(1)), turn.id);
+        waiting.insert(position, task);
+        position
+    }
+
+    /// Returns the node with this id, if it is still the same process.
+    pub(crate) fn find(&self, id: i64, revision: i64) -> io::Result<Option<DataNode>> {
+        let worker = View::new(self.replica.view()?.as_ref()).worker_as(id, WorkerRole::DataNode)?;
+        Ok(worker.filter(|worker| worker.created_revision == revision).and_then(|worker| self.connected(&worker)))
+    }
+
+    /// Assigns nodes to waiting tasks while this node leads.
+    pub(crate) async fn hand_out(&self) {
+        loop {
+            self.asked.notified().await;
+            // Tasks that start to wait at the same time are assigned together.
+            tokio::task::yield_now().await;
+            while !self.waiting.lock().is_empty() {
+                match self.rooms().await {
+                    Ok(rooms) => self.distribute(rooms),
+                    Err(error) => tracing::error!(%error, "could not read the data nodes"),
+                }
+                if !self.waiting.lock().is_empty() {
+                    tokio::time::sleep(SLOTS_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the free slots of each node that accepts new tasks.
+    async fn rooms(&self) -> io::Result<Vec<(i64, DataNode)>> {
+        let ask = |node: DataNode| async move {
+            // A node that hangs must not delay the tasks of the others.
+            let room = tokio::time::timeout(DATA_NODE_ROOM_WAIT, node.room()).await;
+            match room.unwrap_or_else(|_| Err(Error::Unreachable(node.id, "timed out".to_owned()))) {
+                Ok(room) => Some((room, node)),
+                Err(error) => {
+                    tracing::debug!(%error, "data node did not report its free slots");
+                    None
+                }
+            }
+        };
+        Ok(join_all(self.open()?.into_iter().map(ask)).await.into_iter().flatten().collect())
+    }
+
+    /// Assigns waiting tasks. A task that needs more slots than any node has goes to the node with the most, as in
+    /// Milvus.
+    fn distribute(&self, mut rooms: Vec<(i64, DataNode)>) {
+        let mut waiting = self.waiting.lock();
+        while let Some((room, node)) = rooms.iter_mut().max_by_key(|(room, _)| *room).filter(|(room, _)| *room > 0) {
+            let Some((_, next)) = waiting.pop_first() else { return };
+            if next.given.send(node.clone()).is_ok() {
+                *room = room.saturating_sub(next.room);
+            }
+        }
+    }
+
+    /// Returns the nodes that accept new tasks.
+    fn open(&self) -> io::Result<Vec<DataNode>> {
+        let mut workers = View::new(self.replica.view()?.as_ref()).workers()?;
+        workers.retain(|worker| worker.role() == WorkerRole::DataNode);
+        self.known.lock().retain(|id, _| workers.iter().any(|worker| worker.id == *id));
+        let open = workers.iter().filter(|worker| !worker.draining && !worker.frozen && !worker.stopping);
+        Ok(open.filter_map(|worker| self.connected(worker)).collect())
+    }
+
+    /// Returns the connection to a node, or `None` if its address is invalid.
+    fn connected(&self, worker: &store::Worker) -> Option<DataNode> {
+        let mut known = self.known.lock();
+        if let Some(node) = known.get(&worker.id).filter(|node| node.revision == worker.created_revision) {
+            return Some(node.clone());
+        }
+        let channel = dial_for_term(&self.cluster, worker.id, &worker.address, limits::DATA_NODE_WAIT).ok()?;
+        let (id, revision, cluster) = (worker.id, worker.created_revision, self.cluster.clone());
+        let node = DataNode { id, revision, cluster, channel };
+        known.insert(id, node.clone());
+        Some(node)
+    }
+}

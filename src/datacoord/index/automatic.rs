@@ -1,0 +1,102 @@
+//! The index that the server chooses for a field if the user asks for AUTOINDEX, as Milvus' proxy chooses it.
+
+use roost_core::config::{Index, Problem};
+use roost_core::error::Rejection;
+use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::state::param_key::{INDEX_TYPE, METRIC_TYPE};
+
+use super::params::Map;
+use super::{kinds, metric_types, scalar};
+
+const REFINE_TYPE: &str = "refine_type";
+
+/// Returns the parameters for such vectors. They include a metric type; `metric` is the one that the user wants.
+pub(crate) fn of_vectors(settings: &Index, vector: DataType, metric: Option<&str>) -> Map {
+    let (configured, usual_metric) = match vector {
+        DataType::SparseFloatVector => (&settings.auto_sparse, "IP"),
+        DataType::BinaryVector if metric == Some(metric_types::DUPLICATES) => (&settings.auto_deduplicate, "HAMMING"),
+        DataType::BinaryVector => (&settings.auto_binary, "HAMMING"),
+        DataType::Int8Vector => (&settings.auto_int8, "COSINE"),
+        _ => (&settings.auto_float, "COSINE"),
+    };
+    let mut params = configured.0.clone();
+    params.entry(METRIC_TYPE.to_owned()).or_insert_with(|| usual_metric.to_owned());
+    // Vectors of 16 bits can be refined only in their own format, or in a smaller one.
+    if let Some(refined) = params.get_mut(REFINE_TYPE) {
+        match (vector, refined.to_lowercase().as_str()) {
+            (DataType::Float16Vector, "bf16" | "fp32") => "FP16".clone_into(refined),
+            (DataType::BFloat16Vector, "fp16" | "fp32") => "BF16".clone_into(refined),
+            _ => {}
+        }
+    }
+    params
+}
+
+/// Returns the index type for a scalar field.
+pub(crate) fn of_scalar<'s>(settings: &'s Index, field: &FieldSchema) -> Result<&'s str, Rejection> {
+    use DataType::{Array, Bool, Double, Float, Geometry, Int8, Int16, Int32, Int64, Json, Timestamptz, VarChar};
+    let types = &settings.auto_scalar;
+    let data_type = field.data_type();
+    Ok(match if data_type == Array { field.element_type() } else { data_type } {
+        Bool => &types.bool,
+        Int8 | Int16 | Int32 | Int64 => &types.int,
+        Float | Double => &types.float,
+        VarChar | DataType::String => &types.varchar,
+        Timestamptz => &types.timestamptz,
+        Json => &types.json,
+        Geometry => &types.geometry,
+        _ => {
+            let why = format!("create auto index on type:{} is not supported", data_type.as_str_name());
+            return Err(Rejection::ParameterUnexpected {
+                expected: "supported field".to_owned(),
+                actual: Rejection::invalid(why).reason(),
+                detail: String::new(),
+            });
+        }
+    })
+}
+
+/// Returns the settings with which no index could be created.
+pub fn index_problems(settings: &Index) -> Vec<Problem> {
+    let vectors = [
+        ("auto_float", DataType::FloatVector, None),
+        ("auto_int8", DataType::Int8Vector, None),
+        ("auto_binary", DataType::BinaryVector, None),
+        ("auto_sparse", DataType::SparseFloatVector, None),
+        ("auto_deduplicate", DataType::BinaryVector, Some(metric_types::DUPLICATES)),
+    ];
+    let scalars = [
+        ("auto_scalar.int", DataType::Int64),
+        ("auto_scalar.float", DataType::Double),
+        ("auto_scalar.varchar", DataType::VarChar),
+        ("auto_scalar.bool", DataType::Bool),
+        ("auto_scalar.json", DataType::Json),
+        ("auto_scalar.geometry", DataType::Geometry),
+        ("auto_scalar.timestamptz", DataType::Timestamptz),
+    ];
+    let vectors = vectors.map(|(key, vector, metric)| (key, check_vectors(settings, vector, metric)));
+    let scalars = scalars.map(|(key, data_type)| (key, check_scalar(settings, data_type)));
+    let problem = |(key, checked): (&str, Result<(), Rejection>)| {
+        Some(Problem { key: format!("index.{key}"), reason: checked.err()?.reason() })
+    };
+    vectors.into_iter().chain(scalars).filter_map(problem).collect()
+}
+
+fn check_vectors(settings: &Index, vector: DataType, metric: Option<&str>) -> Result<(), Rejection> {
+    let params = of_vectors(settings, vector, metric);
+    let value = |key: &str| params.get(key).map(String::as_str).unwrap_or_default();
+    let Some(kind) = kinds::available(value(INDEX_TYPE), settings.gpu).filter(|kind| kind.takes(vector, false)) else {
+        let detail = format!("{INDEX_TYPE} {:?} is no index for a {}", value(INDEX_TYPE), vector.as_str_name());
+        return Err(Rejection::invalid(detail));
+    };
+    metric_types::check_field(&FieldSchema::default(), vector, true, value(METRIC_TYPE))?;
+    kind.check(&params, None)
+}
+
+fn check_scalar(settings: &Index, data_type: DataType) -> Result<(), Rejection> {
+    let field = FieldSchema { data_type: data_type.into(), ..FieldSchema::default() };
+    let index_type = of_scalar(settings, &field)?;
+    let mut params = Map::from([(scalar::CAST.to_owned(), "VARCHAR".to_owned())]);
+    scalar::complete(index_type, settings.bitmap_cardinality_limit, &mut params);
+    scalar::check(index_type, &field, &params)
+}

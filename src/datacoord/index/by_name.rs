@@ -1,0 +1,218 @@
+//! Index requests of clients, by name. They get the checks of Milvus' proxies, and then go the way of the proxies'
+//! requests.
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::named_collection;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::index::{self, IndexInfo};
+use roost_core::pb::milvus::{
+    AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DescribeIndexResponse, DropIndexRequest,
+    GetIndexBuildProgressRequest, GetIndexBuildProgressResponse, GetIndexStateRequest, GetIndexStateResponse,
+    GetIndexStatisticsRequest, GetIndexStatisticsResponse, IndexDescription,
+};
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
+use roost_core::state::{JSON_PATH, Properties, View};
+
+use super::by_id::named;
+use super::progress::Counting;
+use super::{params, path};
+use crate::DataCoord;
+
+impl DataCoord {
+    /// Creates an index. Must run on the leader. Repeating the same request succeeds.
+    pub async fn create_index(&self, asked: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
+        let request = &asked.message;
+        let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
+        schema::index_name(request.index_name.trim())?;
+        let schema = row.decoded_schema()?;
+        let field = params::named_field(&schema, &request.field_name)?;
+        let wanted = params::complete(&self.index, &schema, field, &request.field_name, &request.extra_params)?;
+        let by_id = index::CreateIndexRequest {
+            collection_id: row.id,
+            field_id: field.field_id,
+            index_name: request.index_name.clone(),
+            type_params: key_values(wanted.type_params),
+            index_params: key_values(wanted.index_params),
+            user_index_params: key_values(wanted.user_params),
+            is_auto_index: wanted.is_auto,
+            user_autoindex_metric_type_specified: !wanted.metric_is_default,
+            ..index::CreateIndexRequest::default()
+        };
+        self.create_index_by_id(&asked.about(by_id)).await
+    }
+
+    /// Sets or deletes parameters that may change while the collection is not loaded. Must run on the leader.
+    pub async fn alter_index(&self, asked: &CallContext<AlterIndexRequest>) -> Result<(), CallError> {
+        let request = &asked.message;
+        if !request.extra_params.is_empty() && !request.delete_keys.is_empty() {
+            return Err(Rejection::invalid("cannot provide both DeleteKeys and ExtraParams").into());
+        }
+        let mut keys = request.extra_params.iter().map(|pair| &pair.key).chain(&request.delete_keys);
+        if let Some(key) = keys.find(|key| !params::is_changeable(key)) {
+            return Err(Rejection::invalid(format!("{key} is not a configable index property")).into());
+        }
+        params::check_warmup(&request.extra_params.iter().cloned().map(|pair| (pair.key, pair.value)).collect())?;
+        let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
+        if request.index_name.is_empty() {
+            return Err(Rejection::invalid("index name is empty").into());
+        }
+        if View::new(self.metastore.view(&asked.call).await?.as_ref()).load(row.id)?.is_some() {
+            let detail = "can't alter index on loaded collection, please release the collection first".to_owned();
+            return Err(Rejection::CollectionLoaded { collection: request.collection_name.clone(), detail }.into());
+        }
+        let by_id = index::AlterIndexRequest {
+            collection_id: row.id,
+            index_name: request.index_name.clone(),
+            params: request.extra_params.clone(),
+            delete_keys: request.delete_keys.clone(),
+        };
+        self.alter_index_by_id(&asked.about(by_id)).await
+    }
+
+    /// Deletes an index. Must run on the leader. A missing index is a success.
+    pub async fn drop_index(&self, asked: &CallContext<DropIndexRequest>) -> Result<(), CallError> {
+        let DropIndexRequest { db_name, collection_name, index_name, .. } = &asked.message;
+        let row = self.collection(asked, db_name, collection_name).await?;
+        let (collection_id, index_name) = (row.id, index_name.clone());
+        let by_id = index::DropIndexRequest { collection_id, index_name, ..index::DropIndexRequest::default() };
+        self.drop_index_by_id(&asked.about(by_id)).await
+    }
+
+    /// Describes one index, or all if the name is empty.
+    pub async fn describe_index(
+        &self,
+        asked: &CallContext<DescribeIndexRequest>,
+    ) -> Result<DescribeIndexResponse, CallError> {
+        let DescribeIndexRequest { db_name, collection_name, index_name, timestamp, .. } = &asked.message;
+        let row = self.valid_collection(asked, db_name, collection_name).await?;
+        let infos = self.infos(asked, row.id, index_name, Counting::Until(*timestamp)).await;
+        let infos = infos.map_err(|failure| match failure {
+            CallError::Rejected(Rejection::IndexNotFound { .. }) if index_name.is_empty() => {
+                Rejection::CollectionWithoutIndex { collection: collection_name.clone() }.into()
+            }
+            other => other,
+        })?;
+        let schema = row.decoded_schema()?;
+        let described = |info: IndexInfo| IndexDescription {
+            field_name: shown_field(&schema, &info),
+            pending_index_rows: info.pending_index_rows,
+            ..description(info)
+        };
+        let index_descriptions = infos.into_iter().map(described).collect();
+        Ok(DescribeIndexResponse { status: Some(common::Status::default()), index_descriptions })
+    }
+
+    /// Like [`DataCoord::describe_index`], but the results of merges count at once.
+    pub async fn index_statistics(
+        &self,
+        asked: &CallContext<GetIndexStatisticsRequest>,
+    ) -> Result<GetIndexStatisticsResponse, CallError> {
+        let GetIndexStatisticsRequest { db_name, collection_name, index_name, .. } = &asked.message;
+        let row = self.valid_collection(asked, db_name, collection_name).await?;
+        let infos = self.infos(asked, row.id, index_name, Counting::Now).await?;
+        let schema = row.decoded_schema()?;
+        let described = |info: IndexInfo| IndexDescription {
+            field_name: field_of(&schema, &info).map(|field| field.name.clone()).unwrap_or_default(),
+            params: if info.user_index_params.is_empty() { &info.index_params } else { &info.user_index_params }
+                .clone(),
+            ..description(info)
+        };
+        let index_descriptions = infos.into_iter().map(described).collect();
+        Ok(GetIndexStatisticsResponse { status: Some(common::Status::default()), index_descriptions })
+    }
+
+    pub async fn index_state(
+        &self,
+        asked: &CallContext<GetIndexStateRequest>,
+    ) -> Result<GetIndexStateResponse, CallError> {
+        let GetIndexStateRequest { db_name, collection_name, index_name, .. } = &asked.message;
+        let collection_id = self.valid_collection(asked, db_name, collection_name).await?.id;
+        let by_id = index::GetIndexStateRequest { collection_id, index_name: index_name.clone() };
+        let index::GetIndexStateResponse { status, state, fail_reason } =
+            self.index_state_by_id(&asked.about(by_id)).await?;
+        Ok(GetIndexStateResponse { status, state, fail_reason })
+    }
+
+    pub async fn index_progress(
+        &self,
+        asked: &CallContext<GetIndexBuildProgressRequest>,
+    ) -> Result<GetIndexBuildProgressResponse, CallError> {
+        let GetIndexBuildProgressRequest { db_name, collection_name, index_name, .. } = &asked.message;
+        let collection_id = self.valid_collection(asked, db_name, collection_name).await?.id;
+        let by_id = index::GetIndexBuildProgressRequest { collection_id, index_name: index_name.clone() };
+        let index::GetIndexBuildProgressResponse { status, indexed_rows, total_rows, .. } =
+            self.index_progress_by_id(&asked.about(by_id)).await?;
+        Ok(GetIndexBuildProgressResponse { status, indexed_rows, total_rows })
+    }
+
+    /// Returns the collection. Rejects an invalid name before looking it up.
+    async fn valid_collection<T>(
+        &self,
+        asked: &CallContext<T>,
+        database: &str,
+        collection: &str,
+    ) -> Result<store::Collection, CallError> {
+        schema::collection_name(collection)?;
+        self.collection(asked, database, collection).await
+    }
+
+    /// Returns the collection, or an error if it is missing.
+    pub async fn collection<T>(
+        &self,
+        asked: &CallContext<T>,
+        database: &str,
+        collection: &str,
+    ) -> Result<store::Collection, CallError> {
+        let view = self.metastore.view(&asked.call).await?;
+        named_collection(&View::new(view.as_ref()), asked.database(database), collection)
+    }
+
+    /// Returns the indexes with this name, or all if the name is empty.
+    pub(crate) async fn indexes<T>(
+        &self,
+        asked: &CallContext<T>,
+        collection: i64,
+        name: &str,
+    ) -> Result<Vec<store::Index>, CallError> {
+        let view = self.metastore.view(&asked.call).await?;
+        Ok(named(View::new(view.as_ref()).indexes(collection)?, name))
+    }
+}
+
+fn field_of<'a>(schema: &'a CollectionSchema, info: &IndexInfo) -> Option<&'a FieldSchema> {
+    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    schema.fields.iter().chain(members).find(|field| field.field_id == info.field_id)
+}
+
+/// Returns the name of the indexed field. For the dynamic field it is the first key of the path.
+fn shown_field(schema: &CollectionSchema, info: &IndexInfo) -> String {
+    let Some(field) = field_of(schema, info) else { return String::new() };
+    let path = info.index_params.iter().find(|pair| pair.key == JSON_PATH).map(|pair| pair.value.as_str());
+    match path.filter(|path| field.is_dynamic && !path.is_empty()) {
+        Some(path) => path::first_key(path),
+        None => field.name.clone(),
+    }
+}
+
+fn description(info: IndexInfo) -> IndexDescription {
+    IndexDescription {
+        index_name: info.index_name,
+        index_id: info.index_id,
+        params: info.user_index_params,
+        indexed_rows: info.indexed_rows,
+        total_rows: info.total_rows,
+        state: info.state,
+        index_state_fail_reason: info.index_state_fail_reason,
+        min_index_version: info.min_index_version,
+        max_index_version: info.max_index_version,
+        ..IndexDescription::default()
+    }
+}
+
+fn key_values(properties: Properties) -> Vec<KeyValuePair> {
+    properties.into_iter().map(|(key, value)| KeyValuePair { key, value }).collect()
+}

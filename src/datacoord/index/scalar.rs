@@ -1,0 +1,168 @@
+//! Index types of scalar fields: the fields and parameters that each supports.
+
+use roost_core::error::Rejection;
+use roost_core::pb::schema::{DataType, FieldSchema};
+
+use super::params::Map;
+
+pub(crate) const CAST: &str = "json_cast_type";
+pub(crate) const CAST_FUNCTION: &str = "json_cast_function";
+/// Only the server may choose this type.
+const HYBRID: &str = "HYBRID";
+const BITMAP: &str = "BITMAP";
+const INVERTED: &str = "INVERTED";
+const NGRAM: &str = "NGRAM";
+const RTREE: &str = "RTREE";
+const SORTED: &str = "STL_SORT";
+
+/// The number of distinct values up to which a hybrid index is a bitmap.
+const CARDINALITY: &str = "bitmap_cardinality_limit";
+const CARDINALITY_MAX: i64 = 1000;
+const CASTS: [&str; 7] = ["BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"];
+
+/// Whether users may request this type.
+pub(crate) fn is_known(index_type: &str) -> bool {
+    matches!(index_type, INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | BITMAP | RTREE | NGRAM)
+}
+
+/// Whether the index can be memory-mapped.
+pub(crate) fn maps(index_type: &str) -> bool {
+    matches!(index_type, INVERTED | BITMAP | HYBRID | "Trie" | NGRAM)
+}
+
+pub(crate) fn is_bitmap(index_type: &str) -> bool {
+    index_type == BITMAP
+}
+
+/// Adds the parameters without which data nodes cannot build an index of this type.
+pub(crate) fn complete(index_type: &str, cardinality_limit: u32, params: &mut Map) {
+    if index_type == HYBRID {
+        params.entry(CARDINALITY.to_owned()).or_insert_with(|| cardinality_limit.to_string());
+        params.insert("hybrid_low_cardinality_index_type".to_owned(), BITMAP.to_owned());
+        params.insert("hybrid_high_cardinality_index_type".to_owned(), SORTED.to_owned());
+    }
+}
+
+/// Checks whether the field supports this index with these parameters.
+pub(crate) fn check(index_type: &str, field: &FieldSchema, params: &Map) -> Result<(), Rejection> {
+    let data_type = DataType::try_from(field.data_type).unwrap_or_default();
+    let name = data_type.as_str_name();
+    match index_type {
+        INVERTED if !inverts(data_type) => {
+            Err(Rejection::invalid(format!("INVERTED are not supported on {name} field")))
+        }
+        INVERTED if data_type == DataType::Json => check_cast(params),
+        SORTED | "Asceneding" if !sorts(data_type) => Err(Rejection::invalid(format!(
+            "STL_SORT are only supported on numeric, varchar or timestamptz field, got {name}"
+        ))),
+        "TRIE" | "Trie" | "marisa-trie" if !is_text(data_type) => {
+            Err(Rejection::invalid("TRIE are only supported on varchar field"))
+        }
+        BITMAP => check_bitmap(field, data_type),
+        RTREE if data_type != DataType::Geometry => {
+            Err(Rejection::invalid(format!("RTREE index can only be built on geometry field, got {name}")))
+        }
+        NGRAM => check_ngram(data_type, params),
+        HYBRID if !inverts(data_type) || data_type == DataType::Json => {
+            Err(Rejection::invalid("hybrid index are only supported on bool, int, float, string and array field"))
+        }
+        HYBRID => check_cardinality(params),
+        INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | RTREE => Ok(()),
+        other => Err(Rejection::invalid(format!("invalid index type: {other}"))),
+    }
+}
+
+fn is_number(data_type: DataType) -> bool {
+    use DataType::*;
+    matches!(data_type, Int8 | Int16 | Int32 | Int64 | Float | Double)
+}
+
+fn is_text(data_type: DataType) -> bool {
+    matches!(data_type, DataType::VarChar | DataType::String)
+}
+
+fn inverts(data_type: DataType) -> bool {
+    is_number(data_type) || is_text(data_type) || matches!(data_type, DataType::Bool | DataType::Array | DataType::Json)
+}
+
+fn sorts(data_type: DataType) -> bool {
+    is_number(data_type) || is_text(data_type) || data_type == DataType::Timestamptz
+}
+
+/// Bitmaps need few distinct values, so they do not support floating-point numbers.
+fn check_bitmap(field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
+    let few = |data_type: DataType| {
+        let fraction = matches!(data_type, DataType::Float | DataType::Double);
+        (is_number(data_type) && !fraction) || is_text(data_type) || data_type == DataType::Bool
+    };
+    let element = DataType::try_from(field.element_type).unwrap_or_default();
+    let fault = match data_type {
+        _ if field.is_primary_key => "create bitmap index on primary key not supported",
+        DataType::Array if !few(element) => "bitmap index are only supported on bool, int, string for array field",
+        DataType::Array => return Ok(()),
+        other if !few(other) => "bitmap index are only supported on bool, int, string and array field",
+        _ => return Ok(()),
+    };
+    Err(Rejection::invalid(fault))
+}
+
+fn check_cardinality(params: &Map) -> Result<(), Rejection> {
+    match params.get(CARDINALITY).and_then(|limit| limit.parse::<i64>().ok()) {
+        Some(1..=CARDINALITY_MAX) => Ok(()),
+        _ => Err(Rejection::invalid(format!(
+            "failed to check bitmap cardinality limit, should be larger than 0 and smaller than {CARDINALITY_MAX}"
+        ))),
+    }
+}
+
+/// Checks the type that the values at a JSON path are converted to.
+fn check_cast(params: &Map) -> Result<(), Rejection> {
+    let Some(cast) = params.get(CAST) else {
+        return Err(Rejection::ParameterAbsent {
+            param: CAST.to_owned(),
+            detail: "json index must specify cast type".to_owned(),
+        });
+    };
+    if !CASTS.contains(&cast.as_str()) {
+        return Err(Rejection::invalid(format!("json_cast_type {cast} is not supported")));
+    }
+    match params.get(CAST_FUNCTION).map(String::as_str) {
+        None => Ok(()),
+        Some("STRING_TO_DOUBLE") if cast == "DOUBLE" => Ok(()),
+        Some(function @ "STRING_TO_DOUBLE") => {
+            Err(Rejection::invalid(format!("json_cast_function {function} is not supported for json_cast_type {cast}")))
+        }
+        Some(function) => Err(Rejection::invalid(format!("json_cast_function {function} is not supported"))),
+    }
+}
+
+/// Checks an index of text fragments that have from `min_gram` to `max_gram` characters.
+fn check_ngram(data_type: DataType, params: &Map) -> Result<(), Rejection> {
+    if !is_text(data_type) && data_type != DataType::Json {
+        return Err(Rejection::invalid("ngram index can only be created on VARCHAR or JSON field"));
+    }
+    if data_type == DataType::Json {
+        match params.get(CAST).map(String::as_str) {
+            None => return Err(Rejection::missing("JSON field with ngram index must specify json_cast_type")),
+            Some("VARCHAR") => {}
+            Some(cast) => {
+                let detail = format!("JSON field with ngram index only supports VARCHAR cast type, got: {cast}");
+                return Err(Rejection::invalid(detail));
+            }
+        }
+    }
+    let (Some(least), Some(most)) = (params.get("min_gram"), params.get("max_gram")) else {
+        return Err(Rejection::missing("Ngram index must specify both min_gram and max_gram"));
+    };
+    let number = |key: &str, value: &str| {
+        let detail = format!("{key} for Ngram index must be an integer, got: {value}");
+        value.parse::<i64>().map_err(|_| Rejection::invalid(detail))
+    };
+    let (least, most) = (number("min_gram", least)?, number("max_gram", most)?);
+    if least <= 0 || most <= 0 || least > most {
+        return Err(Rejection::invalid(format!(
+            "invalid min_gram or max_gram value for Ngram index, min_gram: {least}, max_gram: {most}"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! The request to build an index of one segment.
+
+use roost_core::config::ObjectStorage;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::data::Binlog;
+use roost_core::pb::index::{CreateJobRequest, OptionalFieldInfo};
+use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::pb::store;
+use roost_core::state::param_key::{DIM, INDEX_TYPE, ISOLATION};
+use roost_core::state::{pairs, switch};
+
+use super::subject::Subject;
+use crate::index::builds::FOLDER;
+
+/// Set if every query node can read indexes without an additional encoding.
+const NON_ENCODING: &str = "index.nonEncoding";
+/// Milvus' `knowhere.<type>.build.*` of both types of indexes on disk, unless the index sets them.
+const ON_DISK: [(&str, &str); 3] =
+    [("max_degree", "56"), ("pq_code_budget_gb_ratio", "0.125"), ("search_list_size", "100")];
+/// Milvus' common.DiskIndex.SearchCacheBudgetGBRatio, which replaces the value of a DISKANN index.
+const SEARCH_CACHE: (&str, &str) = ("search_cache_budget_gb_ratio", "0.100000");
+
+pub(super) fn request(
+    subject: &Subject,
+    work: &store::Work,
+    room: i64,
+    cluster: &str,
+    storage: &ObjectStorage,
+) -> CreateJobRequest {
+    let (segment, versions) = (&subject.segment, subject.versions);
+    let index = subject.index.clone().unwrap_or_default();
+    let field = subject.field().cloned().unwrap_or_default();
+    let dim = field.type_params.iter().find(|param| param.key == DIM).and_then(|param| param.value.parse().ok());
+    let held = own_logs(subject, field.field_id).map(|log| log.entries_num).fold(0, i64::saturating_add);
+    let partition_key = partition_key(subject, &index, &field);
+    let is_isolated = subject.property(ISOLATION).and_then(|on| switch(&on.to_lowercase())).unwrap_or(false);
+    CreateJobRequest {
+        cluster_id: cluster.to_owned(),
+        index_file_prefix: crate::files::below(storage.root(), FOLDER),
+        build_id: work.task_id(),
+        index_version: work.attempt,
+        storage_config: Some(storage.to_wire()),
+        index_params: index_params(&index, versions.non_encoding),
+        type_params: pairs(&index.type_params),
+        num_rows: segment.rows,
+        current_index_version: versions.vector,
+        collection_id: segment.collection_id,
+        partition_id: segment.partition_id,
+        segment_id: segment.id,
+        field_id: field.field_id,
+        field_name: field.name.clone(),
+        field_type: field.data_type,
+        dim: dim.unwrap_or(-1),
+        data_ids: ids(subject, field.field_id),
+        field: Some(field),
+        partition_key_isolation: is_isolated && !partition_key.is_empty(),
+        optional_scalar_fields: partition_key,
+        current_scalar_index_version: versions.scalar,
+        task_slot: room,
+        storage_version: segment.storage_version,
+        lack_binlog_rows: segment.rows.saturating_sub(held).max(0),
+        insert_logs: subject.files.binlogs.clone(),
+        manifest: segment.manifest_path.clone(),
+        ..CreateJobRequest::default()
+    }
+}
+
+fn index_params(index: &store::Index, non_encoding: bool) -> Vec<KeyValuePair> {
+    let pair = |(key, value): (&str, &str)| KeyValuePair { key: key.to_owned(), value: value.to_owned() };
+    let mut params = pairs(&index.index_params);
+    let index_type = index.param(INDEX_TYPE).unwrap_or_default();
+    if matches!(index_type, "DISKANN" | "AISAQ") {
+        params.extend(ON_DISK.into_iter().filter(|(key, _)| index.param(key).is_none()).map(pair));
+    }
+    if index_type == "DISKANN" {
+        params.retain(|param| param.key != SEARCH_CACHE.0);
+        params.push(pair(SEARCH_CACHE));
+    }
+    params.push(pair((NON_ENCODING, &non_encoding.to_string())));
+    params
+}
+
+/// Returns the logs that hold only this field. A node finds the columns of other groups in `insert_logs`.
+fn own_logs(subject: &Subject, field_id: i64) -> impl Iterator<Item = &Binlog> {
+    subject.files.binlogs.iter().filter(move |group| group.field_id == field_id).flat_map(|group| &group.binlogs)
+}
+
+fn ids(subject: &Subject, field_id: i64) -> Vec<i64> {
+    own_logs(subject, field_id).map(|log| log.log_id).collect()
+}
+
+/// Returns the partition key for vector graphs. Searches for one of its values then stay within that value's part.
+fn partition_key(subject: &Subject, index: &store::Index, field: &FieldSchema) -> Vec<OptionalFieldInfo> {
+    use DataType::{BFloat16Vector, BinaryVector, Float16Vector, FloatVector};
+    let graph = index.param(INDEX_TYPE).is_some_and(|index_type| index_type.starts_with("HNSW"));
+    let vectors = [BinaryVector, FloatVector, Float16Vector, BFloat16Vector].map(i32::from);
+    let key = subject.schema.fields.iter().find(|field| field.is_partition_key);
+    match key.filter(|_| graph && vectors.contains(&field.data_type)) {
+        Some(key) => vec![OptionalFieldInfo {
+            field_id: key.field_id,
+            field_name: key.name.clone(),
+            field_type: key.data_type,
+            data_ids: ids(subject, key.field_id),
+            element_type: key.element_type,
+            ..OptionalFieldInfo::default()
+        }],
+        None => Vec::new(),
+    }
+}

@@ -1,0 +1,180 @@
+//! The input of a task, read from one view: the segments with their files, their collection, and the supported index
+//! versions.
+
+use std::io;
+
+use prost::Message;
+use roost_core::config::ObjectStorage;
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store::{self, WorkKind};
+use roost_core::state::vector::is_vector_field;
+use roost_core::state::{View, pairs};
+use roost_raft::kv::Read;
+
+use super::room::{for_deletes, room};
+use super::versions::Versions;
+use super::{build, compact, sort, statistics};
+use crate::data_nodes::node::Order;
+
+/// The number of ids that Milvus reserves for each input log (dataCoord.compaction.preAllocateIDExpansionFactor).
+const IDS_PER_LOG: u64 = 10_000;
+/// The number of ids for files with deletes. The segments that need one are chosen when the ids are reserved.
+const DELETE_IDS: u64 = 1_000_000;
+
+/// A segment with its files.
+pub(super) type Content = (store::Segment, store::SegmentFiles);
+
+/// The segment that a task works on, with everything that the request contains.
+pub(super) struct Subject {
+    pub(super) segment: store::Segment,
+    pub(super) files: store::SegmentFiles,
+    /// The other inputs of a compaction.
+    pub(super) others: Vec<Content>,
+    /// The segments into which a compaction writes deletes.
+    pub(super) targets: Vec<Content>,
+    /// The schema in the form that data nodes expect.
+    pub(super) schema: CollectionSchema,
+    pub(super) properties: Vec<store::Property>,
+    /// The index to build, if the task builds one.
+    pub(super) index: Option<store::Index>,
+    pub(super) versions: Versions,
+    /// The replicated clock.
+    pub(super) now_ms: u64,
+}
+
+impl Subject {
+    /// Returns `None` if the task is no longer needed.
+    pub(super) fn read(read: &dyn Read, work: &store::Work) -> io::Result<Option<Self>> {
+        let view = View::new(read);
+        let Some(segments) = view.builds().wanted(work)? else { return Ok(None) };
+        let with_files = |segment: store::Segment| {
+            let files = view.segments().files(segment.id)?;
+            io::Result::Ok((segment, files))
+        };
+        let mut inputs = segments.into_iter().map(with_files);
+        let Some((segment, files)) = inputs.next().transpose()? else { return Ok(None) };
+        let others = inputs.collect::<io::Result<_>>()?;
+        let mut targets = Vec::with_capacity(work.targets.len());
+        for id in &work.targets {
+            // The result is ignored if a target was replaced, so a missing one does no harm here.
+            targets.extend(view.segments().get(*id)?.map(with_files).transpose()?);
+        }
+        let Some(row) = view.collection_by_id(work.collection_id)? else { return Ok(None) };
+        let database = view.database_by_id(row.database_id)?.map(|database| database.name).unwrap_or_default();
+        let schema = CollectionSchema {
+            properties: pairs(&row.properties),
+            db_name: database,
+            version: row.schema_version,
+            ..row.decoded_schema()?
+        };
+        Ok(Some(Subject {
+            index: view.indexes(work.collection_id)?.into_iter().find(|index| index.id == work.index_id),
+            versions: Versions::read(read)?,
+            now_ms: view.clock_ms()?,
+            properties: row.properties,
+            segment,
+            files,
+            others,
+            targets,
+            schema,
+        }))
+    }
+
+    /// Returns all segments that the task reads.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = (&store::Segment, &store::SegmentFiles)> {
+        let others = self.others.iter().map(|(segment, files)| (segment, files));
+        std::iter::once((&self.segment, &self.files)).chain(others)
+    }
+
+    /// Whether any segment of the task has the storage format V3.
+    pub(super) fn has_v3(&self) -> bool {
+        self.inputs().any(|(segment, _)| segment.is_v3()) || self.targets.iter().any(|(segment, _)| segment.is_v3())
+    }
+
+    /// Returns the number of deletes in the inputs.
+    pub(super) fn deletes(&self) -> i64 {
+        self.inputs().map(|(segment, _)| segment.deleted_rows).fold(0, i64::saturating_add)
+    }
+
+    pub(super) fn clustering_key(&self) -> Option<i64> {
+        self.schema.fields.iter().find(|field| field.is_clustering_key).map(|field| field.field_id)
+    }
+
+    /// Returns the indexed field.
+    pub(super) fn field(&self) -> Option<&FieldSchema> {
+        let id = self.index.as_ref()?.field_id;
+        let members = self.schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+        self.schema.fields.iter().chain(members).find(|field| field.field_id == id)
+    }
+
+    pub(super) fn property(&self, key: &str) -> Option<&str> {
+        self.properties.iter().find(|property| property.key == key).map(|property| property.value.as_str())
+    }
+
+    /// Returns the groups of logs that contain a field. A group with several columns lists its fields.
+    fn logs_of(&self, field: i64) -> impl Iterator<Item = &FieldBinlog> {
+        let holds = move |group: &&FieldBinlog| group.field_id == field || group.child_fields.contains(&field);
+        self.files.binlogs.iter().filter(holds)
+    }
+
+    /// Returns the slots that the task needs.
+    pub(super) fn room(&self, work: &store::Work) -> i64 {
+        if work.kind() == WorkKind::Deletes {
+            return for_deletes(self.deletes());
+        }
+        let bytes = |group: &FieldBinlog| {
+            let sizes = group.binlogs.iter().map(|log| u64::try_from(log.memory_size).unwrap_or(0));
+            sizes.fold(0, u64::saturating_add)
+        };
+        let size = match &self.index {
+            Some(index) => self.logs_of(index.field_id).map(bytes).fold(0, u64::saturating_add),
+            None => self.files.binlogs.iter().map(bytes).fold(0, u64::saturating_add),
+        };
+        let of_vectors = self.field().is_some_and(is_vector_field);
+        room(work.kind(), of_vectors, size)
+    }
+
+    /// Returns how many file ids an attempt gets. With too few the attempt fails; unused ids cost nothing.
+    pub(super) fn logs(&self, work: &store::Work) -> u32 {
+        let logs = |files: &store::SegmentFiles| -> u64 {
+            let all = [&files.binlogs, &files.statslogs, &files.deltalogs, &files.bm25_logs];
+            all.into_iter().flatten().map(|group| group.binlogs.len() as u64).sum()
+        };
+        let wanted = match work.kind() {
+            WorkKind::Sort | WorkKind::Merge | WorkKind::Cluster => {
+                self.inputs().map(|(_, files)| logs(files)).sum::<u64>().max(1) * IDS_PER_LOG
+            }
+            WorkKind::Deletes => DELETE_IDS,
+            WorkKind::Text | WorkKind::Json => {
+                let (fields, functions) = (self.schema.fields.len() as u64, self.schema.functions.len() as u64);
+                fields * IDS_PER_LOG + functions + 1
+            }
+            WorkKind::Index | WorkKind::Unspecified => 0,
+        };
+        u32::try_from(wanted).unwrap_or(u32::MAX).min(roost_core::state::limits::MAX_LOG_IDS)
+    }
+
+    /// Returns the request for a node.
+    pub(super) fn order(&self, work: &store::Work, room: i64, cluster: &str, storage: &ObjectStorage) -> Order {
+        let (rows, attempt) = (self.segment.rows.to_string(), work.attempt.to_string());
+        let mut properties = vec![("task_slot", room.to_string())];
+        let payload = match work.kind() {
+            WorkKind::Sort => sort::plan(self, work, room, storage).encode_to_vec(),
+            WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster => {
+                compact::plan(self, work, room, storage).encode_to_vec()
+            }
+            WorkKind::Index => {
+                properties.extend([("num_row", rows), ("task_version", attempt)]);
+                build::request(self, work, room, cluster, storage).encode_to_vec()
+            }
+            WorkKind::Text | WorkKind::Json | WorkKind::Unspecified => {
+                let request = statistics::request(self, work, room, cluster, storage);
+                let sub_type = request.sub_job_type().as_str_name().to_owned();
+                properties.extend([("num_row", rows), ("task_version", attempt), ("task_sub_type", sub_type)]);
+                request.encode_to_vec()
+            }
+        };
+        Order { payload, properties }
+    }
+}

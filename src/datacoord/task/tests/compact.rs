@@ -1,0 +1,255 @@
+//! Compactions on a data node, and the plans that a coordinator of Milvus 2.6.20 sent for the same segments.
+
+use roost_core::pb::common::SegmentLevel;
+use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+use roost_core::pb::store::WorkKind;
+use roost_core::state::task::OrderCompaction;
+
+use super::super::compact;
+use super::super::subject::{Content, Subject};
+use super::super::versions::Versions;
+use super::*;
+
+const VCHANNEL: &str = "by-dev-rootcoord-dml_0_471221559477142620v0";
+
+fn group(field_id: i64, entries_num: i64, memory_size: i64, log_id: i64) -> FieldBinlog {
+    let log = Binlog { entries_num, memory_size, log_id, ..Binlog::default() };
+    FieldBinlog { field_id, binlogs: vec![log], ..FieldBinlog::default() }
+}
+
+fn content(id: i64, rows: i64, sizes: [i64; 2]) -> Content {
+    let segment = store::Segment {
+        id,
+        collection_id: 471221559477142620,
+        partition_id: 471221559477142621,
+        vchannel: VCHANNEL.into(),
+        level: SegmentLevel::L1.into(),
+        rows,
+        sorted: true,
+        storage_version: 2,
+        ..store::Segment::default()
+    };
+    let files = store::SegmentFiles {
+        binlogs: vec![group(0, rows, sizes[0], id + 1), group(101, rows, sizes[1], id + 2)],
+        statslogs: vec![group(100, rows, 1371, id + 3)],
+        ..store::SegmentFiles::default()
+    };
+    (segment, files)
+}
+
+/// Returns the plan for the first of these segments and the others.
+fn plan(work: &store::Work, mut inputs: Vec<Content>, targets: Vec<Content>) -> (CompactionPlan, i64, u32) {
+    let (segment, files) = inputs.remove(0);
+    let key = FieldSchema { field_id: 102, is_clustering_key: true, ..FieldSchema::default() };
+    let subject = Subject {
+        segment,
+        files,
+        others: inputs,
+        targets,
+        schema: CollectionSchema { fields: vec![key], ..CollectionSchema::default() },
+        properties: Vec::new(),
+        index: None,
+        versions: Versions { vector: 8, scalar: 3, non_encoding: true },
+        now_ms: 1_797_567_654_100,
+    };
+    let room = subject.room(work);
+    (compact::plan(&subject, work, room, &storage()), room, subject.logs(work))
+}
+
+fn work(kind: WorkKind) -> store::Work {
+    store::Work {
+        id: 5,
+        kind: kind.into(),
+        plan_id: 471221559477793894,
+        first_segment: 471221559477793895,
+        segments: 10_000,
+        first_log: 471221559478003903,
+        logs: 100_000,
+        given_ms: 1_797_567_654_100,
+        max_bytes: 1_073_741_824,
+        ..store::Work::default()
+    }
+}
+
+#[test]
+fn the_plan_of_a_merge() {
+    let inputs = [0, 10, 20].map(|id| content(471221559477643767 + id, 400, [13_000, 12_850])).to_vec();
+    let (plan, room, logs) = plan(&work(WorkKind::Merge), inputs, Vec::new());
+    assert_eq!(
+        (plan.plan_id, plan.r#type(), plan.total_rows),
+        (471221559477793894, CompactionType::MixCompaction, 1200)
+    );
+    assert_eq!((plan.start_time, plan.collection_ttl, plan.max_size), (1797567654, -1_000_000_000, 1_073_741_824));
+    assert_eq!((room, plan.slot_usage, logs), (4, 4, 90_000));
+    assert_eq!(plan.pre_allocated_segment_i_ds.unwrap().begin, 471221559477793895);
+    assert_eq!((plan.begin_log_id, plan.current_scalar_index_version), (471221559478003903, 3));
+    let inputs: Vec<_> =
+        plan.segment_binlogs.iter().map(|input| (input.field_binlogs.len(), input.is_sorted)).collect();
+    assert_eq!(inputs, [(2, true); 3]);
+}
+
+#[test]
+fn the_plan_for_deletes() {
+    let (segment, _) = content(471221559477342639, 0, [0; 2]);
+    let segment = store::Segment { level: SegmentLevel::L0.into(), partition_id: -1, deleted_rows: 300, ..segment };
+    let files = store::SegmentFiles {
+        deltalogs: vec![group(100, 300, 7200, 471221559477342640)],
+        ..store::SegmentFiles::default()
+    };
+    let mut targets = [0, 10].map(|id| content(471221559477493695 + id, 400, [13_000, 12_850])).to_vec();
+    targets[0].0.manifest_path = "manifest".into();
+    let (plan, room, _) = plan(&work(WorkKind::Deletes), vec![(segment, files)], targets);
+    assert_eq!((plan.r#type(), plan.total_rows, room), (CompactionType::Level0DeleteCompaction, 300, 2));
+    assert_eq!((plan.collection_ttl, plan.max_size, plan.current_scalar_index_version), (0, 0, 0));
+    assert!(plan.pre_allocated_segment_i_ds.is_none());
+    let [deletes, target, _] = &plan.segment_binlogs[..] else { panic!("{plan:?}") };
+    // Milvus' number of level 0 is 1, and that of level 1 is 2.
+    assert_eq!((deletes.level, deletes.partition_id, deletes.deltalogs.len()), (1, -1, 1));
+    assert_eq!((target.level, target.field_binlogs.len(), target.field2_statslog_paths.len()), (2, 0, 1));
+    assert!(target.is_sorted && target.storage_version == 0 && deletes.storage_version == 0);
+    assert_eq!(target.manifest, "manifest");
+}
+
+#[test]
+fn the_plan_of_a_clustering() {
+    let input = content(471221559477793895, 900, [29_252, 28_913]);
+    let (plan, room, _) = plan(&work(WorkKind::Cluster), vec![input], Vec::new());
+    assert_eq!((plan.r#type(), plan.total_rows, room), (CompactionType::ClusteringCompaction, 900, 65_535));
+    assert_eq!((plan.clustering_key_field, plan.max_segment_rows), (102, 16_614_246));
+    assert_eq!(plan.prefer_segment_rows, 13_291_396);
+    assert_eq!(plan.analyze_result_path, "/storage/analyze_stats/0/0");
+}
+
+impl Solo {
+    async fn compact(&self, kind: WorkKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
+        self.compact_for(0, kind, partition_id, inputs).await
+    }
+
+    async fn compact_for(&self, request: i64, kind: WorkKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
+        let order = OrderCompaction {
+            kind: kind.into(),
+            collection_id: self.collection.id,
+            partition_id,
+            vchannel: self.collection.vchannels[0].clone(),
+            inputs,
+            max_bytes: 1 << 30,
+            request,
+        };
+        match self.run(Command::Build(BuildCommand::Compact(vec![order]))).await {
+            Reply::Build(BuildReply::Ordered { works }) => works[0],
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    /// Adds deletes that are newer than all rows.
+    fn delete(&self, id: i64) {
+        let (segment, _) = flushed(id, &self.collection, 0);
+        let position = MsgPosition { timestamp: u64::MAX >> 1, ..MsgPosition::default() };
+        let segment = store::Segment {
+            partition_id: -1,
+            level: SegmentLevel::L0.into(),
+            invisible: false,
+            deleted_rows: 5,
+            dml_position: Some(position),
+            ..segment
+        };
+        let deltalogs = vec![group(100, 5, 100, id + 1)];
+        self.replica.write(|txn| write(txn, &segment, &store::SegmentFiles { deltalogs, ..Default::default() }));
+    }
+}
+
+#[tokio::test]
+async fn nodes_merge_segments_and_write_deletes_into_them() {
+    let solo = solo().await;
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.flush(5000, 2000);
+    solo.flush(5001, 3000);
+    solo.done(2).await;
+    let inputs: Vec<i64> = solo.segments().iter().map(|(segment, _)| segment.id).collect();
+    assert!(solo.compact(WorkKind::Merge, 7, inputs.clone()).await > 0);
+    solo.done(1).await;
+    let merged = solo.segments().remove(0).0;
+    assert_eq!((merged.rows, merged.compaction_from), (5000, inputs));
+
+    solo.delete(6000);
+    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
+    solo.done(1).await;
+    assert_eq!(solo.segments()[0].0.deleted_rows, 5);
+    solo.until("nothing is left on the node", |_| node.left() == 0).await;
+    assert_eq!(node.count("Compaction"), 4);
+    working.abort();
+}
+
+#[tokio::test]
+async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
+    let solo = solo().await;
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.flush(5000, 2000);
+    solo.flush(5001, 3000);
+    solo.done(2).await;
+    stop(working).await;
+    let inputs = solo.segments().iter().map(|(segment, _)| segment.id).collect();
+    let id = solo.compact(WorkKind::Merge, 7, inputs).await;
+    assert_eq!(solo.give_without_call(id).await, 1);
+
+    solo.lead(2);
+    let working = solo.work();
+    solo.done(1).await;
+    assert_eq!((solo.segments()[0].0.rows, node.count("Compaction")), (5000, 3));
+    working.abort();
+}
+
+#[tokio::test]
+async fn a_compaction_that_nodes_refuse_is_given_up() {
+    let solo = solo().await;
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.flush(5000, 2000);
+    solo.done(1).await;
+    node.refusals.store(u64::MAX, Ordering::Relaxed);
+    let segment = solo.segments()[0].0.id;
+    assert!(solo.compact(WorkKind::Merge, 7, vec![segment]).await > 0);
+    let is_free = |solo: &Solo| {
+        let view = solo.replica.view().unwrap();
+        !View::new(view.as_ref()).builds().is_compacting(segment).unwrap()
+    };
+    solo.until("the segment is free", is_free).await;
+    assert_eq!(solo.segments()[0].0.id, segment);
+    working.abort();
+}
+
+#[tokio::test]
+async fn a_users_merge_waits_for_the_deletes_of_its_partition() {
+    let solo = solo().await;
+    solo.add_sorted(&solo.collection, 5000..5002);
+    solo.delete(6000);
+    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
+    assert_eq!(solo.compact(WorkKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
+    let merge = solo.compact_for(9, WorkKind::Merge, 7, vec![5000, 5001]).await;
+    assert!(solo.view(|view| view.builds().is_held(&view.builds().work(merge)?.unwrap())));
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.done(1).await;
+    let input = solo.view(|view| view.segments().get(5000)).unwrap();
+    assert_eq!((input.deleted_rows, node.count("Compaction")), (5, 2));
+    working.abort();
+}
+
+#[tokio::test]
+async fn no_node_gets_deletes_for_a_segment_of_storage_v3() {
+    let solo = solo().await;
+    let (segment, files) = flushed(5000, &solo.collection, 10);
+    let segment = store::Segment { sorted: true, invisible: false, storage_version: 3, ..segment };
+    solo.replica.write(|txn| write(txn, &segment, &files));
+    solo.delete(6000);
+    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
+    let working = solo.work();
+    let node = solo.node().await;
+    solo.until("the compaction has ended", |solo| solo.kinds().is_empty()).await;
+    assert_eq!((solo.segments().len(), node.count("Compaction")), (2, 0));
+    working.abort();
+}
