@@ -48,7 +48,7 @@ pub use gc::is_orphan;
 pub use index::{builds, definition, index_problems};
 use operator::OperatorService;
 use restored::QuarantineTask;
-pub use task::WorkTask;
+pub use task::TaskScheduler;
 
 /// The DataCoord service. Cheap to clone.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub struct DataCoord {
     quarantine: Arc<QuarantineTask>,
     index: Arc<Index>,
     tolerated_imports: Arc<import::Tolerated>,
-    works: Arc<WorkTask>,
+    tasks: Arc<TaskScheduler>,
     rejected_saves: segments::RejectedSaves,
 }
 
@@ -72,7 +72,7 @@ impl DataCoord {
         logs: LogWriter,
         operations: Arc<Operations>,
         storage: Arc<ObjectStorage>,
-        works: Arc<WorkTask>,
+        tasks: Arc<TaskScheduler>,
     ) -> Self {
         let probe = StoreProbe::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
         let quarantine = QuarantineTask::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
@@ -86,7 +86,7 @@ impl DataCoord {
             index: Arc::default(),
             tolerated_imports: Arc::default(),
             rejected_saves: Default::default(),
-            works,
+            tasks,
         }
     }
 
@@ -118,11 +118,11 @@ impl Component for DataCoord {
             limits,
         };
         let sweeper = Arc::new(segments::Sweeper { replica, proposer });
-        vec![self.works.clone(), self.probe.clone(), self.quarantine.clone(), sweeper, Arc::new(dropped)]
+        vec![self.tasks.clone(), self.probe.clone(), self.quarantine.clone(), sweeper, Arc::new(dropped)]
     }
 
     fn register(&self, registry: &mut Registry) {
-        self.works.rounds.register(registry);
+        self.tasks.rounds.register(registry);
         self.probe.register(registry);
         self.rejected_saves.register(registry);
     }

@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::all_databases;
 use roost_core::pb::common::IndexState;
 use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
+use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{View, physical_ms};
 use serde_json::{Value, json};
@@ -37,8 +37,8 @@ fn page(view: &View<'_>, request: &PageRequest) -> Result<Value, CallError> {
         "dist" => json!({ "segments": each_collection(view, request, segments)? }),
         "segments" => each_collection(view, request, segments)?.into(),
         "index" => each_collection(view, request, indexes)?.into(),
-        "compaction_tasks" => works(view, compaction)?.into(),
-        "build_index_tasks" => works(view, build)?.into(),
+        "compaction_tasks" => tasks(view, compaction)?.into(),
+        "build_index_tasks" => tasks(view, build)?.into(),
         "import_tasks" => imports(view)?.into(),
         _ => return Err(request.unknown().into()),
     })
@@ -71,7 +71,7 @@ fn segments(view: &View<'_>, collection: i64) -> Rows {
         }))
     };
     let shown = |row: &store::Segment| {
-        let (mut shown, built) = (segment(row), view.builds().indexes(row.id)?);
+        let (mut shown, built) = (segment(row), view.tasks().indexes(row.id)?);
         let fields: Vec<Value> = built.into_iter().filter_map(field).collect();
         shown["is_indexed"] = (!fields.is_empty()).into();
         shown["index_fields"] = fields.into();
@@ -99,44 +99,44 @@ fn indexes(view: &View<'_>, collection: i64) -> Rows {
 }
 
 /// Returns the first tasks that have not ended.
-fn works(view: &View<'_>, shown: fn(store::Work) -> Option<Value>) -> Rows {
+fn tasks(view: &View<'_>, shown: fn(store::Task) -> Option<Value>) -> Rows {
     let mut rows = Vec::new();
-    for (_, id) in view.builds().queue(None, ROWS_MAX)? {
-        rows.extend(view.builds().work(id)?.and_then(shown));
+    for (_, id) in view.tasks().queue(None, ROWS_MAX)? {
+        rows.extend(view.tasks().task(id)?.and_then(shown));
     }
     Ok(rows)
 }
 
-fn compaction(work: store::Work) -> Option<Value> {
-    let (kind, inputs) = match work.kind() {
-        WorkKind::Sort => ("SortCompaction", vec![work.segment_id]),
-        WorkKind::Deletes => ("Level0DeleteCompaction", work.inputs),
-        WorkKind::Merge => ("MixCompaction", work.inputs),
-        WorkKind::Cluster => ("ClusteringCompaction", work.inputs),
+fn compaction(task: store::Task) -> Option<Value> {
+    let (kind, inputs) = match task.kind() {
+        TaskKind::Sort => ("SortCompaction", vec![task.segment_id]),
+        TaskKind::L0Compaction => ("Level0DeleteCompaction", task.inputs),
+        TaskKind::Merge => ("MixCompaction", task.inputs),
+        TaskKind::Cluster => ("ClusteringCompaction", task.inputs),
         _ => return None,
     };
     Some(json!({
-        "plan_id": work.id.to_string(),
-        "collection_id": work.collection_id.to_string(),
+        "plan_id": task.id.to_string(),
+        "collection_id": task.collection_id.to_string(),
         "type": kind,
-        "state": if work.node == 0 { "pipelining" } else { "executing" },
-        "start_time": time(work.given_ms),
+        "state": if task.node == 0 { "pipelining" } else { "executing" },
+        "start_time": time(task.given_ms),
         "input_segments": texts(&inputs),
-        "node_id": work.node.to_string(),
+        "node_id": task.node.to_string(),
     }))
 }
 
-fn build(work: store::Work) -> Option<Value> {
-    (work.kind() == WorkKind::Index).then(|| {
+fn build(task: store::Task) -> Option<Value> {
+    (task.kind() == TaskKind::Index).then(|| {
         json!({
-            "index_id": work.index_id.to_string(),
-            "collection_id": work.collection_id.to_string(),
-            "segment_id": work.segment_id.to_string(),
-            "build_id": work.id.to_string(),
-            "index_state": if work.node == 0 { "Unissued" } else { "InProgress" },
-            "index_version": work.attempt.to_string(),
-            "create_time": time(work.given_ms),
-            "node_id": work.node.to_string(),
+            "index_id": task.index_id.to_string(),
+            "collection_id": task.collection_id.to_string(),
+            "segment_id": task.segment_id.to_string(),
+            "build_id": task.id.to_string(),
+            "index_state": if task.node == 0 { "Unissued" } else { "InProgress" },
+            "index_version": task.attempt.to_string(),
+            "create_time": time(task.given_ms),
+            "node_id": task.node.to_string(),
         })
     })
 }

@@ -134,7 +134,7 @@ impl Monitor {
         let mut problems = self.datacoord.health(asked).await?.reasons;
         problems.extend(self.datacoord.store_problems().await?);
         problems.extend(self.datacoord.failing_tasks(&asked.call).await?);
-        let has_work = !View::new(self.metastore.now()?.as_ref()).builds().queue(None, 1)?.is_empty();
+        let has_work = !View::new(self.metastore.now()?.as_ref()).tasks().queue(None, 1)?.is_empty();
         if has_work && workers.iter().all(|worker| worker.role() != WorkerRole::DataNode) {
             problems.push("tasks wait, and there is no data node".to_owned());
         }

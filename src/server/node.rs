@@ -29,7 +29,7 @@ use roost_core::quota::load::{Collector, NodeLoads};
 use roost_core::quota::{Gate, IgnoredQuotas};
 use roost_core::rpc::component::Component;
 use roost_datacoord::backup::Backups;
-use roost_datacoord::{DataCoord, WorkTask};
+use roost_datacoord::{DataCoord, TaskScheduler};
 use roost_querycoord::{QueryCoord, ServingTask};
 use roost_rootcoord::{CacheGauges, Catalog, CatalogService, DroppedCollectionGc, MetadataCache, RootCoordService};
 use roost_streamingcoord::broadcast::{BroadcastProgress, CatalogBarrier};
@@ -143,7 +143,7 @@ impl Node {
         let storage = Arc::new(config.object_storage.clone());
         let (cluster, quota) = (etcd.names.cluster.clone(), access.quota.clone());
         let works =
-            WorkTask::new(replica.clone(), proposer.clone(), cluster, storage.clone(), quota, config.compaction);
+            TaskScheduler::new(replica.clone(), proposer.clone(), cluster, storage.clone(), quota, config.compaction);
         let serving = ServingTask::new(
             replica.clone(),
             proposer.clone(),

@@ -28,7 +28,7 @@ impl Change {
             | Command::DropPartition(DropPartition { database, collection, .. }) => {
                 Some(Change::Partition { database: database.clone(), collection: collection.clone() })
             }
-            other => other.is_replicated().then_some(Change::Named),
+            other => other.is_sent_to_secondaries().then_some(Change::Named),
         }
     }
 }

@@ -50,7 +50,7 @@ pub const SERVING_POSITIONS_INTERVAL: Duration = Duration::from_secs(30);
 pub const SERVING_CHANGE_WAIT: Duration = Duration::from_secs(30);
 
 /// Pause of the leader after an error of the log or the tables.
-pub const WORKS_RETRY: Duration = Duration::from_millis(500);
+pub const TASKS_RETRY: Duration = Duration::from_millis(500);
 /// Maximum time for a data node to connect and to answer. Milvus allows ten minutes, because it tries only once.
 pub const DATA_NODE_WAIT: Duration = Duration::from_secs(20);
 

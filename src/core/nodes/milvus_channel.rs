@@ -22,7 +22,7 @@ use crate::limits;
 const UNDELIVERED_MAX: Duration = Duration::from_secs(10);
 
 /// A connection to one process of Milvus.
-pub type Introduced = InterceptedService<Channel, TargetHeaders>;
+pub type NodeChannel = InterceptedService<Channel, TargetHeaders>;
 
 /// Adds the cluster and the intended server id to each call.
 #[derive(Clone)]
@@ -35,14 +35,14 @@ pub struct TargetHeaders {
 
 /// Returns a connection to the process `server_id` at `address` (`host:port`). It connects within `wait` on first use,
 /// and again after every break. `cluster` is Milvus' name of the cluster.
-pub fn dial(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Result<Introduced, Error> {
+pub fn dial(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Result<NodeChannel, Error> {
     let channel = endpoint(address, wait)?.tcp_nodelay(true).connect_lazy();
     Ok(InterceptedService::new(channel, TargetHeaders::new(cluster, server_id, None)))
 }
 
 /// Like [`dial`], for the orders of one leader term to a node that obeys any caller. The connection is reset when its
 /// last clone is dropped. After an ordinary close the kernel would still deliver the orders that wait in the socket.
-pub fn dial_for_term(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Result<Introduced, Error> {
+pub fn dial_for_term(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Result<NodeChannel, Error> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     #[cfg(target_os = "linux")]

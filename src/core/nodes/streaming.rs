@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::milvus_channel::{Introduced, dial};
+use super::milvus_channel::{NodeChannel, dial};
 use super::streaming_error::streaming_error;
 use crate::limits;
 use crate::pb::store;
@@ -44,13 +44,13 @@ pub struct Nodes {
 #[derive(Clone)]
 struct NodeConnection {
     address: String,
-    channel: Introduced,
+    channel: NodeChannel,
     /// Limits the concurrent assignments and removals of this node, so that a hanging node delays no other node. Status
     /// requests need no permit, because logs may take long to open.
     calls: Arc<Semaphore>,
 }
 
-type Client = StreamingNodeManagerServiceClient<Introduced>;
+type Client = StreamingNodeManagerServiceClient<NodeChannel>;
 
 impl Nodes {
     pub fn new(cluster: String) -> Self {
@@ -67,12 +67,12 @@ impl Nodes {
     }
 
     /// Returns the connection to a node, for any of its services.
-    pub fn channel(&self, node: &store::StreamingNode) -> Result<Introduced, NodeError> {
+    pub fn channel(&self, node: &store::StreamingNode) -> Result<NodeChannel, NodeError> {
         Ok(self.link(node)?.channel)
     }
 
     /// Opens a separate connection to another listener of a node.
-    pub fn dial(&self, worker: &store::Worker) -> Result<Introduced, NodeError> {
+    pub fn dial(&self, worker: &store::Worker) -> Result<NodeChannel, NodeError> {
         dial(&self.cluster, worker.id, &worker.address, limits::NODE_STATUS_WAIT)
             .map_err(|error| NodeError::Unreachable(format!("{}: {error}", worker.address)))
     }

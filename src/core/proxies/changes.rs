@@ -76,7 +76,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::UnsortedSegmentsChanged { .. }
         | Event::SortQueued
         | Event::CheckpointsChanged { .. }
-        | Event::BuildsChanged { .. }
+        | Event::TasksChanged { .. }
         | Event::ImportsChanged { .. }
         | Event::GarbageChanged => Vec::new(),
     };
@@ -99,7 +99,7 @@ pub fn is_irrelevant(event: &Event) -> bool {
             | Event::UnsortedSegmentsChanged { .. }
             | Event::SortQueued
             | Event::CheckpointsChanged { .. }
-            | Event::BuildsChanged { .. }
+            | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
             | Event::GarbageChanged
     )

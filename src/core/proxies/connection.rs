@@ -18,7 +18,7 @@ use super::statuses::ProxyLine;
 use crate::cluster::leader::tso::Oracle;
 use crate::cluster::replica::Replica;
 use crate::limits;
-use crate::nodes::milvus_channel::{Introduced, dial};
+use crate::nodes::milvus_channel::{NodeChannel, dial};
 use crate::nodes::proxy::Session;
 use crate::pb::common::{self, MsgBase, MsgType};
 use crate::pb::proxy::proxy_client::ProxyClient;
@@ -94,7 +94,7 @@ enum Error {
     Here(String),
 }
 
-type Client = ProxyClient<Introduced>;
+type Client = ProxyClient<NodeChannel>;
 
 impl ProxyConnection {
     /// Creates the connection. The cache of a new proxy is unknown, so everything in it is invalidated.

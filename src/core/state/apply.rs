@@ -101,7 +101,7 @@ fn context_of<'s, 't>(
 /// Executes one command. A rejected command leaves neither rows nor events.
 fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> io::Result<Reply> {
     let (mark, before) = (ctx.txn.mark(), ctx.events.len());
-    let may = match command.is_replicated() {
+    let may = match command.is_sent_to_secondaries() {
         true => broadcast::check_may_change(ctx),
         false => Ok(()),
     };

@@ -23,7 +23,7 @@ pub use super::pchannel::PChannelCommand;
 pub use super::property::AlterCollectionProperties;
 pub use super::segment::SegmentCommand;
 pub use super::serving::ServingCommand;
-pub use super::task::BuildCommand;
+pub use super::task::TaskCommand;
 pub use super::tso::ExtendTso;
 pub use super::worker::WorkerCommand;
 
@@ -51,7 +51,7 @@ pub enum Command {
     PChannel(PChannelCommand),
     Broadcast(BroadcastCommand),
     Segment(SegmentCommand),
-    Build(BuildCommand),
+    Task(TaskCommand),
     Serving(ServingCommand),
     Import(ImportCommand),
     Garbage(GarbageCommand),
@@ -87,7 +87,7 @@ impl Command {
             Command::Worker(_) | Command::Conditional(_) => 6,
             Command::PChannel(command) => command.min_apply_version(),
             Command::Broadcast(command) => command.min_apply_version(),
-            Command::Build(command) => command.min_apply_version(),
+            Command::Task(command) => command.min_apply_version(),
             Command::Import(command) => command.min_apply_version(),
             Command::Garbage(GarbageCommand::Found(_) | GarbageCommand::Adopt) => 10,
             Command::Segment(_) | Command::Serving(_) | Command::Garbage(_) => 9,
@@ -131,7 +131,7 @@ impl Command {
             | Command::AllocId(_)
             | Command::ExtendTso(_)
             | Command::PChannel(_)
-            | Command::Build(_)
+            | Command::Task(_)
             | Command::Serving(_) => false,
         }
     }
@@ -146,7 +146,7 @@ impl Command {
     }
 
     /// Whether the command changes data that replicas of this cluster also have: the catalogue and access.
-    pub fn is_replicated(&self) -> bool {
+    pub fn is_sent_to_secondaries(&self) -> bool {
         match self {
             Command::CreateDatabase(_)
             | Command::DropDatabase(_)
@@ -172,7 +172,7 @@ impl Command {
             | Command::PChannel(_)
             | Command::Broadcast(_)
             | Command::Segment(_)
-            | Command::Build(_)
+            | Command::Task(_)
             | Command::Serving(_)
             | Command::Import(_)
             | Command::Backup(_)
@@ -204,7 +204,7 @@ impl Command {
             Command::PChannel(command) => command.name(),
             Command::Broadcast(command) => command.name(),
             Command::Segment(command) => command.name(),
-            Command::Build(command) => command.name(),
+            Command::Task(command) => command.name(),
             Command::Serving(command) => command.name(),
             Command::Import(command) => command.name(),
             Command::Garbage(command) => command.name(),
@@ -237,7 +237,7 @@ impl Command {
             Command::PChannel(command) => command.apply(ctx),
             Command::Broadcast(command) => command.apply(ctx),
             Command::Segment(command) => command.apply(ctx),
-            Command::Build(command) => command.apply(ctx),
+            Command::Task(command) => command.apply(ctx),
             Command::Serving(command) => command.apply(ctx),
             Command::Import(command) => command.apply(ctx),
             Command::Garbage(command) => command.apply(ctx),
@@ -272,7 +272,7 @@ impl fmt::Display for Command {
             Command::PChannel(command) => command.fmt(f),
             Command::Broadcast(command) => command.fmt(f),
             Command::Segment(command) => command.fmt(f),
-            Command::Build(command) => command.fmt(f),
+            Command::Task(command) => command.fmt(f),
             Command::Serving(command) => command.fmt(f),
             Command::Import(command) => command.fmt(f),
             Command::Garbage(command) => command.fmt(f),

@@ -151,7 +151,7 @@ pub enum Event {
         collection_id: i64,
     },
     /// Indexes of the collection's segments were requested or built.
-    BuildsChanged {
+    TasksChanged {
         collection_id: i64,
     },
     /// A bulk import or one of its tasks was added, changed or deleted.

@@ -164,7 +164,7 @@ pub const MAX_TOMBSTONES: u64 = 65_536;
 pub const MIN_INDEXED_ROWS: i64 = 1024;
 /// Maximum number of existing segments that one entry checks for a new index.
 pub const STARTED_SEGMENTS: usize = 256;
-/// Maximum number of file ids for one attempt of a work.
+/// Maximum number of file ids for one attempt of a task.
 pub const MAX_LOG_IDS: u32 = 1 << 28;
 
 /// Maximum number of rows of each kind that one entry deletes of a dropped collection.

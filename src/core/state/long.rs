@@ -6,8 +6,8 @@
 
 use super::keyspace::KeyspaceCommand;
 use super::{
-    AccessCommand, BroadcastCommand, BuildCommand, CollectionChange, Command, GarbageCommand, ImportCommand,
-    IndexCommand, PChannelCommand, SegmentCommand, ServingCommand, WorkerCommand,
+    AccessCommand, BroadcastCommand, CollectionChange, Command, GarbageCommand, ImportCommand, IndexCommand,
+    PChannelCommand, SegmentCommand, ServingCommand, TaskCommand, WorkerCommand,
 };
 
 impl Command {
@@ -37,7 +37,7 @@ impl Command {
             Command::PChannel(command) => pchannel(command),
             Command::Broadcast(command) => broadcast(command),
             Command::Segment(command) => segment(command),
-            Command::Build(command) => build(command),
+            Command::Task(command) => build(command),
             Command::Serving(command) => serving(command),
             Command::Import(command) => import(command),
             Command::Garbage(command) => garbage(command),
@@ -117,11 +117,11 @@ fn segment(command: &SegmentCommand) -> bool {
     }
 }
 
-fn build(command: &BuildCommand) -> bool {
-    use BuildCommand::*;
+fn build(command: &TaskCommand) -> bool {
+    use TaskCommand::*;
     match command {
-        // A work has up to 4,096 inputs, and deletes concern all segments of their partition.
-        Give(_) | Finish(_) | Fail { .. } | GiveUp { .. } | FailAttempt(_) => true,
+        // A task has up to 4,096 inputs, and deletes concern all segments of their partition.
+        Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } | FailAttempt(_) => true,
         Start { .. } | Compact(_) | BeginCompaction { .. } | Statistics { .. } | EndClustering(_) => true,
     }
 }
@@ -139,7 +139,7 @@ fn serving(command: &ServingCommand) -> bool {
 fn import(command: &ImportCommand) -> bool {
     use ImportCommand::*;
     match command {
-        Submit(_) | Give(_) | Scan { .. } | Write(_) | Release { .. } | Complete { .. } => true,
+        Submit(_) | Assign(_) | Scan { .. } | Write(_) | Release { .. } | Complete { .. } => true,
         Fail { .. } | Drop { .. } | Forget { .. } | Retry { .. } => true,
         Advance { .. } | Size { .. } => false,
     }

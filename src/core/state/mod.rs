@@ -94,7 +94,7 @@
 //! | 0xd5 | segment totals        | collection, partition i64   | `SegmentTotals`  |
 //! | 0xd6 | segment sweep         | collection, partition i64   | `SegmentSweep`   |
 //! | 0xd7 | truncation            | vchannel                    | `Truncation`     |
-//! | 0xd8 | work                  | id i64                      | `Work`           |
+//! | 0xd8 | work                  | id i64                      | `Task`           |
 //! | 0xd9 | work queue            | place u8, work i64          | `Present`        |
 //! | 0xda | segment's work        | segment i64, kind u8, index i64 | `Reference`  |
 //! | 0xdb | segment's index       | segment, index i64          | `SegmentIndex`   |
@@ -103,7 +103,7 @@
 //! | 0xde | flushed totals        | collection i64              | `FlushedTotals`  |
 //! | 0xdf | vchannel's compaction | vchannel n, kind u8, work i64 | `Reference`    |
 //! | 0xe0 | compaction            | id i64                      | `Compaction`     |
-//! | 0xe1 | work's failure        | collection, index, segment i64, kind u8 | `WorkFailure` |
+//! | 0xe1 | task's failure        | collection, index, segment i64, kind u8 | `TaskFailure` |
 //! | 0xe2 | clustering            | vchannel n, partition i64   | `Clustering`     |
 //! | 0xe3 | partition's statistics | vchannel n, partition i64  | `PartitionStats` |
 //! | 0xe4 | segment of storage V3 | segment i64                 | `Present`        |
@@ -233,7 +233,7 @@ pub use serving::{
     ServingReply, UNBOUNDED, Waiting, group_label,
 };
 pub use table::Table;
-pub use task::{BuildCommand, BuildReply};
+pub use task::{TaskCommand, TaskReply};
 pub use view::View;
 pub use worker::{RegisterWorker, WorkerCommand, WorkerReply};
 

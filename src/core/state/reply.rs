@@ -14,7 +14,7 @@ use super::load::LoadReply;
 use super::pchannel::PChannelReply;
 use super::segment::SegmentReply;
 use super::serving::ServingReply;
-use super::task::BuildReply;
+use super::task::TaskReply;
 use super::worker::WorkerReply;
 use crate::error::Rejection;
 
@@ -93,7 +93,7 @@ pub enum Reply {
     PChannel(PChannelReply),
     Broadcast(BroadcastReply),
     Segment(SegmentReply),
-    Build(BuildReply),
+    Task(TaskReply),
     Serving(ServingReply),
     Import(ImportReply),
     Garbage(GarbageReply),

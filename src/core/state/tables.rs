@@ -87,11 +87,11 @@ pub const SEGMENT_SWEEPS: Table<(i64, i64), store::SegmentSweep> = Table::new(0x
 pub const TRUNCATIONS: Table<String, store::Truncation> = Table::new(0xd7, "truncation");
 
 /// Keyed by id.
-pub const WORKS: Table<i64, store::Work> = Table::new(0xd8, "work");
+pub const TASKS: Table<i64, store::Task> = Table::new(0xd8, "work");
 /// Keyed by place in the queue (`task::place`), id.
-pub const WORK_QUEUE: Table<(u8, i64), store::Present> = Table::new(0xd9, "work queue");
-/// Keyed by segment, `store::WorkKind`, index. Rows refer to the work.
-pub const SEGMENT_WORKS: Table<(i64, u8, i64), store::Reference> = Table::new(0xda, "segment's work");
+pub const TASK_QUEUE: Table<(u8, i64), store::Present> = Table::new(0xd9, "work queue");
+/// Keyed by segment, `store::TaskKind`, index. Rows refer to the task.
+pub const SEGMENT_TASKS: Table<(i64, u8, i64), store::Reference> = Table::new(0xda, "segment's work");
 /// Keyed by segment, index.
 pub const SEGMENT_INDEXES: Table<(i64, i64), store::SegmentIndex> = Table::new(0xdb, "segment's index");
 /// Keyed by collection, index.
@@ -100,13 +100,13 @@ pub const INDEX_STARTS: Table<(i64, i64), store::IndexStart> = Table::new(0xdc, 
 pub const INDEX_TOTALS: Table<(i64, i64), store::IndexTotals> = Table::new(0xdd, "index totals");
 /// Keyed by collection.
 pub const FLUSHED_TOTALS: Table<i64, store::FlushedTotals> = Table::new(0xde, "flushed totals");
-/// Keyed by vchannel, `store::WorkKind`, work. Contains compactions, and the sorts that nodes have. Rows refer to the
+/// Keyed by vchannel, `store::TaskKind`, work. Contains compactions, and the sorts that nodes have. Rows refer to the
 /// partition.
 pub const CHANNEL_COMPACTIONS: Table<(Name, (u8, i64)), store::Reference> = Table::new(0xdf, "vchannel's compaction");
 /// Keyed by id.
 pub const COMPACTIONS: Table<i64, store::Compaction> = Table::new(0xe0, "compaction");
-/// Keyed by collection, index (0: none), segment, `store::WorkKind`.
-pub const WORK_FAILURES: Table<(i64, i64, (i64, u8)), store::WorkFailure> = Table::new(0xe1, "work's failure");
+/// Keyed by collection, index (0: none), segment, `store::TaskKind`.
+pub const TASK_FAILURES: Table<(i64, i64, (i64, u8)), store::TaskFailure> = Table::new(0xe1, "work's failure");
 /// Keyed by vchannel, partition.
 pub const CLUSTERINGS: Table<(Name, i64), store::Clustering> = Table::new(0xe2, "clustering");
 /// Keyed by vchannel, partition.

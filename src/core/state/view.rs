@@ -13,7 +13,7 @@ use super::tables::{
     ALIASES, BALANCE, COLLECTION_LINES, COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES,
     DATABASE_USE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
 };
-use super::task::BuildView;
+use super::task::TaskView;
 use super::worker::{self, WorkerChanges};
 use super::{
     ChannelNames, RequestId, alias, channel, clock, collection, database, dedup, id, index, partition, pchannel,
@@ -51,8 +51,8 @@ impl<'a> View<'a> {
     }
 
     /// Returns the queries about the work of data nodes on segments.
-    pub fn builds(&self) -> BuildView<'a> {
-        BuildView::new(self.read)
+    pub fn tasks(&self) -> TaskView<'a> {
+        TaskView::new(self.read)
     }
 
     /// Returns the queries about bulk imports.

@@ -152,10 +152,10 @@ impl Vault {
 
 async fn in_folder<T: Send + 'static>(
     path: &Path,
-    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    task: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
     let path = path.to_owned();
-    blocking(move || work(&path)).await
+    blocking(move || task(&path)).await
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -146,7 +146,7 @@ fn add_files(view: &View<'_>, segment: &store::Segment, names: &mut BTreeSet<Str
             names.extend(group.binlogs.iter().map(|log| path("", kind, place, group.field_id, log.log_id)));
         }
     }
-    for index in view.builds().indexes(segment_id)?.iter().filter(|index| index.state() == IndexState::Finished) {
+    for index in view.tasks().indexes(segment_id)?.iter().filter(|index| index.state() == IndexState::Finished) {
         let folder = format!("{INDEXES}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
         names.extend(index.files.iter().map(|file| format!("{folder}/{file}")));
     }

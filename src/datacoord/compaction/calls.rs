@@ -14,10 +14,10 @@ use roost_core::pb::milvus::{
     CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse, GetCompactionStateRequest,
     GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
 };
-use roost_core::pb::store::{self, CompactionPlanState, WorkKind};
+use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::task::{OrderCompaction, QUEUED_MERGES_SINCE};
-use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
+use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 
 use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};
 use super::{clustering, portions, read};
@@ -79,7 +79,7 @@ impl DataCoord {
         let orders = loop {
             match self.next(call, collection_id, wanted, true).await? {
                 Next::Answered(reply) => match read_reply(&reply)? {
-                    Reply::Build(BuildReply::Begun { id, .. }) => return Ok(id),
+                    Reply::Task(TaskReply::Begun { id, .. }) => return Ok(id),
                     other => {
                         tracing::error!(?other, "unexpected reply to a compaction");
                         return Err(Rejection::Internal { detail: "unexpected reply of the log".into() }.into());
@@ -92,8 +92,8 @@ impl DataCoord {
             tokio::time::sleep(HELD_INTERVAL).await;
         };
         let Some(orders) = portions(orders).into_iter().next() else { return Ok(NOTHING) };
-        let command = Command::Build(BuildCommand::BeginCompaction { collection_id, orders });
-        self.metastore.propose(call, command, reply!(Reply::Build(BuildReply::Begun { id, .. }) => id)).await
+        let command = Command::Task(TaskCommand::BeginCompaction { collection_id, orders });
+        self.metastore.propose(call, command, reply!(Reply::Task(TaskReply::Begun { id, .. }) => id)).await
     }
 
     /// Orders the other compactions of a large request. The call may be a copy, so the state decides what is left.
@@ -109,9 +109,9 @@ impl DataCoord {
                 if !leading.is_self {
                     return Err(CallError::Retry(replica::Error::NotLeader));
                 }
-                let command = Command::Build(BuildCommand::Compact(portion));
+                let command = Command::Task(TaskCommand::Compact(portion));
                 let reply = self.logs.proposer.propose_internal(leading.term, command).await?;
-                fits |= matches!(reply, Reply::Build(BuildReply::Ordered { works }) if works.iter().any(|id| *id != 0));
+                fits |= matches!(reply, Reply::Task(TaskReply::Ordered { tasks }) if tasks.iter().any(|id| *id != 0));
             }
             if !fits {
                 return Ok(());
@@ -128,7 +128,7 @@ impl DataCoord {
         may_be_answered: bool,
     ) -> Result<Next, CallError> {
         let (request, wanted) = (call.request, wanted.clone());
-        let settings = self.works.compaction;
+        let settings = self.tasks.compaction;
         let read = move |view: &View<'_>| {
             if may_be_answered && let Some(reply) = view.answered(request)? {
                 return Ok(Next::Answered(reply));
@@ -150,7 +150,7 @@ impl DataCoord {
     /// Returns the record of a user's compaction.
     async fn recorded(&self, call: &Call, id: i64) -> Result<Option<store::Compaction>, CallError> {
         let read = move |view: &View<'_>| {
-            let Some(mut compaction) = view.builds().compaction(id)? else { return Ok(None) };
+            let Some(mut compaction) = view.tasks().compaction(id)? else { return Ok(None) };
             compaction.plans.iter_mut().try_for_each(|plan| follow_sorts(view, plan))?;
             Ok(Some(compaction))
         };
@@ -199,9 +199,9 @@ impl DataCoord {
 fn running_clustering(view: &View<'_>, collection_id: i64) -> io::Result<Option<i64>> {
     let mut requests = Vec::new();
     for vchannel in view.collection_by_id(collection_id)?.unwrap_or_default().vchannels {
-        let works = view.builds().compactions_of_channel(&vchannel)?;
-        requests.extend(works.iter().filter(|work| work.kind() == WorkKind::Cluster).map(|work| work.request));
-        for written in view.builds().clusterings(Some(&vchannel))? {
+        let tasks = view.tasks().compactions_of_channel(&vchannel)?;
+        requests.extend(tasks.iter().filter(|task| task.kind() == TaskKind::Cluster).map(|task| task.request));
+        for written in view.tasks().clusterings(Some(&vchannel))? {
             if !clustering::is_ready(view, &written)? {
                 requests.push(written.request);
             }
@@ -214,7 +214,7 @@ fn running_clustering(view: &View<'_>, collection_id: i64) -> io::Result<Option<
 fn follow_sorts(view: &View<'_>, plan: &mut store::CompactionPlan) -> io::Result<()> {
     let first = plan.targets.first().map(|id| view.segments().get(*id)).transpose()?.flatten();
     let Some(first) = first.filter(|row| row.level() == common::SegmentLevel::L2) else { return Ok(()) };
-    let open = view.builds().clusterings(Some(&first.vchannel))?;
+    let open = view.tasks().clusterings(Some(&first.vchannel))?;
     if let Some(own) = open.iter().find(|open| open.segments == plan.targets)
         && !clustering::is_ready(view, own)?
     {

@@ -24,7 +24,7 @@ impl Changed {
     fn record(&mut self, event: &Event) {
         match event {
             Event::SegmentsChanged { collection_id }
-            | Event::BuildsChanged { collection_id }
+            | Event::TasksChanged { collection_id }
             | Event::CollectionAltered { collection_id, .. }
             | Event::CollectionTruncated { collection_id, .. }
             | Event::CollectionDropped { collection_id, .. }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store;
 use roost_core::state::task::EndClustering;
-use roost_core::state::{BuildCommand, View};
+use roost_core::state::{TaskCommand, View};
 
 use crate::objects::Store;
 use crate::task::drive::Shared;
@@ -44,7 +44,7 @@ async fn look(shared: &Shared) -> Result<(), String> {
 /// Returns the clusterings whose segments are sorted and indexed, each with the new ids of these.
 fn ready(view: &View<'_>) -> io::Result<Vec<(store::Clustering, BTreeMap<i64, i64>)>> {
     let mut found = Vec::new();
-    for clustering in view.builds().clusterings(None)? {
+    for clustering in view.tasks().clusterings(None)? {
         if is_ready(view, &clustering)? {
             let ids = clustering.segments.iter().map(|id| Ok((*id, sorted_id(view, *id)?)));
             let sorted = ids.collect::<io::Result<_>>()?;
@@ -64,7 +64,7 @@ async fn end(shared: &Shared, clustering: store::Clustering, sorted: &BTreeMap<i
         None => tracing::warn!(name, "a clustering has left no statistics, so searches skip none of its segments"),
     }
     let end = EndClustering { vchannel, partition_id, version, has_statistics: text.is_some() };
-    shared.propose(BuildCommand::EndClustering(end)).await.map(drop).map_err(|error| error.to_string())
+    shared.propose(TaskCommand::EndClustering(end)).await.map(drop).map_err(|error| error.to_string())
 }
 
 /// Whether all segments of a clustering are sorted, and no index of them is still to be built.
@@ -77,7 +77,7 @@ pub(super) fn is_ready(view: &View<'_>, clustering: &store::Clustering) -> io::R
             return Ok(false);
         }
         for index in &indexes {
-            let state = view.builds().index(row.id, index.id)?.map(|built| built.state());
+            let state = view.tasks().index(row.id, index.id)?.map(|built| built.state());
             if !matches!(state, Some(IndexState::Finished | IndexState::Failed)) {
                 return Ok(false);
             }

@@ -1,5 +1,5 @@
 //! Compactions: which segments are merged or get their deletes applied, and when. Data nodes execute them like their
-//! other tasks (`work`).
+//! other tasks (`task`).
 //!
 //! - `picture`: what the policies know about segments; `read`: reads it from the replicated state;
 //! - `policy`: decides what is compacted; `planner`: orders it while this node leads;
@@ -21,7 +21,7 @@ mod tests;
 use std::sync::Arc;
 
 use roost_core::config::Compaction;
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use super::task::drive::Shared;
@@ -67,6 +67,6 @@ fn portions(orders: Vec<OrderCompaction>) -> Vec<Vec<OrderCompaction>> {
 
 /// Returns how many inputs the compaction counts as.
 fn count(order: &OrderCompaction) -> usize {
-    let least = if order.kind == i32::from(WorkKind::Deletes) { DELETES_COUNT_MIN } else { 0 };
+    let least = if order.kind == i32::from(TaskKind::L0Compaction) { DELETES_COUNT_MIN } else { 0 };
     order.inputs.len().max(least)
 }

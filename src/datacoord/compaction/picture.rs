@@ -1,7 +1,7 @@
 //! What the policies know about a collection. A segment takes a few dozen bytes, so that the leader can remember a
 //! million of them.
 
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 /// A time that never comes, and a log position after all others.
@@ -131,7 +131,7 @@ impl Collection {
         &self,
         channel: &Channel,
         group: &Group,
-        kind: WorkKind,
+        kind: TaskKind,
         inputs: Vec<i64>,
         max_bytes: u64,
     ) -> OrderCompaction {

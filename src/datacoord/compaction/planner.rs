@@ -10,7 +10,7 @@ use std::time::{self, Duration};
 use roost_core::cluster::call_error::CallError;
 use roost_core::config::Compaction;
 use roost_core::state::task::OrderCompaction;
-use roost_core::state::{BuildCommand, Command, View};
+use roost_core::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
 use super::changes::{Changed, Changes};
@@ -223,7 +223,7 @@ impl Planner {
             let until = Instant::now() + ORDER_PAUSE;
             let inputs = portion.iter().flat_map(|order| order.inputs.iter().map(|id| (*id, order.collection_id)));
             let inputs: Vec<(i64, i64)> = inputs.collect();
-            let command = Command::Build(BuildCommand::Compact(portion));
+            let command = Command::Task(TaskCommand::Compact(portion));
             self.shared.proposer.propose_internal(self.shared.term, command).await?;
             // An order that was rejected waits as well.
             self.ordered.extend(inputs.into_iter().map(|(id, collection_id)| (id, (until, collection_id))));

@@ -8,7 +8,7 @@ use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE, TTL_SECONDS};
 use roost_core::state::task::Covered;
 use roost_core::state::vector::{is_vector, vector_fields};
@@ -36,8 +36,7 @@ pub(super) fn collection(view: &View<'_>, id: i64, settings: Compaction) -> io::
     let property = |key: &str| row.properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str());
     let is_on = |key: &str| property(key).and_then(switch);
     let ttl_s = property(TTL_SECONDS).and_then(|seconds| seconds.parse::<u64>().ok()).filter(|seconds| *seconds > 0);
-    let reader =
-        Reader { view, covered: view.builds().covered(id)?, ttl_ms: ttl_s.map(|ttl| ttl.saturating_mul(1000)) };
+    let reader = Reader { view, covered: view.tasks().covered(id)?, ttl_ms: ttl_s.map(|ttl| ttl.saturating_mul(1000)) };
     Ok(Some(Collection {
         id,
         automatic: merges_automatically(&row) && !is_on(TRUNCATING).unwrap_or(false),
@@ -81,12 +80,12 @@ struct Reader<'v> {
 
 impl Reader<'_> {
     fn channel(&self, vchannel: &str) -> io::Result<Channel> {
-        let (segments, works) = (self.view.segments(), self.view.builds().compactions_of_channel(vchannel)?);
+        let (segments, tasks) = (self.view.segments(), self.view.tasks().compactions_of_channel(vchannel)?);
         let mut groups: BTreeMap<i64, Group> = BTreeMap::new();
-        for work in &works {
-            let group = group_of(&mut groups, work.partition_id);
-            match work.kind() {
-                WorkKind::Deletes => group.deleting += 1,
+        for task in &tasks {
+            let group = group_of(&mut groups, task.partition_id);
+            match task.kind() {
+                TaskKind::L0Compaction => group.deleting += 1,
                 _ => group.merging += 1,
             }
         }
@@ -95,7 +94,7 @@ impl Reader<'_> {
                 add_unsaved(group_of(&mut groups, row.partition_id), &row);
             }
         }
-        let busy: BTreeSet<i64> = works.iter().flat_map(|work| &work.inputs).copied().collect();
+        let busy: BTreeSet<i64> = tasks.iter().flat_map(|task| &task.inputs).copied().collect();
         let flushed = segments.of_channel_in(vchannel, SegmentState::Flushed)?;
         for row in flushed.into_iter().filter(|row| !busy.contains(&row.id)) {
             let group = group_of(&mut groups, row.partition_id);

@@ -10,7 +10,7 @@ use roost_core::config::ObjectStorage;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_of};
 use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply, View};
@@ -78,17 +78,17 @@ impl Solo {
         read::collection(&View::new(view.as_ref()), self.collection.id, self.settings).unwrap().unwrap()
     }
 
-    fn compactions(&self) -> Vec<(WorkKind, Vec<i64>)> {
+    fn compactions(&self) -> Vec<(TaskKind, Vec<i64>)> {
         let view = self.replica.view().unwrap();
-        let works = View::new(view.as_ref()).builds().compactions_of_channel(&self.collection.vchannels[0]).unwrap();
+        let tasks = View::new(view.as_ref()).tasks().compactions_of_channel(&self.collection.vchannels[0]).unwrap();
         let sorted = |mut ids: Vec<i64>| {
             ids.sort_unstable();
             ids
         };
-        works.into_iter().map(|work| (work.kind(), sorted(work.inputs))).collect()
+        tasks.into_iter().map(|task| (task.kind(), sorted(task.inputs))).collect()
     }
 
-    async fn until(&self, expected: &[(WorkKind, Vec<i64>)]) {
+    async fn until(&self, expected: &[(TaskKind, Vec<i64>)]) {
         let waiting = async {
             while self.compactions() != expected {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -128,10 +128,10 @@ async fn the_leader_merges_old_and_new_segments() {
     let solo = solo().await;
     (1..=3).for_each(|id| solo.write(5000 + id, |_, _| {}));
     let leading = solo.lead();
-    let first = (WorkKind::Merge, vec![5001, 5002, 5003]);
+    let first = (TaskKind::Merge, vec![5001, 5002, 5003]);
     solo.until(std::slice::from_ref(&first)).await;
     (4..=6).for_each(|id| solo.write(5000 + id, |_, _| {}));
-    solo.until(&[first, (WorkKind::Merge, vec![5004, 5005, 5006])]).await;
+    solo.until(&[first, (TaskKind::Merge, vec![5004, 5005, 5006])]).await;
     leading.abort();
 }
 
@@ -141,7 +141,7 @@ async fn the_leader_compacts_idle_deletes() {
     solo.write(5001, |segment, _| segment.start_position = Some(position(TS - 5)));
     solo.write_deletes(6001);
     let leading = solo.lead();
-    solo.until(&[(WorkKind::Deletes, vec![6001])]).await;
+    solo.until(&[(TaskKind::L0Compaction, vec![6001])]).await;
     leading.abort();
 }
 
@@ -161,7 +161,7 @@ async fn the_leader_sees_the_flush_that_deletes_wait_for() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(solo.compactions(), []);
     save(SegmentState::Flushed);
-    solo.until(&[(WorkKind::Deletes, vec![6001])]).await;
+    solo.until(&[(TaskKind::L0Compaction, vec![6001])]).await;
     leading.abort();
 }
 
@@ -175,7 +175,7 @@ async fn the_leader_sees_when_a_collection_may_be_compacted_again() {
     assert!(!solo.read().automatic);
     let leading = solo.lead();
     solo.run(alter("c", &[("collection.autocompaction.enabled", "true")], &[])).await;
-    solo.until(&[(WorkKind::Merge, vec![5001, 5002, 5003])]).await;
+    solo.until(&[(TaskKind::Merge, vec![5001, 5002, 5003])]).await;
     leading.abort();
 }
 
@@ -186,7 +186,7 @@ async fn settings_choose_the_size_of_segments_and_enable_upgrades() {
     solo.write(5001, |segment, _| segment.storage_version = 1);
     assert_eq!(solo.read().full_bytes, 1 << 20);
     let leading = solo.lead();
-    solo.until(&[(WorkKind::Merge, vec![5001])]).await;
+    solo.until(&[(TaskKind::Merge, vec![5001])]).await;
     leading.abort();
 }
 
@@ -252,6 +252,6 @@ fn log_entries_with_compactions_stay_small() {
     assert_eq!(sizes(vec![order(1); 130]), [64, 64, 2]);
     assert_eq!(sizes(vec![order(200); 5]), [2, 2, 1]);
     assert_eq!(sizes(vec![order(1), order(4096), order(1)]), [1, 1, 1]);
-    let deletes = OrderCompaction { kind: WorkKind::Deletes.into(), ..order(1) };
+    let deletes = OrderCompaction { kind: TaskKind::L0Compaction.into(), ..order(1) };
     assert_eq!(sizes(vec![deletes; 20]), [8, 8, 4], "each is compared with a whole vchannel");
 }

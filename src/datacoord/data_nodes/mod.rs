@@ -27,7 +27,7 @@ use node::{DataNode, Error};
 use std::time::Duration;
 
 /// How long a node may take to report its free slots, because the other nodes wait for it.
-const DATA_NODE_ROOM_WAIT: Duration = Duration::from_secs(1);
+const DATA_NODE_SLOTS_WAIT: Duration = Duration::from_secs(1);
 /// How often data nodes are asked for free slots while a task waits (Milvus: indexCoord.scheduler.interval).
 const SLOTS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -58,7 +58,7 @@ type Position = (u8, u64, i64);
 struct Waiting {
     collection_id: i64,
     /// The slots that the task needs.
-    room: i64,
+    slots: i64,
     given: oneshot::Sender<DataNode>,
 }
 
@@ -78,10 +78,10 @@ impl DataNodes {
     }
 
     /// Waits for a node with free slots.
-    pub(crate) async fn take(&self, turn: Turn, room: i64) -> DataNode {
+    pub(crate) async fn take(&self, turn: Turn, slots: i64) -> DataNode {
         loop {
             let (given, taken) = oneshot::channel();
-            let position = self.enter(turn, Waiting { collection_id: turn.collection_id, room, given });
+            let position = self.enter(turn, Waiting { collection_id: turn.collection_id, slots, given });
             let _leaving = QueueGuard(self, position);
             self.asked.notify_one();
             if let Ok(node) = taken.await {
@@ -114,8 +114,8 @@ impl DataNodes {
             // Tasks that start to wait at the same time are assigned together.
             tokio::task::yield_now().await;
             while !self.waiting.lock().is_empty() {
-                match self.rooms().await {
-                    Ok(rooms) => self.distribute(rooms),
+                match self.free_slots().await {
+                    Ok(free_slots) => self.distribute(free_slots),
                     Err(error) => tracing::error!(%error, "could not read the data nodes"),
                 }
                 if !self.waiting.lock().is_empty() {
@@ -126,12 +126,12 @@ impl DataNodes {
     }
 
     /// Returns the free slots of each node that accepts new tasks.
-    async fn rooms(&self) -> io::Result<Vec<(i64, DataNode)>> {
+    async fn free_slots(&self) -> io::Result<Vec<(i64, DataNode)>> {
         let ask = |node: DataNode| async move {
             // A node that hangs must not delay the tasks of the others.
-            let room = tokio::time::timeout(DATA_NODE_ROOM_WAIT, node.room()).await;
-            match room.unwrap_or_else(|_| Err(Error::Unreachable(node.id, "timed out".to_owned()))) {
-                Ok(room) => Some((room, node)),
+            let slots = tokio::time::timeout(DATA_NODE_SLOTS_WAIT, node.slots()).await;
+            match slots.unwrap_or_else(|_| Err(Error::Unreachable(node.id, "timed out".to_owned()))) {
+                Ok(slots) => Some((slots, node)),
                 Err(error) => {
                     tracing::debug!(%error, "data node did not report its free slots");
                     None
@@ -143,12 +143,14 @@ impl DataNodes {
 
     /// Assigns waiting tasks. A task that needs more slots than any node has goes to the node with the most, as in
     /// Milvus.
-    fn distribute(&self, mut rooms: Vec<(i64, DataNode)>) {
+    fn distribute(&self, mut free_slots: Vec<(i64, DataNode)>) {
         let mut waiting = self.waiting.lock();
-        while let Some((room, node)) = rooms.iter_mut().max_by_key(|(room, _)| *room).filter(|(room, _)| *room > 0) {
+        while let Some((slots, node)) =
+            free_slots.iter_mut().max_by_key(|(slots, _)| *slots).filter(|(slots, _)| *slots > 0)
+        {
             let Some((_, next)) = waiting.pop_first() else { return };
             if next.given.send(node.clone()).is_ok() {
-                *room = room.saturating_sub(next.room);
+                *slots = slots.saturating_sub(next.slots);
             }
         }
     }

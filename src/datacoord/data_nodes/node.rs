@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use roost_core::limits;
-use roost_core::nodes::milvus_channel::Introduced;
+use roost_core::nodes::milvus_channel::NodeChannel;
 use roost_core::pb::common;
 use roost_core::pb::data::QuerySlotRequest;
 use roost_core::pb::data::data_node_client::DataNodeClient;
@@ -35,7 +35,7 @@ pub(crate) struct DataNode {
     pub(crate) revision: i64,
     /// The cluster's name in Milvus.
     pub(crate) cluster: String,
-    pub(crate) channel: Introduced,
+    pub(crate) channel: NodeChannel,
 }
 
 /// The name of a task on its node.
@@ -53,12 +53,12 @@ pub(crate) struct Order {
 }
 
 impl DataNode {
-    fn tasks(&self) -> IndexNodeClient<Introduced> {
+    fn tasks(&self) -> IndexNodeClient<NodeChannel> {
         IndexNodeClient::new(self.channel.clone()).max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
     /// Returns the free slots of the node, in Milvus' unit.
-    pub(crate) async fn room(&self) -> Result<i64, Error> {
+    pub(crate) async fn slots(&self) -> Result<i64, Error> {
         let mut client = DataNodeClient::new(self.channel.clone());
         let answer = self.answered(client.query_slot(timed(QuerySlotRequest {}))).await?;
         self.accepted(answer.status.as_ref())?;

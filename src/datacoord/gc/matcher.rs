@@ -11,7 +11,7 @@ use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::garbage::GarbageView;
 use roost_core::state::import::ImportView;
-use roost_core::state::task::GIVEN;
+use roost_core::state::task::ASSIGNED;
 use roost_raft::kv::Read;
 
 use super::names::{JSON, OLD_JSON, TEXTS};
@@ -34,7 +34,7 @@ pub(super) const FOLDERS: [&str; 10] = [
 /// Works that are read at once.
 const PAGE: usize = 1024;
 
-/// Ids whose files may be needed although no record names them: nodes use them for the results of unfinished works and
+/// Ids whose files may be needed although no record names them: nodes use them for the results of unfinished tasks and
 /// imports, or this cluster has not assigned them.
 #[derive(Debug, Default)]
 struct Reserved {
@@ -42,7 +42,7 @@ struct Reserved {
     next_id: i64,
     ids: Vec<Range<i64>>,
     /// The oldest unfinished work on each segment. It may add files with later ids.
-    works: BTreeMap<i64, i64>,
+    tasks: BTreeMap<i64, i64>,
 }
 
 impl Reserved {
@@ -57,40 +57,40 @@ impl Reserved {
             }
         }
         loop {
-            let page = view.builds().queue(after, PAGE)?;
-            for (_, id) in page.iter().filter(|(place, _)| *place == GIVEN) {
-                if let Some(work) = view.builds().work(*id)? {
-                    found.add(&work);
+            let page = view.tasks().queue(after, PAGE)?;
+            for (_, id) in page.iter().filter(|(place, _)| *place == ASSIGNED) {
+                if let Some(task) = view.tasks().task(*id)? {
+                    found.add(&task);
                 }
             }
             // Works that no node has follow after those that nodes have.
             after = page.last().copied();
-            if after.is_none_or(|(place, _)| place != GIVEN) {
+            if after.is_none_or(|(place, _)| place != ASSIGNED) {
                 return Ok(found);
             }
         }
     }
 
-    fn add(&mut self, work: &store::Work) {
-        // The sorted segment has the id after the work's.
-        self.ids.push(work.id..work.id.saturating_add(2));
-        self.ids.push(work.plan_id..work.plan_id.saturating_add(1));
-        self.ids.push(work.first_log..work.first_log.saturating_add(work.logs));
-        self.ids.push(work.first_segment..work.first_segment.saturating_add(work.segments));
-        for segment in work.inputs.iter().chain(&work.targets).chain([&work.segment_id]) {
-            let oldest = self.works.entry(*segment).or_insert(work.id);
-            *oldest = work.id.min(*oldest);
+    fn add(&mut self, task: &store::Task) {
+        // The sorted segment has the id after the task's.
+        self.ids.push(task.id..task.id.saturating_add(2));
+        self.ids.push(task.plan_id..task.plan_id.saturating_add(1));
+        self.ids.push(task.first_log..task.first_log.saturating_add(task.logs));
+        self.ids.push(task.first_segment..task.first_segment.saturating_add(task.segments));
+        for segment in task.inputs.iter().chain(&task.targets).chain([&task.segment_id]) {
+            let oldest = self.tasks.entry(*segment).or_insert(task.id);
+            *oldest = task.id.min(*oldest);
         }
     }
 
     fn has(&self, id: i64) -> bool {
-        // 0 means that a work reserves nothing.
+        // 0 means that a task reserves nothing.
         id != 0 && (id >= self.next_id || self.ids.iter().any(|range| range.contains(&id)))
     }
 
     /// Whether an unfinished work may have written this file of a segment.
     fn is_written(&self, segment: i64, log: i64) -> bool {
-        self.has(segment) || self.has(log) || self.works.get(&segment).is_some_and(|work| log >= *work)
+        self.has(segment) || self.has(log) || self.tasks.get(&segment).is_some_and(|task| log >= *task)
     }
 }
 
@@ -226,10 +226,10 @@ impl<'v> FileMatcher<'v> {
         segment: Option<i64>,
     ) -> io::Result<Option<i64>> {
         let (Some(build), Some(version), Some(segment)) = (build, version, segment) else { return Ok(None) };
-        if self.reserved.has(build) || self.view.builds().work(build)?.is_some() {
+        if self.reserved.has(build) || self.view.tasks().task(build)?.is_some() {
             return Ok(None);
         }
-        if let Some(row) = self.view.builds().indexes(segment)?.into_iter().find(|row| row.build_id == build) {
+        if let Some(row) = self.view.tasks().indexes(segment)?.into_iter().find(|row| row.build_id == build) {
             let is_old = row.state() == IndexState::Finished && row.version != version;
             return Ok(is_old.then_some(row.collection_id));
         }
@@ -252,7 +252,7 @@ impl<'v> FileMatcher<'v> {
         if self.reserved.has(version) || !row.vchannels.iter().any(|own| own == vchannel) {
             return Ok(None);
         }
-        let builds = self.view.builds();
+        let builds = self.view.tasks();
         let is_new = builds.clusterings(Some(vchannel))?.iter().any(|clustering| clustering.version == version);
         let stats = builds.partition_stats(vchannel)?.into_iter().find(|(id, _)| *id == partition);
         let is_read = stats.is_some_and(|(_, stats)| [stats.version, stats.previous].contains(&version));

@@ -76,7 +76,7 @@ fn for_each_file(read: &dyn Read, mut visit: impl FnMut(i64, &str)) -> io::Resul
 
 fn files_of(read: &dyn Read, segment: store::Segment) -> io::Result<Vec<String>> {
     let (view, mut found) = (View::new(read), Vec::new());
-    for built in view.builds().indexes(segment.id)? {
+    for built in view.tasks().indexes(segment.id)? {
         if built.state() == IndexState::Finished && INDEXES.get(read, &(built.collection_id, built.index_id))?.is_some()
         {
             let folder = builds::folder("", &built);

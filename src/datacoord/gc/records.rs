@@ -80,7 +80,7 @@ impl Collector {
             let discarded = {
                 let view = self.replica.view()?;
                 let view = View::new(view.as_ref());
-                let (files, indexes) = (Some(view.segments().files(id)?), view.builds().indexes(id)?);
+                let (files, indexes) = (Some(view.segments().files(id)?), view.tasks().indexes(id)?);
                 store::DiscardedSegment { segment: Some(segment), files, indexes, at_ms: 0 }
             };
             let files = self.targets(names::of_segment(&discarded), collection_id).await?;

@@ -140,7 +140,7 @@ fn rows_in_files(info: &ImportSegmentInfo) -> i64 {
 
 /// Explains why the written rows are not those of the scan. A node filters the rows of a backup while it reads them.
 fn difference(subject: &Subject, written: i64) -> Option<String> {
-    let is_backup = subject.job.of_deletes || options::of_backup(&pairs(&subject.input.options));
+    let is_backup = subject.job.is_l0 || options::of_backup(&pairs(&subject.input.options));
     let scanned = subject.task.scanned_rows();
     if is_backup || written == scanned {
         return None;

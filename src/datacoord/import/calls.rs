@@ -42,7 +42,7 @@ impl DataCoord {
             schema: schema.encode_to_vec(),
             files,
             options: request.options.iter().map(|option| (option.key.clone(), option.value.clone())).collect(),
-            of_deletes: options::of_deletes(&request.options),
+            is_l0: options::is_l0(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,
         };
         let command = Command::Import(ImportCommand::Submit(Box::new(submit)));

@@ -43,7 +43,7 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
                 Ok(()) => is_stale = false,
                 Err(error) => {
                     tracing::error!(%error, "could not read the open imports");
-                    tokio::time::sleep(limits::WORKS_RETRY).await;
+                    tokio::time::sleep(limits::TASKS_RETRY).await;
                     continue;
                 }
             }
@@ -84,7 +84,7 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
 fn concerns(event: &Event, id: i64, of: i64) -> bool {
     match event {
         Event::ImportsChanged { job } => *job == id,
-        Event::BuildsChanged { collection_id }
+        Event::TasksChanged { collection_id }
         | Event::SegmentsChanged { collection_id }
         | Event::CollectionDropped { collection_id, .. }
         | Event::CollectionTruncated { collection_id, .. }

@@ -79,7 +79,7 @@ pub(super) fn of_backup(options: &[KeyValuePair]) -> bool {
     is_set(options, OF_BACKUP)
 }
 
-pub(super) fn of_deletes(options: &[KeyValuePair]) -> bool {
+pub(super) fn is_l0(options: &[KeyValuePair]) -> bool {
     is_set(options, OF_DELETES)
 }
 
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn deletes_are_imported_only_on_request() {
         let options = |value: &str| [KeyValuePair { key: "l0_import".into(), value: value.into() }];
-        assert!(of_deletes(&options("True")) && !of_deletes(&options("no")) && !of_deletes(&[]));
+        assert!(is_l0(&options("True")) && !is_l0(&options("no")) && !is_l0(&[]));
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) fn dropped_name(task: &store::ImportTask) -> TaskName {
 }
 
 /// Returns the slots that the task needs.
-pub(super) fn room(subject: &Subject) -> i64 {
+pub(super) fn slots(subject: &Subject) -> i64 {
     let buffers = match subject.task.writes {
         true => subject.job.vchannels.len().saturating_mul(subject.job.partitions.len()),
         false => 1,
@@ -41,15 +41,15 @@ pub(super) fn room(subject: &Subject) -> i64 {
     i64::try_from(of_memory.max(of_files).max(1)).unwrap_or(i64::MAX)
 }
 
-pub(super) fn order(subject: &Subject, room: i64, cluster: &str, storage: &ObjectStorage) -> Order {
+pub(super) fn order(subject: &Subject, slots: i64, cluster: &str, storage: &ObjectStorage) -> Order {
     let payload = match subject.task.writes {
-        true => write(subject, room, cluster, storage).encode_to_vec(),
-        false => scan(subject, room, storage).encode_to_vec(),
+        true => write(subject, slots, cluster, storage).encode_to_vec(),
+        false => scan(subject, slots, storage).encode_to_vec(),
     };
-    Order { payload, properties: vec![("task_slot", room.to_string())] }
+    Order { payload, properties: vec![("task_slot", slots.to_string())] }
 }
 
-pub(super) fn scan(subject: &Subject, room: i64, storage: &ObjectStorage) -> PreImportRequest {
+pub(super) fn scan(subject: &Subject, slots: i64, storage: &ObjectStorage) -> PreImportRequest {
     let Subject { job, input, task } = subject;
     PreImportRequest {
         job_id: job.id,
@@ -61,12 +61,12 @@ pub(super) fn scan(subject: &Subject, room: i64, storage: &ObjectStorage) -> Pre
         import_files: files(subject),
         options: pairs(&input.options),
         storage_config: Some(storage.to_wire()),
-        task_slot: room,
+        task_slot: slots,
         ..PreImportRequest::default()
     }
 }
 
-pub(super) fn write(subject: &Subject, room: i64, cluster: &str, storage: &ObjectStorage) -> ImportRequest {
+pub(super) fn write(subject: &Subject, slots: i64, cluster: &str, storage: &ObjectStorage) -> ImportRequest {
     let Subject { job, input, task } = subject;
     let segment = |(place, segment_id): (&store::ImportPlace, i64)| ImportRequestSegment {
         segment_id,
@@ -87,7 +87,7 @@ pub(super) fn write(subject: &Subject, room: i64, cluster: &str, storage: &Objec
         id_range: Some(IdRange { begin: task.first_id, end: task.first_id.saturating_add(task.ids) }),
         request_segments: task.places.iter().zip(task.first_segment..).map(segment).collect(),
         storage_config: Some(storage.to_wire()),
-        task_slot: room,
+        task_slot: slots,
         storage_version: STORAGE_VERSION,
         ..ImportRequest::default()
     }

@@ -15,7 +15,7 @@ use crate::task::drive::Shared;
 const DELETES_BYTES: i64 = 16 << 20;
 
 pub(super) fn segment_bytes(shared: &Shared, job: &store::ImportJob) -> io::Result<i64> {
-    if job.of_deletes {
+    if job.is_l0 {
         return Ok(DELETES_BYTES);
     }
     let read = shared.replica.view()?;

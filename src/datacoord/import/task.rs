@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::process::backoff::Backoff;
 use roost_core::state::import::{AssignImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
 use roost_core::state::task::place_of;
@@ -58,11 +58,11 @@ impl Task<'_> {
     pub(super) async fn execute(&self) {
         let mut backoff = Backoff::new(IMPORT_AGAIN_MIN, IMPORT_AGAIN_MAX);
         // A former leader may have given the task to a node.
-        let mut is_given = true;
-        while let Err(why) = self.attempt(is_given).await {
+        let mut is_assigned = true;
+        while let Err(why) = self.attempt(is_assigned).await {
             let pause = backoff.pause();
             tracing::info!(job = self.job, id = self.id, %why, ?pause, "retrying a task of an import");
-            is_given = matches!(why, Stopped::Log(_));
+            is_assigned = matches!(why, Stopped::Log(_));
             if let Err(error) = self.propose(ImportCommand::Retry { job: self.job, reason: why.to_string() }).await {
                 tracing::debug!(job = self.job, %error, "could not record the failure of an import's task");
             }
@@ -78,21 +78,21 @@ impl Task<'_> {
         Ok(Some(Subject { job, input: imports.input(self.job)?, task }))
     }
 
-    async fn attempt(&self, is_given: bool) -> Result<(), Stopped> {
+    async fn attempt(&self, is_assigned: bool) -> Result<(), Stopped> {
         let Some(subject) = self.read()? else { return Ok(()) };
         if subject.task.done {
             return self.release(&subject.task).await;
         }
-        if is_given && subject.task.node != 0 {
+        if is_assigned && subject.task.node != 0 {
             let (id, revision) = (subject.task.node, subject.task.node_revision);
             let node = self.shared.nodes.find(id, revision)?.ok_or(Stopped::NodeGone)?;
             return self.follow(&subject, &node).await;
         }
-        let room = order::room(&subject);
-        let turn = Turn { place: place_of(WorkKind::Index), collection_id: subject.job.collection_id, id: self.id };
-        let node = self.shared.nodes.take(turn, room).await;
+        let slots = order::slots(&subject);
+        let turn = Turn { place: place_of(TaskKind::Index), collection_id: subject.job.collection_id, id: self.id };
+        let node = self.shared.nodes.take(turn, slots).await;
         let give = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
-        if !matches!(self.propose(ImportCommand::Give(give)).await?, ImportReply::Given { .. }) {
+        if !matches!(self.propose(ImportCommand::Assign(give)).await?, ImportReply::Assigned { .. }) {
             return Ok(());
         }
         let earlier = subject.task;
@@ -101,7 +101,7 @@ impl Task<'_> {
         if (earlier.node, earlier.task_id()) != (node.id, subject.task.task_id()) {
             self.shared.nodes.abandon(earlier.node, earlier.node_revision, order::dropped_name(&earlier));
         }
-        let request = order::order(&subject, room, &self.shared.cluster, &self.shared.storage);
+        let request = order::order(&subject, slots, &self.shared.cluster, &self.shared.storage);
         node.create(&request, &order::name(&subject.task)).await?;
         self.follow(&subject, &node).await
     }

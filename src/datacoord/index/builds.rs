@@ -19,7 +19,7 @@ pub fn infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec
     let mut all = Vec::with_capacity(segment_ids.len());
     for id in segment_ids {
         let mut infos = Vec::new();
-        for built in view.builds().indexes(*id)? {
+        for built in view.tasks().indexes(*id)? {
             if built.state() != IndexState::Finished {
                 continue;
             }

@@ -179,7 +179,7 @@ impl DataCoord {
             let mut segment_info = BTreeMap::new();
             for (segment_id, mut index_infos) in builds::infos(view, &root, &segment_i_ds)? {
                 index_infos.retain(|info| present.iter().any(|index| index.id == info.index_id));
-                let enable_index = !view.builds().indexes(segment_id)?.is_empty();
+                let enable_index = !view.tasks().indexes(segment_id)?.is_empty();
                 let info = SegmentInfo { collection_id, segment_id, enable_index, index_infos };
                 segment_info.insert(segment_id, info);
             }
@@ -199,7 +199,7 @@ impl DataCoord {
             let index = present.first().ok_or(Rejection::IndexNotFound { index: index_name })?;
             let mut states = Vec::new();
             for segment_id in segment_i_ds {
-                let built = view.builds().index(segment_id, index.id)?;
+                let built = view.tasks().index(segment_id, index.id)?;
                 states.push(SegmentIndexState {
                     segment_id,
                     state: built.as_ref().map_or(IndexState::Unissued, store::SegmentIndex::state).into(),

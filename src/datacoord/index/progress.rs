@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::io;
 
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
 
 /// Maximum number of failed segments that an answer names.
@@ -41,8 +41,8 @@ pub(crate) struct Progress {
 impl Progress {
     /// Returns the progress from the totals, in which every flushed segment counts.
     pub(crate) fn of(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
-        let flushed = view.builds().flushed_totals(index.collection_id)?;
-        let mut progress = Self::between(&flushed, view.builds().index_totals(index.collection_id, index.id)?);
+        let flushed = view.tasks().flushed_totals(index.collection_id)?;
+        let mut progress = Self::between(&flushed, view.tasks().index_totals(index.collection_id, index.id)?);
         if progress.state == IndexState::InProgress {
             progress.fail_reason = retried(view, index)?;
         }
@@ -121,11 +121,11 @@ fn is_older(row: &store::Segment, ts: u64) -> bool {
 
 /// Returns why a build of the index, or else a sort that precedes it, is tried again. Empty if none is.
 fn retried(view: &View<'_>, index: &store::Index) -> io::Result<String> {
-    if let Some(failure) = view.builds().failures_of_index(index.collection_id, index.id, 1)?.pop() {
+    if let Some(failure) = view.tasks().failures_of_index(index.collection_id, index.id, 1)?.pop() {
         return Ok(format!("{}: its build {failure};", failure.segment_id));
     }
-    let others = view.builds().failures_of_index(index.collection_id, 0, FAILURES_READ)?;
-    let sort = others.iter().find(|failure| failure.kind() == WorkKind::Sort);
+    let others = view.tasks().failures_of_index(index.collection_id, 0, FAILURES_READ)?;
+    let sort = others.iter().find(|failure| failure.kind() == TaskKind::Sort);
     Ok(sort.map(|failure| format!("{}: its sort {failure};", failure.segment_id)).unwrap_or_default())
 }
 
@@ -151,7 +151,7 @@ impl Lacking {
     ) -> io::Result<()> {
         let mut inputs = Vec::new();
         for row in segments.iter().filter(|row| is_indexable(row)) {
-            let built = view.builds().index(row.id, index.id)?;
+            let built = view.tasks().index(row.id, index.id)?;
             if built.as_ref().is_some_and(|built| built.state() == IndexState::Finished) {
                 continue;
             }
@@ -193,7 +193,7 @@ impl Lacking {
         let mut seen = BTreeSet::new();
         while let Some(id) = open.pop() {
             let Some(input) = known.get(&id).filter(|_| seen.insert(id)) else { continue };
-            match view.builds().index(id, index.id)?.map(|built| built.state()) {
+            match view.tasks().index(id, index.id)?.map(|built| built.state()) {
                 Some(IndexState::Finished) => self.rows_of_inputs = self.rows_of_inputs.saturating_add(input.rows),
                 _ => open.extend(&input.compaction_from),
             }

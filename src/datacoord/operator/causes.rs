@@ -5,7 +5,7 @@ use std::io;
 use roost_core::client::data::Cause;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
 use roost_core::state::tables::PARTITIONS;
 use roost_core::state::task::is_compaction;
@@ -72,7 +72,7 @@ impl<'a> Explainer<'a> {
 
     /// Explains why a sorted segment lacks one index. Returns `None` if it has the index.
     pub(super) fn lacks(&self, segment: &store::Segment, index: &store::Index) -> io::Result<Option<String>> {
-        let Some(row) = self.view.builds().index(segment.id, index.id)? else {
+        let Some(row) = self.view.tasks().index(segment.id, index.id)? else {
             return Ok(Some("it is older than the index and will be checked soon".to_owned()));
         };
         Ok(match row.state() {
@@ -80,8 +80,8 @@ impl<'a> Explainer<'a> {
             IndexState::Failed => {
                 Some(format!("the build failed, so drop the index and create it again: {}", row.fail_reason))
             }
-            _ => Some(match self.view.builds().work(row.build_id)? {
-                Some(work) => self.nodes.waits_for(&self.view, &work)?,
+            _ => Some(match self.view.tasks().task(row.build_id)? {
+                Some(task) => self.nodes.waits_for(&self.view, &task)?,
                 None => "its task has just ended".to_owned(),
             }),
         })
@@ -100,7 +100,7 @@ impl<'a> Explainer<'a> {
             }
         }
         for index in &indexes {
-            let built = self.view.builds().index(segment.id, index.id)?;
+            let built = self.view.tasks().index(segment.id, index.id)?;
             let has_no_files = built.is_some_and(|built| built.files.is_empty());
             match self.lacks(segment, index)? {
                 Some(reason) => texts.push(format!("index {}: {reason}", index.name)),
@@ -110,17 +110,17 @@ impl<'a> Explainer<'a> {
                 None => {}
             }
         }
-        let failures = self.view.builds().failures_of_segment(segment)?;
-        let of_statistics = failures.iter().filter(|failure| matches!(failure.kind(), WorkKind::Text | WorkKind::Json));
+        let failures = self.view.tasks().failures_of_segment(segment)?;
+        let of_statistics = failures.iter().filter(|failure| matches!(failure.kind(), TaskKind::Text | TaskKind::Json));
         texts.extend(of_statistics.map(|failure| format!("its {} {failure}", tasks::name(failure))));
         Ok(texts)
     }
 
     fn unmerged(&self, segment: &store::Segment, collection: &store::Collection) -> io::Result<String> {
-        if let Some(work) = tasks::of_segment(self.read, segment.id)?.iter().find(|work| !work.inputs.is_empty()) {
-            return Ok(format!("compaction {} will replace it: {}", work.id, self.nodes.waits_for(&self.view, work)?));
+        if let Some(task) = tasks::of_segment(self.read, segment.id)?.iter().find(|task| !task.inputs.is_empty()) {
+            return Ok(format!("compaction {} will replace it: {}", task.id, self.nodes.waits_for(&self.view, task)?));
         }
-        let failures = self.view.builds().failures_of_segment(segment)?;
+        let failures = self.view.tasks().failures_of_segment(segment)?;
         let of_compactions = failures.iter().filter(|failure| is_compaction(failure.kind()));
         if let Some(failure) = of_compactions.max_by_key(|failure| failure.at_ms) {
             return Ok(format!("its {} {failure}", tasks::name(failure)));
@@ -133,7 +133,7 @@ impl<'a> Explainer<'a> {
                 "its collection has `collection.autocompaction.enabled=false`; use `roostctl compaction run`"
             }
             _ if !segment.sorted => "only sorted segments are merged",
-            _ if !self.view.builds().covered(collection.id)?.has(segment)? => "only indexed segments are merged",
+            _ if !self.view.tasks().covered(collection.id)?.has(segment)? => "only indexed segments are merged",
             _ => "it is large, or no others of a similar size are ready; `roostctl compaction run` rewrites it anyway",
         }
         .to_owned())
@@ -179,14 +179,14 @@ impl<'a> Explainer<'a> {
                 return Ok(false);
             }
         }
-        let covered = self.view.builds().covered(segment.collection_id)?;
+        let covered = self.view.tasks().covered(segment.collection_id)?;
         Ok(!segment.compaction_from.is_empty() && !covered.has(segment)?)
     }
 
     fn sort(&self, segment: &store::Segment) -> io::Result<String> {
         let tasks = tasks::of_segment(self.read, segment.id)?;
-        Ok(match tasks.iter().find(|work| work.kind() == WorkKind::Sort) {
-            Some(work) => self.nodes.waits_for(&self.view, work)?,
+        Ok(match tasks.iter().find(|task| task.kind() == TaskKind::Sort) {
+            Some(task) => self.nodes.waits_for(&self.view, task)?,
             None => "its task has not been queued yet".to_owned(),
         })
     }

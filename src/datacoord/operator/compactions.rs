@@ -8,7 +8,7 @@ use roost_core::client::data::{
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
-use roost_core::pb::store::{self, CompactionPlanState, WorkKind};
+use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::state::View;
 use roost_core::state::name::shown;
 use roost_core::state::tables::COMPACTIONS;
@@ -44,7 +44,7 @@ pub(super) fn list(read: &dyn Read, asked: &ListCompactionsRequest) -> Result<Li
             let from = after.map_or(i64::MIN, |(_, id)| id.saturating_add(1));
             Ok(COMPACTIONS.keys(read, &from, &i64::MAX, most)?.into_iter().map(|id| (0, id)).collect())
         };
-        let show = |(_, id): Cursor| Ok(view.builds().compaction(id)?.map(|row| request(&row)).filter(is_meant));
+        let show = |(_, id): Cursor| Ok(view.tasks().compaction(id)?.map(|row| request(&row)).filter(is_meant));
         page::read(&filter, keys, show)?
     } else {
         let vchannels = match collection {
@@ -55,9 +55,8 @@ pub(super) fn list(read: &dyn Read, asked: &ListCompactionsRequest) -> Result<Li
             Some(vchannels) => of_channels(&view, vchannels, after, most),
             None => of_queue(&view, after, most),
         };
-        let show = |(_, id): Cursor| {
-            Ok(view.builds().work(id)?.filter(is_compaction).map(|work| line(&work)).filter(is_meant))
-        };
+        let show =
+            |(_, id): Cursor| Ok(view.tasks().task(id)?.filter(is_compaction).map(|task| line(&task)).filter(is_meant));
         page::read(&filter, keys, show)?
     };
     Ok(ListCompactionsResponse { next: page.next(), compactions: page.rows })
@@ -66,12 +65,12 @@ pub(super) fn list(read: &dyn Read, asked: &ListCompactionsRequest) -> Result<Li
 /// Returns a request with its parts, or one compaction in the queue.
 pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionResponse, CallError> {
     let view = View::new(read);
-    if let Some(row) = view.builds().compaction(id)? {
+    if let Some(row) = view.tasks().compaction(id)? {
         let part = |plan: &store::CompactionPlan| {
-            let queued = view.builds().work(plan.work_id)?;
+            let queued = view.tasks().task(plan.task_id)?;
             let part = queued.map_or_else(
-                || Compaction { id: plan.work_id, kind: String::new(), ..request(&row) },
-                |work| line(&work),
+                || Compaction { id: plan.task_id, kind: String::new(), ..request(&row) },
+                |task| line(&task),
             );
             let state = if plan.state() == CompactionPlanState::Executing { part.state.clone() } else { state(plan) };
             Ok(Compaction { state, sources: plan.sources.clone(), targets: plan.targets.clone(), ..part })
@@ -80,9 +79,9 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
         return Ok(DescribeCompactionResponse { compaction: Some(request(&row)), parts, waits_for: String::new() });
     }
     let missing = || Rejection::invalid(format!("there is no compaction {id}, or no more"));
-    let work = view.builds().work(id)?.filter(is_compaction).ok_or_else(missing)?;
-    let waits_for = DataNodes::read(&view)?.waits_for(&view, &work)?;
-    Ok(DescribeCompactionResponse { compaction: Some(line(&work)), parts: Vec::new(), waits_for })
+    let task = view.tasks().task(id)?.filter(is_compaction).ok_or_else(missing)?;
+    let waits_for = DataNodes::read(&view)?.waits_for(&view, &task)?;
+    Ok(DescribeCompactionResponse { compaction: Some(line(&task)), parts: Vec::new(), waits_for })
 }
 
 /// Converts an operator's request to that of a client.
@@ -114,24 +113,24 @@ pub(super) fn order(read: &dyn Read, asked: &RunCompactionRequest) -> Result<Man
     })
 }
 
-fn is_compaction(work: &store::Work) -> bool {
-    matches!(work.kind(), WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster)
+fn is_compaction(task: &store::Task) -> bool {
+    matches!(task.kind(), TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster)
 }
 
-fn line(work: &store::Work) -> Compaction {
+fn line(task: &store::Task) -> Compaction {
     Compaction {
-        id: work.id,
-        collection_id: work.collection_id,
-        partition_id: work.partition_id,
-        vchannel: work.vchannel.clone(),
-        kind: tasks::kind(work).to_owned(),
-        state: if work.node == 0 { WAITING } else { RUNNING }.to_owned(),
-        node: work.node,
-        attempt: work.attempt,
-        request: work.request,
-        sources: work.inputs.clone(),
+        id: task.id,
+        collection_id: task.collection_id,
+        partition_id: task.partition_id,
+        vchannel: task.vchannel.clone(),
+        kind: tasks::kind(task).to_owned(),
+        state: if task.node == 0 { WAITING } else { RUNNING }.to_owned(),
+        node: task.node,
+        attempt: task.attempt,
+        request: task.request,
+        sources: task.inputs.clone(),
         targets: Vec::new(),
-        started_ms: work.given_ms,
+        started_ms: task.given_ms,
     }
 }
 
@@ -168,15 +167,15 @@ fn state(plan: &store::CompactionPlan) -> String {
 /// Returns the places of all tasks in the queue, because compactions have no queue of their own.
 pub(super) fn of_queue(view: &View<'_>, after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
     let after = after.map(|(place, id)| (u8::try_from(place).unwrap_or(u8::MAX), id));
-    Ok(view.builds().queue(after, most)?.into_iter().map(|(place, id)| (place.into(), id)).collect())
+    Ok(view.tasks().queue(after, most)?.into_iter().map(|(place, id)| (place.into(), id)).collect())
 }
 
 /// Returns the places of a collection's compactions, grouped by the number of their vchannel.
 fn of_channels(view: &View<'_>, vchannels: &[String], after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
     let mut places = Vec::new();
     for (group, vchannel) in (0_i64..).zip(vchannels) {
-        let works = view.builds().compactions_of_channel(vchannel)?;
-        let mut ids: Vec<Cursor> = works.into_iter().map(|work| (group, work.id)).collect();
+        let tasks = view.tasks().compactions_of_channel(vchannel)?;
+        let mut ids: Vec<Cursor> = tasks.into_iter().map(|task| (group, task.id)).collect();
         ids.retain(|place| after.is_none_or(|after| *place > after));
         ids.sort_unstable();
         places.extend(ids);

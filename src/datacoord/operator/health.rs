@@ -42,7 +42,7 @@ fn of_segments(view: &View<'_>) -> io::Result<Vec<String>> {
     let mut problems = Vec::new();
     let mut after = 0;
     while problems.len() < PROBLEMS_MAX {
-        let page = view.builds().failures(after, FAILURES_READ)?;
+        let page = view.tasks().failures(after, FAILURES_READ)?;
         let Some(first) = page.first() else { break };
         after = first.collection_id;
         let Some(collection) = view.collection_by_id(after)? else { continue };
@@ -61,19 +61,19 @@ fn of_segments(view: &View<'_>) -> io::Result<Vec<String>> {
     Ok(problems)
 }
 
-fn is_failing(view: &View<'_>, failure: &store::WorkFailure) -> io::Result<bool> {
-    Ok(match view.builds().work(failure.work_id)? {
-        Some(work) => failure.count >= FAILURES_MIN && view.builds().wanted(&work)?.is_some(),
+fn is_failing(view: &View<'_>, failure: &store::TaskFailure) -> io::Result<bool> {
+    Ok(match view.tasks().task(failure.task_id)? {
+        Some(task) => failure.count >= FAILURES_MIN && view.tasks().wanted(&task)?.is_some(),
         None => view.clock_ms()?.saturating_sub(failure.at_ms) < RECENT_MS,
     })
 }
 
 fn of_indexes(view: &View<'_>) -> io::Result<Vec<String>> {
     let mut problems = Vec::new();
-    for (collection_id, index_id) in view.builds().failed_indexes()? {
+    for (collection_id, index_id) in view.tasks().failed_indexes()? {
         let Some(collection) = view.collection_by_id(collection_id)? else { continue };
         let Some(index) = view.indexes(collection_id)?.into_iter().find(|index| index.id == index_id) else { continue };
-        let reason = view.builds().index_totals(collection_id, index_id)?.fail_reason;
+        let reason = view.tasks().index_totals(collection_id, index_id)?.fail_reason;
         problems.push(format!("collection {}: index {} has failed for segment {reason}", collection.name, index.name));
     }
     problems.truncate(PROBLEMS_MAX);

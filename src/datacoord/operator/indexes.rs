@@ -67,7 +67,7 @@ fn line(read: &dyn Read, row: store::Index) -> io::Result<Index> {
     let view = View::new(read);
     let progress = Progress::of(&view, &row)?;
     let (flushed, built) =
-        (view.builds().flushed_totals(row.collection_id)?, view.builds().index_totals(row.collection_id, row.id)?);
+        (view.tasks().flushed_totals(row.collection_id)?, view.tasks().index_totals(row.collection_id, row.id)?);
     let state = match progress.state {
         IndexState::Finished => "finished",
         IndexState::Failed => "failed",

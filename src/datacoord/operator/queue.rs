@@ -7,7 +7,7 @@ use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::pb::store;
 use roost_core::state::task::{FailAttempt, is_compaction};
-use roost_core::state::{BuildCommand, BuildReply, Command, Reply, View};
+use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 use roost_raft::kv::Read;
 
 use super::compactions::{QUEUED, RUNNING, WAITING, of_queue};
@@ -22,20 +22,20 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListTasksResponse
     let view = View::new(read);
     page::check_state(&filter.state, &QUEUED, "a task")?;
     let (collection, partition) = page::scope(&view, filter)?;
-    let is_meant = |work: &store::Work| {
-        (filter.state.is_empty() || filter.state == if work.node == 0 { WAITING } else { RUNNING })
-            && collection.is_none_or(|id| id == work.collection_id)
-            && partition.is_none_or(|id| id == work.partition_id || work.partition_id < 0)
+    let is_meant = |task: &store::Task| {
+        (filter.state.is_empty() || filter.state == if task.node == 0 { WAITING } else { RUNNING })
+            && collection.is_none_or(|id| id == task.collection_id)
+            && partition.is_none_or(|id| id == task.partition_id || task.partition_id < 0)
     };
     let nodes = DataNodes::read(&view)?;
     let show = |(_, id): Cursor| {
-        let Some(work) = view.builds().work(id)?.filter(is_meant) else { return Ok(None) };
+        let Some(task) = view.tasks().task(id)?.filter(is_meant) else { return Ok(None) };
         Ok(Some(ListedTask {
-            task: Some(tasks::line(&work)),
-            collection_id: work.collection_id,
-            started_ms: if work.node == 0 { 0 } else { work.given_ms },
-            waits_for: nodes.waits_for(&view, &work)?,
-            segments: if is_compaction(work.kind()) { work.inputs } else { vec![work.segment_id] },
+            task: Some(tasks::line(&task)),
+            collection_id: task.collection_id,
+            started_ms: if task.node == 0 { 0 } else { task.given_ms },
+            waits_for: nodes.waits_for(&view, &task)?,
+            segments: if is_compaction(task.kind()) { task.inputs } else { vec![task.segment_id] },
         }))
     };
     let page = page::read(filter, |after, most| of_queue(&view, after, most), show)?;
@@ -45,9 +45,9 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListTasksResponse
 /// Returns the command that ends the present attempt of a task. Segments need all tasks other than compactions.
 pub(crate) fn cancellation(view: &View<'_>, id: i64) -> Result<Command, CallError> {
     let missing = || Rejection::invalid(format!("there is no task {id}, or no more"));
-    let work = view.builds().work(id)?.ok_or_else(missing)?;
-    let (attempt, is_final) = (work.attempt, is_compaction(work.kind()));
-    Ok(Command::Build(BuildCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))
+    let task = view.tasks().task(id)?.ok_or_else(missing)?;
+    let (attempt, is_final) = (task.attempt, is_compaction(task.kind()));
+    Ok(Command::Task(TaskCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))
 }
 
 impl DataCoord {
@@ -57,7 +57,7 @@ impl DataCoord {
             let view = self.metastore.view(call).await?;
             cancellation(&View::new(view.as_ref()), id)?
         };
-        let reply = self.metastore.propose(call, command, reply!(Reply::Build(reply) => reply)).await?;
-        Ok(reply == BuildReply::Done)
+        let reply = self.metastore.propose(call, command, reply!(Reply::Task(reply) => reply)).await?;
+        Ok(reply == TaskReply::Done)
     }
 }

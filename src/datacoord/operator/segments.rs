@@ -84,7 +84,7 @@ pub(super) fn describe(
         }
     };
     Ok(DescribeSegmentResponse {
-        indexes: view.builds().indexes(id)?.into_iter().map(index).collect(),
+        indexes: view.tasks().indexes(id)?.into_iter().map(index).collect(),
         tasks: tasks::of_segment(read, id)?.iter().map(tasks::line).collect(),
         causes: Explainer::new(read)?.causes(&row, settings)?,
         row_files: logs(&files.binlogs),

@@ -3,35 +3,35 @@
 use std::io;
 
 use roost_core::client::data::Task;
-use roost_core::pb::store::{self, WorkKind, WorkerRole};
+use roost_core::pb::store::{self, TaskKind, WorkerRole};
 use roost_core::state::View;
-use roost_core::state::tables::{SEGMENT_WORKS, WORKS};
+use roost_core::state::tables::{SEGMENT_TASKS, TASKS};
 use roost_raft::kv::Read;
 
 /// Maximum number of tasks that are shown for one segment.
 const SHOWN: usize = 1000;
 
 /// Returns the waiting and running tasks of a segment.
-pub(super) fn of_segment(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::Work>> {
-    let page = SEGMENT_WORKS.page(read, &segment_id, None, SHOWN)?;
-    page.into_iter().filter_map(|(_, reference)| WORKS.get(read, &reference.id).transpose()).collect()
+pub(super) fn of_segment(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::Task>> {
+    let page = SEGMENT_TASKS.page(read, &segment_id, None, SHOWN)?;
+    page.into_iter().filter_map(|(_, reference)| TASKS.get(read, &reference.id).transpose()).collect()
 }
 
-pub(super) fn kind(work: &store::Work) -> &'static str {
-    match work.kind() {
-        WorkKind::Sort => "sort",
-        WorkKind::Index => "index",
-        WorkKind::Text => "text",
-        WorkKind::Json => "json",
-        WorkKind::Deletes => "deletes",
-        WorkKind::Merge => "merge",
-        WorkKind::Cluster => "cluster",
-        WorkKind::Unspecified => "unknown",
+pub(super) fn kind(task: &store::Task) -> &'static str {
+    match task.kind() {
+        TaskKind::Sort => "sort",
+        TaskKind::Index => "index",
+        TaskKind::Text => "text",
+        TaskKind::Json => "json",
+        TaskKind::L0Compaction => "deletes",
+        TaskKind::Merge => "merge",
+        TaskKind::Cluster => "cluster",
+        TaskKind::Unspecified => "unknown",
     }
 }
 
-pub(super) fn line(work: &store::Work) -> Task {
-    Task { id: work.id, kind: kind(work).to_owned(), node: work.node, attempt: work.attempt }
+pub(super) fn line(task: &store::Task) -> Task {
+    Task { id: task.id, kind: kind(task).to_owned(), node: task.node, attempt: task.attempt }
 }
 
 /// The registered data nodes.
@@ -45,14 +45,14 @@ impl DataNodes {
     }
 
     /// Explains why a task is not finished.
-    pub(super) fn waits_for(&self, view: &View<'_>, work: &store::Work) -> io::Result<String> {
-        let store::Work { node, node_revision, attempt, .. } = work;
-        let failure = view.builds().failure_of_work(work)?;
+    pub(super) fn waits_for(&self, view: &View<'_>, task: &store::Task) -> io::Result<String> {
+        let store::Task { node, node_revision, attempt, .. } = task;
+        let failure = view.tasks().failure_of_task(task)?;
         let has_it = |worker: &store::Worker| worker.id == *node && worker.created_revision == *node_revision;
         let is_open = |worker: &store::Worker| !worker.draining && !worker.frozen && !worker.stopping;
         let now = if self.0.iter().any(has_it) {
             &format!("data node {node} works on it, in attempt {attempt}")
-        } else if view.builds().is_held(work)? {
+        } else if view.tasks().is_held(task)? {
             "it waits for another task on the same partition"
         } else if self.0.is_empty() {
             "no data node is registered, so start one"
@@ -68,15 +68,15 @@ impl DataNodes {
 }
 
 /// Names the task of a segment that has failed.
-pub(super) fn name(failure: &store::WorkFailure) -> &'static str {
+pub(super) fn name(failure: &store::TaskFailure) -> &'static str {
     match failure.kind() {
-        WorkKind::Sort => "sort",
-        WorkKind::Index => "index",
-        WorkKind::Text => "text index",
-        WorkKind::Json => "JSON statistics",
-        WorkKind::Deletes => "compaction of deletes",
-        WorkKind::Merge => "merge",
-        WorkKind::Cluster => "clustering",
-        WorkKind::Unspecified => "task",
+        TaskKind::Sort => "sort",
+        TaskKind::Index => "index",
+        TaskKind::Text => "text index",
+        TaskKind::Json => "JSON statistics",
+        TaskKind::L0Compaction => "compaction of deletes",
+        TaskKind::Merge => "merge",
+        TaskKind::Cluster => "clustering",
+        TaskKind::Unspecified => "task",
     }
 }

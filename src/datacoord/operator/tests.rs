@@ -7,13 +7,13 @@ use roost_core::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequ
 use roost_core::cluster::call_error::CallError;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::common::SegmentState;
-use roost_core::pb::store::{self, WorkKind, WorkerRole};
-use roost_core::state::task::{AssignWork, FinishWork, OrderCompaction, SortedSegment, WorkOutput};
+use roost_core::pb::store::{self, TaskKind, WorkerRole};
+use roost_core::state::task::{AssignTask, FinishTask, OrderCompaction, SortedSegment, TaskOutput};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, World, create_collection};
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
-    BuildCommand, BuildReply, Command, CreateIndex, GarbageCommand, GarbageReply, IndexCommand, IndexReply, Reply,
+    Command, CreateIndex, GarbageCommand, GarbageReply, IndexCommand, IndexReply, Reply, TaskCommand, TaskReply,
     WorkerCommand, WorkerReply,
 };
 use roost_raft::kv::Txn;
@@ -83,9 +83,9 @@ impl Site {
         }
     }
 
-    fn build(&mut self, command: BuildCommand) -> BuildReply {
-        match self.world.run(Command::Build(command)) {
-            Reply::Build(reply) => reply,
+    fn build(&mut self, command: TaskCommand) -> TaskReply {
+        match self.world.run(Command::Task(command)) {
+            Reply::Task(reply) => reply,
             reply => panic!("{reply:?}"),
         }
     }
@@ -135,17 +135,17 @@ fn a_segment_explains_itself_until_it_is_replaced() {
 
     let node = site.data_node();
     assert!(site.causes(5000)[0].contains("it waits for a free slot"), "{:?}", site.causes(5000));
-    let (_, work) = site.world.view().builds().queue(None, 9).unwrap()[0];
-    let give = AssignWork { id: work, node: node.id, node_revision: node.created_revision, logs: 100 };
-    assert_eq!(site.build(BuildCommand::Give(give)), BuildReply::Given { attempt: 1 });
+    let (_, task) = site.world.view().tasks().queue(None, 9).unwrap()[0];
+    let give = AssignTask { id: task, node: node.id, node_revision: node.created_revision, logs: 100 };
+    assert_eq!(site.build(TaskCommand::Assign(give)), TaskReply::Assigned { attempt: 1 });
     let running = format!("data node {} works on it, in attempt 1", node.id);
     assert!(site.causes(5000)[0].ends_with(&running), "{:?}", site.causes(5000));
 
     let files = flushed(0, &site.collection, 2000).1.encode_to_vec();
     let sorted = SortedSegment { rows: 2000, storage_version: 2, manifest_path: String::new(), files };
-    let finish = FinishWork { id: work, attempt: 1, made: WorkOutput::Sorted(sorted) };
-    assert_eq!(site.build(BuildCommand::Finish(finish)), BuildReply::Done);
-    let new = work + 1;
+    let finish = FinishTask { id: task, attempt: 1, made: TaskOutput::Sorted(sorted) };
+    assert_eq!(site.build(TaskCommand::Finish(finish)), TaskReply::Done);
+    let new = task + 1;
     let expected = [
         format!("visible: it was dropped, because its rows are now in: {new}"),
         "deleted: dropped segments are kept for some time, this one for 180 more minutes".to_owned(),
@@ -252,7 +252,7 @@ fn a_requested_compaction_is_listed_with_its_parts() {
         site.flush(id, |segment| (segment.sorted, segment.invisible) = (true, false));
     }
     let order = OrderCompaction {
-        kind: WorkKind::Merge.into(),
+        kind: TaskKind::Merge.into(),
         collection_id: site.collection.id,
         partition_id: 7,
         vchannel: site.collection.vchannels[0].clone(),
@@ -260,15 +260,15 @@ fn a_requested_compaction_is_listed_with_its_parts() {
         max_bytes: 1 << 30,
         request: 0,
     };
-    let begin = BuildCommand::BeginCompaction { collection_id: site.collection.id, orders: vec![order] };
+    let begin = TaskCommand::BeginCompaction { collection_id: site.collection.id, orders: vec![order] };
     let reply = site.build(begin);
-    let BuildReply::Begun { id, works } = &reply else { panic!("{reply:?}") };
+    let TaskReply::Begun { id, tasks } = &reply else { panic!("{reply:?}") };
     let list = |filter: Filter, requested| {
         let asked = ListCompactionsRequest { filter: Some(filter), requested };
         compactions::list(&site.world.tables, &asked).unwrap().compactions
     };
     let [waiting] = &list(books(), false)[..] else { panic!("{:?}", list(books(), false)) };
-    assert_eq!((waiting.id, waiting.kind.as_str(), waiting.state.as_str()), (works[0], "merge", "waiting"));
+    assert_eq!((waiting.id, waiting.kind.as_str(), waiting.state.as_str()), (tasks[0], "merge", "waiting"));
     assert_eq!((waiting.request, &waiting.sources[..]), (*id, &[5000, 5001][..]));
     assert_eq!(list(Filter::default(), false), list(books(), false));
     assert!(list(Filter { state: "running".into(), ..books() }, false).is_empty());
@@ -277,9 +277,9 @@ fn a_requested_compaction_is_listed_with_its_parts() {
 
     let request = compactions::describe(&site.world.tables, *id).unwrap();
     assert_eq!((request.compaction.as_ref(), &request.parts[..]), (requests.first(), &[waiting.clone()][..]));
-    let part = compactions::describe(&site.world.tables, works[0]).unwrap();
+    let part = compactions::describe(&site.world.tables, tasks[0]).unwrap();
     assert_eq!(part.waits_for, "no data node is registered, so start one");
-    let merged = format!("merged: compaction {} will replace it: {}", works[0], part.waits_for);
+    let merged = format!("merged: compaction {} will replace it: {}", tasks[0], part.waits_for);
     assert!(site.causes(5000).contains(&merged), "{:?}", site.causes(5000));
 
     let run = |collection: &str, kind: &str| {

@@ -38,7 +38,7 @@ pub struct Recovery {
 /// collection.
 pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::Result<Recovery> {
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(Recovery::default()) };
-    let (now_ms, covered) = (view.clock_ms()?, view.builds().covered(collection_id)?);
+    let (now_ms, covered) = (view.clock_ms()?, view.tasks().covered(collection_id)?);
     let all = collection.vchannels.iter().map(|vchannel| view.segments().outlines(vchannel));
     let all = all.collect::<io::Result<Vec<_>>>()?;
     let mut found = Recovery { channels: Vec::new(), segments: Vec::with_capacity(all.iter().map(Vec::len).sum()) };
@@ -67,7 +67,7 @@ pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::
 
 /// Returns the version of the statistics of each clustered partition, by which a delegator skips segments.
 fn stats_versions(view: &View<'_>, vchannel: &str, partitions: &[i64]) -> io::Result<BTreeMap<i64, i64>> {
-    let all = view.builds().partition_stats(vchannel)?.into_iter();
+    let all = view.tasks().partition_stats(vchannel)?.into_iter();
     let asked = all.filter(|(partition_id, _)| partitions.is_empty() || partitions.contains(partition_id));
     Ok(asked.map(|(partition_id, stats)| (partition_id, stats.version)).collect())
 }

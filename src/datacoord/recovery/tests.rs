@@ -12,11 +12,11 @@ use prost::Message;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
 use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::task::{AssignWork, FinishWork, OrderCompaction};
+use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::task::{AssignTask, FinishTask, OrderCompaction};
 use roost_core::state::testing::segments::write;
 use roost_core::state::testing::*;
-use roost_core::state::{BuildCommand, BuildReply, Command, IndexCommand, Reply};
+use roost_core::state::{Command, IndexCommand, Reply, TaskCommand, TaskReply};
 use roost_raft::kv::Txn;
 
 use super::{later_deletes, outline, recovery};
@@ -39,11 +39,11 @@ enum Do {
     Delete(Vec<i64>),
     /// Orders a compaction of the segments whose turn is in the bits.
     Order {
-        kind: WorkKind,
+        kind: TaskKind,
         partition: usize,
         chosen: u8,
     },
-    /// A node gets a work, and computes its result at once.
+    /// A node gets a task, and computes its result at once.
     Give(Pick),
     /// A result arrives. Another copy of it may arrive later.
     Finish {
@@ -56,8 +56,9 @@ enum Do {
 
 fn step() -> impl Strategy<Value = Do> {
     let keys = || vec(0..24_i64, 1..6);
-    let kinds =
-        select(&[WorkKind::Merge, WorkKind::Merge, WorkKind::Cluster, WorkKind::Deletes, WorkKind::Deletes][..]);
+    let kinds = select(
+        &[TaskKind::Merge, TaskKind::Merge, TaskKind::Cluster, TaskKind::L0Compaction, TaskKind::L0Compaction][..],
+    );
     prop_oneof![
         6 => (0..2_usize, keys()).prop_map(|(partition, keys)| Do::Insert { partition, keys }),
         5 => any::<Pick>().prop_map(Do::Flush),
@@ -83,7 +84,7 @@ struct Cluster {
     /// Segments that have no files yet, with their partition.
     growing: BTreeMap<i64, (i64, Vec<Row>)>,
     /// What nodes have computed.
-    results: Vec<FinishWork>,
+    results: Vec<FinishTask>,
 }
 
 fn is_deleted(row: &Row, deletes: &[Row]) -> bool {
@@ -117,9 +118,9 @@ impl Cluster {
         }
     }
 
-    fn build(&mut self, command: BuildCommand) -> BuildReply {
-        match self.world.run(Command::Build(command)) {
-            Reply::Build(reply) => reply,
+    fn build(&mut self, command: TaskCommand) -> TaskReply {
+        match self.world.run(Command::Task(command)) {
+            Reply::Task(reply) => reply,
             reply => panic!("{reply:?}"),
         }
     }
@@ -218,11 +219,11 @@ impl Cluster {
     }
 
     /// Orders a compaction of some flushed segments. It may be refused.
-    fn order(&mut self, kind: WorkKind, partition_id: i64, chosen: u8) {
-        let of_deletes = kind == WorkKind::Deletes;
+    fn order(&mut self, kind: TaskKind, partition_id: i64, chosen: u8) {
+        let is_l0 = kind == TaskKind::L0Compaction;
         let mut segments = self.world.view().segments().of_collection(self.collection.id, Some(partition_id)).unwrap();
         segments.retain(|row| {
-            row.state() == SegmentState::Flushed && (row.level() == SegmentLevel::L0) == of_deletes && !row.invisible
+            row.state() == SegmentState::Flushed && (row.level() == SegmentLevel::L0) == is_l0 && !row.invisible
         });
         let is_chosen = |(number, _): &(usize, store::Segment)| chosen >> (number % 8) & 1 == 1;
         let order = OrderCompaction {
@@ -234,19 +235,19 @@ impl Cluster {
             max_bytes: 1 << 30,
             request: 0,
         };
-        self.build(BuildCommand::Compact(vec![order]));
+        self.build(TaskCommand::Compact(vec![order]));
     }
 
-    fn works(&self) -> Vec<i64> {
-        self.world.view().builds().queue(None, 1000).unwrap().into_iter().map(|(_, id)| id).collect()
+    fn tasks(&self) -> Vec<i64> {
+        self.world.view().tasks().queue(None, 1000).unwrap().into_iter().map(|(_, id)| id).collect()
     }
 
     fn give(&mut self, id: i64) {
-        let give = AssignWork { id, node: 3, node_revision: 9, logs: 1000 };
-        if let BuildReply::Given { attempt } = self.build(BuildCommand::Give(give)) {
-            let work = self.world.view().builds().work(id).unwrap().unwrap();
-            let made = self.execute(&work);
-            self.results.push(FinishWork { id, attempt, made });
+        let give = AssignTask { id, node: 3, node_revision: 9, logs: 1000 };
+        if let TaskReply::Assigned { attempt } = self.build(TaskCommand::Assign(give)) {
+            let task = self.world.view().tasks().task(id).unwrap().unwrap();
+            let made = self.execute(&task);
+            self.results.push(FinishTask { id, attempt, made });
         }
     }
 
@@ -262,26 +263,26 @@ impl Cluster {
             }
             Do::Delete(keys) => self.delete(keys),
             Do::Order { kind, partition, chosen } => {
-                let of_all = kind == WorkKind::Deletes && chosen % 2 == 0;
+                let of_all = kind == TaskKind::L0Compaction && chosen % 2 == 0;
                 self.order(kind, if of_all { -1 } else { self.partitions[partition] }, chosen);
             }
             Do::Give(which) => {
-                let works = self.works();
-                if !works.is_empty() {
-                    self.give(*which.get(&works));
+                let tasks = self.tasks();
+                if !tasks.is_empty() {
+                    self.give(*which.get(&tasks));
                 }
             }
             Do::Finish { which, again } if !self.results.is_empty() => {
                 let result = self.results.remove(which.index(self.results.len()));
                 self.results.extend(again.then(|| result.clone()));
-                self.build(BuildCommand::Finish(result));
+                self.build(TaskCommand::Finish(result));
             }
             Do::Fail(which) => {
-                let works = self.works();
-                if !works.is_empty() {
-                    let work = self.world.view().builds().work(*which.get(&works)).unwrap().unwrap();
-                    let (id, attempt, reason) = (work.id, work.attempt, "no such file".to_owned());
-                    self.build(BuildCommand::Fail { id, attempt, reason });
+                let tasks = self.tasks();
+                if !tasks.is_empty() {
+                    let task = self.world.view().tasks().task(*which.get(&tasks)).unwrap().unwrap();
+                    let (id, attempt, reason) = (task.id, task.attempt, "no such file".to_owned());
+                    self.build(TaskCommand::Fail { id, attempt, reason });
                 }
             }
             Do::DropPartition(number) => {
@@ -316,14 +317,14 @@ impl Cluster {
         assert_eq!(shown, alive, "{channel:?}");
     }
 
-    /// Finishes all works, and writes all deletes into the segments of their rows.
+    /// Finishes all tasks, and writes all deletes into the segments of their rows.
     fn settle(&mut self) {
         for id in self.growing.keys().copied().collect::<Vec<_>>() {
             self.flush(id);
         }
         for partition_id in [-1, self.partitions[0], self.partitions[1]] {
             self.finish_all();
-            self.order(WorkKind::Deletes, partition_id, u8::MAX);
+            self.order(TaskKind::L0Compaction, partition_id, u8::MAX);
         }
         self.finish_all();
         let segments = self.world.view().segments().of_collection(self.collection.id, None).unwrap();
@@ -333,20 +334,20 @@ impl Cluster {
 
     fn finish_all(&mut self) {
         for _ in 0..1000 {
-            let works = self.works();
-            if works.is_empty() {
+            let tasks = self.tasks();
+            if tasks.is_empty() {
                 return;
             }
-            for id in works {
+            for id in tasks {
                 self.results.clear();
                 self.give(id);
                 if let Some(result) = self.results.pop() {
-                    self.build(BuildCommand::Finish(result));
+                    self.build(TaskCommand::Finish(result));
                 }
                 self.check();
             }
         }
-        panic!("some works wait for each other: {:?}", self.works());
+        panic!("some works wait for each other: {:?}", self.tasks());
     }
 }
 

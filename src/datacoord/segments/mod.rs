@@ -79,7 +79,7 @@ pub(super) fn info(row: store::Segment, files: store::SegmentFiles) -> data::Seg
 fn done(reply: &SegmentReply) -> Result<(), CallError> {
     match reply {
         SegmentReply::Done => Ok(()),
-        SegmentReply::Moved | SegmentReply::More => Err(overtaken()),
+        SegmentReply::Conflict | SegmentReply::More => Err(overtaken()),
     }
 }
 

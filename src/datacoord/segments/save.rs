@@ -62,7 +62,7 @@ impl DataCoord {
             let command = SegmentCommand::Save(Box::new(save(request, change)));
             let answer = self.submit(asked, command).await;
             match answer.inspect_err(|error| self.rejected_saves.record(request, error))? {
-                SegmentReply::Moved => self.metastore.barrier(&asked.call).await?,
+                SegmentReply::Conflict => self.metastore.barrier(&asked.call).await?,
                 reply => return done(&reply),
             }
         }

@@ -1,5 +1,5 @@
 //! The leader task that drops the remaining segments of a partition or vchannel if there were too many for one command.
-//! The state lists them, so a new leader continues the work.
+//! The state lists them, so a new leader continues the task.
 
 use std::sync::Arc;
 

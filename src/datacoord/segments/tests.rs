@@ -30,7 +30,7 @@ use roost_core::testing::{SoloReplica, call};
 use roost_streamingcoord::broadcast::{BroadcastProgress, BroadcastService, LogWriter};
 use tonic::Request;
 
-use crate::{DataCoord, WorkTask};
+use crate::{DataCoord, TaskScheduler};
 
 const SEGMENT: i64 = 471_220_446_053_994_946;
 const DELETES: i64 = 471_220_446_053_994_974;
@@ -64,7 +64,7 @@ impl Cluster {
         let logs = LogWriter { service, proposer: proposer.clone(), nodes };
         let operations = Operations::new(replica.clone());
         let storage = Arc::new(ObjectStorage::default());
-        let works = WorkTask::new(
+        let tasks = TaskScheduler::new(
             replica.clone(),
             proposer.clone(),
             "by-dev".into(),
@@ -72,7 +72,7 @@ impl Cluster {
             Arc::default(),
             Default::default(),
         );
-        let datacoord = DataCoord::new(metastore, logs, operations, storage, works);
+        let datacoord = DataCoord::new(metastore, logs, operations, storage, tasks);
         let propose = async |command| proposer.propose_internal(1, command).await.unwrap();
         propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
         let register = RegisterWorker {

@@ -8,20 +8,20 @@ use roost_core::pb::data::{
 };
 use roost_core::pb::index::query_jobs_v2_response::Result as Jobs;
 use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryTaskResponse, StatsResult};
-use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
+use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]
 pub(super) enum Answer {
     Running,
-    Finished(WorkOutput),
+    Finished(TaskOutput),
     Failed(String),
     Retry(String),
 }
 
 /// Interprets the answer to QueryTask.
-pub(super) fn answer(work: &store::Work, response: QueryTaskResponse) -> Answer {
+pub(super) fn answer(task: &store::Task, response: QueryTaskResponse) -> Answer {
     let status = response.status.unwrap_or_default();
     if status.code != 0 {
         return Answer::Retry(format!("the node answered {}: {}", status.code, status.reason));
@@ -31,7 +31,7 @@ pub(super) fn answer(work: &store::Work, response: QueryTaskResponse) -> Answer 
     match JobState::from_str_name(&state) {
         Some(JobState::Init | JobState::InProgress) => Answer::Running,
         Some(JobState::Finished) => {
-            made(work, &response.payload).unwrap_or_else(|why| Answer::Retry(format!("the result {why}")))
+            made(task, &response.payload).unwrap_or_else(|why| Answer::Retry(format!("the result {why}")))
         }
         Some(JobState::Failed) => Answer::Failed(explained(reason)),
         Some(JobState::Retry) => Answer::Retry(explained(reason)),
@@ -44,55 +44,55 @@ fn explained(reason: String) -> String {
     if reason.is_empty() { "the node gave no reason, which only its own log has".to_owned() } else { reason }
 }
 
-fn made(work: &store::Work, payload: &[u8]) -> Result<Answer, String> {
-    if matches!(work.kind(), WorkKind::Sort | WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster) {
+fn made(task: &store::Task, payload: &[u8]) -> Result<Answer, String> {
+    if matches!(task.kind(), TaskKind::Sort | TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster) {
         let results = CompactionStateResponse::decode(payload).map_err(|error| error.to_string())?.results;
         let result =
-            results.into_iter().find(|result| result.plan_id == work.task_id()).ok_or("is not of this plan")?;
+            results.into_iter().find(|result| result.plan_id == task.task_id()).ok_or("is not of this plan")?;
         return match result.state() {
-            CompactionTaskState::Completed => compacted(work, &result).map(Answer::Finished),
+            CompactionTaskState::Completed => compacted(task, &result).map(Answer::Finished),
             state => Ok(Answer::Retry(format!("the plan is {}", state.as_str_name()))),
         };
     }
     let result = QueryJobsV2Response::decode(payload).map_err(|error| error.to_string())?.result;
     match result {
-        Some(Jobs::IndexJobResults(all)) if work.kind() == WorkKind::Index => all
+        Some(Jobs::IndexJobResults(all)) if task.kind() == TaskKind::Index => all
             .results
             .into_iter()
-            .find(|result| result.build_id == work.task_id())
+            .find(|result| result.build_id == task.task_id())
             .map(index)
             .ok_or("is not there".into()),
         Some(Jobs::StatsJobResults(all)) => all
             .results
             .into_iter()
-            .find(|result| result.task_id == work.task_id())
+            .find(|result| result.task_id == task.task_id())
             .map(statistics)
             .ok_or("is not there".into()),
         _ => Err("is of another kind".into()),
     }
 }
 
-fn compacted(work: &store::Work, result: &CompactionPlanResult) -> Result<WorkOutput, String> {
-    match (work.kind(), result.segments.as_slice()) {
-        (WorkKind::Sort, [segment]) if segment.segment_id == work.id + 1 => Ok(WorkOutput::Sorted(content(segment)?)),
-        (WorkKind::Sort, [segment]) => Err(format!("is segment {}, not {}", segment.segment_id, work.id + 1)),
-        (WorkKind::Sort, segments) => Err(format!("has {} segments, not one", segments.len())),
-        (WorkKind::Deletes, segments) => {
+fn compacted(task: &store::Task, result: &CompactionPlanResult) -> Result<TaskOutput, String> {
+    match (task.kind(), result.segments.as_slice()) {
+        (TaskKind::Sort, [segment]) if segment.segment_id == task.id + 1 => Ok(TaskOutput::Sorted(content(segment)?)),
+        (TaskKind::Sort, [segment]) => Err(format!("is segment {}, not {}", segment.segment_id, task.id + 1)),
+        (TaskKind::Sort, segments) => Err(format!("has {} segments, not one", segments.len())),
+        (TaskKind::L0Compaction, segments) => {
             let one = |segment: &CompactionSegment| {
                 let deltalogs = numbered(&segment.deltalogs)?;
                 let files = store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() };
                 Ok(WrittenDeletes { segment_id: segment.segment_id, files: files.encode_to_vec() })
             };
-            Ok(WorkOutput::Deletes(segments.iter().map(one).collect::<Result<_, String>>()?))
+            Ok(TaskOutput::Deletes(segments.iter().map(one).collect::<Result<_, String>>()?))
         }
         // Only a merge may end without segments, if all rows were deleted. Milvus rejects this result too.
-        (WorkKind::Cluster, []) => Err("has no segments".to_owned()),
+        (TaskKind::Cluster, []) => Err("has no segments".to_owned()),
         (_, segments) => {
             let one = |segment: &CompactionSegment| {
                 let (id, is_sorted) = (segment.segment_id, segment.is_sorted);
                 Ok(CompactedSegment { id, is_sorted, content: content(segment)? })
             };
-            Ok(WorkOutput::Compacted(segments.iter().map(one).collect::<Result<_, String>>()?))
+            Ok(TaskOutput::Compacted(segments.iter().map(one).collect::<Result<_, String>>()?))
         }
     }
 }
@@ -132,7 +132,7 @@ fn numbered(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, String> {
 
 fn index(result: IndexTaskInfo) -> Answer {
     match result.state() {
-        IndexState::Finished => Answer::Finished(WorkOutput::Index(BuiltIndex {
+        IndexState::Finished => Answer::Finished(TaskOutput::Index(BuiltIndex {
             files: result.index_file_keys,
             disk_bytes: result.serialized_size,
             memory_bytes: result.mem_size,
@@ -149,7 +149,7 @@ fn statistics(result: StatsResult) -> Answer {
         JobState::Finished => {
             let (text_stats, json_stats) = (result.text_stats_logs, result.json_key_stats_logs);
             let files = store::SegmentFiles { text_stats, json_stats, ..store::SegmentFiles::default() };
-            Answer::Finished(WorkOutput::Statistics(files.encode_to_vec()))
+            Answer::Finished(TaskOutput::Statistics(files.encode_to_vec()))
         }
         JobState::Failed => Answer::Failed(result.fail_reason),
         state => Answer::Retry(format!("the statistics are {}: {}", state.as_str_name(), result.fail_reason)),

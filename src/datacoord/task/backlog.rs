@@ -6,7 +6,7 @@ use std::io;
 
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
 use roost_core::state::task::missing_statistics;
 
@@ -56,8 +56,8 @@ impl Backlog {
 
     /// Adds the segments whose tasks have failed.
     pub fn add_failed(&mut self, view: &View<'_>) -> io::Result<()> {
-        let failures = view.builds().failures(0, usize::MAX)?;
-        for failure in failures.iter().filter(|failure| matches!(failure.kind(), WorkKind::Text | WorkKind::Json)) {
+        let failures = view.tasks().failures(0, usize::MAX)?;
+        for failure in failures.iter().filter(|failure| matches!(failure.kind(), TaskKind::Text | TaskKind::Json)) {
             if !self.open.contains_key(&failure.collection_id) {
                 self.turns.push_back(failure.collection_id);
             }
@@ -79,11 +79,11 @@ impl Backlog {
             most = most.saturating_sub(segments.len().max(1));
             for segment_id in segments {
                 let kinds = self.missing(&schema, &view.segments().files(segment_id)?);
-                let has_work = kinds.into_iter().map(|kind| view.builds().has_work(segment_id, kind));
-                let has_work = has_work.collect::<io::Result<Vec<bool>>>()?;
-                lacking.extend(has_work.contains(&false).then_some(segment_id));
+                let has_task = kinds.into_iter().map(|kind| view.tasks().has_task(segment_id, kind));
+                let has_task = has_task.collect::<io::Result<Vec<bool>>>()?;
+                lacking.extend(has_task.contains(&false).then_some(segment_id));
                 // Its task may be older than the schema.
-                unchecked.segments.extend(has_work.contains(&true).then_some(segment_id));
+                unchecked.segments.extend(has_task.contains(&true).then_some(segment_id));
             }
             if !unchecked.vchannels.is_empty() || !unchecked.segments.is_empty() {
                 self.open.insert(id, unchecked);
@@ -96,9 +96,9 @@ impl Backlog {
         Ok(lacking)
     }
 
-    fn missing(&self, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<WorkKind> {
+    fn missing(&self, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<TaskKind> {
         let mut kinds = missing_statistics(schema, files);
-        kinds.retain(|kind| self.with_json || *kind != WorkKind::Json);
+        kinds.retain(|kind| self.with_json || *kind != TaskKind::Json);
         kinds
     }
 }

@@ -22,8 +22,8 @@ const SEARCH_CACHE: (&str, &str) = ("search_cache_budget_gb_ratio", "0.100000");
 
 pub(super) fn request(
     subject: &Subject,
-    work: &store::Work,
-    room: i64,
+    task: &store::Task,
+    slots: i64,
     cluster: &str,
     storage: &ObjectStorage,
 ) -> CreateJobRequest {
@@ -37,8 +37,8 @@ pub(super) fn request(
     CreateJobRequest {
         cluster_id: cluster.to_owned(),
         index_file_prefix: crate::files::below(storage.root(), FOLDER),
-        build_id: work.task_id(),
-        index_version: work.attempt,
+        build_id: task.task_id(),
+        index_version: task.attempt,
         storage_config: Some(storage.to_wire()),
         index_params: index_params(&index, versions.non_encoding),
         type_params: pairs(&index.type_params),
@@ -56,7 +56,7 @@ pub(super) fn request(
         partition_key_isolation: is_isolated && !partition_key.is_empty(),
         optional_scalar_fields: partition_key,
         current_scalar_index_version: versions.scalar,
-        task_slot: room,
+        task_slot: slots,
         storage_version: segment.storage_version,
         lack_binlog_rows: segment.rows.saturating_sub(held).max(0),
         insert_logs: subject.files.binlogs.clone(),

@@ -2,7 +2,7 @@
 
 use roost_core::config::ObjectStorage;
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 
 use super::sort;
 use super::subject::{Content, Subject};
@@ -10,21 +10,21 @@ use super::subject::{Content, Subject};
 /// The folder that Milvus names if no task has analyzed the rows.
 const NO_ANALYSIS: &str = "analyze_stats/0/0";
 
-pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &ObjectStorage) -> CompactionPlan {
+pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &ObjectStorage) -> CompactionPlan {
     let common = CompactionPlan {
         segment_binlogs: subject.inputs().map(|(segment, files)| sort::input(segment, files)).collect(),
-        start_time: i64::try_from(work.given_ms / 1000).unwrap_or(i64::MAX),
+        start_time: i64::try_from(task.given_ms / 1000).unwrap_or(i64::MAX),
         total_rows: subject.inputs().map(|(segment, _)| segment.rows).fold(0, i64::saturating_add),
         pre_allocated_segment_i_ds: Some(IdRange {
-            begin: work.first_segment,
-            end: work.first_segment.saturating_add(work.segments),
+            begin: task.first_segment,
+            end: task.first_segment.saturating_add(task.segments),
         }),
-        max_size: work.max_bytes,
-        ..sort::plan(subject, work, room, storage)
+        max_size: task.max_bytes,
+        ..sort::plan(subject, task, slots, storage)
     };
-    match work.kind() {
-        WorkKind::Deletes => deletes(subject, common),
-        WorkKind::Cluster => cluster(subject, common, storage),
+    match task.kind() {
+        TaskKind::L0Compaction => deletes(subject, common),
+        TaskKind::Cluster => cluster(subject, common, storage),
         _ => CompactionPlan { r#type: CompactionType::MixCompaction.into(), ..common },
     }
 }

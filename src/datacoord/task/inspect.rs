@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::state::task::STATISTICS_AT_ONCE;
-use roost_core::state::{BuildCommand, Command, View};
+use roost_core::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
 use super::backlog::Backlog;
@@ -54,7 +54,7 @@ impl Inspector<'_> {
     }
 
     async fn look(&mut self, changes: &Changes) -> Result<(), CallError> {
-        let needed = Command::Build(BuildCommand::Statistics { segments: Vec::new() }).min_apply_version();
+        let needed = Command::Task(TaskCommand::Statistics { segments: Vec::new() }).min_apply_version();
         if View::new(self.shared.replica.view()?.as_ref()).apply_version()? < needed {
             // The first look after the upgrade reads all collections.
             changes.take();
@@ -65,7 +65,7 @@ impl Inspector<'_> {
         }
         while let Some(segments) = self.lacking.chunks(STATISTICS_AT_ONCE).next().map(<[i64]>::to_vec) {
             let count = segments.len();
-            self.shared.propose(BuildCommand::Statistics { segments }).await?;
+            self.shared.propose(TaskCommand::Statistics { segments }).await?;
             self.lacking.drain(..count);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Runs the tasks of data nodes (`store::Work`) on the leader. A waiting task goes to the node with the most free
+//! Runs the tasks of data nodes (`store::Task`) on the leader. A waiting task goes to the node with the most free
 //! slots. The leader polls the node until the task has ended, and commits the result. Everything that must survive a
 //! change of leader is in the log (`state/task`). A new leader polls the nodes that have tasks, and restarts tasks
 //! that these nodes have lost.
@@ -7,7 +7,7 @@
 //! - `time_limit`: attempts that do not end; `answer`: interprets the answers of a node;
 //! - `subject`: the input of a task; `sort`, `compact`, `build`, `statistics`: the requests, as Milvus' own
 //!   coordinator sends them;
-//! - `room`: the slots that a task needs; `versions`: index versions that query nodes can load;
+//! - `slots`: the slots that a task needs; `versions`: index versions that query nodes can load;
 //! - `starts`: indexes for existing segments; `inspect`, `backlog`: statistics for them.
 
 mod answer;
@@ -17,8 +17,8 @@ mod compact;
 pub(crate) mod drive;
 mod inspect;
 mod queue;
-mod room;
 mod schedule;
+mod slots;
 mod sort;
 mod starts;
 mod statistics;
@@ -42,7 +42,7 @@ use crate::{compaction, gc, import};
 use drive::Shared;
 
 /// The leader task that runs the tasks of data nodes.
-pub struct WorkTask {
+pub struct TaskScheduler {
     replica: Arc<dyn Replica>,
     proposer: Arc<Proposer>,
     /// The cluster's name in Milvus.
@@ -53,7 +53,7 @@ pub struct WorkTask {
     pub(super) rounds: compaction::RoundMetrics,
 }
 
-impl WorkTask {
+impl TaskScheduler {
     pub fn new(
         replica: Arc<dyn Replica>,
         proposer: Arc<Proposer>,
@@ -63,12 +63,12 @@ impl WorkTask {
         compaction: Compaction,
     ) -> Arc<Self> {
         let rounds = compaction::RoundMetrics::default();
-        Arc::new(WorkTask { replica, proposer, cluster, storage, quota, compaction, rounds })
+        Arc::new(TaskScheduler { replica, proposer, cluster, storage, quota, compaction, rounds })
     }
 }
 
 #[tonic::async_trait]
-impl LeaderTask for WorkTask {
+impl LeaderTask for TaskScheduler {
     fn name(&self) -> &'static str {
         "works"
     }
@@ -115,5 +115,5 @@ async fn changed(events: &mut Events) -> bool {
 }
 
 fn concerns(event: &Event) -> bool {
-    matches!(event, Event::BuildsChanged { .. } | Event::SortQueued)
+    matches!(event, Event::TasksChanged { .. } | Event::SortQueued)
 }

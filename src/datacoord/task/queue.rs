@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::task::{GIVEN, SORTS, is_compaction, place_of};
+use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::task::{ASSIGNED, SORTS, is_compaction, place_of};
 use tokio::time::Instant;
 
 /// Maximum number of tasks that the leader handles at the same time, including those that wait for a node. Sorts have
@@ -23,9 +23,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Ticket {
     pub id: i64,
     pub collection_id: i64,
-    pub kind: WorkKind,
+    pub kind: TaskKind,
     /// A previous leader has given the task to a node.
-    pub is_given: bool,
+    pub is_assigned: bool,
     /// The attempts that have failed in this term.
     pub failures: u32,
     /// Those of them for which a node has blamed the task.
@@ -33,12 +33,12 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    pub fn of(work: &store::Work) -> Self {
+    pub fn of(task: &store::Task) -> Self {
         Ticket {
-            id: work.id,
-            collection_id: work.collection_id,
-            kind: work.kind(),
-            is_given: work.node != 0,
+            id: task.id,
+            collection_id: task.collection_id,
+            kind: task.kind(),
+            is_assigned: task.node != 0,
             failures: 0,
             faults: 0,
         }
@@ -47,11 +47,11 @@ impl Ticket {
     /// Returns the task's rank; lower ones go first. Tasks that keep failing get the slots that no other task wants.
     pub fn place(&self) -> u8 {
         match self.faults {
-            _ if self.is_given => GIVEN,
+            _ if self.is_assigned => ASSIGNED,
             // Sorts may wait for a compaction, and it is given up after a few attempts.
             _ if is_compaction(self.kind) => place_of(self.kind),
             0 => place_of(self.kind),
-            1 => place_of(self.kind).max(place_of(WorkKind::Index)),
+            1 => place_of(self.kind).max(place_of(TaskKind::Index)),
             _ => u8::MAX,
         }
     }
@@ -110,7 +110,7 @@ impl Queue {
         for held in self.held.remove(&ticket.collection_id).unwrap_or_default() {
             self.add(held);
         }
-        let ticket = Ticket { is_given: false, ..ticket };
+        let ticket = Ticket { is_assigned: false, ..ticket };
         match ended {
             Ended::Gone => {}
             Ended::Again => self.add(ticket),
@@ -197,8 +197,8 @@ impl Pool {
 mod tests {
     use super::*;
 
-    fn ticket(id: i64, collection_id: i64, kind: WorkKind) -> Ticket {
-        Ticket { id, collection_id, kind, is_given: false, failures: 0, faults: 0 }
+    fn ticket(id: i64, collection_id: i64, kind: TaskKind) -> Ticket {
+        Ticket { id, collection_id, kind, is_assigned: false, failures: 0, faults: 0 }
     }
 
     fn take_all(queue: &mut Queue, now: Instant) -> Vec<Ticket> {
@@ -209,17 +209,17 @@ mod tests {
     fn a_collection_gets_its_share_while_another_has_all_places() {
         let mut queue = Queue::default();
         let now = Instant::now();
-        (0..5000).for_each(|id| queue.add(ticket(id, 1, WorkKind::Index)));
+        (0..5000).for_each(|id| queue.add(ticket(id, 1, TaskKind::Index)));
         let first = take_all(&mut queue, now);
         assert_eq!(first.len(), PLACES);
-        (5000..5100).for_each(|id| queue.add(ticket(id, 2, WorkKind::Index)));
+        (5000..5100).for_each(|id| queue.add(ticket(id, 2, TaskKind::Index)));
         assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.collection_id).collect::<Vec<_>>(), [2; SHARE]);
         first[..PLACES / 4].iter().for_each(|ticket| queue.end(*ticket, Ended::Gone, now));
         assert_eq!(
             take_all(&mut queue, now).iter().filter(|ticket| ticket.collection_id == 2).count(),
             PLACES / 4 - SHARE
         );
-        queue.add(ticket(6000, 1, WorkKind::Sort));
+        queue.add(ticket(6000, 1, TaskKind::Sort));
         assert_eq!(queue.next(now).unwrap().id, 6000, "sorts have their own places");
     }
 
@@ -227,7 +227,7 @@ mod tests {
     fn a_failed_task_pauses_without_a_place_and_then_goes_last() {
         let mut queue = Queue::default();
         let mut now = Instant::now();
-        queue.add(ticket(1, 1, WorkKind::Sort));
+        queue.add(ticket(1, 1, TaskKind::Sort));
         for pause_ms in [200, 400, 800] {
             let failing = queue.next(now).unwrap();
             queue.end(failing, Ended::Failed, now);
@@ -235,23 +235,23 @@ mod tests {
             now += Duration::from_millis(pause_ms);
             assert_eq!(queue.pause_ends(), Some(now));
         }
-        queue.add(ticket(2, 1, WorkKind::Json));
+        queue.add(ticket(2, 1, TaskKind::Json));
         assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.id).collect::<Vec<_>>(), [2, 1]);
-        assert_eq!(Ticket { failures: u32::MAX, ..ticket(1, 1, WorkKind::Sort) }.pause(), PAUSE_MAX);
+        assert_eq!(Ticket { failures: u32::MAX, ..ticket(1, 1, TaskKind::Sort) }.pause(), PAUSE_MAX);
     }
 
     #[test]
     fn an_interrupted_task_pauses_and_keeps_its_rank() {
         let mut queue = Queue::default();
         let mut now = Instant::now();
-        queue.add(ticket(2, 1, WorkKind::Sort));
+        queue.add(ticket(2, 1, TaskKind::Sort));
         for _ in 0..3 {
             let interrupted = queue.next(now).unwrap();
             queue.end(interrupted, Ended::Interrupted, now);
             assert_eq!(queue.next(now), None);
             now = queue.pause_ends().unwrap();
         }
-        queue.add(ticket(1, 1, WorkKind::Index));
+        queue.add(ticket(1, 1, TaskKind::Index));
         assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.id).collect::<Vec<_>>(), [2, 1]);
     }
 
@@ -259,8 +259,8 @@ mod tests {
     fn a_held_task_returns_when_another_of_its_collection_ends() {
         let mut queue = Queue::default();
         let now = Instant::now();
-        queue.add(ticket(1, 1, WorkKind::Deletes));
-        queue.add(ticket(2, 1, WorkKind::Sort));
+        queue.add(ticket(1, 1, TaskKind::L0Compaction));
+        queue.add(ticket(2, 1, TaskKind::Sort));
         let [deletes, sort] = take_all(&mut queue, now)[..] else { panic!() };
         queue.hold(sort);
         assert_eq!(queue.next(now), None);

@@ -41,7 +41,7 @@ pub(super) async fn run(shared: &Arc<Shared>, mut events: Events) {
             Ok(has_more) => has_more,
             Err(error) => {
                 tracing::error!(%error, "could not read the task queue");
-                tokio::time::sleep(limits::WORKS_RETRY).await;
+                tokio::time::sleep(limits::TASKS_RETRY).await;
                 true
             }
         };
@@ -61,16 +61,16 @@ impl Schedule {
     /// Reads new tasks, and starts as many as have a place. Returns true if some are still unread.
     fn step(&mut self, shared: &Arc<Shared>) -> io::Result<bool> {
         let view = shared.replica.view()?;
-        let builds = View::new(view.as_ref()).builds();
-        let new = builds.works(self.last_read, PAGE)?;
-        for work in &new {
-            self.queue.add(Ticket::of(work));
-            self.last_read = work.id;
+        let builds = View::new(view.as_ref()).tasks();
+        let new = builds.tasks(self.last_read, PAGE)?;
+        for task in &new {
+            self.queue.add(Ticket::of(task));
+            self.last_read = task.id;
         }
         let now = Instant::now();
         while let Some(ticket) = self.queue.next(now) {
             // Checked here and not in the task, so that the end of the other task is seen afterwards.
-            let is_held = builds.work(ticket.id).and_then(|work| work.map_or(Ok(false), |work| builds.is_held(&work)));
+            let is_held = builds.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| builds.is_held(&task)));
             if is_held.inspect_err(|_| self.queue.end(ticket, Ended::Again, now))? {
                 self.queue.hold(ticket);
                 continue;

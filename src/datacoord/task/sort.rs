@@ -13,13 +13,13 @@ const NS_PER_S: i64 = 1_000_000_000;
 /// Milvus' dataCoord.segment.maxSize.
 const SEGMENT_BYTES: i64 = 1 << 30;
 
-pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &ObjectStorage) -> CompactionPlan {
+pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &ObjectStorage) -> CompactionPlan {
     let segment = &subject.segment;
     // Without a TTL, or with a negative one, rows never expire.
     let ttl_s = subject.property(TTL_SECONDS).and_then(|seconds| seconds.parse::<i64>().ok()).unwrap_or(-1);
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
-        plan_id: work.task_id(),
+        plan_id: task.task_id(),
         segment_binlogs: vec![input(segment, &subject.files)],
         start_time: i64::try_from(subject.now_ms / 1000).unwrap_or(i64::MAX),
         r#type: CompactionType::SortCompaction.into(),
@@ -27,12 +27,12 @@ pub(super) fn plan(subject: &Subject, work: &store::Work, room: i64, storage: &O
         collection_ttl: ttl_s.saturating_mul(NS_PER_S),
         total_rows: segment.rows,
         schema: Some(subject.schema.clone()),
-        begin_log_id: work.first_log,
+        begin_log_id: task.first_log,
         // The id after the task's is reserved for the sorted segment.
-        pre_allocated_segment_i_ds: ids(work.id.saturating_add(1), 1),
-        slot_usage: room,
+        pre_allocated_segment_i_ds: ids(task.id.saturating_add(1), 1),
+        slot_usage: slots,
         max_size: SEGMENT_BYTES,
-        pre_allocated_log_i_ds: ids(work.first_log, work.logs),
+        pre_allocated_log_i_ds: ids(task.first_log, task.logs),
         json_params: params(storage),
         current_scalar_index_version: subject.versions.scalar,
         ..CompactionPlan::default()

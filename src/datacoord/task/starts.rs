@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::limits;
-use roost_core::state::{BuildCommand, BuildReply, View};
+use roost_core::state::{TaskCommand, TaskReply, View};
 
 use super::changed;
 use super::drive::Shared;
@@ -18,7 +18,7 @@ pub(super) async fn look(shared: &Arc<Shared>) {
     loop {
         while let Err(error) = go_on(shared).await {
             tracing::warn!(term = shared.term, %error, "could not start an index; retrying");
-            tokio::time::sleep(limits::WORKS_RETRY).await;
+            tokio::time::sleep(limits::TASKS_RETRY).await;
         }
         if !changed(&mut events).await {
             return;
@@ -29,13 +29,13 @@ pub(super) async fn look(shared: &Arc<Shared>) {
 /// Executes one step for each index in turn until none is left, so that a large collection does not delay the others.
 async fn go_on(shared: &Shared) -> Result<(), CallError> {
     loop {
-        let starts = View::new(shared.replica.view()?.as_ref()).builds().starts(INDEX_STARTS_AT_ONCE)?;
+        let starts = View::new(shared.replica.view()?.as_ref()).tasks().starts(INDEX_STARTS_AT_ONCE)?;
         if starts.is_empty() {
             return Ok(());
         }
         for (collection_id, index_id) in starts {
-            match shared.propose(BuildCommand::Start { collection_id, index_id }).await? {
-                BuildReply::Started { .. } => {}
+            match shared.propose(TaskCommand::Start { collection_id, index_id }).await? {
+                TaskReply::Started { .. } => {}
                 other => tracing::error!(?other, "unexpected reply to the start of an index"),
             }
         }

@@ -2,7 +2,7 @@
 
 use roost_core::config::ObjectStorage;
 use roost_core::pb::index::{CreateStatsRequest, StatsSubJob};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 
 use super::subject::Subject;
 
@@ -11,16 +11,16 @@ const JSON_FORMAT: i64 = 3;
 
 pub(super) fn request(
     subject: &Subject,
-    work: &store::Work,
-    room: i64,
+    task: &store::Task,
+    slots: i64,
     cluster: &str,
     storage: &ObjectStorage,
 ) -> CreateStatsRequest {
     let segment = &subject.segment;
-    let of_texts = work.kind() == WorkKind::Text;
+    let of_texts = task.kind() == TaskKind::Text;
     CreateStatsRequest {
         cluster_id: cluster.to_owned(),
-        task_id: work.task_id(),
+        task_id: task.task_id(),
         collection_id: segment.collection_id,
         partition_id: segment.partition_id,
         insert_channel: segment.vchannel.clone(),
@@ -30,13 +30,13 @@ pub(super) fn request(
         schema: Some(subject.schema.clone()),
         sub_job_type: if of_texts { StatsSubJob::TextIndexJob } else { StatsSubJob::JsonKeyIndexJob }.into(),
         target_segment_id: segment.id,
-        start_log_id: work.first_log,
-        end_log_id: work.first_log.saturating_add(work.logs),
+        start_log_id: task.first_log,
+        end_log_id: task.first_log.saturating_add(task.logs),
         num_rows: segment.rows,
-        task_version: work.attempt,
+        task_version: task.attempt,
         enable_json_key_stats: true,
         json_key_stats_data_format: JSON_FORMAT,
-        task_slot: room,
+        task_slot: slots,
         storage_version: segment.storage_version,
         current_scalar_index_version: subject.versions.scalar,
         json_stats_max_shredding_columns: 1024,

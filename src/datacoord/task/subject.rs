@@ -7,12 +7,12 @@ use prost::Message;
 use roost_core::config::ObjectStorage;
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::vector::is_vector_field;
 use roost_core::state::{View, pairs};
 use roost_raft::kv::Read;
 
-use super::room::{for_deletes, room};
+use super::slots::{for_deletes, slots};
 use super::versions::Versions;
 use super::{build, compact, sort, statistics};
 use crate::data_nodes::node::Order;
@@ -45,9 +45,9 @@ pub(super) struct Subject {
 
 impl Subject {
     /// Returns `None` if the task is no longer needed.
-    pub(super) fn read(read: &dyn Read, work: &store::Work) -> io::Result<Option<Self>> {
+    pub(super) fn read(read: &dyn Read, task: &store::Task) -> io::Result<Option<Self>> {
         let view = View::new(read);
-        let Some(segments) = view.builds().wanted(work)? else { return Ok(None) };
+        let Some(segments) = view.tasks().wanted(task)? else { return Ok(None) };
         let with_files = |segment: store::Segment| {
             let files = view.segments().files(segment.id)?;
             io::Result::Ok((segment, files))
@@ -55,12 +55,12 @@ impl Subject {
         let mut inputs = segments.into_iter().map(with_files);
         let Some((segment, files)) = inputs.next().transpose()? else { return Ok(None) };
         let others = inputs.collect::<io::Result<_>>()?;
-        let mut targets = Vec::with_capacity(work.targets.len());
-        for id in &work.targets {
+        let mut targets = Vec::with_capacity(task.targets.len());
+        for id in &task.targets {
             // The result is ignored if a target was replaced, so a missing one does no harm here.
             targets.extend(view.segments().get(*id)?.map(with_files).transpose()?);
         }
-        let Some(row) = view.collection_by_id(work.collection_id)? else { return Ok(None) };
+        let Some(row) = view.collection_by_id(task.collection_id)? else { return Ok(None) };
         let database = view.database_by_id(row.database_id)?.map(|database| database.name).unwrap_or_default();
         let schema = CollectionSchema {
             properties: pairs(&row.properties),
@@ -69,7 +69,7 @@ impl Subject {
             ..row.decoded_schema()?
         };
         Ok(Some(Subject {
-            index: view.indexes(work.collection_id)?.into_iter().find(|index| index.id == work.index_id),
+            index: view.indexes(task.collection_id)?.into_iter().find(|index| index.id == task.index_id),
             versions: Versions::read(read)?,
             now_ms: view.clock_ms()?,
             properties: row.properties,
@@ -119,8 +119,8 @@ impl Subject {
     }
 
     /// Returns the slots that the task needs.
-    pub(super) fn room(&self, work: &store::Work) -> i64 {
-        if work.kind() == WorkKind::Deletes {
+    pub(super) fn slots(&self, task: &store::Task) -> i64 {
+        if task.kind() == TaskKind::L0Compaction {
             return for_deletes(self.deletes());
         }
         let bytes = |group: &FieldBinlog| {
@@ -132,44 +132,44 @@ impl Subject {
             None => self.files.binlogs.iter().map(bytes).fold(0, u64::saturating_add),
         };
         let of_vectors = self.field().is_some_and(is_vector_field);
-        room(work.kind(), of_vectors, size)
+        slots(task.kind(), of_vectors, size)
     }
 
     /// Returns how many file ids an attempt gets. With too few the attempt fails; unused ids cost nothing.
-    pub(super) fn logs(&self, work: &store::Work) -> u32 {
+    pub(super) fn logs(&self, task: &store::Task) -> u32 {
         let logs = |files: &store::SegmentFiles| -> u64 {
             let all = [&files.binlogs, &files.statslogs, &files.deltalogs, &files.bm25_logs];
             all.into_iter().flatten().map(|group| group.binlogs.len() as u64).sum()
         };
-        let wanted = match work.kind() {
-            WorkKind::Sort | WorkKind::Merge | WorkKind::Cluster => {
+        let wanted = match task.kind() {
+            TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => {
                 self.inputs().map(|(_, files)| logs(files)).sum::<u64>().max(1) * IDS_PER_LOG
             }
-            WorkKind::Deletes => DELETE_IDS,
-            WorkKind::Text | WorkKind::Json => {
+            TaskKind::L0Compaction => DELETE_IDS,
+            TaskKind::Text | TaskKind::Json => {
                 let (fields, functions) = (self.schema.fields.len() as u64, self.schema.functions.len() as u64);
                 fields * IDS_PER_LOG + functions + 1
             }
-            WorkKind::Index | WorkKind::Unspecified => 0,
+            TaskKind::Index | TaskKind::Unspecified => 0,
         };
         u32::try_from(wanted).unwrap_or(u32::MAX).min(roost_core::state::limits::MAX_LOG_IDS)
     }
 
     /// Returns the request for a node.
-    pub(super) fn order(&self, work: &store::Work, room: i64, cluster: &str, storage: &ObjectStorage) -> Order {
-        let (rows, attempt) = (self.segment.rows.to_string(), work.attempt.to_string());
-        let mut properties = vec![("task_slot", room.to_string())];
-        let payload = match work.kind() {
-            WorkKind::Sort => sort::plan(self, work, room, storage).encode_to_vec(),
-            WorkKind::Deletes | WorkKind::Merge | WorkKind::Cluster => {
-                compact::plan(self, work, room, storage).encode_to_vec()
+    pub(super) fn order(&self, task: &store::Task, slots: i64, cluster: &str, storage: &ObjectStorage) -> Order {
+        let (rows, attempt) = (self.segment.rows.to_string(), task.attempt.to_string());
+        let mut properties = vec![("task_slot", slots.to_string())];
+        let payload = match task.kind() {
+            TaskKind::Sort => sort::plan(self, task, slots, storage).encode_to_vec(),
+            TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster => {
+                compact::plan(self, task, slots, storage).encode_to_vec()
             }
-            WorkKind::Index => {
+            TaskKind::Index => {
                 properties.extend([("num_row", rows), ("task_version", attempt)]);
-                build::request(self, work, room, cluster, storage).encode_to_vec()
+                build::request(self, task, slots, cluster, storage).encode_to_vec()
             }
-            WorkKind::Text | WorkKind::Json | WorkKind::Unspecified => {
-                let request = statistics::request(self, work, room, cluster, storage);
+            TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => {
+                let request = statistics::request(self, task, slots, cluster, storage);
                 let sub_type = request.sub_job_type().as_str_name().to_owned();
                 properties.extend([("num_row", rows), ("task_version", attempt), ("task_sub_type", sub_type)]);
                 request.encode_to_vec()

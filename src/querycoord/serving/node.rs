@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http::uri::PathAndQuery;
 use roost_core::error::code::INTERNAL;
 use roost_core::limits;
-use roost_core::nodes::milvus_channel::{Introduced, dial, dial_for_term};
+use roost_core::nodes::milvus_channel::{NodeChannel, dial, dial_for_term};
 use roost_core::pb::common::{self, MsgBase};
 use roost_core::pb::query::GetDataDistributionRequest;
 use roost_core::pb::query::query_node_client::QueryNodeClient;
@@ -39,7 +39,7 @@ const ANOTHER_PROCESS: &str = "node not match";
 /// for some seconds.
 const GONE_AFTER: u32 = 2;
 
-pub type Client = QueryNodeClient<Introduced>;
+pub type Client = QueryNodeClient<NodeChannel>;
 
 /// Why a call to a query node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum NodeError {
 pub struct Node {
     pub worker: Worker,
     /// `None` if its address is invalid.
-    pub channel: Option<Introduced>,
+    pub channel: Option<NodeChannel>,
     /// Whether the node has reported its data at least once.
     pub has_reported: bool,
     pub last: Arc<Summary>,
@@ -101,7 +101,7 @@ pub fn connect(cluster: &str, worker: &Worker) -> Option<Client> {
     dial(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok().map(client)
 }
 
-fn client(channel: Introduced) -> Client {
+fn client(channel: NodeChannel) -> Client {
     QueryNodeClient::new(channel).max_decoding_message_size(HELD_BYTES_MAX).max_encoding_message_size(HELD_BYTES_MAX)
 }
 
@@ -152,7 +152,7 @@ impl Node {
 
 /// Requests a node's data. If nothing has changed after `since`, a time of the node itself, there may be no report.
 pub async fn ask(
-    channel: Introduced,
+    channel: NodeChannel,
     node: i64,
     since: i64,
     last: Arc<Summary>,
@@ -176,7 +176,7 @@ pub async fn ask(
 }
 
 /// Returns the length of a node's queues of searches, if its metrics contain them.
-pub async fn open_searches(channel: Introduced) -> Option<usize> {
+pub async fn open_searches(channel: NodeChannel) -> Option<usize> {
     let text = tokio::time::timeout(HELD_WAIT, load::said(channel, WorkerRole::QueryNode)).await.ok()?.ok()?;
     let metrics: serde_json::Value = serde_json::from_str(&text).ok()?;
     let queues = metrics.pointer("/quota_metrics/SearchQueue")?;
@@ -185,7 +185,7 @@ pub async fn open_searches(channel: Introduced) -> Option<usize> {
 }
 
 /// Executes a call and waits for its end. Loading may take minutes.
-pub async fn carry_out(channel: Introduced, call: Call) -> Result<(), NodeError> {
+pub async fn carry_out(channel: NodeChannel, call: Call) -> Result<(), NodeError> {
     let mut client = client(channel);
     let status = match call {
         Call::Watch(request) => {

@@ -318,7 +318,7 @@ impl Invalidation {
             | Event::UnsortedSegmentsChanged { .. }
             | Event::SortQueued
             | Event::CheckpointsChanged { .. }
-            | Event::BuildsChanged { .. }
+            | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
             | Event::GarbageChanged
             | Event::ServingChanged { .. } => Invalidation::default(),

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use prost::Message as _;
 use roost_core::limits;
-use roost_core::nodes::milvus_channel::Introduced;
+use roost_core::nodes::milvus_channel::NodeChannel;
 use roost_core::nodes::streaming_error::streaming_error;
 use roost_core::pb::messages::Message;
 use roost_core::pb::store;
@@ -98,7 +98,7 @@ pub(super) struct Producer {
 
 impl Producer {
     /// Opens a stream on a connection to the owner.
-    pub(super) async fn open(connection: Introduced, owner: Owner) -> Result<Self, Error> {
+    pub(super) async fn open(connection: NodeChannel, owner: Owner) -> Result<Self, Error> {
         let opening = tokio::time::timeout(PRODUCE_WAIT, Self::create(connection, &owner));
         let created = opening.await.unwrap_or_else(|_| Err(owner.broken("no answer in time")));
         let created = created.map_err(|error| match error {
@@ -115,7 +115,7 @@ impl Producer {
     }
 
     async fn create(
-        connection: Introduced,
+        connection: NodeChannel,
         owner: &Owner,
     ) -> Result<(mpsc::Sender<ProduceRequest>, Streaming<ProduceResponse>), Error> {
         let (requests, receiver) = mpsc::channel(limits::APPENDS_AT_ONCE);

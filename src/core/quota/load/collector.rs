@@ -20,7 +20,7 @@ use crate::cluster::leader::{LeaderTask, LeaderTerm};
 use crate::cluster::replica::Replica;
 use crate::config::Quota;
 use crate::limits;
-use crate::nodes::milvus_channel::{Introduced, dial};
+use crate::nodes::milvus_channel::{NodeChannel, dial};
 use crate::nodes::proxy::SessionFolder;
 use crate::pb::common;
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
@@ -49,7 +49,7 @@ pub struct Collector {
 /// A registered node and its last report during this term.
 struct Known {
     worker: Worker,
-    channel: Option<Introduced>,
+    channel: Option<NodeChannel>,
     last: Option<NodeMetrics>,
     missed: u32,
     error: Option<String>,
@@ -236,17 +236,17 @@ fn method(role: WorkerRole) -> Option<PathAndQuery> {
 }
 
 /// Requests and parses a node's metrics.
-pub async fn ask(channel: Introduced, role: WorkerRole) -> Result<NodeMetrics, String> {
+pub async fn ask(channel: NodeChannel, role: WorkerRole) -> Result<NodeMetrics, String> {
     milvus::parse(&said(channel, role).await?)
 }
 
 /// Requests a node's metrics as JSON.
-pub async fn said(channel: Introduced, role: WorkerRole) -> Result<String, String> {
+pub async fn said(channel: NodeChannel, role: WorkerRole) -> Result<String, String> {
     answer(channel, role, milvus::REQUEST).await
 }
 
 /// Sends any request of GetMetrics to a node.
-pub async fn answer(channel: Introduced, role: WorkerRole, request: &str) -> Result<String, String> {
+pub async fn answer(channel: NodeChannel, role: WorkerRole, request: &str) -> Result<String, String> {
     let method = method(role).ok_or_else(|| "nodes of this role have no metrics".to_owned())?;
     let request = GetMetricsRequest { request: request.to_owned(), ..GetMetricsRequest::default() };
     let failed = |status: Status| format!("{:?}: {}", status.code(), status.message());

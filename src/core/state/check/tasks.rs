@@ -1,55 +1,55 @@
-//! Checks the works of data nodes, imports and garbage collection.
+//! Checks the tasks of data nodes, imports and garbage collection.
 
 use std::collections::BTreeSet;
 
 use super::checker::{Checker, in_key, listed};
-use crate::pb::store::{self, CompactionPlanState, ImportStage, Reference, Work, WorkKind};
+use crate::pb::store::{self, CompactionPlanState, ImportStage, Reference, Task, TaskKind};
 use crate::state::garbage::{
     COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, OWNERSHIP, PAUSES, RUNS,
 };
 use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::state::table::Name;
 use crate::state::tables::*;
-use crate::state::task::{GIVEN, is_compaction, place_of};
+use crate::state::task::{ASSIGNED, is_compaction, place_of};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     queue(checker);
-    works(checker);
+    tasks(checker);
     imports(checker);
     garbage(checker);
 }
 
-fn inputs(work: &Work) -> Vec<i64> {
-    if is_compaction(work.kind()) { work.inputs.clone() } else { vec![work.segment_id] }
+fn inputs(task: &Task) -> Vec<i64> {
+    if is_compaction(task.kind()) { task.inputs.clone() } else { vec![task.segment_id] }
 }
 
 fn queue(checker: &mut Checker<'_>) {
-    let place = |id: &i64, work: Work| [listed((if work.node == 0 { place_of(work.kind()) } else { GIVEN }, *id))];
-    checker.index((&WORKS, &WORK_QUEUE), place, |(_, id), _| *id);
-    let by_segment = |&id: &i64, work: Work| {
-        inputs(&work).into_iter().map(move |input| ((input, in_key(work.kind), work.index_id), Reference { id }))
+    let place = |id: &i64, task: Task| [listed((if task.node == 0 { place_of(task.kind()) } else { ASSIGNED }, *id))];
+    checker.index((&TASKS, &TASK_QUEUE), place, |(_, id), _| *id);
+    let by_segment = |&id: &i64, task: Task| {
+        inputs(&task).into_iter().map(move |input| ((input, in_key(task.kind), task.index_id), Reference { id }))
     };
-    checker.index((&WORKS, &SEGMENT_WORKS), by_segment, |_, work| work.id);
-    let by_channel = |id: &i64, work: Work| {
-        let is_listed = is_compaction(work.kind()) || (work.kind() == WorkKind::Sort && work.node != 0);
-        is_listed.then(|| ((Name::from(work.vchannel), (in_key(work.kind), *id)), Reference { id: work.partition_id }))
+    checker.index((&TASKS, &SEGMENT_TASKS), by_segment, |_, task| task.id);
+    let by_channel = |id: &i64, task: Task| {
+        let is_listed = is_compaction(task.kind()) || (task.kind() == TaskKind::Sort && task.node != 0);
+        is_listed.then(|| ((Name::from(task.vchannel), (in_key(task.kind), *id)), Reference { id: task.partition_id }))
     };
-    checker.index((&WORKS, &CHANNEL_COMPACTIONS), by_channel, |(_, (_, id)), _| *id);
+    checker.index((&TASKS, &CHANNEL_COMPACTIONS), by_channel, |(_, (_, id)), _| *id);
 }
 
-fn works(checker: &mut Checker<'_>) {
-    checker.each(&WORKS, |row, id, work| {
-        row.require(work.id == *id, "its id differs from its key");
-        if work.kind() == WorkKind::Index {
-            row.needs(&SEGMENT_INDEXES, &(work.segment_id, work.index_id))?;
+fn tasks(checker: &mut Checker<'_>) {
+    checker.each(&TASKS, |row, id, task| {
+        row.require(task.id == *id, "its id differs from its key");
+        if task.kind() == TaskKind::Index {
+            row.needs(&SEGMENT_INDEXES, &(task.segment_id, task.index_id))?;
         }
-        inputs(&work).iter().try_for_each(|input| row.needs(&SEGMENTS, input))
+        inputs(&task).iter().try_for_each(|input| row.needs(&SEGMENTS, input))
     });
     checker.each(&COMPACTIONS, |row, _, compaction| {
         let mut running = compaction.plans.iter().filter(|plan| plan.state() == CompactionPlanState::Executing);
-        running.try_for_each(|plan| row.needs(&WORKS, &plan.work_id))
+        running.try_for_each(|plan| row.needs(&TASKS, &plan.task_id))
     });
-    checker.each(&WORK_FAILURES, |row, (_, _, (segment, _)), _| row.needs(&SEGMENTS, segment));
+    checker.each(&TASK_FAILURES, |row, (_, _, (segment, _)), _| row.needs(&SEGMENTS, segment));
     checker.count(&INDEX_STARTS);
     checker.count(&CLUSTERINGS);
     checker.count(&PARTITION_STATS);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, GarbageReply, pause};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
-use crate::pb::store::{self, WorkKind};
+use crate::pb::store::{self, TaskKind};
 use crate::state::LOGICAL_BITS;
 use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
@@ -17,9 +17,9 @@ use crate::state::event::Event;
 use crate::state::segment;
 use crate::state::tables::{
     CHECKPOINTS, COLLECTION_LINES, COLLECTION_SEGMENTS, COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES,
-    SEGMENT_WORKS, SEGMENTS,
+    SEGMENT_TASKS, SEGMENTS,
 };
-use crate::state::task::BuildView;
+use crate::state::task::TaskView;
 
 /// Maximum number of segments in one command. The lists of their files can be long.
 pub const SEGMENTS_AT_ONCE: usize = 64;
@@ -79,7 +79,7 @@ impl Discard {
             return Ok(false);
         }
         let files = SEGMENT_FILES.get_or_default(ctx.txn, &id)?;
-        let indexes = BuildView::new(ctx.txn).indexes(id)?;
+        let indexes = TaskView::new(ctx.txn).indexes(id)?;
         indexes.iter().for_each(|built| SEGMENT_INDEXES.delete(ctx.txn, &(id, built.index_id)));
         segment::remove(ctx.txn, &row)?;
         COLLECTION_DISCARDED.put(ctx.txn, &(row.collection_id, row.partition_id, id), &store::Present {});
@@ -125,7 +125,7 @@ pub(super) fn is_unused(
             return Ok(false);
         }
     }
-    Ok(SEGMENT_WORKS.page(read, &row.id, None, 1)?.is_empty() && is_saved(read, row)?)
+    Ok(SEGMENT_TASKS.page(read, &row.id, None, 1)?.is_empty() && is_saved(read, row)?)
 }
 
 /// Whether streaming nodes will never read the segment's rows from the log again. They would create a missing segment
@@ -145,10 +145,10 @@ fn is_saved(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
 
 /// Whether the row belongs to a dropped index that no node builds. Indexes of dropped segments leave with the segment.
 pub(super) fn is_index_unused(read: &dyn Read, row: &store::SegmentIndex) -> io::Result<bool> {
-    let kind = u8::try_from(i32::from(WorkKind::Index)).unwrap_or(u8::MAX);
+    let kind = u8::try_from(i32::from(TaskKind::Index)).unwrap_or(u8::MAX);
     Ok(INDEXES.get(read, &(row.collection_id, row.index_id))?.is_none()
         && !undrop::is_index_kept(read, row.collection_id, row.index_id)?
-        && SEGMENT_WORKS.get(read, &(row.segment_id, kind, row.index_id))?.is_none())
+        && SEGMENT_TASKS.get(read, &(row.segment_id, kind, row.index_id))?.is_none())
 }
 
 /// Whether a vchannel's collection and all records of its segments are deleted.

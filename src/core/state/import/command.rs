@@ -19,7 +19,7 @@ pub enum ImportCommand {
         job: i64,
     },
     Submit(Box<SubmitImport>),
-    Give(AssignImport),
+    Assign(AssignImport),
     /// A node has counted the rows of a task's files.
     Scan {
         job: i64,
@@ -75,7 +75,7 @@ pub enum ImportReply {
         job: i64,
     },
     /// The node has the task. Its row contains the details.
-    Given {
+    Assigned {
         attempt: i64,
     },
     /// Nothing changed: the job or the task has ended or does not exist, or the result belongs to an earlier attempt.
@@ -92,7 +92,7 @@ impl ImportCommand {
         match self {
             ImportCommand::Forget { .. } => "import_forget",
             ImportCommand::Submit(_) => "import_submit",
-            ImportCommand::Give(_) => "import_give",
+            ImportCommand::Assign(_) => "import_give",
             ImportCommand::Scan { .. } => "import_scan",
             ImportCommand::Advance { .. } => "import_advance",
             ImportCommand::Write(_) => "import_write",
@@ -117,7 +117,7 @@ impl ImportCommand {
         match self {
             ImportCommand::Forget { job } => end::forget(ctx, *job),
             ImportCommand::Submit(command) => command.apply(ctx),
-            ImportCommand::Give(command) => command.apply(ctx),
+            ImportCommand::Assign(command) => command.apply(ctx),
             ImportCommand::Scan { job, task, attempt, files } => task::scan(ctx, (*job, *task), *attempt, files),
             ImportCommand::Advance { job, task, attempt, rows } => task::advance(ctx, (*job, *task), *attempt, *rows),
             ImportCommand::Write(command) => command.apply(ctx),
@@ -141,7 +141,7 @@ impl fmt::Display for ImportCommand {
                 let SubmitImport { collection_id, files, .. } = submit.as_ref();
                 write!(f, "import submit collection={collection_id} files={}", files.len())
             }
-            ImportCommand::Give(AssignImport { job, task, node, .. }) => {
+            ImportCommand::Assign(AssignImport { job, task, node, .. }) => {
                 write!(f, "import give {job} task={task} to node {node}")
             }
             ImportCommand::Scan { job, task, attempt, .. } => {

@@ -49,10 +49,10 @@ impl SegmentCounts {
             self.replaced.push(row);
             return Ok(());
         }
-        let of_deletes = row.level() == SegmentLevel::L0;
-        if of_deletes || row.sorted {
+        let is_l0 = row.level() == SegmentLevel::L0;
+        if is_l0 || row.sorted {
             self.sorted += 1;
-            self.indexed += usize::from(of_deletes || has_all(read, row.id, indexes)?);
+            self.indexed += usize::from(is_l0 || has_all(read, row.id, indexes)?);
         }
         self.live.push(row);
         Ok(())

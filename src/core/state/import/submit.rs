@@ -38,7 +38,7 @@ pub struct SubmitImport {
     pub files: Vec<Vec<String>>,
     pub options: Vec<(String, String)>,
     /// Whether the files contain deletes.
-    pub of_deletes: bool,
+    pub is_l0: bool,
     /// How long the job may take; 0: no limit.
     pub timeout_ms: u64,
 }
@@ -51,7 +51,7 @@ impl SubmitImport {
         let collection = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(created);
         let collection = collection.ok_or(Rejection::CollectionIdNotFound { id: self.collection_id })?;
         for partition in &self.partitions {
-            let of_all = self.of_deletes && *partition == ALL_PARTITIONS;
+            let of_all = self.is_l0 && *partition == ALL_PARTITIONS;
             if !of_all && PARTITIONS.get(ctx.txn, &(self.collection_id, *partition))?.is_none() {
                 return Err(Rejection::PartitionNotFound { partition: partition.to_string() }.into());
             }
@@ -88,7 +88,7 @@ impl SubmitImport {
             stage: ImportStage::Announced.into(),
             created_ms: ctx.now_ms,
             deadline_ms: if self.timeout_ms == 0 { 0 } else { ctx.now_ms.saturating_add(self.timeout_ms) },
-            of_deletes: self.of_deletes,
+            is_l0: self.is_l0,
             ..store::ImportJob::default()
         };
         IMPORT_JOBS.put(ctx.txn, &job_id, &job);

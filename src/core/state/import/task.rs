@@ -110,7 +110,7 @@ impl AssignImport {
         }
         IMPORT_TASKS.put(ctx.txn, &key, &task);
         ctx.events.push(Event::ImportsChanged { job: self.job });
-        Ok(ImportReply::Given { attempt: task.attempt })
+        Ok(ImportReply::Assigned { attempt: task.attempt })
     }
 }
 
@@ -290,7 +290,7 @@ fn write(
     let unreadable = |error| Rejection::invalid(format!("files of segment {}: {error}", written.id));
     let files = store::SegmentFiles::decode(written.files.as_slice()).map_err(unreadable)?;
     // Nodes report deletes without a number of rows.
-    let is_empty = if job.of_deletes { files.deltalogs.is_empty() } else { written.rows == 0 };
+    let is_empty = if job.is_l0 { files.deltalogs.is_empty() } else { written.rows == 0 };
     if is_empty && SEGMENTS.get(ctx.txn, &written.id)?.is_none() {
         return Ok(());
     }
@@ -302,15 +302,15 @@ fn write(
         partition_id: *partition,
         vchannel: vchannel.clone(),
         state: SegmentState::Importing.into(),
-        level: if job.of_deletes { SegmentLevel::L0 } else { SegmentLevel::L1 }.into(),
-        rows: if job.of_deletes { 0 } else { written.rows },
+        level: if job.is_l0 { SegmentLevel::L0 } else { SegmentLevel::L1 }.into(),
+        rows: if job.is_l0 { 0 } else { written.rows },
         start_position: at.clone(),
         dml_position: at,
-        storage_version: if job.of_deletes { 0 } else { STORAGE_VERSION },
+        storage_version: if job.is_l0 { 0 } else { STORAGE_VERSION },
         manifest_path: written.manifest_path.clone(),
         importing: true,
         // The sorted segment replaces it before any search.
-        invisible: !job.of_deletes,
+        invisible: !job.is_l0,
         last_expire_ts: u64::MAX,
         ..store::Segment::default()
     };

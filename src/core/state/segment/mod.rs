@@ -80,7 +80,7 @@ pub enum SegmentReply {
     /// The command succeeded, even if it changed nothing.
     Done,
     /// Nothing was saved, because the segment's files have changed since the change was computed.
-    Moved,
+    Conflict,
     /// Some segments are left for the next command.
     More,
 }

@@ -43,19 +43,19 @@ impl SaveSegment {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, Refusal> {
         check_name(&self.vchannel)?;
         check_owner(ctx, &self.vchannel, self.node)?;
-        let of_deletes = self.level == i32::from(SegmentLevel::L0);
+        let is_l0 = self.level == i32::from(SegmentLevel::L0);
         let row = match SEGMENTS.get(ctx.txn, &self.segment_id)? {
             Some(row) => row,
-            None if of_deletes => self.begun(ctx)?,
+            None if is_l0 => self.begun(ctx)?,
             None => return Err(Rejection::SegmentNotFound { segment: self.segment_id }.into()),
         };
         // The segment has moved to a new vchannel since, with its collection.
         let has_moved = ctx.apply_version >= undrop::SINCE && returned::precedes(&self.vchannel, &row.vchannel);
-        if !has_moved && !self.is_late(&row, of_deletes) {
+        if !has_moved && !self.is_late(&row, is_l0) {
             if row.files_revision != self.files.base {
-                return Ok(SegmentReply::Moved);
+                return Ok(SegmentReply::Conflict);
             }
-            self.save(ctx, row, of_deletes)?;
+            self.save(ctx, row, is_l0)?;
         }
         self.begin(ctx)?;
         Ok(SegmentReply::Done)
@@ -80,18 +80,18 @@ impl SaveSegment {
     }
 
     /// Whether the segment is already newer than this command.
-    fn is_late(&self, row: &store::Segment, of_deletes: bool) -> bool {
+    fn is_late(&self, row: &store::Segment, is_l0: bool) -> bool {
         let saved_ts = row.dml_position.as_ref().map_or(0, |position| position.timestamp);
         let is_older = self.saved.as_ref().is_some_and(|saved| saved.timestamp < saved_ts);
         match row.state() {
             // The first files of a dropped segment are still recorded, so that they can be found and deleted.
             SegmentState::Dropped => row.files_revision != 0,
-            SegmentState::Flushed if !of_deletes => !self.dropped,
-            _ => !of_deletes && is_older,
+            SegmentState::Flushed if !is_l0 => !self.dropped,
+            _ => !is_l0 && is_older,
         }
     }
 
-    fn save(&self, ctx: &mut CommandContext<'_, '_>, row: store::Segment, of_deletes: bool) -> Result<(), Refusal> {
+    fn save(&self, ctx: &mut CommandContext<'_, '_>, row: store::Segment, is_l0: bool) -> Result<(), Refusal> {
         let files = self.files.applied(rows::encoded_files(ctx.txn, row.id)?)?;
         let mut row = rows::with_totals(row, &files)?;
         let state = row.state;
@@ -104,14 +104,14 @@ impl SaveSegment {
         }
         // A manifest may name rows that no log counts.
         let may_have_rows = ctx.apply_version >= format::SINCE && row.is_v3() && !row.manifest_path.is_empty();
-        if self.dropped || (self.flushed && !of_deletes && row.rows == 0 && !may_have_rows) {
+        if self.dropped || (self.flushed && !is_l0 && row.rows == 0 && !may_have_rows) {
             rows::mark_dropped(&mut row, ctx.now_ms);
         } else if self.flushed && row.state() != SegmentState::Dropped {
             row.set_state(SegmentState::Flushed);
-            row.invisible = self.unsorted && !of_deletes;
+            row.invisible = self.unsorted && !is_l0;
         }
         let row = rows::save_encoded(ctx, row, &files)?;
-        if row.state != state || (of_deletes && self.files.base == 0) {
+        if row.state != state || (is_l0 && self.files.base == 0) {
             rows::announce(ctx, &row)?;
         }
         task::follow(ctx, &row)

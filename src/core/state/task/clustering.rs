@@ -6,7 +6,7 @@ use std::io;
 use roost_raft::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::command::BuildReply;
+use super::command::TaskReply;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
@@ -27,10 +27,10 @@ pub struct EndClustering {
 }
 
 impl EndClustering {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<BuildReply, Refusal> {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, Refusal> {
         let key = (Name::from(self.vchannel.clone()), self.partition_id);
         let Some(clustering) = CLUSTERINGS.get(ctx.txn, &key)?.filter(|row| row.version == self.version) else {
-            return Ok(BuildReply::Gone);
+            return Ok(TaskReply::Gone);
         };
         CLUSTERINGS.delete(ctx.txn, &key);
         if self.has_statistics {
@@ -38,24 +38,24 @@ impl EndClustering {
             PARTITION_STATS.put(ctx.txn, &key, &store::PartitionStats { version: self.version, previous });
             ctx.events.push(Event::SegmentsChanged { collection_id: clustering.collection_id });
         }
-        Ok(BuildReply::Done)
+        Ok(TaskReply::Done)
     }
 }
 
 /// Records the result of a clustering. It replaces an earlier one of the partition that has not ended.
-pub(super) fn written(ctx: &mut CommandContext<'_, '_>, work: &store::Work, segments: &[i64]) {
+pub(super) fn written(ctx: &mut CommandContext<'_, '_>, task: &store::Task, segments: &[i64]) {
     if ctx.apply_version < SINCE {
         return;
     }
     let clustering = store::Clustering {
-        collection_id: work.collection_id,
-        partition_id: work.partition_id,
-        vchannel: work.vchannel.clone(),
-        version: work.task_id(),
+        collection_id: task.collection_id,
+        partition_id: task.partition_id,
+        vchannel: task.vchannel.clone(),
+        version: task.task_id(),
         segments: segments.to_vec(),
-        request: work.request,
+        request: task.request,
     };
-    CLUSTERINGS.put(ctx.txn, &(Name::from(work.vchannel.clone()), work.partition_id), &clustering);
+    CLUSTERINGS.put(ctx.txn, &(Name::from(task.vchannel.clone()), task.partition_id), &clustering);
 }
 
 pub(in crate::state) fn partition_dropped(txn: &mut Txn<'_>, collection_id: i64, partition_id: i64) -> io::Result<()> {

@@ -10,28 +10,28 @@ use std::io;
 use roost_raft::kv::{Read, Txn};
 
 use super::queue::kind_key;
-use crate::pb::store::{self, WorkKind};
+use crate::pb::store::{self, TaskKind};
 use crate::state::table::Name;
-use crate::state::tables::{CHANNEL_COMPACTIONS, SEGMENT_WORKS, TRUNCATIONS, WORKS};
+use crate::state::tables::{CHANNEL_COMPACTIONS, SEGMENT_TASKS, TASKS, TRUNCATIONS};
 
-/// The kinds of works that replace their segments.
-const REPLACING: [WorkKind; 4] = [WorkKind::Sort, WorkKind::Deletes, WorkKind::Merge, WorkKind::Cluster];
+/// The kinds of tasks that replace their segments.
+const REPLACING: [TaskKind; 4] = [TaskKind::Sort, TaskKind::L0Compaction, TaskKind::Merge, TaskKind::Cluster];
 
-fn key(work: &store::Work) -> (Name, (u8, i64)) {
-    (Name::from(work.vchannel.clone()), (kind_key(work.kind()), work.id))
+fn key(task: &store::Task) -> (Name, (u8, i64)) {
+    (Name::from(task.vchannel.clone()), (kind_key(task.kind()), task.id))
 }
 
 /// Lists a compaction, or a sort that a node has, among those of its vchannel.
-pub(super) fn enter(txn: &mut Txn<'_>, work: &store::Work) {
-    CHANNEL_COMPACTIONS.put(txn, &key(work), &store::Reference { id: work.partition_id });
+pub(super) fn enter(txn: &mut Txn<'_>, task: &store::Task) {
+    CHANNEL_COMPACTIONS.put(txn, &key(task), &store::Reference { id: task.partition_id });
 }
 
-pub(super) fn leave(txn: &mut Txn<'_>, work: &store::Work) {
-    CHANNEL_COMPACTIONS.delete(txn, &key(work));
+pub(super) fn leave(txn: &mut Txn<'_>, task: &store::Task) {
+    CHANNEL_COMPACTIONS.delete(txn, &key(task));
 }
 
 /// Whether a listed work of one of these kinds concerns the partition.
-fn is_listed(read: &dyn Read, kinds: &[WorkKind], vchannel: &str, partition_id: i64) -> io::Result<bool> {
+fn is_listed(read: &dyn Read, kinds: &[TaskKind], vchannel: &str, partition_id: i64) -> io::Result<bool> {
     for kind in kinds {
         let prefix = (Name::from(vchannel.to_owned()), kind_key(*kind));
         let listed = CHANNEL_COMPACTIONS.page(read, &prefix, None, usize::MAX)?;
@@ -44,36 +44,36 @@ fn is_listed(read: &dyn Read, kinds: &[WorkKind], vchannel: &str, partition_id: 
 }
 
 /// Whether a merge would mix rows from before a truncation with later ones. They could no longer be dropped apart.
-pub(super) fn is_truncating(read: &dyn Read, kind: WorkKind, vchannel: &str) -> io::Result<bool> {
-    let merges = matches!(kind, WorkKind::Merge | WorkKind::Cluster);
+pub(super) fn is_truncating(read: &dyn Read, kind: TaskKind, vchannel: &str) -> io::Result<bool> {
+    let merges = matches!(kind, TaskKind::Merge | TaskKind::Cluster);
     Ok(merges && TRUNCATIONS.get(read, &vchannel.to_owned())?.is_some())
 }
 
 /// Whether a compaction of this kind must not be ordered now.
-pub(super) fn prevents(read: &dyn Read, kind: WorkKind, vchannel: &str, partition_id: i64) -> io::Result<bool> {
+pub(super) fn prevents(read: &dyn Read, kind: TaskKind, vchannel: &str, partition_id: i64) -> io::Result<bool> {
     match kind {
-        WorkKind::Deletes => is_listed(read, &[WorkKind::Merge, WorkKind::Cluster], vchannel, partition_id),
-        WorkKind::Merge | WorkKind::Cluster => is_listed(read, &[WorkKind::Deletes], vchannel, partition_id),
+        TaskKind::L0Compaction => is_listed(read, &[TaskKind::Merge, TaskKind::Cluster], vchannel, partition_id),
+        TaskKind::Merge | TaskKind::Cluster => is_listed(read, &[TaskKind::L0Compaction], vchannel, partition_id),
         _ => Ok(false),
     }
 }
 
-/// Whether a queued work must wait. A work that a node has is never held, so two works never wait for each other.
-pub(super) fn holds(read: &dyn Read, work: &store::Work) -> io::Result<bool> {
-    match work.kind() {
-        _ if work.node != 0 => Ok(false),
-        WorkKind::Deletes => is_listed(read, &[WorkKind::Sort], &work.vchannel, work.partition_id),
-        WorkKind::Sort | WorkKind::Merge | WorkKind::Cluster => {
-            is_listed(read, &[WorkKind::Deletes], &work.vchannel, work.partition_id)
+/// Whether a queued work must wait. A task that a node has is never held, so two tasks never wait for each other.
+pub(super) fn holds(read: &dyn Read, task: &store::Task) -> io::Result<bool> {
+    match task.kind() {
+        _ if task.node != 0 => Ok(false),
+        TaskKind::L0Compaction => is_listed(read, &[TaskKind::Sort], &task.vchannel, task.partition_id),
+        TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => {
+            is_listed(read, &[TaskKind::L0Compaction], &task.vchannel, task.partition_id)
         }
         _ => Ok(false),
     }
 }
 
-/// Whether a work will replace the segment.
+/// Whether a task will replace the segment.
 pub(super) fn is_compacting(read: &dyn Read, segment_id: i64) -> io::Result<bool> {
     for kind in REPLACING {
-        if SEGMENT_WORKS.get(read, &(segment_id, kind_key(kind), 0))?.is_some() {
+        if SEGMENT_TASKS.get(read, &(segment_id, kind_key(kind), 0))?.is_some() {
             return Ok(true);
         }
     }
@@ -81,9 +81,9 @@ pub(super) fn is_compacting(read: &dyn Read, segment_id: i64) -> io::Result<bool
 }
 
 /// Returns the compactions of a vchannel, without sorts.
-pub(super) fn of_channel(read: &dyn Read, vchannel: &str) -> io::Result<Vec<store::Work>> {
+pub(super) fn of_channel(read: &dyn Read, vchannel: &str) -> io::Result<Vec<store::Task>> {
     let listed = CHANNEL_COMPACTIONS.page(read, &Name::from(vchannel.to_owned()), None, usize::MAX)?;
-    let sort = kind_key(WorkKind::Sort);
+    let sort = kind_key(TaskKind::Sort);
     let compactions = listed.into_iter().filter(|((_, (kind, _)), _)| *kind != sort);
-    compactions.map(|((_, (_, id)), _)| WORKS.get(read, &id)?.ok_or_else(|| WORKS.missing(&id))).collect()
+    compactions.map(|((_, (_, id)), _)| TASKS.get(read, &id)?.ok_or_else(|| TASKS.missing(&id))).collect()
 }

@@ -1,9 +1,9 @@
 //! The work of data nodes on segments: sorting, building indexes, statistics of texts and JSON, and compactions.
 //!
 //! Writing a segment or creating an index also queues the work that follows from it, so nothing searches for work. The
-//! leader assigns works to nodes (`datacoord/task`) and records their results.
+//! leader assigns tasks to nodes (`datacoord/task`) and records their results.
 //!
-//! - `command`: the leader's commands; `queue`: the ordered works; `needs`: the next work of a segment;
+//! - `command`: the leader's commands; `queue`: the ordered tasks; `needs`: the next work of a segment;
 //! - `order`: compactions that the leader or a user wants; `exclude`: which of them must not run at the same time;
 //! - `deletes`: the segments that deletes concern; `record`: the compactions of users;
 //! - `outcome`: the results of nodes; `replace`: new segments in place of their inputs;
@@ -34,16 +34,16 @@ mod worth;
 
 pub use clustering::EndClustering;
 pub(super) use clustering::{channel_deleted, partition_dropped};
-pub use command::{AssignWork, BuildCommand, BuildReply, FinishWork};
+pub use command::{AssignTask, FinishTask, TaskCommand, TaskReply};
 pub use covered::Covered;
 pub use failure::FailAttempt;
 pub(super) use failure::{segment_dropped, shortened};
 pub(super) use needs::follow;
 pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
 pub use order::{OrderCompaction, QUEUED_MERGES_SINCE};
-pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
-pub use queue::{GIVEN, SORTS, is_compaction, place_of};
-pub(super) use revive::{end_works, revive_indexes};
+pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
+pub use queue::{ASSIGNED, SORTS, is_compaction, place_of};
+pub(super) use revive::{end_tasks, revive_indexes};
 pub(super) use starts::index_created;
 pub(super) use totals::{put as put_index, segment_written};
-pub use view::BuildView;
+pub use view::TaskView;

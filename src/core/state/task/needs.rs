@@ -3,14 +3,14 @@
 
 use roost_raft::machine::Machine;
 
-use super::command::BuildReply;
+use super::command::TaskReply;
 use super::queue::order;
 use super::totals;
 use super::worth::{self, Candidate};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::pb::store::{self, WorkKind};
+use crate::pb::store::{self, TaskKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::param_key::{ENABLE_MATCH, INDEX_TYPE};
@@ -31,7 +31,7 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, segment: &store
         return Ok(());
     }
     if !segment.sorted {
-        order(ctx, WorkKind::Sort, segment, 0)?;
+        order(ctx, TaskKind::Sort, segment, 0)?;
         return Ok(());
     }
     let Some(collection) = COLLECTIONS.get(ctx.txn, &segment.collection_id)? else { return Ok(()) };
@@ -47,7 +47,7 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, segment: &store
 }
 
 /// Queues the statistics of segments that are older than a field, or whose statistics have failed.
-pub(super) fn order_statistics(ctx: &mut CommandContext<'_, '_>, segments: &[i64]) -> Result<BuildReply, Refusal> {
+pub(super) fn order_statistics(ctx: &mut CommandContext<'_, '_>, segments: &[i64]) -> Result<TaskReply, Refusal> {
     if segments.len() > STATISTICS_AT_ONCE {
         let detail = format!("{} segments, at most {STATISTICS_AT_ONCE} at once", segments.len());
         return Err(Rejection::ParameterTooLarge { detail }.into());
@@ -57,23 +57,23 @@ pub(super) fn order_statistics(ctx: &mut CommandContext<'_, '_>, segments: &[i64
             follow(ctx, &segment)?;
         }
     }
-    Ok(BuildReply::Done)
+    Ok(TaskReply::Done)
 }
 
-/// Returns the kinds of works that build the statistics that a segment lacks.
-pub fn missing_statistics(schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<WorkKind> {
+/// Returns the kinds of tasks that build the statistics that a segment lacks.
+pub fn missing_statistics(schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<TaskKind> {
     missing_at(Roost::APPLY_VERSION, schema, files)
 }
 
-fn missing_at(apply_version: u32, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<WorkKind> {
+fn missing_at(apply_version: u32, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<TaskKind> {
     let mut texts = schema.fields.iter().filter(|field| finds_words(field, apply_version));
     let mut json = schema.fields.iter().filter(|field| field.data_type() == DataType::Json);
     let mut kinds = Vec::new();
     if texts.any(|field| !files.text_stats.contains_key(&field.field_id)) {
-        kinds.push(WorkKind::Text);
+        kinds.push(TaskKind::Text);
     }
     if json.any(|field| !files.json_stats.contains_key(&field.field_id)) {
-        kinds.push(WorkKind::Json);
+        kinds.push(TaskKind::Json);
     }
     kinds
 }
@@ -92,7 +92,7 @@ pub(super) fn want_index(ctx: &mut CommandContext<'_, '_>, candidate: &Candidate
     }
     let index_type = index.param(INDEX_TYPE).unwrap_or_default().to_owned();
     let (build_id, state, fail_reason) = if candidate.is_worth_building(ctx.apply_version) {
-        (order(ctx, WorkKind::Index, segment, index.id)?, IndexState::Unissued, String::new())
+        (order(ctx, TaskKind::Index, segment, index.id)?, IndexState::Unissued, String::new())
     } else {
         (id::take(ctx, 1)?, IndexState::Finished, NOT_BUILT.to_owned())
     };
@@ -109,27 +109,27 @@ pub(super) fn want_index(ctx: &mut CommandContext<'_, '_>, candidate: &Candidate
         ..store::SegmentIndex::default()
     };
     totals::put(ctx.txn, &row)?;
-    let event = Event::BuildsChanged { collection_id: segment.collection_id };
+    let event = Event::TasksChanged { collection_id: segment.collection_id };
     if ctx.events.last() != Some(&event) {
         ctx.events.push(event);
     }
     Ok(())
 }
 
-/// Marks an index as finished if its work has too few values. An older apply version may have queued such a work, and
+/// Marks an index as finished if its task has too few values. An older apply version may have queued such a task, and
 /// no node can finish it. Returns whether it did so.
 pub(super) fn skip_index(
     ctx: &mut CommandContext<'_, '_>,
-    work: &store::Work,
+    task: &store::Task,
     segments: &[store::Segment],
 ) -> Result<bool, Refusal> {
-    if work.kind() != WorkKind::Index || ctx.apply_version < worth::VECTORS_SINCE {
+    if task.kind() != TaskKind::Index || ctx.apply_version < worth::VECTORS_SINCE {
         return Ok(false);
     }
     let Some(segment) = segments.first() else { return Ok(false) };
-    let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &(segment.id, work.index_id))? else { return Ok(false) };
-    let index = INDEXES.get_or_default(ctx.txn, &(work.collection_id, work.index_id))?;
-    let schema = COLLECTIONS.get_or_default(ctx.txn, &work.collection_id)?.decoded_schema()?;
+    let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &(segment.id, task.index_id))? else { return Ok(false) };
+    let index = INDEXES.get_or_default(ctx.txn, &(task.collection_id, task.index_id))?;
+    let schema = COLLECTIONS.get_or_default(ctx.txn, &task.collection_id)?.decoded_schema()?;
     let files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
     let candidate = Candidate { segment, files: &files, schema: &schema, index: &index };
     if candidate.is_worth_building(ctx.apply_version) {
@@ -137,7 +137,7 @@ pub(super) fn skip_index(
     }
     let row = store::SegmentIndex { state: IndexState::Finished.into(), fail_reason: NOT_BUILT.to_owned(), ..row };
     totals::put(ctx.txn, &row)?;
-    ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
+    ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     Ok(true)
 }
 

@@ -5,11 +5,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::BuildReply;
+use super::command::TaskReply;
 use super::{deletes, exclude, queue, record};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::pb::store::{self, CollectionState, WorkKind};
+use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::id;
@@ -27,7 +27,7 @@ pub const QUEUED_MERGES_SINCE: u32 = 10;
 /// A compaction of segments of one vchannel that the leader plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderCompaction {
-    /// A `store::WorkKind`: `Deletes`, `Merge` or `Cluster`.
+    /// A `store::TaskKind`: `Deletes`, `Merge` or `Cluster`.
     pub kind: i32,
     pub collection_id: i64,
     /// -1: level 0 segments with deletes for all partitions.
@@ -42,22 +42,22 @@ pub struct OrderCompaction {
 }
 
 impl OrderCompaction {
-    fn kind(&self) -> WorkKind {
-        WorkKind::try_from(self.kind).unwrap_or_default()
+    fn kind(&self) -> TaskKind {
+        TaskKind::try_from(self.kind).unwrap_or_default()
     }
 }
 
-pub(super) fn compact(ctx: &mut CommandContext<'_, '_>, orders: &[OrderCompaction]) -> Result<BuildReply, Refusal> {
+pub(super) fn compact(ctx: &mut CommandContext<'_, '_>, orders: &[OrderCompaction]) -> Result<TaskReply, Refusal> {
     check(orders)?;
-    let mut works = Vec::with_capacity(orders.len());
+    let mut tasks = Vec::with_capacity(orders.len());
     for order in orders {
-        let work = queue_one(ctx, order, order.request)?;
-        if let Some(work) = &work {
-            record::add(ctx.txn, work)?;
+        let task = queue_one(ctx, order, order.request)?;
+        if let Some(task) = &task {
+            record::add(ctx.txn, task)?;
         }
-        works.push(work.map_or(0, |work| work.id));
+        tasks.push(task.map_or(0, |task| task.id));
     }
-    Ok(BuildReply::Ordered { works })
+    Ok(TaskReply::Ordered { tasks })
 }
 
 /// Queues the compactions of a user's request and records it. Without any fitting compaction there is no record.
@@ -65,24 +65,24 @@ pub(super) fn begin(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     orders: &[OrderCompaction],
-) -> Result<BuildReply, Refusal> {
+) -> Result<TaskReply, Refusal> {
     check(orders)?;
     if let Some(foreign) = orders.iter().find(|order| order.collection_id != collection_id) {
         let detail = format!("a compaction of collection {} for {collection_id}", foreign.collection_id);
         return Err(Rejection::invalid(detail).into());
     }
     let id = id::take(ctx, 1)?;
-    let (mut works, mut plans) = (Vec::with_capacity(orders.len()), Vec::new());
+    let (mut tasks, mut plans) = (Vec::with_capacity(orders.len()), Vec::new());
     for order in orders {
-        let work = queue_one(ctx, order, id)?;
-        plans.extend(work.as_ref().map(record::plan));
-        works.push(work.map_or(0, |work| work.id));
+        let task = queue_one(ctx, order, id)?;
+        plans.extend(task.as_ref().map(record::plan));
+        tasks.push(task.map_or(0, |task| task.id));
     }
     if plans.is_empty() {
-        return Ok(BuildReply::Begun { id: NOTHING, works });
+        return Ok(TaskReply::Begun { id: NOTHING, tasks });
     }
     record::begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans })?;
-    Ok(BuildReply::Begun { id, works })
+    Ok(TaskReply::Begun { id, tasks })
 }
 
 fn check(orders: &[OrderCompaction]) -> Result<(), Rejection> {
@@ -102,11 +102,11 @@ fn queue_one(
     ctx: &mut CommandContext<'_, '_>,
     order: &OrderCompaction,
     request: i64,
-) -> Result<Option<store::Work>, Refusal> {
+) -> Result<Option<store::Task>, Refusal> {
     if !fits(ctx, order, request)? {
         return Ok(None);
     }
-    let work = store::Work {
+    let task = store::Task {
         id: id::take(ctx, 1)?,
         kind: order.kind,
         collection_id: order.collection_id,
@@ -115,21 +115,21 @@ fn queue_one(
         inputs: order.inputs.clone(),
         max_bytes: order.max_bytes,
         request,
-        ..store::Work::default()
+        ..store::Task::default()
     };
-    queue::add(ctx.txn, &work);
-    ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
-    Ok(Some(work))
+    queue::add(ctx.txn, &task);
+    ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
+    Ok(Some(task))
 }
 
 fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction, request: i64) -> Result<bool, Refusal> {
-    let of_deletes = order.kind() == WorkKind::Deletes;
-    let may_wait = request != 0 && !of_deletes && ctx.apply_version >= QUEUED_MERGES_SINCE;
+    let is_l0 = order.kind() == TaskKind::L0Compaction;
+    let may_wait = request != 0 && !is_l0 && ctx.apply_version >= QUEUED_MERGES_SINCE;
     let is_repeated = order.inputs.iter().collect::<BTreeSet<_>>().len() < order.inputs.len();
     let created = |row: store::Collection| row.state() == CollectionState::Created;
     if order.inputs.is_empty()
         || is_repeated
-        || (order.max_bytes <= 0 && !of_deletes)
+        || (order.max_bytes <= 0 && !is_l0)
         || !COLLECTIONS.get(ctx.txn, &order.collection_id)?.is_some_and(created)
         || exclude::is_truncating(ctx.txn, order.kind(), &order.vchannel)?
         || (!may_wait && exclude::prevents(ctx.txn, order.kind(), &order.vchannel, order.partition_id)?)
@@ -145,17 +145,17 @@ fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction, request: i64) -> 
             && segment.partition_id == order.partition_id
             && segment.vchannel == order.vchannel;
         let is_fit = match segment.level() {
-            SegmentLevel::L0 => of_deletes,
+            SegmentLevel::L0 => is_l0,
             // An unsorted segment is rewritten soon anyway.
-            _ => !of_deletes && segment.sorted && !segment.invisible && segment.rows > 0,
+            _ => !is_l0 && segment.sorted && !segment.invisible && segment.rows > 0,
         };
         if !is_meant || !is_fit || exclude::is_compacting(ctx.txn, *id)? {
             return Ok(false);
         }
         inputs.push(segment);
     }
-    // The segments with deleted rows are searched when a node gets the work, because one command has many orders.
-    Ok(!of_deletes || !deletes::must_wait(ctx.txn, &inputs)?)
+    // The segments with deleted rows are searched when a node gets the task, because one command has many orders.
+    Ok(!is_l0 || !deletes::must_wait(ctx.txn, &inputs)?)
 }
 
 /// Writes the compactions for the journal. It escapes names, because they come from clients.
@@ -163,7 +163,10 @@ pub(super) fn describe(f: &mut fmt::Formatter<'_>, orders: &[OrderCompaction]) -
     write!(f, "compact")?;
     orders.iter().try_for_each(|order| {
         let OrderCompaction { vchannel, partition_id, inputs, .. } = order;
-        let kind = order.kind().as_str_name().trim_start_matches("WORK_KIND_").to_lowercase();
+        let kind = match order.kind() {
+            store::TaskKind::L0Compaction => "deletes".to_owned(),
+            other => other.as_str_name().trim_start_matches("TASK_KIND_").to_lowercase(),
+        };
         write!(f, " {kind} {} partition={partition_id} ids={inputs:?}", vchannel.escape_debug())
     })
 }

@@ -1,23 +1,23 @@
 //! The results of nodes. A result is accepted only if it is from the latest attempt, its segments still exist, and
-//! their files have not changed since. The same entry then stores the result and removes the work.
+//! their files have not changed since. The same entry then stores the result and removes the task.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::command::BuildReply;
+use super::command::TaskReply;
 use super::queue::{is_compaction, remove, take_back, wanted};
 use super::{deletes, exclude, failure, record, replace, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
-use crate::pb::store::{self, CompactionPlanState, WorkKind};
+use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::segment;
-use crate::state::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, WORKS};
+use crate::state::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WorkOutput {
+pub enum TaskOutput {
     Sorted(SortedSegment),
     Index(BuiltIndex),
     /// An encoded [`store::SegmentFiles`] that contains only statistics of texts or JSON.
@@ -42,7 +42,7 @@ pub struct SortedSegment {
 /// A segment with rows of several others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactedSegment {
-    /// An id from the work's range.
+    /// An id from the task's range.
     pub id: i64,
     pub is_sorted: bool,
     pub content: SortedSegment,
@@ -70,78 +70,78 @@ pub(super) fn finish(
     ctx: &mut CommandContext<'_, '_>,
     id: i64,
     attempt: i64,
-    made: &WorkOutput,
-) -> Result<BuildReply, Refusal> {
-    let is_current = |work: &store::Work| work.attempt == attempt && work.node != 0;
-    let Some(work) = WORKS.get(ctx.txn, &id)?.filter(is_current) else { return Ok(BuildReply::Gone) };
-    let is_truncating = exclude::is_truncating(ctx.txn, work.kind(), &work.vchannel)?;
-    let Some(segments) = wanted(ctx.txn, &work)?.filter(|_| !is_truncating) else {
-        end(ctx, &work, CompactionPlanState::Failed, Vec::new())?;
-        return Ok(BuildReply::Gone);
+    made: &TaskOutput,
+) -> Result<TaskReply, Refusal> {
+    let is_current = |task: &store::Task| task.attempt == attempt && task.node != 0;
+    let Some(task) = TASKS.get(ctx.txn, &id)?.filter(is_current) else { return Ok(TaskReply::Gone) };
+    let is_truncating = exclude::is_truncating(ctx.txn, task.kind(), &task.vchannel)?;
+    let Some(segments) = wanted(ctx.txn, &task)?.filter(|_| !is_truncating) else {
+        end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
+        return Ok(TaskReply::Gone);
     };
-    if is_outdated(ctx, &work, &segments)? {
-        take_back(ctx, &work);
-        return Ok(BuildReply::Outdated);
+    if is_outdated(ctx, &task, &segments)? {
+        take_back(ctx, &task);
+        return Ok(TaskReply::Outdated);
     }
     let mut targets = Vec::new();
-    match (work.kind(), made) {
-        (WorkKind::Sort, WorkOutput::Sorted(sorted)) => replace::sorted(ctx, &work, segments, sorted)?,
-        (WorkKind::Index, WorkOutput::Index(index)) => built(ctx, &work, index)?,
-        (WorkKind::Text | WorkKind::Json, WorkOutput::Statistics(files)) => add_statistics(ctx, segments, files)?,
-        (WorkKind::Merge | WorkKind::Cluster, WorkOutput::Compacted(made)) => {
-            targets = replace::merged(ctx, &work, segments, made)?;
+    match (task.kind(), made) {
+        (TaskKind::Sort, TaskOutput::Sorted(sorted)) => replace::sorted(ctx, &task, segments, sorted)?,
+        (TaskKind::Index, TaskOutput::Index(index)) => built(ctx, &task, index)?,
+        (TaskKind::Text | TaskKind::Json, TaskOutput::Statistics(files)) => add_statistics(ctx, segments, files)?,
+        (TaskKind::Merge | TaskKind::Cluster, TaskOutput::Compacted(made)) => {
+            targets = replace::merged(ctx, &task, segments, made)?;
         }
-        (WorkKind::Deletes, WorkOutput::Deletes(made)) => {
-            targets = add_deletes(ctx, &work, made)?;
+        (TaskKind::L0Compaction, TaskOutput::Deletes(made)) => {
+            targets = add_deletes(ctx, &task, made)?;
             drop_inputs(ctx, segments, &[])?;
         }
         _ => return Err(Rejection::invalid(format!("the result does not match the kind of work {id}")).into()),
     }
-    end(ctx, &work, CompactionPlanState::Completed, targets)?;
-    Ok(BuildReply::Done)
+    end(ctx, &task, CompactionPlanState::Completed, targets)?;
+    Ok(TaskReply::Done)
 }
 
 /// Whether the result lacks deletes, or rows that deletes concern, because they were written after the node got the
 /// work.
-fn is_outdated(ctx: &CommandContext<'_, '_>, work: &store::Work, segments: &[store::Segment]) -> Result<bool, Refusal> {
-    let has_changed = |segment: &store::Segment| segment.files_revision > work.given_index;
-    match work.kind() {
-        WorkKind::Sort | WorkKind::Merge | WorkKind::Cluster => Ok(segments.iter().any(has_changed)),
-        WorkKind::Deletes => {
-            Ok(segments.iter().any(has_changed) || !deletes::are_complete(ctx.txn, segments, &work.targets)?)
+fn is_outdated(ctx: &CommandContext<'_, '_>, task: &store::Task, segments: &[store::Segment]) -> Result<bool, Refusal> {
+    let has_changed = |segment: &store::Segment| segment.files_revision > task.given_index;
+    match task.kind() {
+        TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => Ok(segments.iter().any(has_changed)),
+        TaskKind::L0Compaction => {
+            Ok(segments.iter().any(has_changed) || !deletes::are_complete(ctx.txn, segments, &task.targets)?)
         }
         // Deletes change no index and no statistics.
-        WorkKind::Index | WorkKind::Text | WorkKind::Json | WorkKind::Unspecified => Ok(false),
+        TaskKind::Index | TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => Ok(false),
     }
 }
 
-/// Removes a work, and records how it has ended. `targets` are the new segments.
+/// Removes a task, and records how it has ended. `targets` are the new segments.
 pub(super) fn end(
     ctx: &mut CommandContext<'_, '_>,
-    work: &store::Work,
+    task: &store::Task,
     state: CompactionPlanState,
     targets: Vec<i64>,
 ) -> Result<(), Refusal> {
-    remove(ctx.txn, work);
-    record::end(ctx.txn, work, state, targets)?;
+    remove(ctx.txn, task);
+    record::end(ctx.txn, task, state, targets)?;
     let is_done = state == CompactionPlanState::Completed;
-    let failure = failure::of_work(ctx.txn, work)?.filter(|failure| !is_done && failure.work_id == work.id);
-    let action = match work.kind() {
-        WorkKind::Index if is_done => Some("built"),
-        WorkKind::Index => Some("failed"),
+    let failure = failure::of_task(ctx.txn, task)?.filter(|failure| !is_done && failure.task_id == task.id);
+    let action = match task.kind() {
+        TaskKind::Index if is_done => Some("built"),
+        TaskKind::Index => Some("failed"),
         kind if is_compaction(kind) => Some(if is_done { "completed" } else { "failed" }),
         _ => failure.as_ref().map(|_| "failed"),
     };
     if let Some(action) = action {
-        failure::event(work, action, failure.as_ref()).write(ctx)?;
+        failure::event(task, action, failure.as_ref()).write(ctx)?;
     }
     // The row of a failed index has the reason.
-    if is_done || work.kind() == WorkKind::Index {
-        failure::forget(ctx.txn, work)?;
+    if is_done || task.kind() == TaskKind::Index {
+        failure::forget(ctx.txn, task)?;
     }
-    if is_compaction(work.kind()) || work.kind() == WorkKind::Sort {
+    if is_compaction(task.kind()) || task.kind() == TaskKind::Sort {
         // Works that were held may begin.
-        ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
+        ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     }
     Ok(())
 }
@@ -161,13 +161,13 @@ pub(super) fn drop_inputs(
 /// Adds deletes to the segments that they concern. Returns these segments.
 fn add_deletes(
     ctx: &mut CommandContext<'_, '_>,
-    work: &store::Work,
+    task: &store::Task,
     made: &[WrittenDeletes],
 ) -> Result<Vec<i64>, Refusal> {
     let mut changed = Vec::with_capacity(made.len());
     for WrittenDeletes { segment_id, files } in made {
-        if work.targets.binary_search(segment_id).is_err() {
-            let detail = format!("work {} has no segment {segment_id}", work.id);
+        if task.targets.binary_search(segment_id).is_err() {
+            let detail = format!("work {} has no segment {segment_id}", task.id);
             return Err(Rejection::invalid(detail).into());
         }
         let is_live = |row: &store::Segment| row.state() == SegmentState::Flushed;
@@ -185,14 +185,14 @@ fn add_deletes(
     Ok(changed)
 }
 
-fn built(ctx: &mut CommandContext<'_, '_>, work: &store::Work, made: &BuiltIndex) -> Result<(), Refusal> {
-    let key = (work.segment_id, work.index_id);
+fn built(ctx: &mut CommandContext<'_, '_>, task: &store::Task, made: &BuiltIndex) -> Result<(), Refusal> {
+    let key = (task.segment_id, task.index_id);
     let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)? else { return Err(SEGMENT_INDEXES.missing(&key).into()) };
     let row = store::SegmentIndex {
         state: IndexState::Finished.into(),
         fail_reason: String::new(),
-        build_id: work.task_id(),
-        version: work.attempt,
+        build_id: task.task_id(),
+        version: task.attempt,
         files: made.files.clone(),
         disk_bytes: made.disk_bytes,
         memory_bytes: made.memory_bytes,
@@ -201,7 +201,7 @@ fn built(ctx: &mut CommandContext<'_, '_>, work: &store::Work, made: &BuiltIndex
         ..row
     };
     totals::put(ctx.txn, &row)?;
-    ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
+    ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     Ok(())
 }
 
@@ -225,35 +225,35 @@ pub(super) fn fail(
     id: i64,
     attempt: i64,
     reason: &str,
-) -> Result<BuildReply, Refusal> {
-    let Some(work) = WORKS.get(ctx.txn, &id)?.filter(|work| work.attempt == attempt) else {
-        return Ok(BuildReply::Gone);
+) -> Result<TaskReply, Refusal> {
+    let Some(task) = TASKS.get(ctx.txn, &id)?.filter(|task| task.attempt == attempt) else {
+        return Ok(TaskReply::Gone);
     };
-    let is_wanted = wanted(ctx.txn, &work)?.is_some();
-    if work.kind() == WorkKind::Sort && is_wanted {
-        return Ok(BuildReply::Done);
+    let is_wanted = wanted(ctx.txn, &task)?.is_some();
+    if task.kind() == TaskKind::Sort && is_wanted {
+        return Ok(TaskReply::Done);
     }
-    end(ctx, &work, CompactionPlanState::Failed, Vec::new())?;
-    let key = (work.segment_id, work.index_id);
-    if let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| is_wanted && row.build_id == work.id) {
+    end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
+    let key = (task.segment_id, task.index_id);
+    if let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| is_wanted && row.build_id == task.id) {
         let (state, fail_reason) = (IndexState::Failed.into(), reason.to_owned());
         totals::put(ctx.txn, &store::SegmentIndex { state, fail_reason, ..row })?;
-        ctx.events.push(Event::BuildsChanged { collection_id: work.collection_id });
+        ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     }
-    Ok(BuildReply::Done)
+    Ok(TaskReply::Done)
 }
 
 /// Ends a compaction that no node has finished. A sort is required, so it returns to the queue. Deletes wait for the
 /// sorts that nodes have, and all other sorts wait for the deletes.
-pub(super) fn give_up(ctx: &mut CommandContext<'_, '_>, id: i64, attempt: i64) -> Result<BuildReply, Refusal> {
-    let is_meant = |work: &store::Work| work.attempt == attempt;
-    let Some(work) = WORKS.get(ctx.txn, &id)?.filter(is_meant) else { return Ok(BuildReply::Gone) };
-    match work.kind() {
-        WorkKind::Sort if work.node != 0 => take_back(ctx, &work),
-        kind if is_compaction(kind) => end(ctx, &work, CompactionPlanState::Timeout, Vec::new())?,
-        _ => return Ok(BuildReply::Gone),
+pub(super) fn give_up(ctx: &mut CommandContext<'_, '_>, id: i64, attempt: i64) -> Result<TaskReply, Refusal> {
+    let is_meant = |task: &store::Task| task.attempt == attempt;
+    let Some(task) = TASKS.get(ctx.txn, &id)?.filter(is_meant) else { return Ok(TaskReply::Gone) };
+    match task.kind() {
+        TaskKind::Sort if task.node != 0 => take_back(ctx, &task),
+        kind if is_compaction(kind) => end(ctx, &task, CompactionPlanState::Timeout, Vec::new())?,
+        _ => return Ok(TaskReply::Gone),
     }
-    Ok(BuildReply::Done)
+    Ok(TaskReply::Done)
 }
 
 pub(super) fn decode(files: &[u8]) -> Result<store::SegmentFiles, Rejection> {

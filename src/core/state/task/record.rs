@@ -15,11 +15,11 @@ const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 const CHECKED_AT_ONCE: usize = 8;
 
 /// Returns the record of a queued work.
-pub(super) fn plan(work: &store::Work) -> store::CompactionPlan {
+pub(super) fn plan(task: &store::Task) -> store::CompactionPlan {
     store::CompactionPlan {
-        work_id: work.id,
+        task_id: task.id,
         state: CompactionPlanState::Executing.into(),
-        sources: work.inputs.clone(),
+        sources: task.inputs.clone(),
         targets: Vec::new(),
     }
 }
@@ -36,27 +36,27 @@ pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, compaction: store::Compact
     Ok(())
 }
 
-/// Adds a work to the compaction that it belongs to.
-pub(super) fn add(txn: &mut Txn<'_>, work: &store::Work) -> io::Result<()> {
-    if let Some(mut compaction) = COMPACTIONS.get(txn, &work.request)? {
-        compaction.plans.push(plan(work));
+/// Adds a task to the compaction that it belongs to.
+pub(super) fn add(txn: &mut Txn<'_>, task: &store::Task) -> io::Result<()> {
+    if let Some(mut compaction) = COMPACTIONS.get(txn, &task.request)? {
+        compaction.plans.push(plan(task));
         COMPACTIONS.put(txn, &compaction.id, &compaction);
     }
     Ok(())
 }
 
-/// Records how a work has ended. Does nothing for works that the leader planned itself.
+/// Records how a task has ended. Does nothing for tasks that the leader planned itself.
 pub(super) fn end(
     txn: &mut Txn<'_>,
-    work: &store::Work,
+    task: &store::Task,
     state: CompactionPlanState,
     targets: Vec<i64>,
 ) -> io::Result<()> {
-    if work.request == 0 {
+    if task.request == 0 {
         return Ok(());
     }
-    let Some(mut compaction) = COMPACTIONS.get(txn, &work.request)? else { return Ok(()) };
-    if let Some(plan) = compaction.plans.iter_mut().find(|plan| plan.work_id == work.id) {
+    let Some(mut compaction) = COMPACTIONS.get(txn, &task.request)? else { return Ok(()) };
+    if let Some(plan) = compaction.plans.iter_mut().find(|plan| plan.task_id == task.id) {
         plan.set_state(state);
         plan.targets = targets;
         COMPACTIONS.put(txn, &compaction.id, &compaction);

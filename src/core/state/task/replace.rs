@@ -6,7 +6,7 @@ use super::outcome::{CompactedSegment, SortedSegment, decode, drop_inputs};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
-use crate::pb::store::{self, WorkKind};
+use crate::pb::store::{self, TaskKind};
 use crate::state::clock::LOGICAL_BITS;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::segment;
@@ -15,13 +15,13 @@ use crate::state::tables::SEGMENTS;
 /// Replaces a segment with the sorted one.
 pub(super) fn sorted(
     ctx: &mut CommandContext<'_, '_>,
-    work: &store::Work,
+    task: &store::Task,
     inputs: Vec<store::Segment>,
     sorted: &SortedSegment,
 ) -> Result<(), Refusal> {
     let Some(old) = inputs.first() else { return Ok(()) };
     let new = store::Segment {
-        id: work.id.saturating_add(1),
+        id: task.id.saturating_add(1),
         sorted: true,
         invisible: false,
         created_by_streaming: false,
@@ -35,38 +35,38 @@ pub(super) fn sorted(
 /// Replaces segments with those that contain their remaining rows. Returns the new ones.
 pub(super) fn merged(
     ctx: &mut CommandContext<'_, '_>,
-    work: &store::Work,
+    task: &store::Task,
     inputs: Vec<store::Segment>,
     made: &[CompactedSegment],
 ) -> Result<Vec<i64>, Refusal> {
     let begins = inputs.iter().filter_map(|row| row.start_position.clone());
     let ends = inputs.iter().filter_map(|row| row.dml_position.clone());
-    let of_cluster = work.kind() == WorkKind::Cluster;
+    let of_cluster = task.kind() == TaskKind::Cluster;
     let common = store::Segment {
-        collection_id: work.collection_id,
-        partition_id: work.partition_id,
-        vchannel: work.vchannel.clone(),
+        collection_id: task.collection_id,
+        partition_id: task.partition_id,
+        vchannel: task.vchannel.clone(),
         level: if of_cluster { SegmentLevel::L2 } else { SegmentLevel::L1 }.into(),
         start_position: begins.min_by_key(|position| position.timestamp),
         dml_position: ends.max_by_key(|position| position.timestamp),
         created_by_compaction: true,
-        compaction_from: work.inputs.clone(),
-        last_expire_ts: work.given_ms << LOGICAL_BITS,
+        compaction_from: task.inputs.clone(),
+        last_expire_ts: task.given_ms << LOGICAL_BITS,
         ..store::Segment::default()
     };
     let new: Vec<i64> = made.iter().map(|segment| segment.id).collect();
     drop_inputs(ctx, inputs, &new)?;
     for CompactedSegment { id, is_sorted, content } in made {
-        let is_reserved = (work.first_segment..work.first_segment.saturating_add(work.segments)).contains(id);
+        let is_reserved = (task.first_segment..task.first_segment.saturating_add(task.segments)).contains(id);
         if !is_reserved || SEGMENTS.get(ctx.txn, id)?.is_some() {
-            return Err(Rejection::invalid(format!("work {} cannot make segment {id}", work.id)).into());
+            return Err(Rejection::invalid(format!("work {} cannot make segment {id}", task.id)).into());
         }
         // Segments of a clustering are sorted later.
         let sorted = *is_sorted && !of_cluster;
         write(ctx, store::Segment { id: *id, sorted, ..common.clone() }, content)?;
     }
     if of_cluster {
-        clustering::written(ctx, work, &new);
+        clustering::written(ctx, task, &new);
     }
     Ok(new)
 }

@@ -1,4 +1,4 @@
-//! The works and indexes of a segment that returns with its collection.
+//! The tasks and indexes of a segment that returns with its collection.
 
 use std::io;
 
@@ -10,13 +10,13 @@ use crate::pb::common::IndexState;
 use crate::pb::store::CompactionPlanState;
 use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
-use crate::state::tables::{SEGMENT_INDEXES, SEGMENT_WORKS, WORKS};
+use crate::state::tables::{SEGMENT_INDEXES, SEGMENT_TASKS, TASKS};
 
-/// Ends the works that have outlasted the drop. They name the old vchannel, whose segments no query node loads.
-pub(in crate::state) fn end_works(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), Refusal> {
-    for (_, reference) in SEGMENT_WORKS.page(ctx.txn, &segment_id, None, usize::MAX)? {
-        let work = WORKS.get(ctx.txn, &reference.id)?.ok_or_else(|| WORKS.missing(&reference.id))?;
-        outcome::end(ctx, &work, CompactionPlanState::Failed, Vec::new())?;
+/// Ends the tasks that have outlasted the drop. They name the old vchannel, whose segments no query node loads.
+pub(in crate::state) fn end_tasks(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), Refusal> {
+    for (_, reference) in SEGMENT_TASKS.page(ctx.txn, &segment_id, None, usize::MAX)? {
+        let task = TASKS.get(ctx.txn, &reference.id)?.ok_or_else(|| TASKS.missing(&reference.id))?;
+        outcome::end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::command::BuildReply;
+use super::command::TaskReply;
 use super::needs::{has_rows_to_keep, want_index};
 use super::worth::Candidate;
 use crate::pb::common::SegmentState;
@@ -25,7 +25,7 @@ pub(in crate::state) fn index_created(
     for vchannel in &collection.vchannels {
         if !flushed(ctx.txn, vchannel, 0, 1)?.is_empty() {
             INDEX_STARTS.put(ctx.txn, &(collection.id, index_id), &store::IndexStart::default());
-            ctx.events.push(Event::BuildsChanged { collection_id: collection.id });
+            ctx.events.push(Event::TasksChanged { collection_id: collection.id });
             return Ok(());
         }
     }
@@ -40,18 +40,14 @@ pub(super) fn flushed(read: &dyn Read, vchannel: &str, after: i64, limit: usize)
     Ok(page.into_iter().map(|((_, (_, id)), _)| id).collect())
 }
 
-pub(super) fn go_on(
-    ctx: &mut CommandContext<'_, '_>,
-    collection_id: i64,
-    index_id: i64,
-) -> Result<BuildReply, Refusal> {
+pub(super) fn go_on(ctx: &mut CommandContext<'_, '_>, collection_id: i64, index_id: i64) -> Result<TaskReply, Refusal> {
     let key = (collection_id, index_id);
-    let Some(mut start) = INDEX_STARTS.get(ctx.txn, &key)? else { return Ok(BuildReply::Started { more: false }) };
+    let Some(mut start) = INDEX_STARTS.get(ctx.txn, &key)? else { return Ok(TaskReply::Started { more: false }) };
     let (collection, index) = (COLLECTIONS.get(ctx.txn, &collection_id)?, INDEXES.get(ctx.txn, &key)?);
     let vchannel = collection.as_ref().and_then(|row| row.vchannels.get(start.vchannel as usize));
     let (Some(vchannel), Some(index)) = (vchannel, index) else {
         INDEX_STARTS.delete(ctx.txn, &key);
-        return Ok(BuildReply::Started { more: false });
+        return Ok(TaskReply::Started { more: false });
     };
     let schema = collection.as_ref().map(store::Collection::decoded_schema).transpose()?.unwrap_or_default();
     let page = flushed(ctx.txn, vchannel, start.after, scaled(STARTED_SEGMENTS))?;
@@ -68,5 +64,5 @@ pub(super) fn go_on(
         _ => start = store::IndexStart { vchannel: start.vchannel.saturating_add(1), after: 0 },
     }
     INDEX_STARTS.put(ctx.txn, &key, &start);
-    Ok(BuildReply::Started { more: true })
+    Ok(TaskReply::Started { more: true })
 }

@@ -7,10 +7,10 @@ mod fields;
 use prost::Message;
 use roost_raft::kv::Txn;
 
-use super::{AssignWork, BuildCommand, BuildReply, BuiltIndex, FinishWork, SortedSegment, WorkOutput};
+use super::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskCommand, TaskOutput, TaskReply};
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
-use crate::pb::store::{self, WorkKind};
+use crate::pb::store::{self, TaskKind};
 use crate::state::testing::segments::{flushed, write};
 use crate::state::testing::*;
 use crate::state::*;
@@ -26,24 +26,24 @@ impl World {
         self.tables.commit(rows);
     }
 
-    fn build_command(&mut self, command: BuildCommand) -> BuildReply {
-        match self.run(Command::Build(command)) {
-            Reply::Build(reply) => reply,
+    fn task_command(&mut self, command: TaskCommand) -> TaskReply {
+        match self.run(Command::Task(command)) {
+            Reply::Task(reply) => reply,
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn give_work(&mut self, id: i64) -> BuildReply {
-        self.build_command(BuildCommand::Give(AssignWork { id, node: 3, node_revision: 9, logs: 20_000 }))
+    fn assign_task(&mut self, id: i64) -> TaskReply {
+        self.task_command(TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, logs: 20_000 }))
     }
 
-    fn finish_work(&mut self, id: i64, attempt: i64, made: WorkOutput) -> BuildReply {
-        self.build_command(BuildCommand::Finish(FinishWork { id, attempt, made }))
+    fn finish_task(&mut self, id: i64, attempt: i64, made: TaskOutput) -> TaskReply {
+        self.task_command(TaskCommand::Finish(FinishTask { id, attempt, made }))
     }
 
-    fn all_works(&self) -> Vec<store::Work> {
-        let queue = self.view().builds().queue(None, 100).unwrap();
-        queue.into_iter().map(|(_, id)| self.view().builds().work(id).unwrap().unwrap()).collect()
+    fn all_tasks(&self) -> Vec<store::Task> {
+        let queue = self.view().tasks().queue(None, 100).unwrap();
+        queue.into_iter().map(|(_, id)| self.view().tasks().task(id).unwrap().unwrap()).collect()
     }
 
     fn new_collection(&mut self) -> store::Collection {
@@ -73,13 +73,13 @@ impl World {
     }
 }
 
-fn sorted(rows: i64, files: &store::SegmentFiles) -> WorkOutput {
+fn sorted(rows: i64, files: &store::SegmentFiles) -> TaskOutput {
     let files = files.encode_to_vec();
-    WorkOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files })
+    TaskOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files })
 }
 
-fn index() -> WorkOutput {
-    WorkOutput::Index(BuiltIndex {
+fn index() -> TaskOutput {
+    TaskOutput::Index(BuiltIndex {
         files: vec!["part_0".into()],
         disk_bytes: 5,
         memory_bytes: 6,
@@ -94,18 +94,18 @@ fn a_flushed_segment_is_sorted_and_then_indexed() {
     let collection = world.new_collection();
     let index_id = world.new_index(collection.id, "v", "HNSW");
     world.flush_rows(5000, &collection, 2000);
-    let [sort] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
-    assert_eq!((sort.kind(), sort.segment_id, sort.attempt), (WorkKind::Sort, 5000, 0));
-    assert_eq!(world.give_work(sort.id), BuildReply::Given { attempt: 1 });
-    let given = world.all_works().remove(0);
+    let [sort] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
+    assert_eq!((sort.kind(), sort.segment_id, sort.attempt), (TaskKind::Sort, 5000, 0));
+    assert_eq!(world.assign_task(sort.id), TaskReply::Assigned { attempt: 1 });
+    let given = world.all_tasks().remove(0);
     assert_eq!((given.node, given.node_revision, given.logs), (3, 9, 20_000));
     assert!(given.first_log > given.id + 1, "the id of the sorted segment is reserved");
-    // The work goes to another node, and the result of the first one arrives late.
-    assert_eq!(world.give_work(sort.id), BuildReply::Given { attempt: 2 });
+    // The task goes to another node, and the result of the first one arrives late.
+    assert_eq!(world.assign_task(sort.id), TaskReply::Assigned { attempt: 2 });
     let (_, files) = flushed(0, &collection, 2000);
-    assert_eq!(world.finish_work(sort.id, 1, sorted(2000, &files)), BuildReply::Gone);
+    assert_eq!(world.finish_task(sort.id, 1, sorted(2000, &files)), TaskReply::Gone);
     let (_, files) = flushed(0, &collection, 1999);
-    assert_eq!(world.finish_work(sort.id, 2, sorted(1999, &files)), BuildReply::Done);
+    assert_eq!(world.finish_task(sort.id, 2, sorted(1999, &files)), TaskReply::Done);
 
     let (old, new) = (world.view().segments().get(5000).unwrap(), world.view().segments().get(sort.id + 1).unwrap());
     let (old, new) = (old.unwrap(), new.unwrap());
@@ -115,17 +115,17 @@ fn a_flushed_segment_is_sorted_and_then_indexed() {
     assert_eq!(new.start_position.as_ref().unwrap().timestamp, TS + 1);
     assert_eq!(new.dml_position.as_ref().unwrap().timestamp, TS + 9);
 
-    let [build] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
-    assert_eq!((build.kind(), build.segment_id, build.index_id), (WorkKind::Index, new.id, index_id));
-    assert!(!world.view().builds().covered(collection.id).unwrap().has(&new).unwrap());
-    world.give_work(build.id);
-    assert_eq!(world.view().builds().index(new.id, index_id).unwrap().unwrap().state(), IndexState::InProgress);
-    assert_eq!(world.finish_work(build.id, 1, index()), BuildReply::Done);
-    let row = world.view().builds().index(new.id, index_id).unwrap().unwrap();
+    let [build] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
+    assert_eq!((build.kind(), build.segment_id, build.index_id), (TaskKind::Index, new.id, index_id));
+    assert!(!world.view().tasks().covered(collection.id).unwrap().has(&new).unwrap());
+    world.assign_task(build.id);
+    assert_eq!(world.view().tasks().index(new.id, index_id).unwrap().unwrap().state(), IndexState::InProgress);
+    assert_eq!(world.finish_task(build.id, 1, index()), TaskReply::Done);
+    let row = world.view().tasks().index(new.id, index_id).unwrap().unwrap();
     assert_eq!((row.state(), row.version, &row.files[..]), (IndexState::Finished, 1, &["part_0".to_owned()][..]));
-    assert!(world.view().builds().covered(collection.id).unwrap().has(&new).unwrap());
-    assert!(world.all_works().is_empty());
-    let builds = world.view().builds();
+    assert!(world.view().tasks().covered(collection.id).unwrap().has(&new).unwrap());
+    assert!(world.all_tasks().is_empty());
+    let builds = world.view().tasks();
     assert_eq!(builds.flushed_totals(collection.id).unwrap(), store::FlushedTotals { segments: 1, rows: 1999 });
     let totals = builds.index_totals(collection.id, index_id).unwrap();
     assert_eq!((totals.finished_segments, totals.finished_rows, totals.engine_versions), (1, 1999, [(8, 1)].into()));
@@ -136,33 +136,33 @@ fn a_new_index_reaches_existing_segments() {
     let mut world = World::default();
     let collection = world.new_collection();
     let early = world.new_index(collection.id, "v", "HNSW");
-    assert!(world.view().builds().starts(9).unwrap().is_empty(), "no segment to check");
+    assert!(world.view().tasks().starts(9).unwrap().is_empty(), "no segment to check");
     for (id, rows) in [(5000, 3000), (5001, 10)] {
         world.flush_rows(id, &collection, rows);
-        let sort = world.all_works().into_iter().find(|work| work.kind() == WorkKind::Sort).unwrap();
-        world.give_work(sort.id);
-        world.finish_work(sort.id, 1, sorted(rows, &flushed(0, &collection, rows).1));
+        let sort = world.all_tasks().into_iter().find(|task| task.kind() == TaskKind::Sort).unwrap();
+        world.assign_task(sort.id);
+        world.finish_task(sort.id, 1, sorted(rows, &flushed(0, &collection, rows).1));
     }
     let drop = DropIndex { collection_id: collection.id, name: "v".into() };
     world.run(Command::Index(IndexCommand::Drop(drop)));
-    // The work for the dropped index ends when its turn comes.
-    let [old] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
-    assert_eq!((old.index_id, world.give_work(old.id)), (early, BuildReply::Gone));
+    // The task for the dropped index ends when its turn comes.
+    let [old] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
+    assert_eq!((old.index_id, world.assign_task(old.id)), (early, TaskReply::Gone));
     let index_id = world.new_index(collection.id, "v", "HNSW");
-    let start = BuildCommand::Start { collection_id: collection.id, index_id };
-    while !world.view().builds().starts(9).unwrap().is_empty() {
-        world.build_command(start.clone());
+    let start = TaskCommand::Start { collection_id: collection.id, index_id };
+    while !world.view().tasks().starts(9).unwrap().is_empty() {
+        world.task_command(start.clone());
     }
-    let [work] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
-    assert_eq!((work.kind(), work.index_id), (WorkKind::Index, index_id));
+    let [task] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
+    assert_eq!((task.kind(), task.index_id), (TaskKind::Index, index_id));
     let states = |world: &World| -> Vec<IndexState> {
         let segments = world.view().segments().of_channel_in(&collection.vchannels[0], SegmentState::Flushed).unwrap();
-        let row = |segment: &store::Segment| world.view().builds().index(segment.id, index_id).unwrap().unwrap();
+        let row = |segment: &store::Segment| world.view().tasks().index(segment.id, index_id).unwrap().unwrap();
         segments.iter().map(|segment| row(segment).state()).collect()
     };
     assert_eq!(states(&world), [IndexState::Unissued, IndexState::Finished], "small segments are not indexed");
-    let failed = BuildCommand::Fail { id: work.id, attempt: 0, reason: "no such file".into() };
-    assert_eq!(world.build_command(failed), BuildReply::Done);
+    let failed = TaskCommand::Fail { id: task.id, attempt: 0, reason: "no such file".into() };
+    assert_eq!(world.task_command(failed), TaskReply::Done);
     assert_eq!(states(&world), [IndexState::Failed, IndexState::Finished]);
 }
 
@@ -171,16 +171,16 @@ fn dropped_segments_need_no_work() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.flush_rows(5000, &collection, 2000);
-    let sort = world.all_works().remove(0);
-    world.give_work(sort.id);
-    let failed = BuildCommand::Fail { id: sort.id, attempt: 1, reason: "rows differ".into() };
-    assert_eq!(world.build_command(failed.clone()), BuildReply::Done);
-    assert_eq!(world.all_works().len(), 1, "sorting is retried");
+    let sort = world.all_tasks().remove(0);
+    world.assign_task(sort.id);
+    let failed = TaskCommand::Fail { id: sort.id, attempt: 1, reason: "rows differ".into() };
+    assert_eq!(world.task_command(failed.clone()), TaskReply::Done);
+    assert_eq!(world.all_tasks().len(), 1, "sorting is retried");
     world.run(drop_collection("", "books"));
-    assert_eq!(world.finish_work(sort.id, 1, sorted(2000, &store::SegmentFiles::default())), BuildReply::Gone);
-    assert!(world.all_works().is_empty());
-    assert_eq!(world.build_command(failed), BuildReply::Gone);
-    assert_eq!(world.give_work(sort.id), BuildReply::Gone);
+    assert_eq!(world.finish_task(sort.id, 1, sorted(2000, &store::SegmentFiles::default())), TaskReply::Gone);
+    assert!(world.all_tasks().is_empty());
+    assert_eq!(world.task_command(failed), TaskReply::Gone);
+    assert_eq!(world.assign_task(sort.id), TaskReply::Gone);
 }
 
 #[test]
@@ -188,9 +188,9 @@ fn a_result_of_the_wrong_kind_changes_nothing() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.flush_rows(5000, &collection, 2000);
-    let sort = world.all_works().remove(0);
-    world.give_work(sort.id);
-    let finish = FinishWork { id: sort.id, attempt: 1, made: index() };
-    assert_eq!(world.rejected(Command::Build(BuildCommand::Finish(finish))).code(), 1100);
-    assert_eq!(world.all_works().len(), 1);
+    let sort = world.all_tasks().remove(0);
+    world.assign_task(sort.id);
+    let finish = FinishTask { id: sort.id, attempt: 1, made: index() };
+    assert_eq!(world.rejected(Command::Task(TaskCommand::Finish(finish))).code(), 1100);
+    assert_eq!(world.all_tasks().len(), 1);
 }

@@ -6,74 +6,74 @@ use roost_raft::kv::Read;
 
 use super::covered::Covered;
 use super::{exclude, failure, queue};
-use crate::pb::store::{self, WorkKind};
+use crate::pb::store::{self, TaskKind};
 use crate::state::table::Name;
 use crate::state::tables::{
     CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_STARTS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
-    SEGMENT_WORKS, WORK_FAILURES, WORK_QUEUE, WORKS,
+    SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
 };
 
 /// Maximum number of indexes per segment, including some of dropped indexes.
 const MAX_SEGMENT_INDEXES: usize = 65_536;
 
-/// Queries over the tables of works and segment indexes.
+/// Queries over the tables of tasks and segment indexes.
 #[derive(Clone, Copy)]
-pub struct BuildView<'a> {
+pub struct TaskView<'a> {
     read: &'a dyn Read,
 }
 
-impl<'a> BuildView<'a> {
+impl<'a> TaskView<'a> {
     pub(in crate::state) fn new(read: &'a dyn Read) -> Self {
-        BuildView { read }
+        TaskView { read }
     }
 
-    /// Returns up to `limit` works in queue order as place and id, after the pair `after`. The works that nodes have
-    /// come first ([`super::GIVEN`]).
+    /// Returns up to `limit` works in queue order as place and id, after the pair `after`. The tasks that nodes have
+    /// come first ([`super::ASSIGNED`]).
     pub fn queue(&self, after: Option<(u8, i64)>, limit: usize) -> io::Result<Vec<(u8, i64)>> {
-        let page = WORK_QUEUE.page(self.read, &(), after.as_ref(), limit)?;
+        let page = TASK_QUEUE.page(self.read, &(), after.as_ref(), limit)?;
         Ok(page.into_iter().map(|(key, _)| key).collect())
     }
 
-    pub fn work(&self, id: i64) -> io::Result<Option<store::Work>> {
-        WORKS.get(self.read, &id)
+    pub fn task(&self, id: i64) -> io::Result<Option<store::Task>> {
+        TASKS.get(self.read, &id)
     }
 
     /// Returns up to `limit` works after this id. A new work has a higher id than all others.
-    pub fn works(&self, after: i64, limit: usize) -> io::Result<Vec<store::Work>> {
-        Ok(WORKS.page(self.read, &(), Some(&after), limit)?.into_iter().map(|(_, work)| work).collect())
+    pub fn tasks(&self, after: i64, limit: usize) -> io::Result<Vec<store::Task>> {
+        Ok(TASKS.page(self.read, &(), Some(&after), limit)?.into_iter().map(|(_, task)| task).collect())
     }
 
-    /// Whether a work of this kind, other than the build of an index, waits for the segment or runs.
-    pub fn has_work(&self, segment_id: i64, kind: WorkKind) -> io::Result<bool> {
-        Ok(SEGMENT_WORKS.get(self.read, &(segment_id, queue::kind_key(kind), 0))?.is_some())
+    /// Whether a task of this kind, other than the build of an index, waits for the segment or runs.
+    pub fn has_task(&self, segment_id: i64, kind: TaskKind) -> io::Result<bool> {
+        Ok(SEGMENT_TASKS.get(self.read, &(segment_id, queue::kind_key(kind), 0))?.is_some())
     }
 
     /// Returns up to `limit` failures of all collections, after those of the collection `after`.
-    pub fn failures(&self, after: i64, limit: usize) -> io::Result<Vec<store::WorkFailure>> {
+    pub fn failures(&self, after: i64, limit: usize) -> io::Result<Vec<store::TaskFailure>> {
         let last = (after, i64::MAX, (i64::MAX, u8::MAX));
-        Ok(WORK_FAILURES.page(self.read, &(), Some(&last), limit)?.into_iter().map(|(_, row)| row).collect())
+        Ok(TASK_FAILURES.page(self.read, &(), Some(&last), limit)?.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns up to `limit` failures to build an index. With index 0, returns those of all other works.
+    /// Returns up to `limit` failures to build an index. With index 0, returns those of all other tasks.
     pub fn failures_of_index(
         &self,
         collection_id: i64,
         index_id: i64,
         limit: usize,
-    ) -> io::Result<Vec<store::WorkFailure>> {
-        let page = WORK_FAILURES.page(self.read, &(collection_id, index_id), None, limit)?;
+    ) -> io::Result<Vec<store::TaskFailure>> {
+        let page = TASK_FAILURES.page(self.read, &(collection_id, index_id), None, limit)?;
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
     /// Returns the failures of a segment's works, without those of its indexes.
-    pub fn failures_of_segment(&self, segment: &store::Segment) -> io::Result<Vec<store::WorkFailure>> {
-        let page = WORK_FAILURES.page(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)?;
+    pub fn failures_of_segment(&self, segment: &store::Segment) -> io::Result<Vec<store::TaskFailure>> {
+        let page = TASK_FAILURES.page(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)?;
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns the failures of a work, including those of earlier works of its kind on the same segments.
-    pub fn failure_of_work(&self, work: &store::Work) -> io::Result<Option<store::WorkFailure>> {
-        failure::of_work(self.read, work)
+    /// Returns the failures of a task, including those of earlier works of its kind on the same segments.
+    pub fn failure_of_task(&self, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
+        failure::of_task(self.read, task)
     }
 
     /// Returns the clusterings that have not ended, of one vchannel or of all.
@@ -99,14 +99,14 @@ impl<'a> BuildView<'a> {
         Ok(found)
     }
 
-    /// Returns the segments that a work reads, or `None` if the work is no longer needed.
-    pub fn wanted(&self, work: &store::Work) -> io::Result<Option<Vec<store::Segment>>> {
-        queue::wanted(self.read, work)
+    /// Returns the segments that a task reads, or `None` if the task is no longer needed.
+    pub fn wanted(&self, task: &store::Task) -> io::Result<Option<Vec<store::Segment>>> {
+        queue::wanted(self.read, task)
     }
 
     /// Whether a queued work must wait until another one has ended.
-    pub fn is_held(&self, work: &store::Work) -> io::Result<bool> {
-        exclude::holds(self.read, work)
+    pub fn is_held(&self, task: &store::Task) -> io::Result<bool> {
+        exclude::holds(self.read, task)
     }
 
     /// Whether a sort or a compaction will replace the segment.
@@ -115,7 +115,7 @@ impl<'a> BuildView<'a> {
     }
 
     /// Returns the waiting and running compactions of a vchannel. Sorts are not included.
-    pub fn compactions_of_channel(&self, vchannel: &str) -> io::Result<Vec<store::Work>> {
+    pub fn compactions_of_channel(&self, vchannel: &str) -> io::Result<Vec<store::Task>> {
         exclude::of_channel(self.read, vchannel)
     }
 

@@ -26,7 +26,7 @@ pub fn submit(collection: &store::Collection, partitions: &[i64]) -> SubmitImpor
         schema: schema("c").encode_to_vec(),
         files: PATHS.iter().map(|path| vec![(*path).to_owned()]).collect(),
         options: Vec::new(),
-        of_deletes: false,
+        is_l0: false,
         timeout_ms: 0,
     }
 }

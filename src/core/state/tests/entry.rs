@@ -55,7 +55,7 @@ fn long_commands_are_recognised() {
     for command in [
         Command::Segment(drop_channel),
         Command::Import(ImportCommand::Complete { job: 1 }),
-        Command::Build(BuildCommand::Start { collection_id: 1, index_id: 2 }),
+        Command::Task(TaskCommand::Start { collection_id: 1, index_id: 2 }),
         Command::Serving(ServingCommand::PlaceNodes),
         Command::Garbage(GarbageCommand::Discard(Default::default())),
         erase_collection(1),

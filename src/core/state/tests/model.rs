@@ -77,7 +77,7 @@ impl Model {
             Command::PChannel(_) => unreachable!("pchannels have a model of their own"),
             Command::Broadcast(_) => unreachable!("broadcasts have a model of their own"),
             Command::Segment(_)
-            | Command::Build(_)
+            | Command::Task(_)
             | Command::Serving(_)
             | Command::Import(_)
             | Command::Backup(_)

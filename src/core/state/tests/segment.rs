@@ -177,8 +177,8 @@ fn events_tell_segments_that_can_be_compacted_from_others() {
     let unsorted = || Event::UnsortedSegmentsChanged { collection_id };
     assert_eq!(events(SEGMENT, 1, |_| {}), [unsorted()]);
     assert_eq!(events(SEGMENT, 2, |save| save.flushed = true), [unsorted(), Event::SortQueued]);
-    let of_deletes = events(SEGMENT + 1, 1, |save| save.level = SegmentLevel::L0.into());
-    assert_eq!(of_deletes, [Event::SegmentsChanged { collection_id }]);
+    let is_l0 = events(SEGMENT + 1, 1, |save| save.level = SegmentLevel::L0.into());
+    assert_eq!(is_l0, [Event::SegmentsChanged { collection_id }]);
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_segment_is_created_saved_and_flushed() {
     assert_eq!(cluster.segment(SEGMENT).state(), SegmentState::Growing);
     let first = cluster.save(SEGMENT, &files(1, false), 10);
     assert_eq!(cluster.tell(first.clone()), Ok(SegmentReply::Done));
-    assert_eq!(cluster.tell(first), Ok(SegmentReply::Moved), "made of files that are not the last ones");
+    assert_eq!(cluster.tell(first), Ok(SegmentReply::Conflict), "made of files that are not the last ones");
     let last = SaveSegment { flushed: true, ..cluster.save(SEGMENT, &files(3, true), 30) };
     assert!(last.files.binlogs.iter().all(|group| group.kept == 1), "the log has what is new");
     assert_eq!(cluster.tell(last.clone()), Ok(SegmentReply::Done));

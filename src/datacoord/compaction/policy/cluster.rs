@@ -1,7 +1,7 @@
 //! Clustering: distributes the rows of a partition to new segments by a scalar key, so that searches for some of its
 //! values skip most segments.
 
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group};
@@ -35,6 +35,6 @@ pub(super) fn order(collection: &Collection, channel: &Channel, group: &Group) -
         same.map(|segment| segment.id)
     });
     let inputs: Vec<i64> = new_first.take(INPUTS_MAX).collect();
-    let order = |inputs| collection.order(channel, group, WorkKind::Cluster, inputs, collection.full_bytes);
+    let order = |inputs| collection.order(channel, group, TaskKind::Cluster, inputs, collection.full_bytes);
     (!inputs.is_empty()).then(|| order(inputs))
 }

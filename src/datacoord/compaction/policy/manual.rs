@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use super::{cluster, deletes, is_deleting, is_merging, merge, pack};
@@ -160,11 +160,11 @@ fn of_group(
             packs.into_iter().map(|pack| merge::order(collection, channel, group, pack)).collect()
         }
         Effect::Merge(_) => {
-            let order = |pack: pack::Pack| collection.order(channel, group, WorkKind::Merge, pack.ids(), target);
+            let order = |pack: pack::Pack| collection.order(channel, group, TaskKind::Merge, pack.ids(), target);
             pack::all(segments(), target, INPUTS_MAX).into_iter().filter(pack::Pack::has_several).map(order).collect()
         }
         Effect::Deletes => {
-            let order = |inputs| collection.order(channel, group, WorkKind::Deletes, inputs, 0);
+            let order = |inputs| collection.order(channel, group, TaskKind::L0Compaction, inputs, 0);
             deletes::batches(channel, group, true).into_iter().map(order).collect()
         }
         Effect::Cluster if collection.key == ClusteringKey::Scalar => {

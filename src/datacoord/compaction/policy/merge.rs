@@ -1,6 +1,6 @@
 //! Merges of small segments, and rewrites of segments with many deleted or expired rows.
 
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use super::USELESS_PERCENT;
@@ -67,7 +67,7 @@ pub(super) fn due(
 /// Returns the compaction of a pack.
 pub(super) fn order(collection: &Collection, channel: &Channel, group: &Group, pack: Pack) -> OrderCompaction {
     let max_bytes = pack.max_bytes(collection.full_bytes);
-    collection.order(channel, group, WorkKind::Merge, pack.ids(), max_bytes)
+    collection.order(channel, group, TaskKind::Merge, pack.ids(), max_bytes)
 }
 
 /// Returns rewrites of up to `most` segments with files of an older format.

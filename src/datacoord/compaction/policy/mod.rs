@@ -16,7 +16,7 @@ mod pack;
 mod tests;
 
 use roost_core::config::Compaction;
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use super::picture::{Channel, Collection};
@@ -52,7 +52,7 @@ fn of_channel(
         }
         deleting.push(group.partition_id);
         if !is_merging(channel, group.partition_id) {
-            let order = |inputs| collection.order(channel, group, WorkKind::Deletes, inputs, 0);
+            let order = |inputs| collection.order(channel, group, TaskKind::L0Compaction, inputs, 0);
             orders.extend(batches.into_iter().map(order));
         }
     }

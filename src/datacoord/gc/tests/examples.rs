@@ -1,10 +1,10 @@
 //! Single rules of garbage collection.
 
 use roost_core::pb::common::IndexState;
-use roost_core::pb::store::{GarbageRunState, WorkKind};
-use roost_core::state::BuildCommand;
-use roost_core::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_WORKS, WORK_QUEUE, WORKS};
-use roost_core::state::task::{AssignWork, BuiltIndex, FinishWork, WorkOutput};
+use roost_core::pb::store::{GarbageRunState, TaskKind};
+use roost_core::state::TaskCommand;
+use roost_core::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASK_QUEUE, TASKS};
+use roost_core::state::task::{AssignTask, BuiltIndex, FinishTask, TaskOutput};
 
 use super::*;
 
@@ -19,15 +19,15 @@ impl Site {
         found > 0
     }
 
-    /// Removes the waiting works of a segment's indexes, as if a node had finished them.
+    /// Removes the waiting tasks of a segment's indexes, as if a node had finished them.
     pub(super) fn finish_indexes(&self, id: i64) -> Vec<rows::SegmentIndex> {
-        let built = self.view(|view| view.builds().indexes(id).unwrap());
+        let built = self.view(|view| view.tasks().indexes(id).unwrap());
         self.write(|txn| {
             for row in &built {
-                let kind = u8::try_from(i32::from(WorkKind::Index)).unwrap();
-                SEGMENT_WORKS.delete(txn, &(id, kind, row.index_id));
-                WORK_QUEUE.delete(txn, &(kind, row.build_id));
-                WORKS.delete(txn, &row.build_id);
+                let kind = u8::try_from(i32::from(TaskKind::Index)).unwrap();
+                SEGMENT_TASKS.delete(txn, &(id, kind, row.index_id));
+                TASK_QUEUE.delete(txn, &(kind, row.build_id));
+                TASKS.delete(txn, &row.build_id);
                 let row = rows::SegmentIndex { version: 1, state: IndexState::Finished.into(), ..row.clone() };
                 SEGMENT_INDEXES.put(txn, &(id, row.index_id), &row);
             }
@@ -56,7 +56,7 @@ async fn inputs_stay_until_the_result_has_its_indexes() {
 async fn a_dropped_index_leaves_with_all_its_attempts() {
     let site = Site::new().await;
     site.add_with_rows(OLD, &[], 5000).await;
-    let built = site.view(|view| view.builds().indexes(OLD).unwrap()).pop().unwrap();
+    let built = site.view(|view| view.tasks().indexes(OLD).unwrap()).pop().unwrap();
     let file = |attempt: i64| format!("index_files/{}/{attempt}/7/{OLD}/part_0", built.build_id);
     site.put(&file(1)).await;
     site.put(&file(2)).await;
@@ -80,19 +80,19 @@ async fn a_dropped_index_leaves_with_all_its_attempts() {
     let all = site.all().await;
     assert!(!all.contains(&file(1)) && !all.contains(&file(2)));
     assert!(site.has(OLD, &site.names(OLD)).await);
-    assert!(site.view(|view| view.builds().indexes(OLD).unwrap()).is_empty());
+    assert!(site.view(|view| view.tasks().indexes(OLD).unwrap()).is_empty());
 }
 
 #[tokio::test]
 async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
     let site = Site::new().await;
     site.add_with_rows(OLD, &[], 5000).await;
-    let id = site.view(|view| view.builds().indexes(OLD).unwrap()).remove(0).build_id;
+    let id = site.view(|view| view.tasks().indexes(OLD).unwrap()).remove(0).build_id;
     let mut files = Vec::new();
     for attempt in 1..=2 {
-        // The ids of logs separate the attempt's id from the work's, whose successor is reserved anyway.
-        site.run(Command::Build(BuildCommand::Give(AssignWork { id, node: 1, node_revision: 1, logs: 9 }))).await;
-        let task = site.view(|view| view.builds().work(id).unwrap()).unwrap().task_id();
+        // The ids of logs separate the attempt's id from the task's, whose successor is reserved anyway.
+        site.run(Command::Task(TaskCommand::Assign(AssignTask { id, node: 1, node_revision: 1, logs: 9 }))).await;
+        let task = site.view(|view| view.tasks().task(id).unwrap()).unwrap().task_id();
         let file = format!("index_files/{task}/{attempt}/7/{OLD}/part_0");
         site.put(&file).await;
         files.push(file);
@@ -103,7 +103,7 @@ async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
     let (disk_bytes, memory_bytes, engine_version, scalar_engine_version) = Default::default();
     let index =
         BuiltIndex { files: vec!["part_0".into()], disk_bytes, memory_bytes, engine_version, scalar_engine_version };
-    site.run(Command::Build(BuildCommand::Finish(FinishWork { id, attempt: 2, made: WorkOutput::Index(index) }))).await;
+    site.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, made: TaskOutput::Index(index) }))).await;
     site.collect().await.unwrap();
     let all = site.all().await;
     assert!(!all.contains(&files[0]) && all.contains(&files[1]), "{all:?}");
@@ -154,26 +154,26 @@ async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
 async fn files_of_unfinished_works_and_unknown_files_stay() {
     let site = Site::new().await;
     site.add(OLD, &[]).await;
-    let (collection, work) = (site.collection.id, NEW + 100);
+    let (collection, task) = (site.collection.id, NEW + 100);
     let row =
-        rows::Work { id: work, segment_id: OLD, first_log: work + 50, logs: 10, node: 3, ..rows::Work::default() };
+        rows::Task { id: task, segment_id: OLD, first_log: task + 50, logs: 10, node: 3, ..rows::Task::default() };
     site.write(|txn| {
-        WORKS.put(txn, &work, &row);
-        WORK_QUEUE.put(txn, &(roost_core::state::task::GIVEN, work), &rows::Present {});
+        TASKS.put(txn, &task, &row);
+        TASK_QUEUE.put(txn, &(roost_core::state::task::ASSIGNED, task), &rows::Present {});
     });
     let kept = [
         // The new segment, deletes for an existing one, and logs with reserved ids.
-        format!("stats_log/{collection}/7/{}/100/1", work + 1),
-        format!("delta_log/{collection}/7/{OLD}/{}", work + 7),
-        format!("insert_log/{collection}/7/{NEW}/0/{}", work + 59),
-        format!("text_log/{work}/1/{collection}/7/{OLD}/100/file"),
+        format!("stats_log/{collection}/7/{}/100/1", task + 1),
+        format!("delta_log/{collection}/7/{OLD}/{}", task + 7),
+        format!("insert_log/{collection}/7/{NEW}/0/{}", task + 59),
+        format!("text_log/{task}/1/{collection}/7/{OLD}/100/file"),
         format!("part_stats/{collection}/7/by-dev-rootcoord-dml_0_1v0/5"),
         "insert_log/strange".to_owned(),
         "backup/insert_log/1/2/3/0/4".to_owned(),
     ];
     let gone = [
-        format!("insert_log/{collection}/7/{NEW}/0/{}", work + 60),
-        format!("delta_log/{collection}/7/{OLD}/{}", work - 1),
+        format!("insert_log/{collection}/7/{NEW}/0/{}", task + 60),
+        format!("delta_log/{collection}/7/{OLD}/{}", task - 1),
         format!("bm25_stats/{collection}/7/{NEW}/104/1"),
         format!("text_log/{NEW}/1/{collection}/7/{OLD}/100/file"),
         format!("json_stats/3/{NEW}/1/{collection}/7/{OLD}/102/file"),

@@ -17,13 +17,13 @@ use roost_core::cluster::replica::Replica;
 use roost_core::config::{Compaction, ObjectStorage, Quota, StorageKind};
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::internal::ImportJobState;
-use roost_core::pb::store::{self, ImportStage, WorkKind, WorkerRole};
+use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};
 use roost_core::state::import::{ImportView, SubmitImport};
-use roost_core::state::task::{AssignWork, FinishWork, SortedSegment, WorkOutput};
+use roost_core::state::task::{AssignTask, FinishTask, SortedSegment, TaskOutput};
 use roost_core::state::testing::imports::{arrivals, enable_streaming, submit};
 use roost_core::state::testing::{TS, create_collection};
 use roost_core::state::{
-    BuildCommand, Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, View, WorkerCommand,
+    Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, TaskCommand, View, WorkerCommand,
 };
 use roost_core::testing::SoloReplica;
 use tokio::task::JoinHandle;
@@ -172,22 +172,22 @@ impl Solo {
 
     /// Sorts all segments that wait for it.
     async fn sort(&self) {
-        let works: Vec<(store::Work, i64)> = {
+        let tasks: Vec<(store::Task, i64)> = {
             let view = self.replica.view().unwrap();
             let view = View::new(view.as_ref());
-            let queue = view.builds().queue(None, 100).unwrap();
-            let work = |id| view.builds().work(id).unwrap().unwrap();
-            let rows = |work: &store::Work| view.segments().get(work.segment_id).unwrap().unwrap().rows;
-            queue.into_iter().map(|(_, id)| work(id)).map(|work| (work.clone(), rows(&work))).collect()
+            let queue = view.tasks().queue(None, 100).unwrap();
+            let task = |id| view.tasks().task(id).unwrap().unwrap();
+            let rows = |task: &store::Task| view.segments().get(task.segment_id).unwrap().unwrap().rows;
+            queue.into_iter().map(|(_, id)| task(id)).map(|task| (task.clone(), rows(&task))).collect()
         };
-        for (work, rows) in works {
-            assert_eq!(work.kind(), WorkKind::Sort);
-            let give = AssignWork { id: work.id, node: 3, node_revision: 9, logs: 10 };
-            self.run(Command::Build(BuildCommand::Give(give))).await;
+        for (task, rows) in tasks {
+            assert_eq!(task.kind(), TaskKind::Sort);
+            let give = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
+            self.run(Command::Task(TaskCommand::Assign(give))).await;
             let files = store::SegmentFiles::default().encode_to_vec();
             let made =
-                WorkOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files });
-            self.run(Command::Build(BuildCommand::Finish(FinishWork { id: work.id, attempt: 1, made }))).await;
+                TaskOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files });
+            self.run(Command::Task(TaskCommand::Finish(FinishTask { id: task.id, attempt: 1, made }))).await;
         }
     }
 

@@ -1,22 +1,22 @@
 //! What data nodes make of segments, with the rows of the model.
 
 use prost::Message;
-use roost_core::pb::store::{self, WorkKind};
-use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, WorkOutput, WrittenDeletes};
+use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
 use super::{Cluster, ROWS, Row, is_deleted};
 
 impl Cluster {
-    /// Does the work as a data node.
-    pub(super) fn execute(&mut self, work: &store::Work) -> WorkOutput {
-        let mut logs = work.first_log..work.first_log + work.logs;
-        let mut inputs = work.inputs.clone();
-        inputs.extend(Some(work.segment_id).filter(|id| *id != 0));
+    /// Does the task as a data node.
+    pub(super) fn execute(&mut self, task: &store::Task) -> TaskOutput {
+        let mut logs = task.first_log..task.first_log + task.logs;
+        let mut inputs = task.inputs.clone();
+        inputs.extend(Some(task.segment_id).filter(|id| *id != 0));
         let files: Vec<_> = inputs.iter().map(|id| self.files(*id)).collect();
-        if work.kind() == WorkKind::Deletes {
+        if task.kind() == TaskKind::L0Compaction {
             let deletes: Vec<Row> = files.iter().flat_map(|files| self.read_logs(&files.deltalogs)).collect();
             let mut made = Vec::new();
-            for segment_id in work.targets.clone() {
+            for segment_id in task.targets.clone() {
                 let rows = self.read_logs(&self.files(segment_id).binlogs);
                 let has_key = |delete: &&Row| rows.iter().any(|row| row.0 == delete.0);
                 let own: Vec<Row> = deletes.iter().filter(has_key).copied().collect();
@@ -26,12 +26,12 @@ impl Cluster {
                     made.push(WrittenDeletes { segment_id, files });
                 }
             }
-            return WorkOutput::Deletes(made);
+            return TaskOutput::Deletes(made);
         }
-        if work.kind() == WorkKind::Index {
+        if task.kind() == TaskKind::Index {
             let files = vec!["part_0".to_owned()];
             let (disk_bytes, memory_bytes) = (5, 6);
-            return WorkOutput::Index(BuiltIndex {
+            return TaskOutput::Index(BuiltIndex {
                 files,
                 disk_bytes,
                 memory_bytes,
@@ -51,13 +51,13 @@ impl Cluster {
             let files = store::SegmentFiles { binlogs, ..store::SegmentFiles::default() }.encode_to_vec();
             SortedSegment { rows: count, storage_version: 2, manifest_path: String::new(), files }
         };
-        if work.kind() == WorkKind::Sort {
-            return WorkOutput::Sorted(content(left));
+        if task.kind() == TaskKind::Sort {
+            return TaskOutput::Sorted(content(left));
         }
         let second = left.split_off(left.len() / 2);
-        let is_sorted = work.kind() == WorkKind::Merge;
-        let made = [left, second].into_iter().zip(work.first_segment..);
-        WorkOutput::Compacted(
+        let is_sorted = task.kind() == TaskKind::Merge;
+        let made = [left, second].into_iter().zip(task.first_segment..);
+        TaskOutput::Compacted(
             made.map(|(rows, id)| CompactedSegment { id, is_sorted, content: content(rows) }).collect(),
         )
     }

@@ -9,10 +9,10 @@ use roost_core::pb::index::{DescribeIndexRequest, GetIndexStatisticsRequest, Ind
 use roost_core::pb::internal::ImportRequestInternal;
 use roost_core::pb::milvus::{GetCompactionPlansRequest, ManualCompactionRequest};
 use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::task::{AssignWork, BuiltIndex, CompactedSegment, FinishWork, SortedSegment, WorkOutput};
+use roost_core::state::task::{AssignTask, BuiltIndex, CompactedSegment, FinishTask, SortedSegment, TaskOutput};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, index_of};
-use roost_core::state::{AddField, BuildCommand, CollectionChange, CreateIndex, FieldLimits, IndexCommand, RequestId};
+use roost_core::state::{AddField, CollectionChange, CreateIndex, FieldLimits, IndexCommand, RequestId, TaskCommand};
 
 use super::*;
 
@@ -46,27 +46,26 @@ impl Cluster {
     }
 
     /// Finishes the oldest work as a data node would. All segments that it makes have 12,000 rows.
-    async fn finish_next(&self) -> store::Work {
-        let next = || View::new(self.replica.view().unwrap().as_ref()).builds().works(0, 1).unwrap().remove(0);
-        let give = AssignWork { id: next().id, node: 3, node_revision: 9, logs: 10 };
-        self.propose(Command::Build(BuildCommand::Give(give))).await;
-        let work = next();
+    async fn finish_next(&self) -> store::Task {
+        let next = || View::new(self.replica.view().unwrap().as_ref()).tasks().tasks(0, 1).unwrap().remove(0);
+        let give = AssignTask { id: next().id, node: 3, node_revision: 9, logs: 10 };
+        self.propose(Command::Task(TaskCommand::Assign(give))).await;
+        let task = next();
         let files = flushed(0, &self.collection, 12_000).1.encode_to_vec();
         let content = SortedSegment { rows: 12_000, storage_version: 2, manifest_path: String::new(), files };
-        let made = match work.kind() {
-            store::WorkKind::Index => WorkOutput::Index(BuiltIndex {
+        let made = match task.kind() {
+            store::TaskKind::Index => TaskOutput::Index(BuiltIndex {
                 files: Vec::new(),
                 disk_bytes: 1,
                 memory_bytes: 1,
                 engine_version: 8,
                 scalar_engine_version: 3,
             }),
-            store::WorkKind::Sort => WorkOutput::Sorted(content),
-            _ => WorkOutput::Compacted(vec![CompactedSegment { id: work.first_segment, is_sorted: true, content }]),
+            store::TaskKind::Sort => TaskOutput::Sorted(content),
+            _ => TaskOutput::Compacted(vec![CompactedSegment { id: task.first_segment, is_sorted: true, content }]),
         };
-        self.propose(Command::Build(BuildCommand::Finish(FinishWork { id: work.id, attempt: work.attempt, made })))
-            .await;
-        work
+        self.propose(Command::Task(TaskCommand::Finish(FinishTask { id: task.id, attempt: task.attempt, made }))).await;
+        task
     }
 
     async fn compact(&self, major_compaction: bool) -> i64 {
@@ -126,7 +125,7 @@ async fn a_clustering_lasts_until_its_segments_are_sorted_and_indexed() {
         let request = GetCompactionPlansRequest { compaction_id };
         cluster.service().get_compaction_state_with_plans(asked(request)).await.unwrap().into_inner()
     };
-    let mut last = store::Work::default();
+    let mut last = store::Task::default();
     for step in ["clustering", "sort", "index"] {
         assert_eq!(plans().await.state(), CompactionState::Executing, "before the {step}");
         assert_eq!(cluster.compact(true).await, compaction_id, "before the {step}");

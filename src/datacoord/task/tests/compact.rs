@@ -4,7 +4,7 @@ use roost_core::pb::common::SegmentLevel;
 use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use super::super::compact;
@@ -40,7 +40,7 @@ fn content(id: i64, rows: i64, sizes: [i64; 2]) -> Content {
 }
 
 /// Returns the plan for the first of these segments and the others.
-fn plan(work: &store::Work, mut inputs: Vec<Content>, targets: Vec<Content>) -> (CompactionPlan, i64, u32) {
+fn plan(task: &store::Task, mut inputs: Vec<Content>, targets: Vec<Content>) -> (CompactionPlan, i64, u32) {
     let (segment, files) = inputs.remove(0);
     let key = FieldSchema { field_id: 102, is_clustering_key: true, ..FieldSchema::default() };
     let subject = Subject {
@@ -54,12 +54,12 @@ fn plan(work: &store::Work, mut inputs: Vec<Content>, targets: Vec<Content>) -> 
         versions: Versions { vector: 8, scalar: 3, non_encoding: true },
         now_ms: 1_797_567_654_100,
     };
-    let room = subject.room(work);
-    (compact::plan(&subject, work, room, &storage()), room, subject.logs(work))
+    let slots = subject.slots(task);
+    (compact::plan(&subject, task, slots, &storage()), slots, subject.logs(task))
 }
 
-fn work(kind: WorkKind) -> store::Work {
-    store::Work {
+fn task(kind: TaskKind) -> store::Task {
+    store::Task {
         id: 5,
         kind: kind.into(),
         plan_id: 471221559477793894,
@@ -69,20 +69,20 @@ fn work(kind: WorkKind) -> store::Work {
         logs: 100_000,
         given_ms: 1_797_567_654_100,
         max_bytes: 1_073_741_824,
-        ..store::Work::default()
+        ..store::Task::default()
     }
 }
 
 #[test]
 fn the_plan_of_a_merge() {
     let inputs = [0, 10, 20].map(|id| content(471221559477643767 + id, 400, [13_000, 12_850])).to_vec();
-    let (plan, room, logs) = plan(&work(WorkKind::Merge), inputs, Vec::new());
+    let (plan, slots, logs) = plan(&task(TaskKind::Merge), inputs, Vec::new());
     assert_eq!(
         (plan.plan_id, plan.r#type(), plan.total_rows),
         (471221559477793894, CompactionType::MixCompaction, 1200)
     );
     assert_eq!((plan.start_time, plan.collection_ttl, plan.max_size), (1797567654, -1_000_000_000, 1_073_741_824));
-    assert_eq!((room, plan.slot_usage, logs), (4, 4, 90_000));
+    assert_eq!((slots, plan.slot_usage, logs), (4, 4, 90_000));
     assert_eq!(plan.pre_allocated_segment_i_ds.unwrap().begin, 471221559477793895);
     assert_eq!((plan.begin_log_id, plan.current_scalar_index_version), (471221559478003903, 3));
     let inputs: Vec<_> =
@@ -100,8 +100,8 @@ fn the_plan_for_deletes() {
     };
     let mut targets = [0, 10].map(|id| content(471221559477493695 + id, 400, [13_000, 12_850])).to_vec();
     targets[0].0.manifest_path = "manifest".into();
-    let (plan, room, _) = plan(&work(WorkKind::Deletes), vec![(segment, files)], targets);
-    assert_eq!((plan.r#type(), plan.total_rows, room), (CompactionType::Level0DeleteCompaction, 300, 2));
+    let (plan, slots, _) = plan(&task(TaskKind::L0Compaction), vec![(segment, files)], targets);
+    assert_eq!((plan.r#type(), plan.total_rows, slots), (CompactionType::Level0DeleteCompaction, 300, 2));
     assert_eq!((plan.collection_ttl, plan.max_size, plan.current_scalar_index_version), (0, 0, 0));
     assert!(plan.pre_allocated_segment_i_ds.is_none());
     let [deletes, target, _] = &plan.segment_binlogs[..] else { panic!("{plan:?}") };
@@ -115,19 +115,19 @@ fn the_plan_for_deletes() {
 #[test]
 fn the_plan_of_a_clustering() {
     let input = content(471221559477793895, 900, [29_252, 28_913]);
-    let (plan, room, _) = plan(&work(WorkKind::Cluster), vec![input], Vec::new());
-    assert_eq!((plan.r#type(), plan.total_rows, room), (CompactionType::ClusteringCompaction, 900, 65_535));
+    let (plan, slots, _) = plan(&task(TaskKind::Cluster), vec![input], Vec::new());
+    assert_eq!((plan.r#type(), plan.total_rows, slots), (CompactionType::ClusteringCompaction, 900, 65_535));
     assert_eq!((plan.clustering_key_field, plan.max_segment_rows), (102, 16_614_246));
     assert_eq!(plan.prefer_segment_rows, 13_291_396);
     assert_eq!(plan.analyze_result_path, "/storage/analyze_stats/0/0");
 }
 
 impl Solo {
-    async fn compact(&self, kind: WorkKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
+    async fn compact(&self, kind: TaskKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
         self.compact_for(0, kind, partition_id, inputs).await
     }
 
-    async fn compact_for(&self, request: i64, kind: WorkKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
+    async fn compact_for(&self, request: i64, kind: TaskKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
         let order = OrderCompaction {
             kind: kind.into(),
             collection_id: self.collection.id,
@@ -137,8 +137,8 @@ impl Solo {
             max_bytes: 1 << 30,
             request,
         };
-        match self.run(Command::Build(BuildCommand::Compact(vec![order]))).await {
-            Reply::Build(BuildReply::Ordered { works }) => works[0],
+        match self.run(Command::Task(TaskCommand::Compact(vec![order]))).await {
+            Reply::Task(TaskReply::Ordered { tasks }) => tasks[0],
             reply => panic!("{reply:?}"),
         }
     }
@@ -163,19 +163,19 @@ impl Solo {
 #[tokio::test]
 async fn nodes_merge_segments_and_write_deletes_into_them() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     solo.flush(5000, 2000);
     solo.flush(5001, 3000);
     solo.done(2).await;
     let inputs: Vec<i64> = solo.segments().iter().map(|(segment, _)| segment.id).collect();
-    assert!(solo.compact(WorkKind::Merge, 7, inputs.clone()).await > 0);
+    assert!(solo.compact(TaskKind::Merge, 7, inputs.clone()).await > 0);
     solo.done(1).await;
     let merged = solo.segments().remove(0).0;
     assert_eq!((merged.rows, merged.compaction_from), (5000, inputs));
 
     solo.delete(6000);
-    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
+    assert!(solo.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
     solo.done(1).await;
     assert_eq!(solo.segments()[0].0.deleted_rows, 5);
     solo.until("nothing is left on the node", |_| node.left() == 0).await;
@@ -186,18 +186,18 @@ async fn nodes_merge_segments_and_write_deletes_into_them() {
 #[tokio::test]
 async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     solo.flush(5000, 2000);
     solo.flush(5001, 3000);
     solo.done(2).await;
     stop(working).await;
     let inputs = solo.segments().iter().map(|(segment, _)| segment.id).collect();
-    let id = solo.compact(WorkKind::Merge, 7, inputs).await;
+    let id = solo.compact(TaskKind::Merge, 7, inputs).await;
     assert_eq!(solo.give_without_call(id).await, 1);
 
     solo.lead(2);
-    let working = solo.work();
+    let working = solo.task();
     solo.done(1).await;
     assert_eq!((solo.segments()[0].0.rows, node.count("Compaction")), (5000, 3));
     working.abort();
@@ -206,16 +206,16 @@ async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
 #[tokio::test]
 async fn a_compaction_that_nodes_refuse_is_given_up() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     solo.flush(5000, 2000);
     solo.done(1).await;
     node.refusals.store(u64::MAX, Ordering::Relaxed);
     let segment = solo.segments()[0].0.id;
-    assert!(solo.compact(WorkKind::Merge, 7, vec![segment]).await > 0);
+    assert!(solo.compact(TaskKind::Merge, 7, vec![segment]).await > 0);
     let is_free = |solo: &Solo| {
         let view = solo.replica.view().unwrap();
-        !View::new(view.as_ref()).builds().is_compacting(segment).unwrap()
+        !View::new(view.as_ref()).tasks().is_compacting(segment).unwrap()
     };
     solo.until("the segment is free", is_free).await;
     assert_eq!(solo.segments()[0].0.id, segment);
@@ -227,11 +227,11 @@ async fn a_users_merge_waits_for_the_deletes_of_its_partition() {
     let solo = solo().await;
     solo.add_sorted(&solo.collection, 5000..5002);
     solo.delete(6000);
-    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
-    assert_eq!(solo.compact(WorkKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
-    let merge = solo.compact_for(9, WorkKind::Merge, 7, vec![5000, 5001]).await;
-    assert!(solo.view(|view| view.builds().is_held(&view.builds().work(merge)?.unwrap())));
-    let working = solo.work();
+    assert!(solo.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
+    assert_eq!(solo.compact(TaskKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
+    let merge = solo.compact_for(9, TaskKind::Merge, 7, vec![5000, 5001]).await;
+    assert!(solo.view(|view| view.tasks().is_held(&view.tasks().task(merge)?.unwrap())));
+    let working = solo.task();
     let node = solo.node().await;
     solo.done(1).await;
     let input = solo.view(|view| view.segments().get(5000)).unwrap();
@@ -246,8 +246,8 @@ async fn no_node_gets_deletes_for_a_segment_of_storage_v3() {
     let segment = store::Segment { sorted: true, invisible: false, storage_version: 3, ..segment };
     solo.replica.write(|txn| write(txn, &segment, &files));
     solo.delete(6000);
-    assert!(solo.compact(WorkKind::Deletes, -1, vec![6000]).await > 0);
-    let working = solo.work();
+    assert!(solo.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
+    let working = solo.task();
     let node = solo.node().await;
     solo.until("the compaction has ended", |solo| solo.kinds().is_empty()).await;
     assert_eq!((solo.segments().len(), node.count("Compaction")), (2, 0));

@@ -21,12 +21,12 @@ async fn failing_tasks_do_not_stop_those_of_another_collection() {
     let node = solo.node().await;
     node.broken_collection.store(other.id, Ordering::Relaxed);
     solo.add_sorted(&other, 10_000..10_000 + FAILING as i64);
-    let working = solo.work();
+    let working = solo.task();
     solo.until("the builds fail", |_| node.count("Index") > 0).await;
     solo.add_sorted(&solo.collection, 5000..5001);
     solo.done(1).await;
     let build_id = solo.segments().remove(0).1.unwrap().build_id;
-    let position = node.builds().iter().position(|(id, _)| *id == build_id).unwrap();
+    let position = node.tasks().iter().position(|(id, _)| *id == build_id).unwrap();
     assert!(position < FAILING, "the collections take turns at the node");
     working.abort();
 }
@@ -38,7 +38,7 @@ async fn more_failing_sorts_than_places_stop_no_sort_and_no_index() {
     let solo = solo().await;
     let other = solo.other_collection().await;
     let node = solo.node().await;
-    node.room.store(1000, Ordering::Relaxed);
+    node.slots.store(1000, Ordering::Relaxed);
     node.broken_collection.store(other.id, Ordering::Relaxed);
     solo.replica.write(|txn| {
         let add = |id| {
@@ -47,8 +47,8 @@ async fn more_failing_sorts_than_places_stop_no_sort_and_no_index() {
         };
         (10_000..).take(FAILING).flat_map(add).collect()
     });
-    let working = solo.work();
-    solo.until("each sort has failed", |solo| solo.view(|view| view.builds().failures(0, 999)).len() == FAILING).await;
+    let working = solo.task();
+    solo.until("each sort has failed", |solo| solo.view(|view| view.tasks().failures(0, 999)).len() == FAILING).await;
     solo.flush(5000, 2000);
     solo.done(1).await;
     working.abort();
@@ -60,8 +60,8 @@ async fn the_reason_is_recorded_until_the_task_succeeds() {
     let node = solo.node().await;
     node.broken_collection.store(solo.collection.id, Ordering::Relaxed);
     solo.add_sorted(&solo.collection, 5000..5001);
-    let working = solo.work();
-    let failures = |solo: &Solo| solo.view(|view| view.builds().failures(0, 9));
+    let working = solo.task();
+    let failures = |solo: &Solo| solo.view(|view| view.tasks().failures(0, 9));
     solo.until("two attempts have failed", |solo| failures(solo).iter().any(|failure| failure.count >= 2)).await;
     let failure = failures(&solo).remove(0);
     assert_eq!((failure.reason.as_str(), failure.node), ("m must divide dim", node.id.load(Ordering::Relaxed)));

@@ -18,11 +18,11 @@ use roost_core::config::StorageKind;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::View;
-use roost_core::state::task::AssignWork;
+use roost_core::state::task::AssignTask;
 use roost_core::state::testing::create_collection;
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::{
-    BuildCommand, BuildReply, Command, CreateIndex, IndexCommand, RegisterWorker, Reply, WorkerCommand, WorkerReply,
+    Command, CreateIndex, IndexCommand, RegisterWorker, Reply, TaskCommand, TaskReply, WorkerCommand, WorkerReply,
 };
 use roost_core::testing::SoloReplica;
 
@@ -86,14 +86,20 @@ impl Solo {
         self.replica.lead(term);
     }
 
-    fn work(&self) -> tokio::task::JoinHandle<()> {
-        self.work_with(Compaction::default())
+    fn task(&self) -> tokio::task::JoinHandle<()> {
+        self.task_with(Compaction::default())
     }
 
-    fn work_with(&self, settings: Compaction) -> tokio::task::JoinHandle<()> {
+    fn task_with(&self, settings: Compaction) -> tokio::task::JoinHandle<()> {
         let (replica, proposer) = (self.replica.clone(), self.proposer.clone());
-        let task =
-            WorkTask::new(replica.clone(), proposer, "by-dev".into(), Arc::new(storage()), Arc::default(), settings);
+        let task = TaskScheduler::new(
+            replica.clone(),
+            proposer,
+            "by-dev".into(),
+            Arc::new(storage()),
+            Arc::default(),
+            settings,
+        );
         tokio::spawn(leader::run(replica, vec![task]))
     }
 
@@ -117,12 +123,12 @@ impl Solo {
         node
     }
 
-    /// Gives a work to the only node, like a leader that dies before it calls the node. Returns the attempt.
+    /// Gives a task to the only node, like a leader that dies before it calls the node. Returns the attempt.
     async fn give_without_call(&self, id: i64) -> i64 {
         let worker = View::new(self.replica.view().unwrap().as_ref()).workers().unwrap().remove(0);
-        let give = AssignWork { id, node: worker.id, node_revision: worker.created_revision, logs: 100 };
-        match self.run(Command::Build(BuildCommand::Give(give))).await {
-            Reply::Build(BuildReply::Given { attempt }) => attempt,
+        let give = AssignTask { id, node: worker.id, node_revision: worker.created_revision, logs: 100 };
+        match self.run(Command::Task(TaskCommand::Assign(give))).await {
+            Reply::Task(TaskReply::Assigned { attempt }) => attempt,
             reply => panic!("{reply:?}"),
         }
     }
@@ -151,9 +157,9 @@ impl Solo {
         read(&View::new(self.replica.view().unwrap().as_ref())).unwrap()
     }
 
-    /// Returns the kinds of all unfinished works.
-    fn kinds(&self) -> Vec<store::WorkKind> {
-        self.view(|view| view.builds().works(0, 100)).iter().map(store::Work::kind).collect()
+    /// Returns the kinds of all unfinished tasks.
+    fn kinds(&self) -> Vec<store::TaskKind> {
+        self.view(|view| view.tasks().tasks(0, 100)).iter().map(store::Task::kind).collect()
     }
 
     /// Returns the flushed segments and the state of their index.
@@ -161,7 +167,7 @@ impl Solo {
         let view = self.replica.view().unwrap();
         let view = View::new(view.as_ref());
         let all = view.segments().of_channel_in(&self.collection.vchannels[0], SegmentState::Flushed).unwrap();
-        let builds = view.builds();
+        let builds = view.tasks();
         all.into_iter().map(|segment| (segment.clone(), builds.indexes(segment.id).unwrap().pop())).collect()
     }
 
@@ -190,10 +196,10 @@ impl Solo {
 #[tokio::test]
 async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     solo.flush(5000, 2000);
     let (one, other) = (solo.node().await, solo.node().await);
-    other.room.store(0, Ordering::Relaxed);
+    other.slots.store(0, Ordering::Relaxed);
     solo.flush(5001, 3000);
     solo.flush(5002, 10);
     solo.done(3).await;
@@ -216,7 +222,7 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
 #[tokio::test]
 async fn tasks_of_a_dead_node_go_to_others() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let one = solo.node().await;
     one.slow.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);
@@ -234,7 +240,7 @@ async fn tasks_of_a_dead_node_go_to_others() {
 #[tokio::test]
 async fn lost_and_rejected_tasks_are_retried() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     node.refusals.store(2, Ordering::Relaxed);
     node.slow.store(true, Ordering::Relaxed);
@@ -250,7 +256,7 @@ async fn lost_and_rejected_tasks_are_retried() {
 #[tokio::test]
 async fn the_next_leader_does_not_take_an_abandoned_attempt_for_the_last_one() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     node.slow.store(true, Ordering::Relaxed);
     let (segment, files) = flushed(5000, &solo.collection, 2000);
@@ -262,10 +268,10 @@ async fn the_next_leader_does_not_take_an_abandoned_attempt_for_the_last_one() {
 
     node.slow.store(false, Ordering::Relaxed);
     solo.lead(2);
-    let working = solo.work();
+    let working = solo.task();
     solo.done(1).await;
     let built = solo.segments().remove(0).1.unwrap();
-    assert_eq!(node.builds(), [(first, 1), (built.build_id, built.version)], "the record names files that exist");
+    assert_eq!(node.tasks(), [(first, 1), (built.build_id, built.version)], "the record names files that exist");
     assert_ne!(built.build_id, first);
     working.abort();
 }
@@ -273,7 +279,7 @@ async fn the_next_leader_does_not_take_an_abandoned_attempt_for_the_last_one() {
 #[tokio::test]
 async fn the_next_leader_continues_running_tasks() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     node.slow.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);

@@ -28,7 +28,7 @@ pub(super) struct FakeNode {
     pub(super) address: String,
     pub(super) id: AtomicI64,
     /// The free slots of the node.
-    pub(super) room: AtomicI64,
+    pub(super) slots: AtomicI64,
     /// Its tasks do not end.
     pub(super) slow: AtomicBool,
     /// It executes the requests that create tasks, but the answers are lost. Those that delete tasks are lost.
@@ -56,7 +56,7 @@ impl FakeNode {
         let node = Arc::new(FakeNode {
             address: listener.local_addr().unwrap().to_string(),
             id: AtomicI64::new(0),
-            room: AtomicI64::new(16),
+            slots: AtomicI64::new(16),
             slow: AtomicBool::new(false),
             cut_off: AtomicBool::new(false),
             refusals: AtomicU64::new(0),
@@ -77,7 +77,7 @@ impl FakeNode {
     }
 
     /// Returns the id and version of each index that the node was asked to build. They name its files.
-    pub(super) fn builds(&self) -> Vec<(i64, i64)> {
+    pub(super) fn tasks(&self) -> Vec<(i64, i64)> {
         self.builds.lock().clone()
     }
 
@@ -129,7 +129,7 @@ impl DataNode for Called {
 
     async fn query_slot(&self, request: Request<QuerySlotRequest>) -> Result<Response<QuerySlotResponse>, Status> {
         self.0.check(&request);
-        let available_slots = self.0.room.load(Ordering::Relaxed);
+        let available_slots = self.0.slots.load(Ordering::Relaxed);
         Ok(Response::new(QuerySlotResponse { status: Some(common::Status::default()), available_slots }))
     }
 }
@@ -148,16 +148,16 @@ impl IndexNode for Called {
         let task = match properties["task_type"].as_str() {
             "Compaction" => {
                 let plan = CompactionPlan::decode(payload.as_slice()).unwrap();
-                let of_deletes = plan.r#type() == CompactionType::Level0DeleteCompaction;
+                let is_l0 = plan.r#type() == CompactionType::Level0DeleteCompaction;
                 assert_eq!(plan.plan_id, id);
-                let groups = plan.segment_binlogs.iter().flat_map(|input| match of_deletes {
+                let groups = plan.segment_binlogs.iter().flat_map(|input| match is_l0 {
                     true => input.deltalogs.first(),
                     false => input.field_binlogs.first(),
                 });
                 let rows: i64 = groups.flat_map(|group| &group.binlogs).map(|log| log.entries_num).sum();
                 assert_eq!(plan.total_rows, rows, "a node fails a plan whose rows differ");
                 assert!(plan.begin_log_id > 0 && plan.json_params.contains("storage_config"));
-                assert!(of_deletes || plan.max_size > 0);
+                assert!(is_l0 || plan.max_size > 0);
                 assert!(plan.schema.as_ref().is_some_and(|schema| !schema.fields.is_empty()));
                 Task::Compaction(Box::new(plan))
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use roost_core::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, CompactionType, FieldBinlog};
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::pb::store::{self, WorkKind};
+use roost_core::pb::store::{self, TaskKind};
 
 use super::super::sort;
 use super::super::subject::Subject;
@@ -73,22 +73,22 @@ fn subject(rows: i64) -> Subject {
 
 #[test]
 fn the_plan_of_a_sort() {
-    let work = store::Work {
+    let task = store::Task {
         id: 471220446054325963,
-        kind: WorkKind::Sort.into(),
+        kind: TaskKind::Sort.into(),
         first_log: 471220446054675965,
         logs: 40_000,
-        ..store::Work::default()
+        ..store::Task::default()
     };
     let subject = subject(500);
-    assert_eq!((subject.logs(&work), Subject { index: None, ..subject }.room(&work)), (40_000, 1));
+    assert_eq!((subject.logs(&task), Subject { index: None, ..subject }.slots(&task)), (40_000, 1));
     let subject = self::subject(500);
-    let plan = sort::plan(&subject, &work, 1, &storage());
-    assert_eq!((plan.plan_id, plan.r#type(), plan.total_rows), (work.id, CompactionType::SortCompaction, 500));
+    let plan = sort::plan(&subject, &task, 1, &storage());
+    assert_eq!((plan.plan_id, plan.r#type(), plan.total_rows), (task.id, CompactionType::SortCompaction, 500));
     assert_eq!((plan.start_time, plan.collection_ttl, plan.max_size), (1797563374, -1_000_000_000, 1_073_741_824));
     assert_eq!(plan.pre_allocated_segment_i_ds.unwrap().begin, 471220446054325964);
     let logs = plan.pre_allocated_log_i_ds.unwrap();
-    assert_eq!((plan.begin_log_id, logs.begin, logs.end), (work.first_log, work.first_log, work.first_log + 40_000));
+    assert_eq!((plan.begin_log_id, logs.begin, logs.end), (task.first_log, task.first_log, task.first_log + 40_000));
     assert_eq!(plan.current_scalar_index_version, 3);
     assert_eq!(
         plan.json_params,
@@ -103,8 +103,8 @@ fn the_plan_of_a_sort() {
 
 #[test]
 fn the_order_of_an_index() {
-    let work = store::Work { id: 168, kind: WorkKind::Index.into(), attempt: 1, ..store::Work::default() };
-    let job = build::request(&subject(1350), &work, 1, "by-dev", &storage());
+    let task = store::Task { id: 168, kind: TaskKind::Index.into(), attempt: 1, ..store::Task::default() };
+    let job = build::request(&subject(1350), &task, 1, "by-dev", &storage());
     assert_eq!((job.cluster_id.as_str(), job.index_file_prefix.as_str()), ("by-dev", "/storage/index_files"));
     assert_eq!((job.build_id, job.index_version, job.num_rows, job.dim), (168, 1, 1350, 8));
     assert_eq!((job.current_index_version, job.current_scalar_index_version, job.task_slot), (8, 3, 1));
@@ -124,7 +124,7 @@ fn indexes_on_disk_get_the_defaults_of_milvus() {
         let own = [("index_type", index_type), own]
             .map(|(key, value)| store::Property { key: key.into(), value: value.into() });
         subject.index.as_mut().unwrap().index_params = own.to_vec();
-        let job = build::request(&subject, &store::Work::default(), 1, "by-dev", &storage());
+        let job = build::request(&subject, &store::Task::default(), 1, "by-dev", &storage());
         job.index_params.iter().skip(1).map(|pair| format!("{}={}", pair.key, pair.value)).collect::<Vec<_>>().join(" ")
     };
     let common = "pq_code_budget_gb_ratio=0.125 search_list_size=100";
@@ -142,7 +142,7 @@ fn only_indexes_that_get_the_partition_key_are_isolated_by_it() {
         subject.schema.fields[0].set_data_type(data_type);
         subject.schema.fields.push(FieldSchema { field_id: 100, is_partition_key: true, ..FieldSchema::default() });
         subject.properties.push(store::Property { key: "partitionkey.isolation".into(), value: "True".into() });
-        let job = build::request(&subject, &store::Work::default(), 1, "by-dev", &storage());
+        let job = build::request(&subject, &store::Task::default(), 1, "by-dev", &storage());
         let found = (job.partition_key_isolation, !job.optional_scalar_fields.is_empty());
         assert_eq!(found, (expected, expected), "{data_type:?}");
     }
@@ -155,8 +155,8 @@ fn access_keys_are_sent_to_nodes_but_never_displayed() {
         secret_access_key: roost_core::config::Secret::new("wJalrXUtnFEMI"),
         ..Default::default()
     };
-    let work = store::Work { id: 5, kind: WorkKind::Sort.into(), ..store::Work::default() };
-    let params = sort::plan(&subject(1), &work, 1, &storage).json_params;
+    let task = store::Task { id: 5, kind: TaskKind::Sort.into(), ..store::Task::default() };
+    let params = sort::plan(&subject(1), &task, 1, &storage).json_params;
     let params: serde_json::Value = serde_json::from_str(&params).unwrap();
     let config = &params["storage_config"];
     assert_eq!(

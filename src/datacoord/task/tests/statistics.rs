@@ -3,7 +3,7 @@
 use prost::Message;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 use roost_core::state::task::FailAttempt;
 use roost_core::state::{AddField, CollectionChange, FieldLimits};
 use roost_raft::system::{self, SystemCommand};
@@ -52,14 +52,14 @@ async fn existing_segments_get_the_statistics_of_added_fields() {
     // No leader sees this field when it is added.
     solo.add_field(DataType::Json).await;
     solo.raise_version(9);
-    let working = solo.work();
+    let working = solo.task();
     // The clock is paused, so several looks pass at once.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!(solo.kinds(), [WorkKind::Index], "older members do not know the command");
+    assert_eq!(solo.kinds(), [TaskKind::Index], "older members do not know the command");
     solo.raise_version(10);
-    solo.until("JSON", |solo| solo.kinds() == [WorkKind::Index, WorkKind::Json]).await;
+    solo.until("JSON", |solo| solo.kinds() == [TaskKind::Index, TaskKind::Json]).await;
     solo.add_field(DataType::VarChar).await;
-    solo.until("texts", |solo| solo.kinds() == [WorkKind::Index, WorkKind::Json, WorkKind::Text]).await;
+    solo.until("texts", |solo| solo.kinds() == [TaskKind::Index, TaskKind::Json, TaskKind::Text]).await;
     working.abort();
 }
 
@@ -68,9 +68,9 @@ async fn json_statistics_can_be_turned_off() {
     let solo = solo().await;
     solo.add_field(DataType::Json).await;
     solo.add_sorted(&solo.collection, 5000..5001);
-    assert_eq!(solo.kinds(), [WorkKind::Index, WorkKind::Json]);
-    let working = solo.work_with(Compaction { json_shredding: false, ..Compaction::default() });
-    solo.until("the task has ended without a node", |solo| solo.kinds() == [WorkKind::Index]).await;
+    assert_eq!(solo.kinds(), [TaskKind::Index, TaskKind::Json]);
+    let working = solo.task_with(Compaction { json_shredding: false, ..Compaction::default() });
+    solo.until("the task has ended without a node", |solo| solo.kinds() == [TaskKind::Index]).await;
     working.abort();
 }
 
@@ -94,12 +94,12 @@ async fn only_failed_segments_are_checked_again() {
     solo.add_field(DataType::Json).await;
     let mut backlog = Backlog::new(true);
     assert_eq!(solo.look(&mut backlog), [5000, 5001]);
-    solo.run(Command::Build(BuildCommand::Statistics { segments: vec![5001] })).await;
-    let id = solo.view(|view| view.builds().works(0, 100)).pop().unwrap().id;
+    solo.run(Command::Task(TaskCommand::Statistics { segments: vec![5001] })).await;
+    let id = solo.view(|view| view.tasks().tasks(0, 100)).pop().unwrap().id;
     let _node = solo.node().await;
     let attempt = solo.give_without_call(id).await;
     let failed = FailAttempt { id, attempt, reason: "no memory".into(), is_final: true };
-    solo.run(Command::Build(BuildCommand::FailAttempt(failed))).await;
+    solo.run(Command::Task(TaskCommand::FailAttempt(failed))).await;
     solo.view(|view| backlog.add_failed(view));
     assert_eq!(solo.look(&mut backlog), [5001]);
 }

@@ -4,12 +4,12 @@ use super::*;
 use crate::operator::queue::cancellation;
 
 impl Solo {
-    fn only_work(&self) -> store::Work {
-        self.view(|view| view.builds().works(0, 9)).remove(0)
+    fn only_task(&self) -> store::Task {
+        self.view(|view| view.tasks().tasks(0, 9)).remove(0)
     }
 
     fn last_failure(&self) -> Option<String> {
-        self.view(|view| view.builds().failures(0, 9)).pop().map(|failure| failure.reason)
+        self.view(|view| view.tasks().failures(0, 9)).pop().map(|failure| failure.reason)
     }
 
     async fn cancel(&self, id: i64) -> Reply {
@@ -20,7 +20,7 @@ impl Solo {
 #[tokio::test]
 async fn an_attempt_ends_at_its_time_limit() {
     let solo = solo().await;
-    let working = solo.work_with(Compaction { task_timeout_ms: 20, ..Compaction::default() });
+    let working = solo.task_with(Compaction { task_timeout_ms: 20, ..Compaction::default() });
     let node = solo.node().await;
     node.slow.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);
@@ -35,14 +35,14 @@ async fn an_attempt_ends_at_its_time_limit() {
 #[tokio::test]
 async fn a_cancelled_sort_is_deleted_on_its_node_and_begins_again() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     solo.flush(5000, 2000);
-    let id = solo.only_work().id;
-    assert_eq!(solo.cancel(id).await, Reply::Build(BuildReply::Gone), "no node has it");
+    let id = solo.only_task().id;
+    assert_eq!(solo.cancel(id).await, Reply::Task(TaskReply::Gone), "no node has it");
     let node = solo.node().await;
     node.slow.store(true, Ordering::Relaxed);
     solo.until("the node has the work", |_| node.left() == 1).await;
-    assert_eq!(solo.cancel(id).await, Reply::Build(BuildReply::Done));
+    assert_eq!(solo.cancel(id).await, Reply::Task(TaskReply::Done));
     solo.until("a second attempt", |_| node.count("Compaction") == 2).await;
     assert_eq!((node.left(), solo.last_failure().unwrap().as_str()), (1, "cancelled by an operator"));
     node.slow.store(false, Ordering::Relaxed);
@@ -53,7 +53,7 @@ async fn a_cancelled_sort_is_deleted_on_its_node_and_begins_again() {
 #[tokio::test]
 async fn abandoned_attempts_are_deleted_when_their_node_answers_again() {
     let solo = solo().await;
-    let working = solo.work();
+    let working = solo.task();
     let node = solo.node().await;
     node.cut_off.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);

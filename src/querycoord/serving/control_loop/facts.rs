@@ -58,7 +58,7 @@ impl Facts {
         new.vector_fields = self.vector_fields.as_slice().into();
         new.load_began = self.load_began();
         let indexes = indexes.iter().map(|index| index.id).collect();
-        new.add_indexes(indexes, old, |segment, index| view.builds().index(segment, index))?;
+        new.add_indexes(indexes, old, |segment, index| view.tasks().index(segment, index))?;
         new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
         mark_dropped(view, held, &mut new)?;
         Ok(Some(new))

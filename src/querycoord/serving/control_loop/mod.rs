@@ -300,7 +300,7 @@ impl<'t> LeaderState<'t> {
                 // Every save of a streaming node has such an event, also for collections without a target.
                 Event::SegmentsChanged { collection_id }
                 | Event::UnsortedSegmentsChanged { collection_id }
-                | Event::BuildsChanged { collection_id }
+                | Event::TasksChanged { collection_id }
                 | Event::IndexCreated { collection_id, .. }
                     if self.known.contains_key(collection_id) =>
                 {

@@ -34,7 +34,7 @@ impl TendDropped {
                 DroppedState::Expired => forget(ctx.txn, row)?,
                 DroppedState::Returning => bring_back(ctx, row, &self.limits)?,
                 DroppedState::Leaving => drop_again(ctx, row.id)?,
-                DroppedState::Returned => queue_work(ctx, row)?,
+                DroppedState::Returned => queue_task(ctx, row)?,
             }
         }
         let row = DROPPED.get(ctx.txn, &self.collection_id)?;
@@ -99,7 +99,7 @@ pub(super) fn bring_back(
             publish::publish(ctx, &row, collection, database_id)?;
             (row.after_partition, row.after_segment) = (i64::MIN, i64::MIN);
             enter(ctx.txn, &mut row, DroppedState::Returned);
-            queue_work(ctx, row)
+            queue_task(ctx, row)
         }
         // Another command has taken the name or the room since the first step.
         Err(Refusal::Rejected(rejection)) => {
@@ -121,7 +121,7 @@ fn revive(
     let vchannel = shard.and_then(|shard| collection.vchannels.get(shard as usize));
     let vchannel = vchannel.ok_or_else(|| SEGMENTS.corrupt(&SEGMENTS.key(&kept.id), "its vchannel has no shard"))?;
     let id = kept.id;
-    task::end_works(ctx, id)?;
+    task::end_tasks(ctx, id)?;
     segment::revive(ctx, kept, vchannel)?;
     Ok(task::revive_indexes(ctx.txn, id)?)
 }
@@ -143,7 +143,7 @@ fn drop_again(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
 }
 
 /// Queues the sorts, indexes and statistics that some segments lack. Works need their collection, so this comes last.
-fn queue_work(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> Result<(), Refusal> {
+fn queue_task(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> Result<(), Refusal> {
     let after = (row.id, row.after_partition, row.after_segment);
     let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), scaled(ERASED_ROWS))?;
     for ((_, partition_id, id), _) in &page {

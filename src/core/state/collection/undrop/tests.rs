@@ -5,7 +5,7 @@ use roost_raft::kv::Txn;
 use super::*;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
-use crate::pb::store::WorkKind;
+use crate::pb::store::TaskKind;
 use crate::state::garbage::Discard;
 use crate::state::limits::ERASED_ROWS;
 use crate::state::segment::{AllocSegment, FilesChange, SaveSegment};
@@ -59,7 +59,7 @@ impl Shelf {
         store::Segment { vchannel, partition_id, start_position, dml_position, sorted: true, invisible: false, ..plain }
     }
 
-    /// Writes a segment and queues its work.
+    /// Writes a segment and queues its task.
     fn put(&mut self, row: store::Segment) {
         let files = flushed(row.id, &self.old, 2000).1;
         self.edit(|txn| drop(write(txn, &row, &files)));
@@ -139,9 +139,9 @@ impl Shelf {
         INDEX_TOTALS.get_or_default(&self.world.tables, &(self.old.id, self.index)).unwrap().finished_segments
     }
 
-    fn works(&self) -> Vec<store::Work> {
-        let builds = self.world.view().builds();
-        builds.queue(None, 100).unwrap().into_iter().map(|(_, id)| builds.work(id).unwrap().unwrap()).collect()
+    fn tasks(&self) -> Vec<store::Task> {
+        let builds = self.world.view().tasks();
+        builds.queue(None, 100).unwrap().into_iter().map(|(_, id)| builds.task(id).unwrap().unwrap()).collect()
     }
 
     fn remembered(&self) -> [usize; 6] {
@@ -173,7 +173,7 @@ fn a_collection_returns_with_its_ids_on_new_channels_again_and_again() {
         }
         assert_eq!(shelf.world.view().partitions(id).unwrap(), partitions);
         assert_eq!((shelf.world.view().totals().unwrap(), shelf.rows(), shelf.indexed()), (totals, 8000, 4));
-        assert_eq!((shelf.works(), shelf.remembered()), (Vec::new(), [0; 6]));
+        assert_eq!((shelf.tasks(), shelf.remembered()), (Vec::new(), [0; 6]));
         last = new;
     }
     let events = journal::page(&shelf.world.tables, 0, 1000).unwrap();
@@ -209,12 +209,12 @@ fn unfinished_work_is_ordered_again_on_the_new_vchannels() {
     let mut shelf = Shelf::new();
     shelf.put(store::Segment { sorted: false, invisible: true, ..shelf.sorted(5000) });
     shelf.put(shelf.sorted(5001));
-    let before = shelf.works();
+    let before = shelf.tasks();
     shelf.drop_as("books");
     shelf.undrop("books");
-    let (after, vchannels) = (shelf.works(), shelf.collection().unwrap().vchannels);
-    let found: Vec<_> = after.iter().map(|work| (work.kind(), &work.vchannel)).collect();
-    assert_eq!(found, [(WorkKind::Sort, &vchannels[0]), (WorkKind::Index, &vchannels[1])]);
+    let (after, vchannels) = (shelf.tasks(), shelf.collection().unwrap().vchannels);
+    let found: Vec<_> = after.iter().map(|task| (task.kind(), &task.vchannel)).collect();
+    assert_eq!(found, [(TaskKind::Sort, &vchannels[0]), (TaskKind::Index, &vchannels[1])]);
     assert!(before.len() == 2 && before.iter().all(|old| after.iter().all(|new| new.id != old.id)));
 }
 
@@ -307,7 +307,7 @@ fn a_large_collection_returns_in_steps_or_not_at_all() {
     shelf.undrop("tomes");
     shelf.tend(START_MS);
     assert_eq!((shelf.collection().unwrap().name.as_str(), shelf.rows()), ("tomes", 2000 * count));
-    assert_eq!((shelf.indexed(), shelf.remembered(), shelf.works()), (count, [0; 6], Vec::new()));
+    assert_eq!((shelf.indexed(), shelf.remembered(), shelf.tasks()), (count, [0; 6], Vec::new()));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::pb::store;
 use crate::state::clock;
 use crate::state::import::ImportView;
 use crate::state::tables::{COLLECTION_LINES, SUBJECT_BROADCASTS};
-use crate::state::task::BuildView;
+use crate::state::task::TaskView;
 
 /// Queries over what drops remember.
 #[derive(Clone, Copy)]
@@ -60,7 +60,7 @@ impl<'a> UndropView<'a> {
     /// Returns the built indexes that would come back with a segment.
     pub fn indexes_of(&self, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
         let mut kept = Vec::new();
-        for built in BuildView::new(self.read).indexes(segment_id)? {
+        for built in TaskView::new(self.read).indexes(segment_id)? {
             let key = (built.collection_id, built.index_id);
             if built.state() == IndexState::Finished && KEPT_INDEXES.get(self.read, &key)?.is_some() {
                 kept.push(built);

@@ -45,9 +45,9 @@ fn all_rows_become_visible_at_once() {
     let complete = ImportCommand::Complete { job: importing.job };
     assert_eq!(importing.run(complete.clone()), ImportReply::NotReady);
 
-    while let Some(work) = importing.works().first().cloned() {
+    while let Some(task) = importing.segment_tasks().first().cloned() {
         assert_eq!(importing.run(complete.clone()), ImportReply::NotReady);
-        importing.finish_work(&work);
+        importing.finish_segment_task(&task);
         assert_eq!(importing.rows(), [(true, ALL_ROWS)].into());
     }
     let standing = importing.view().standing(&importing.row()).unwrap();
@@ -60,7 +60,7 @@ fn all_rows_become_visible_at_once() {
 
     let segments = importing.world.view().segments().of_collection(importing.collection.id, None).unwrap();
     assert!(segments.iter().all(|segment| !segment.importing), "replaced segments can be collected too");
-    let builds = importing.world.view().builds();
+    let builds = importing.world.view().tasks();
     for segment in segments.iter().filter(|segment| segment.state() == SegmentState::Flushed) {
         assert!(segment.sorted && !segment.invisible && segment.last_expire_ts == u64::MAX);
         assert_eq!(builds.indexes(segment.id).unwrap()[0].state(), IndexState::Finished);
@@ -78,7 +78,7 @@ fn each_attempt_gets_its_own_ids_and_late_results_are_ignored() {
     let first = importing.open_tasks().remove(0);
     // Rows of all files and one more, two fields and four added columns, ten ids each.
     assert_eq!(first.ids, (ALL_ROWS + 1) * 6 * 10);
-    assert_eq!(importing.give(task.id), ImportReply::Given { attempt: 2 });
+    assert_eq!(importing.give(task.id), ImportReply::Assigned { attempt: 2 });
     let second = importing.open_tasks().remove(0);
     assert!(second.first_id >= first.first_id + first.ids);
     let late = importing.result(&task, 1);
@@ -95,14 +95,14 @@ fn a_failed_import_leaves_no_rows() {
     importing.finish_tasks();
     importing.finish_tasks();
     // One segment is sorted, and the other one is being sorted.
-    let works = importing.works();
-    importing.finish_work(&works[0]);
+    let tasks = importing.segment_tasks();
+    importing.finish_segment_task(&tasks[0]);
     let fail = ImportCommand::Fail { job: importing.job, reason: "aborted".into() };
     assert_eq!((importing.run(fail.clone()), importing.run(fail)), (ImportReply::Done, ImportReply::Gone));
     assert_eq!(importing.run(ImportCommand::Complete { job: importing.job }), ImportReply::Gone);
     assert_eq!(importing.run(ImportCommand::Forget { job: importing.job }), ImportReply::Gone, "it has segments");
     importing.drop_all();
-    importing.finish_work(&works[1]);
+    importing.finish_segment_task(&tasks[1]);
     assert!(importing.rows().is_empty() && importing.view().open().unwrap().is_empty());
     assert_eq!((importing.row().stage(), importing.row().reason.as_str()), (ImportStage::Failed, "aborted"));
 }
@@ -113,7 +113,7 @@ fn an_import_fails_with_its_collection_or_partition() {
         let mut importing = Importing::announced();
         importing.finish_tasks();
         importing.finish_tasks();
-        importing.finish_works();
+        importing.finish_segment_tasks();
         let (id, reason) = match partition {
             true => {
                 let rows = {
@@ -153,13 +153,13 @@ fn an_import_fails_if_its_collection_is_truncated_later() {
 fn deletes_are_imported_into_level_0() {
     let mut importing = Importing::announced();
     let submit = submit(&importing.collection, &[-1]);
-    let reply = importing.run(ImportCommand::Submit(Box::new(SubmitImport { of_deletes: true, ..submit })));
+    let reply = importing.run(ImportCommand::Submit(Box::new(SubmitImport { is_l0: true, ..submit })));
     let ImportReply::Submitted { job } = reply else { panic!("{reply:?}") };
     importing.job = job;
     importing.arrive(TS + 9);
     importing.finish_tasks();
     let task = importing.open_tasks().remove(0);
-    let ImportReply::Given { attempt } = importing.give(task.id) else { panic!("not given") };
+    let ImportReply::Assigned { attempt } = importing.give(task.id) else { panic!("not given") };
     // Nodes report only files for them, and nothing for the other shard.
     let deltalogs = files(7, attempt).binlogs.drain(..1).collect();
     let deletes = store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() };
@@ -178,7 +178,7 @@ fn deletes_are_imported_into_level_0() {
 fn files_without_rows_are_imported_at_once() {
     let mut importing = Importing::announced();
     for task in importing.open_tasks() {
-        let ImportReply::Given { attempt } = importing.give(task.id) else { panic!("not given") };
+        let ImportReply::Assigned { attempt } = importing.give(task.id) else { panic!("not given") };
         let files = store::ImportedFiles { files: task.files.clone() }.encode_to_vec();
         importing.run(ImportCommand::Scan { job: importing.job, task: task.id, attempt, files });
     }
@@ -202,8 +202,8 @@ fn wrong_requests_are_rejected() {
     let many = vec![vec!["f".to_owned()]; MAX_IMPORT_FILES + 1];
     assert_eq!(rejected(SubmitImport { files: many, ..good.clone() }).code(), 2100);
 
-    let of_deletes = SubmitImport { partitions: vec![-1], of_deletes: true, ..good.clone() };
-    assert!(matches!(importing.run(ImportCommand::Submit(Box::new(of_deletes))), ImportReply::Submitted { .. }));
+    let deletes = SubmitImport { partitions: vec![-1], is_l0: true, ..good.clone() };
+    assert!(matches!(importing.run(ImportCommand::Submit(Box::new(deletes))), ImportReply::Submitted { .. }));
     for _ in 2..MAX_IMPORTS {
         importing.run(ImportCommand::Submit(Box::new(good.clone())));
     }
@@ -218,7 +218,7 @@ fn a_result_with_many_segments_is_committed_in_parts() {
     // Every file has rows for more segments than one entry writes.
     let place = |vchannel| store::ImportPlace { vchannel, partition: 0, bytes: 200 << 30 };
     for task in importing.open_tasks() {
-        let ImportReply::Given { attempt } = importing.give(task.id) else { panic!("not given") };
+        let ImportReply::Assigned { attempt } = importing.give(task.id) else { panic!("not given") };
         let mut files = task.files.clone();
         files.iter_mut().for_each(|file| (file.rows, file.places) = (1, vec![place(0), place(1)]));
         let files = store::ImportedFiles { files }.encode_to_vec();
@@ -232,7 +232,7 @@ fn a_result_with_many_segments_is_committed_in_parts() {
     let release = ImportCommand::Release { job: importing.job, task: task.id };
     while importing.run(release.clone()) == ImportReply::More {}
     assert_eq!((importing.row().stage(), importing.run(release)), (ImportStage::Building, ImportReply::Gone));
-    assert_eq!(importing.works().len(), 100, "each segment is sorted");
+    assert_eq!(importing.segment_tasks().len(), 100, "each segment is sorted");
     importing.run(ImportCommand::Fail { job: importing.job, reason: String::new() });
     assert_eq!(importing.run(ImportCommand::Drop { job: importing.job }), ImportReply::More);
     importing.drop_all();

@@ -11,8 +11,8 @@ use roost_raft::kv::Txn;
 use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::data::{Binlog, FieldBinlog};
-use crate::pb::store::WorkKind;
-use crate::state::task::{AssignWork, BuiltIndex, FinishWork, SortedSegment, WorkOutput};
+use crate::pb::store::TaskKind;
+use crate::state::task::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskOutput};
 use crate::state::testing::imports::{PATHS, arrivals, enable_streaming, submit};
 use crate::state::testing::*;
 use crate::state::*;
@@ -87,7 +87,7 @@ impl Importing {
     }
 
     fn give(&mut self, task: i64) -> ImportReply {
-        self.run(ImportCommand::Give(AssignImport { job: self.job, task, node: 3, node_revision: 9 }))
+        self.run(ImportCommand::Assign(AssignImport { job: self.job, task, node: 3, node_revision: 9 }))
     }
 
     /// Returns what a node reports for an attempt of a task.
@@ -117,29 +117,29 @@ impl Importing {
     /// Gives all tasks of the present stage to a node that finishes them.
     fn finish_tasks(&mut self) {
         for task in self.open_tasks() {
-            let ImportReply::Given { attempt } = self.give(task.id) else { panic!("not given") };
+            let ImportReply::Assigned { attempt } = self.give(task.id) else { panic!("not given") };
             let result = self.result(&task, attempt);
             assert_eq!(self.run(result), ImportReply::Done);
         }
     }
 
-    fn works(&self) -> Vec<store::Work> {
-        let builds = self.world.view().builds();
+    fn segment_tasks(&self) -> Vec<store::Task> {
+        let builds = self.world.view().tasks();
         let queue = builds.queue(None, 100).unwrap();
-        queue.into_iter().map(|(_, id)| builds.work(id).unwrap().unwrap()).collect()
+        queue.into_iter().map(|(_, id)| builds.task(id).unwrap().unwrap()).collect()
     }
 
     /// Sorts a segment or builds an index.
-    fn finish_work(&mut self, work: &store::Work) {
-        let rows = self.world.view().segments().get(work.segment_id).unwrap().unwrap().rows;
-        let made = match work.kind() {
-            WorkKind::Sort => WorkOutput::Sorted(SortedSegment {
+    fn finish_segment_task(&mut self, task: &store::Task) {
+        let rows = self.world.view().segments().get(task.segment_id).unwrap().unwrap().rows;
+        let made = match task.kind() {
+            TaskKind::Sort => TaskOutput::Sorted(SortedSegment {
                 rows,
                 storage_version: 2,
                 manifest_path: String::new(),
                 files: files(rows, 1).encode_to_vec(),
             }),
-            WorkKind::Index => WorkOutput::Index(BuiltIndex {
+            TaskKind::Index => TaskOutput::Index(BuiltIndex {
                 files: vec!["part_0".into()],
                 disk_bytes: 5,
                 memory_bytes: 6,
@@ -148,15 +148,15 @@ impl Importing {
             }),
             kind => panic!("{kind:?}"),
         };
-        let give = AssignWork { id: work.id, node: 3, node_revision: 9, logs: 10 };
-        self.world.run(Command::Build(BuildCommand::Give(give)));
-        let finish = FinishWork { id: work.id, attempt: work.attempt + 1, made };
-        self.world.run(Command::Build(BuildCommand::Finish(finish)));
+        let give = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
+        self.world.run(Command::Task(TaskCommand::Assign(give)));
+        let finish = FinishTask { id: task.id, attempt: task.attempt + 1, made };
+        self.world.run(Command::Task(TaskCommand::Finish(finish)));
     }
 
-    fn finish_works(&mut self) {
-        while let Some(work) = self.works().first().cloned() {
-            self.finish_work(&work);
+    fn finish_segment_tasks(&mut self) {
+        while let Some(task) = self.segment_tasks().first().cloned() {
+            self.finish_segment_task(&task);
         }
     }
 
@@ -173,7 +173,7 @@ impl Importing {
 
     /// Gives a task to a node and commits the first parts of its result. Returns the last reply.
     fn write_parts(&mut self, task: &store::ImportTask, parts: usize) -> ImportReply {
-        let ImportReply::Given { attempt } = self.give(task.id) else { panic!("not given") };
+        let ImportReply::Assigned { attempt } = self.give(task.id) else { panic!("not given") };
         let ImportCommand::Write(whole) = self.result(task, attempt) else { panic!("no segments") };
         let all: Vec<_> = whole.segments.chunks(IMPORT_SEGMENTS_AT_ONCE).collect();
         let mut reply = ImportReply::Done;

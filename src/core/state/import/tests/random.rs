@@ -19,7 +19,7 @@ proptest! {
                     let tasks = importing.open_tasks();
                     if !tasks.is_empty() {
                         let task = which.get(&tasks).clone();
-                        if let ImportReply::Given { attempt } = importing.give(task.id) {
+                        if let ImportReply::Assigned { attempt } = importing.give(task.id) {
                             given.push((task, attempt));
                         }
                     }
@@ -30,9 +30,9 @@ proptest! {
                     importing.run(result);
                 }
                 8..=9 => {
-                    let works = importing.works();
-                    if !works.is_empty() {
-                        importing.finish_work(&which.get(&works).clone());
+                    let tasks = importing.segment_tasks();
+                    if !tasks.is_empty() {
+                        importing.finish_segment_task(&which.get(&tasks).clone());
                     }
                 }
                 10 => _ = importing.run(ImportCommand::Complete { job: importing.job }),
@@ -49,7 +49,7 @@ proptest! {
         while !importing.row().has_ended() && importing.row().stage() != ImportStage::Building {
             importing.finish_tasks();
         }
-        importing.finish_works();
+        importing.finish_segment_tasks();
         importing.run(ImportCommand::Complete { job: importing.job });
         importing.drop_all();
         match importing.row().stage() {

@@ -53,8 +53,8 @@ impl World {
     }
 
     pub(super) fn order_compactions(&mut self, orders: Vec<OrderCompaction>) -> Vec<i64> {
-        match self.build_command(BuildCommand::Compact(orders)) {
-            BuildReply::Ordered { works } => works,
+        match self.task_command(TaskCommand::Compact(orders)) {
+            TaskReply::Ordered { tasks } => tasks,
             reply => panic!("{reply:?}"),
         }
     }
@@ -63,16 +63,16 @@ impl World {
         self.view().segments().get(id).unwrap().unwrap()
     }
 
-    fn known_work(&self, id: i64) -> store::Work {
-        self.view().builds().work(id).unwrap().unwrap()
+    fn known_task(&self, id: i64) -> store::Task {
+        self.view().tasks().task(id).unwrap().unwrap()
     }
 
     fn plan_state(&self, compaction: i64, plan: usize) -> CompactionPlanState {
-        self.view().builds().compaction(compaction).unwrap().unwrap().plans[plan].state()
+        self.view().tasks().compaction(compaction).unwrap().unwrap().plans[plan].state()
     }
 }
 
-pub(super) fn order(kind: WorkKind, collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
+pub(super) fn order(kind: TaskKind, collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
     OrderCompaction {
         kind: kind.into(),
         collection_id: collection.id,
@@ -85,7 +85,7 @@ pub(super) fn order(kind: WorkKind, collection: &store::Collection, inputs: &[i6
 }
 
 fn deletes(collection: &store::Collection, inputs: &[i64]) -> OrderCompaction {
-    OrderCompaction { partition_id: -1, ..order(WorkKind::Deletes, collection, inputs) }
+    OrderCompaction { partition_id: -1, ..order(TaskKind::L0Compaction, collection, inputs) }
 }
 
 fn merged(id: i64, rows: i64, collection: &store::Collection) -> CompactedSegment {
@@ -106,23 +106,23 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
     for id in [5000, 5001] {
         world.add_sorted(id, &collection, TS);
     }
-    let orders = vec![order(WorkKind::Merge, &collection, &[5000, 5001]), order(WorkKind::Merge, &collection, &[9])];
-    let begin = BuildCommand::BeginCompaction { collection_id: collection.id, orders };
-    let BuildReply::Begun { id, works } = world.build_command(begin.clone()) else { panic!("not begun") };
-    assert!(id > 0 && works[0] > 0 && works[1] == 0, "{id} {works:?}");
+    let orders = vec![order(TaskKind::Merge, &collection, &[5000, 5001]), order(TaskKind::Merge, &collection, &[9])];
+    let begin = TaskCommand::BeginCompaction { collection_id: collection.id, orders };
+    let TaskReply::Begun { id, tasks } = world.task_command(begin.clone()) else { panic!("not begun") };
+    assert!(id > 0 && tasks[0] > 0 && tasks[1] == 0, "{id} {tasks:?}");
     assert_eq!(world.plan_state(id, 0), CompactionPlanState::Executing);
-    assert!(world.view().builds().is_compacting(5001).unwrap());
+    assert!(world.view().tasks().is_compacting(5001).unwrap());
     // Both segments are busy now.
-    assert_eq!(world.build_command(begin), BuildReply::Begun { id: -1, works: vec![0, 0] });
+    assert_eq!(world.task_command(begin), TaskReply::Begun { id: -1, tasks: vec![0, 0] });
 
-    assert_eq!(world.give_work(works[0]), BuildReply::Given { attempt: 1 });
-    let work = world.known_work(works[0]);
-    let new = work.first_segment;
+    assert_eq!(world.assign_task(tasks[0]), TaskReply::Assigned { attempt: 1 });
+    let task = world.known_task(tasks[0]);
+    let new = task.first_segment;
     let foreign =
-        FinishWork { id: work.id, attempt: 1, made: WorkOutput::Compacted(vec![merged(5000, 10, &collection)]) };
-    assert_eq!(world.rejected(Command::Build(BuildCommand::Finish(foreign))).code(), 1100);
+        FinishTask { id: task.id, attempt: 1, made: TaskOutput::Compacted(vec![merged(5000, 10, &collection)]) };
+    assert_eq!(world.rejected(Command::Task(TaskCommand::Finish(foreign))).code(), 1100);
     let made = vec![merged(new, 3500, &collection), merged(new + 1, 0, &collection)];
-    assert_eq!(world.finish_work(work.id, 1, WorkOutput::Compacted(made)), BuildReply::Done);
+    assert_eq!(world.finish_task(task.id, 1, TaskOutput::Compacted(made)), TaskReply::Done);
     let (whole, empty) = (world.known_segment(new), world.known_segment(new + 1));
     assert!(whole.sorted && whole.created_by_compaction && !whole.invisible && !whole.created_by_streaming);
     assert_eq!((whole.state(), whole.level(), whole.rows), (SegmentState::Flushed, SegmentLevel::L1, 3500));
@@ -133,12 +133,12 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
     for id in [5000, 5001] {
         let old = world.known_segment(id);
         assert!(old.state() == SegmentState::Dropped && old.compacted && old.compacted_to == [new, new + 1]);
-        assert!(!world.view().builds().is_compacting(id).unwrap());
+        assert!(!world.view().tasks().is_compacting(id).unwrap());
     }
-    let record = world.view().builds().compaction(id).unwrap().unwrap();
+    let record = world.view().tasks().compaction(id).unwrap().unwrap();
     let [plan] = &record.plans[..] else { panic!("{record:?}") };
     assert_eq!((plan.state(), &plan.targets[..]), (CompactionPlanState::Completed, &[new, new + 1][..]));
-    assert!(world.view().builds().compactions_of_channel(&collection.vchannels[0]).unwrap().is_empty());
+    assert!(world.view().tasks().compactions_of_channel(&collection.vchannels[0]).unwrap().is_empty());
 }
 
 #[test]
@@ -146,16 +146,16 @@ fn a_clustering_makes_segments_that_are_sorted_later() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.add_sorted(5000, &collection, TS);
-    let work = world.order_compactions(vec![order(WorkKind::Cluster, &collection, &[5000])])[0];
-    world.give_work(work);
-    let new = world.known_work(work).first_segment;
-    world.finish_work(work, 1, WorkOutput::Compacted(vec![merged(new, 2000, &collection)]));
+    let task = world.order_compactions(vec![order(TaskKind::Cluster, &collection, &[5000])])[0];
+    world.assign_task(task);
+    let new = world.known_task(task).first_segment;
+    world.finish_task(task, 1, TaskOutput::Compacted(vec![merged(new, 2000, &collection)]));
     let segment = world.known_segment(new);
     assert!(segment.level() == SegmentLevel::L2 && !segment.sorted);
-    let [sort] = &world.all_works()[..] else { panic!("{:?}", world.all_works()) };
-    assert_eq!((sort.kind(), sort.segment_id), (WorkKind::Sort, new));
-    world.give_work(sort.id);
-    world.finish_work(sort.id, 1, sorted(2000, &flushed(0, &collection, 2000).1));
+    let [sort] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
+    assert_eq!((sort.kind(), sort.segment_id), (TaskKind::Sort, new));
+    world.assign_task(sort.id);
+    world.finish_task(sort.id, 1, sorted(2000, &flushed(0, &collection, 2000).1));
     let segment = world.known_segment(sort.id + 1);
     assert!(segment.level() == SegmentLevel::L2 && segment.sorted && segment.created_by_compaction);
 }
@@ -168,13 +168,13 @@ fn deletes_move_into_the_segments_with_older_rows() {
     world.add_sorted(5001, &collection, TS + 50);
     world.add_sorted(5002, &collection, TS + 200);
     world.add_deletes(6000, &collection, -1, TS + 100);
-    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
-    assert_eq!(world.give_work(work), BuildReply::Given { attempt: 1 });
-    assert_eq!(world.known_work(work).targets, [5000, 5001]);
-    let made = WorkOutput::Deletes(vec![written(5002, 1)]);
-    let foreign = BuildCommand::Finish(FinishWork { id: work, attempt: 1, made });
-    assert_eq!(world.rejected(Command::Build(foreign)).code(), 1100);
-    assert_eq!(world.finish_work(work, 1, WorkOutput::Deletes(vec![written(5000, 77)])), BuildReply::Done);
+    let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert_eq!(world.assign_task(task), TaskReply::Assigned { attempt: 1 });
+    assert_eq!(world.known_task(task).targets, [5000, 5001]);
+    let made = TaskOutput::Deletes(vec![written(5002, 1)]);
+    let foreign = TaskCommand::Finish(FinishTask { id: task, attempt: 1, made });
+    assert_eq!(world.rejected(Command::Task(foreign)).code(), 1100);
+    assert_eq!(world.finish_task(task, 1, TaskOutput::Deletes(vec![written(5000, 77)])), TaskReply::Done);
     assert_eq!((world.known_segment(5000).deleted_rows, world.known_segment(5001).deleted_rows), (3, 0));
     assert_eq!(world.view().segments().files(5000).unwrap().deltalogs, deltalogs(77, 3));
     let old = world.known_segment(6000);
@@ -182,10 +182,10 @@ fn deletes_move_into_the_segments_with_older_rows() {
 
     // No row is older than these deletes.
     world.add_deletes(6010, &collection, -1, TS);
-    let work = world.order_compactions(vec![deletes(&collection, &[6010])])[0];
-    assert_eq!(world.give_work(work), BuildReply::Done);
+    let task = world.order_compactions(vec![deletes(&collection, &[6010])])[0];
+    assert_eq!(world.assign_task(task), TaskReply::Done);
     assert_eq!(world.known_segment(6010).state(), SegmentState::Dropped);
-    assert!(world.all_works().is_empty());
+    assert!(world.all_tasks().is_empty());
 }
 
 #[test]
@@ -200,13 +200,13 @@ fn deletes_wait_for_rows_that_are_still_growing() {
     assert_eq!(world.order_compactions(vec![deletes(&collection, &[6000])]), [0]);
     let later = store::Segment { start_position: at(&collection, TS + 100), ..growing.clone() };
     world.put_segment(&later, &store::SegmentFiles::default());
-    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
-    assert!(work > 0);
+    let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert!(task > 0);
     // The segment is now known to begin earlier.
     world.put_segment(&growing, &store::SegmentFiles::default());
-    assert_eq!(world.give_work(work), BuildReply::Gone);
+    assert_eq!(world.assign_task(task), TaskReply::Gone);
     assert_eq!(world.known_segment(6000).state(), SegmentState::Flushed);
-    assert!(!world.view().builds().is_compacting(6000).unwrap());
+    assert!(!world.view().tasks().is_compacting(6000).unwrap());
 }
 
 #[test]
@@ -217,15 +217,15 @@ fn merges_and_deletes_of_a_partition_exclude_each_other() {
     world.add_sorted(5001, &collection, TS);
     world.add_deletes(6000, &collection, PARTITION, TS + 100);
     world.add_deletes(6010, &collection, PARTITION + 1, TS + 100);
-    let merge = |id| order(WorkKind::Merge, &collection, &[id]);
+    let merge = |id| order(TaskKind::Merge, &collection, &[id]);
     let delete = |partition_id, id| OrderCompaction { partition_id, ..deletes(&collection, &[id]) };
     let first = world.order_compactions(vec![merge(5000)])[0];
-    let works = world.order_compactions(vec![delete(PARTITION, 6000), delete(PARTITION + 1, 6010)]);
-    assert!(works[0] == 0 && works[1] > 0, "{works:?}");
-    let failed = BuildCommand::Fail { id: first, attempt: 0, reason: "no such file".into() };
-    assert_eq!(world.build_command(failed), BuildReply::Done);
-    let works = world.order_compactions(vec![delete(PARTITION, 6000), merge(5000), merge(5001)]);
-    assert!(works[0] > 0 && works[1..] == [0, 0], "{works:?}");
+    let tasks = world.order_compactions(vec![delete(PARTITION, 6000), delete(PARTITION + 1, 6010)]);
+    assert!(tasks[0] == 0 && tasks[1] > 0, "{tasks:?}");
+    let failed = TaskCommand::Fail { id: first, attempt: 0, reason: "no such file".into() };
+    assert_eq!(world.task_command(failed), TaskReply::Done);
+    let tasks = world.order_compactions(vec![delete(PARTITION, 6000), merge(5000), merge(5001)]);
+    assert!(tasks[0] > 0 && tasks[1..] == [0, 0], "{tasks:?}");
 }
 
 #[test]
@@ -234,20 +234,20 @@ fn deletes_begin_after_running_sorts_and_before_others() {
     let collection = world.new_collection();
     world.flush_rows(5000, &collection, 2000);
     world.flush_rows(5001, &collection, 2000);
-    let [first, second] = [0, 1].map(|number| world.all_works()[number].id);
-    assert_eq!(world.give_work(first), BuildReply::Given { attempt: 1 });
+    let [first, second] = [0, 1].map(|number| world.all_tasks()[number].id);
+    assert_eq!(world.assign_task(first), TaskReply::Assigned { attempt: 1 });
     world.add_deletes(6000, &collection, -1, TS + 100);
-    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
-    assert_eq!((world.give_work(work), world.give_work(second)), (BuildReply::Held, BuildReply::Held));
-    assert!(world.view().builds().is_held(&world.known_work(second)).unwrap());
+    let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert_eq!((world.assign_task(task), world.assign_task(second)), (TaskReply::Held, TaskReply::Held));
+    assert!(world.view().tasks().is_held(&world.known_task(second)).unwrap());
     // The sort is repeated on another node, or the deletes would wait for ever.
-    assert_eq!(world.give_work(first), BuildReply::Given { attempt: 2 });
-    world.finish_work(first, 2, sorted(2000, &flushed(0, &collection, 2000).1));
-    assert_eq!(world.give_work(work), BuildReply::Given { attempt: 1 });
-    assert_eq!(world.known_work(work).targets, [first + 1, 5001]);
-    assert_eq!(world.give_work(second), BuildReply::Held);
-    world.finish_work(work, 1, WorkOutput::Deletes(vec![written(5001, 77)]));
-    assert_eq!(world.give_work(second), BuildReply::Given { attempt: 1 });
+    assert_eq!(world.assign_task(first), TaskReply::Assigned { attempt: 2 });
+    world.finish_task(first, 2, sorted(2000, &flushed(0, &collection, 2000).1));
+    assert_eq!(world.assign_task(task), TaskReply::Assigned { attempt: 1 });
+    assert_eq!(world.known_task(task).targets, [first + 1, 5001]);
+    assert_eq!(world.assign_task(second), TaskReply::Held);
+    world.finish_task(task, 1, TaskOutput::Deletes(vec![written(5001, 77)]));
+    assert_eq!(world.assign_task(second), TaskReply::Assigned { attempt: 1 });
 }
 
 #[test]
@@ -255,13 +255,16 @@ fn deletes_go_before_a_sort_that_no_node_finishes() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.flush_rows(5000, &collection, 2000);
-    let sort = world.all_works()[0].id;
-    world.give_work(sort);
+    let sort = world.all_tasks()[0].id;
+    world.assign_task(sort);
     world.add_deletes(6000, &collection, -1, TS + 100);
-    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
-    assert_eq!(world.give_work(work), BuildReply::Held);
-    assert_eq!(world.build_command(BuildCommand::GiveUp { id: sort, attempt: 1 }), BuildReply::Done);
-    assert_eq!((world.give_work(sort), world.give_work(work)), (BuildReply::Held, BuildReply::Given { attempt: 1 }));
+    let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    assert_eq!(world.assign_task(task), TaskReply::Held);
+    assert_eq!(world.task_command(TaskCommand::GiveUp { id: sort, attempt: 1 }), TaskReply::Done);
+    assert_eq!(
+        (world.assign_task(sort), world.assign_task(task)),
+        (TaskReply::Held, TaskReply::Assigned { attempt: 1 })
+    );
 }
 
 #[test]
@@ -269,29 +272,29 @@ fn a_result_that_lacks_later_changes_is_made_again() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.add_sorted(5000, &collection, TS);
-    let merge = world.order_compactions(vec![order(WorkKind::Merge, &collection, &[5000])])[0];
-    world.give_work(merge);
-    let new = world.known_work(merge).first_segment;
+    let merge = world.order_compactions(vec![order(TaskKind::Merge, &collection, &[5000])])[0];
+    world.assign_task(merge);
+    let new = world.known_task(merge).first_segment;
     let segment = store::Segment { files_revision: world.index + 1, ..world.known_segment(5000) };
     world.put_segment(&segment, &flushed(0, &collection, 2000).1);
-    let late = WorkOutput::Compacted(vec![merged(new, 2000, &collection)]);
-    assert_eq!(world.finish_work(merge, 1, late.clone()), BuildReply::Outdated);
-    assert_eq!(world.finish_work(merge, 1, late.clone()), BuildReply::Gone);
-    assert_eq!((world.known_segment(5000).state(), world.known_work(merge).node), (SegmentState::Flushed, 0));
-    let BuildReply::Given { attempt } = world.give_work(merge) else { panic!("not given") };
-    assert_ne!(world.known_work(merge).first_segment, new, "each attempt makes its own segments");
-    assert_eq!(world.finish_work(merge, 1, late), BuildReply::Gone);
-    let made = merged(world.known_work(merge).first_segment, 1990, &collection);
-    assert_eq!(world.finish_work(merge, attempt, WorkOutput::Compacted(vec![made])), BuildReply::Done);
+    let late = TaskOutput::Compacted(vec![merged(new, 2000, &collection)]);
+    assert_eq!(world.finish_task(merge, 1, late.clone()), TaskReply::Outdated);
+    assert_eq!(world.finish_task(merge, 1, late.clone()), TaskReply::Gone);
+    assert_eq!((world.known_segment(5000).state(), world.known_task(merge).node), (SegmentState::Flushed, 0));
+    let TaskReply::Assigned { attempt } = world.assign_task(merge) else { panic!("not given") };
+    assert_ne!(world.known_task(merge).first_segment, new, "each attempt makes its own segments");
+    assert_eq!(world.finish_task(merge, 1, late), TaskReply::Gone);
+    let made = merged(world.known_task(merge).first_segment, 1990, &collection);
+    assert_eq!(world.finish_task(merge, attempt, TaskOutput::Compacted(vec![made])), TaskReply::Done);
 
     // Rows that the deletes concern were added after the node got them.
     world.add_deletes(6000, &collection, -1, TS + 100);
-    let work = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
-    world.give_work(work);
+    let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+    world.assign_task(task);
     world.add_sorted(5010, &collection, TS + 50);
-    assert_eq!(world.finish_work(work, 1, WorkOutput::Deletes(Vec::new())), BuildReply::Outdated);
-    world.give_work(work);
-    assert!(world.known_work(work).targets.contains(&5010));
+    assert_eq!(world.finish_task(task, 1, TaskOutput::Deletes(Vec::new())), TaskReply::Outdated);
+    world.assign_task(task);
+    assert!(world.known_task(task).targets.contains(&5010));
 }
 
 #[test]
@@ -301,26 +304,26 @@ fn dropped_segments_end_their_compactions() {
     for id in [5000, 5001, 5002] {
         world.add_sorted(id, &collection, TS);
     }
-    let orders = vec![order(WorkKind::Merge, &collection, &[5000, 5001]), order(WorkKind::Merge, &collection, &[5002])];
-    let begin = BuildCommand::BeginCompaction { collection_id: collection.id, orders };
-    let BuildReply::Begun { id, works } = world.build_command(begin) else { panic!("not begun") };
-    works.iter().for_each(|work| assert_eq!(world.give_work(*work), BuildReply::Given { attempt: 1 }));
+    let orders = vec![order(TaskKind::Merge, &collection, &[5000, 5001]), order(TaskKind::Merge, &collection, &[5002])];
+    let begin = TaskCommand::BeginCompaction { collection_id: collection.id, orders };
+    let TaskReply::Begun { id, tasks } = world.task_command(begin) else { panic!("not begun") };
+    tasks.iter().for_each(|task| assert_eq!(world.assign_task(*task), TaskReply::Assigned { attempt: 1 }));
     let drop = SetState { segments: vec![5000], state: SegmentState::Dropped.into() };
     world.run(Command::Segment(SegmentCommand::SetState(drop)));
     let made =
-        |world: &World, work| WorkOutput::Compacted(vec![merged(world.known_work(work).first_segment, 9, &collection)]);
-    let first = made(&world, works[0]);
-    assert_eq!(world.finish_work(works[0], 1, first), BuildReply::Gone);
+        |world: &World, task| TaskOutput::Compacted(vec![merged(world.known_task(task).first_segment, 9, &collection)]);
+    let first = made(&world, tasks[0]);
+    assert_eq!(world.finish_task(tasks[0], 1, first), TaskReply::Gone);
     assert_eq!(world.plan_state(id, 0), CompactionPlanState::Failed);
     assert_eq!(world.known_segment(5001).state(), SegmentState::Flushed);
-    assert!(!world.view().builds().is_compacting(5001).unwrap());
+    assert!(!world.view().tasks().is_compacting(5001).unwrap());
 
-    let second = made(&world, works[1]);
+    let second = made(&world, tasks[1]);
     world.run(drop_collection("", "books"));
-    assert_eq!(world.finish_work(works[1], 1, second), BuildReply::Gone);
+    assert_eq!(world.finish_task(tasks[1], 1, second), TaskReply::Gone);
     assert_eq!(world.plan_state(id, 1), CompactionPlanState::Failed);
-    assert_eq!(world.order_compactions(vec![order(WorkKind::Merge, &collection, &[5001])]), [0]);
-    assert!(world.view().builds().compactions_of_channel(&collection.vchannels[0]).unwrap().is_empty());
+    assert_eq!(world.order_compactions(vec![order(TaskKind::Merge, &collection, &[5001])]), [0]);
+    assert!(world.view().tasks().compactions_of_channel(&collection.vchannels[0]).unwrap().is_empty());
 }
 
 #[test]
@@ -328,9 +331,9 @@ fn rows_from_before_a_truncation_are_not_merged() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.add_sorted(5000, &collection, TS);
-    let merge = order(WorkKind::Merge, &collection, &[5000]);
-    let work = world.order_compactions(vec![merge.clone()])[0];
-    world.give_work(work);
+    let merge = order(TaskKind::Merge, &collection, &[5000]);
+    let task = world.order_compactions(vec![merge.clone()])[0];
+    world.assign_task(task);
     let truncation = store::Truncation { until_ts: TS + 100 };
     let rows = {
         let mut txn = Txn::new(&world.tables);
@@ -338,8 +341,8 @@ fn rows_from_before_a_truncation_are_not_merged() {
         txn.into_rows()
     };
     world.tables.commit(rows);
-    let made = merged(world.known_work(work).first_segment, 2000, &collection);
-    assert_eq!(world.finish_work(work, 1, WorkOutput::Compacted(vec![made])), BuildReply::Gone);
+    let made = merged(world.known_task(task).first_segment, 2000, &collection);
+    assert_eq!(world.finish_task(task, 1, TaskOutput::Compacted(vec![made])), TaskReply::Gone);
     assert_eq!(world.order_compactions(vec![merge]), [0]);
     assert_eq!(world.known_segment(5000).state(), SegmentState::Flushed);
 }
@@ -349,19 +352,19 @@ fn a_failed_compaction_frees_its_segments() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.add_sorted(5000, &collection, TS);
-    let orders = vec![order(WorkKind::Merge, &collection, &[5000])];
-    let begin = BuildCommand::BeginCompaction { collection_id: collection.id, orders };
+    let orders = vec![order(TaskKind::Merge, &collection, &[5000])];
+    let begin = TaskCommand::BeginCompaction { collection_id: collection.id, orders };
     for state in [CompactionPlanState::Failed, CompactionPlanState::Timeout] {
-        let BuildReply::Begun { id, works } = world.build_command(begin.clone()) else { panic!("not begun") };
-        world.give_work(works[0]);
+        let TaskReply::Begun { id, tasks } = world.task_command(begin.clone()) else { panic!("not begun") };
+        world.assign_task(tasks[0]);
         let end = match state {
-            CompactionPlanState::Failed => BuildCommand::Fail { id: works[0], attempt: 1, reason: "disk".into() },
-            _ => BuildCommand::GiveUp { id: works[0], attempt: 1 },
+            CompactionPlanState::Failed => TaskCommand::Fail { id: tasks[0], attempt: 1, reason: "disk".into() },
+            _ => TaskCommand::GiveUp { id: tasks[0], attempt: 1 },
         };
-        assert_eq!(world.build_command(end.clone()), BuildReply::Done);
-        assert_eq!((world.build_command(end), world.plan_state(id, 0)), (BuildReply::Gone, state));
+        assert_eq!(world.task_command(end.clone()), TaskReply::Done);
+        assert_eq!((world.task_command(end), world.plan_state(id, 0)), (TaskReply::Gone, state));
     }
-    assert!(world.all_works().is_empty());
+    assert!(world.all_tasks().is_empty());
 }
 
 #[test]
@@ -371,7 +374,7 @@ fn unfit_segments_are_not_compacted() {
     world.add_sorted(5000, &collection, TS);
     world.flush_rows(5001, &collection, 2000);
     world.add_deletes(6000, &collection, -1, TS + 100);
-    let merge = |inputs: &[i64]| order(WorkKind::Merge, &collection, inputs);
+    let merge = |inputs: &[i64]| order(TaskKind::Merge, &collection, inputs);
     let unfit = vec![
         merge(&[]),
         merge(&[5000, 5000]),
@@ -383,8 +386,8 @@ fn unfit_segments_are_not_compacted() {
         OrderCompaction { max_bytes: 0, ..merge(&[5000]) },
     ];
     assert_eq!(world.order_compactions(unfit.clone()), vec![0; unfit.len()]);
-    let sort = OrderCompaction { kind: WorkKind::Sort.into(), ..merge(&[5000]) };
-    assert_eq!(world.rejected(Command::Build(BuildCommand::Compact(vec![sort]))).code(), 1100);
-    let many = BuildCommand::Compact(vec![merge(&[5000]); 257]);
-    assert_eq!(world.rejected(Command::Build(many)).code(), 1102);
+    let sort = OrderCompaction { kind: TaskKind::Sort.into(), ..merge(&[5000]) };
+    assert_eq!(world.rejected(Command::Task(TaskCommand::Compact(vec![sort]))).code(), 1100);
+    let many = TaskCommand::Compact(vec![merge(&[5000]); 257]);
+    assert_eq!(world.rejected(Command::Task(many)).code(), 1102);
 }

@@ -36,30 +36,30 @@ impl World {
         world.run(Command::Collection(CollectionChange::AddField(add)));
         let created = world.run(Command::Index(IndexCommand::Create(index_of(collection.id, ADDED, "added"))));
         let Reply::Index(IndexReply::Created { index_id, .. }) = created else { panic!("{created:?}") };
-        world.build_command(BuildCommand::Start { collection_id: collection.id, index_id });
+        world.task_command(TaskCommand::Start { collection_id: collection.id, index_id });
         (world, index_id)
     }
 
     fn index_state(&self, index_id: i64) -> IndexState {
-        self.view().builds().index(5000, index_id).unwrap().unwrap().state()
+        self.view().tasks().index(5000, index_id).unwrap().unwrap().state()
     }
 }
 
 #[test]
 fn a_segment_without_an_added_vector_field_gets_no_build() {
     let (world, index_id) = World::with_added_vectors(10);
-    assert_eq!(world.all_works(), []);
+    assert_eq!(world.all_tasks(), []);
     assert_eq!(world.index_state(index_id), IndexState::Finished);
 }
 
 #[test]
 fn such_a_build_of_an_older_version_ends_without_a_node() {
     let (mut world, index_id) = World::with_added_vectors(9);
-    let build = world.all_works().remove(0).id;
-    assert_eq!(world.give_work(build), BuildReply::Given { attempt: 1 });
+    let build = world.all_tasks().remove(0).id;
+    assert_eq!(world.assign_task(build), TaskReply::Assigned { attempt: 1 });
     world.apply_version = 10;
-    assert_eq!(world.give_work(build), BuildReply::Done);
-    assert_eq!(world.all_works(), []);
+    assert_eq!(world.assign_task(build), TaskReply::Done);
+    assert_eq!(world.all_tasks(), []);
     assert_eq!(world.index_state(index_id), IndexState::Finished);
 }
 
@@ -95,10 +95,10 @@ fn vectors_are_counted_and_not_rows() {
 #[test]
 fn texts_are_indexed_if_a_data_node_would_do_so() {
     for (data_type, value, expected) in [
-        (DataType::VarChar, "true", vec![WorkKind::Text]),
-        (DataType::VarChar, "1", vec![WorkKind::Text]),
+        (DataType::VarChar, "true", vec![TaskKind::Text]),
+        (DataType::VarChar, "1", vec![TaskKind::Text]),
         (DataType::VarChar, "false", vec![]),
-        (DataType::Json, "true", vec![WorkKind::Json]),
+        (DataType::Json, "true", vec![TaskKind::Json]),
     ] {
         let schema = CollectionSchema { fields: vec![field(data_type, "enable_match", value)], ..Default::default() };
         assert_eq!(task::missing_statistics(&schema, &store::SegmentFiles::default()), expected, "{value}");

@@ -1,4 +1,4 @@
-//! Random commands about segments, the works of data nodes, imports and garbage collection.
+//! Random commands about segments, the tasks of data nodes, imports and garbage collection.
 
 use prost::Message;
 
@@ -6,7 +6,7 @@ use super::cluster::deliver;
 use super::dice::Dice;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
-use crate::pb::store::{self, ImportStage, WorkKind};
+use crate::pb::store::{self, ImportStage, TaskKind};
 use crate::state::garbage::*;
 use crate::state::import::tables::{IMPORT_JOBS, IMPORT_TASKS};
 use crate::state::import::*;
@@ -117,28 +117,28 @@ pub fn segments(dice: &mut Dice<'_>) -> Option<Command> {
     }))
 }
 
-fn output(dice: &mut Dice<'_>, work: &store::Work) -> Option<WorkOutput> {
+fn output(dice: &mut Dice<'_>, task: &store::Task) -> Option<TaskOutput> {
     let count = dice.pick(&[0, ROWS, ROWS, ROWS, ROWS])?;
     let files = rows(dice, count).encode_to_vec();
     let content = SortedSegment { rows: count, storage_version: 2, manifest_path: String::new(), files };
-    Some(match work.kind() {
-        WorkKind::Sort => WorkOutput::Sorted(content),
-        WorkKind::Index => WorkOutput::Index(BuiltIndex {
+    Some(match task.kind() {
+        TaskKind::Sort => TaskOutput::Sorted(content),
+        TaskKind::Index => TaskOutput::Index(BuiltIndex {
             files: vec!["f".into()],
             disk_bytes: 1,
             memory_bytes: 2,
             engine_version: dice.below(2).cast_signed(),
             scalar_engine_version: 1,
         }),
-        WorkKind::Merge | WorkKind::Cluster => {
+        TaskKind::Merge | TaskKind::Cluster => {
             let made = |id| CompactedSegment { id, is_sorted: true, content: content.clone() };
-            WorkOutput::Compacted((work.first_segment..).take(dice.below(3) as usize).map(made).collect())
+            TaskOutput::Compacted((task.first_segment..).take(dice.below(3) as usize).map(made).collect())
         }
-        WorkKind::Deletes => {
+        TaskKind::L0Compaction => {
             let written = |id: &i64| WrittenDeletes { segment_id: *id, files: deletes(dice).encode_to_vec() };
-            WorkOutput::Deletes(work.targets.iter().map(written).collect())
+            TaskOutput::Deletes(task.targets.iter().map(written).collect())
         }
-        WorkKind::Text | WorkKind::Json | WorkKind::Unspecified => WorkOutput::Statistics(Vec::new()),
+        TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => TaskOutput::Statistics(Vec::new()),
     })
 }
 
@@ -148,46 +148,46 @@ fn compaction(dice: &mut Dice<'_>) -> Option<OrderCompaction> {
     let alike = dice.rows(&SEGMENTS).into_iter().filter(|(_, row)| place(row) == place(&first));
     let inputs = dice.some(&alike.map(|(id, _)| id).collect::<Vec<_>>(), 3);
     let kind = match first.level() {
-        SegmentLevel::L0 => WorkKind::Deletes,
-        _ => dice.pick(&[WorkKind::Merge, WorkKind::Merge, WorkKind::Cluster])?,
+        SegmentLevel::L0 => TaskKind::L0Compaction,
+        _ => dice.pick(&[TaskKind::Merge, TaskKind::Merge, TaskKind::Cluster])?,
     };
     let store::Segment { collection_id, partition_id, vchannel, .. } = first;
     let request = dice.row(&COMPACTIONS).filter(|_| dice.one_in(4)).map_or(0, |(id, _)| id);
     Some(OrderCompaction { kind: kind.into(), collection_id, partition_id, vchannel, inputs, max_bytes: 99, request })
 }
 
-pub fn works(dice: &mut Dice<'_>) -> Option<Command> {
-    Some(Command::Build(match dice.below(24) {
-        0 | 1 => BuildCommand::Compact(vec![compaction(dice)?]),
+pub fn tasks(dice: &mut Dice<'_>) -> Option<Command> {
+    Some(Command::Task(match dice.below(24) {
+        0 | 1 => TaskCommand::Compact(vec![compaction(dice)?]),
         2 => {
             let order = compaction(dice)?;
-            BuildCommand::BeginCompaction { collection_id: order.collection_id, orders: vec![order] }
+            TaskCommand::BeginCompaction { collection_id: order.collection_id, orders: vec![order] }
         }
         3 | 4 => {
             let ((collection_id, index_id), _) = dice.row(&INDEX_STARTS)?;
-            BuildCommand::Start { collection_id, index_id }
+            TaskCommand::Start { collection_id, index_id }
         }
-        5 => BuildCommand::Statistics { segments: dice.keys(&SEGMENTS, 2) },
+        5 => TaskCommand::Statistics { segments: dice.keys(&SEGMENTS, 2) },
         6 => {
             let store::Clustering { vchannel, partition_id, version, .. } = dice.row(&CLUSTERINGS)?.1;
-            BuildCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
+            TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
         }
         _ => {
-            let work = dice.row(&WORKS)?.1;
-            step_of(dice, &work)?
+            let task = dice.row(&TASKS)?.1;
+            step_of(dice, &task)?
         }
     }))
 }
 
-/// Mostly takes the next step of a work, and sometimes lets it fail or gives it to another node.
-fn step_of(dice: &mut Dice<'_>, work: &store::Work) -> Option<BuildCommand> {
-    let (id, attempt, reason) = (work.id, dice.attempt(work.attempt), "r".to_owned());
+/// Mostly takes the next step of a task, and sometimes lets it fail or gives it to another node.
+fn step_of(dice: &mut Dice<'_>, task: &store::Task) -> Option<TaskCommand> {
+    let (id, attempt, reason) = (task.id, dice.attempt(task.attempt), "r".to_owned());
     Some(match dice.below(20) {
-        0 => BuildCommand::Fail { id, attempt, reason },
-        1 => BuildCommand::GiveUp { id, attempt },
-        2 => BuildCommand::FailAttempt(FailAttempt { id, attempt, reason, is_final: dice.one_in(2) }),
-        4.. if work.node != 0 => BuildCommand::Finish(FinishWork { id, attempt, made: output(dice, work)? }),
-        _ => BuildCommand::Give(AssignWork { id, node: 3, node_revision: 9, logs: 10 }),
+        0 => TaskCommand::Fail { id, attempt, reason },
+        1 => TaskCommand::GiveUp { id, attempt },
+        2 => TaskCommand::FailAttempt(FailAttempt { id, attempt, reason, is_final: dice.one_in(2) }),
+        4.. if task.node != 0 => TaskCommand::Finish(FinishTask { id, attempt, made: output(dice, task)? }),
+        _ => TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, logs: 10 }),
     })
 }
 
@@ -211,7 +211,7 @@ pub fn imports(dice: &mut Dice<'_>) -> Option<Command> {
             let task = dice.pick(&open)?;
             step_of_import(dice, &row, task)
         }
-        (20.., ImportStage::Building) if dice.row(&WORKS).is_some() => return works(dice),
+        (20.., ImportStage::Building) if dice.row(&TASKS).is_some() => return self::tasks(dice),
         (_, ImportStage::Building) => ImportCommand::Complete { job },
         (30.., _) => ImportCommand::Forget { job },
         _ => ImportCommand::Drop { job },
@@ -221,7 +221,7 @@ pub fn imports(dice: &mut Dice<'_>) -> Option<Command> {
 fn step_of_import(dice: &mut Dice<'_>, of: &store::ImportJob, row: &store::ImportTask) -> ImportCommand {
     let (job, task, attempt) = (of.id, row.id, dice.attempt(row.attempt));
     if row.node == 0 || dice.one_in(8) {
-        return ImportCommand::Give(AssignImport { job, task, node: 3, node_revision: 9 });
+        return ImportCommand::Assign(AssignImport { job, task, node: 3, node_revision: 9 });
     }
     if !row.writes {
         let place = |vchannel| store::ImportPlace { vchannel, partition: 0, bytes: 9 };

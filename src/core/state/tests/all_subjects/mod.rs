@@ -32,7 +32,7 @@ const SUBJECTS: [((Subject, u32), u32); 16] = [
     ((cluster::deliver, 25), 2),
     ((cluster::backups, 4), 1),
     ((data::segments, 8), 4),
-    ((data::works, 10), 4),
+    ((data::tasks, 10), 4),
     ((data::imports, 10), 2),
     ((data::garbage, 8), 3),
 ];

@@ -56,23 +56,23 @@ fn sorted() -> SortedSegment {
     SortedSegment { rows: 11, storage_version: 12, manifest_path: "m".into(), files: vec![13] }
 }
 
-pub fn outputs() -> Vec<WorkOutput> {
+pub fn outputs() -> Vec<TaskOutput> {
     vec![
-        WorkOutput::Sorted(sorted()),
-        WorkOutput::Index(BuiltIndex {
+        TaskOutput::Sorted(sorted()),
+        TaskOutput::Index(BuiltIndex {
             files: vec!["f".into()],
             disk_bytes: 1,
             memory_bytes: 2,
             engine_version: 3,
             scalar_engine_version: 4,
         }),
-        WorkOutput::Statistics(vec![1]),
-        WorkOutput::Compacted(vec![CompactedSegment { id: 1, is_sorted: true, content: sorted() }]),
-        WorkOutput::Deletes(vec![WrittenDeletes { segment_id: 1, files: vec![2] }]),
+        TaskOutput::Statistics(vec![1]),
+        TaskOutput::Compacted(vec![CompactedSegment { id: 1, is_sorted: true, content: sorted() }]),
+        TaskOutput::Deletes(vec![WrittenDeletes { segment_id: 1, files: vec![2] }]),
     ]
 }
 
-pub fn of_tasks() -> Vec<BuildCommand> {
+pub fn of_tasks() -> Vec<TaskCommand> {
     let order = OrderCompaction {
         kind: 2,
         collection_id: 3,
@@ -83,16 +83,16 @@ pub fn of_tasks() -> Vec<BuildCommand> {
         request: 7,
     };
     vec![
-        BuildCommand::Give(AssignWork { id: 1, node: 2, node_revision: 3, logs: 4 }),
-        BuildCommand::Finish(FinishWork { id: 1, attempt: 2, made: WorkOutput::Sorted(sorted()) }),
-        BuildCommand::Fail { id: 1, attempt: 2, reason: "r".into() },
-        BuildCommand::Start { collection_id: 1, index_id: 2 },
-        BuildCommand::Compact(vec![order.clone()]),
-        BuildCommand::BeginCompaction { collection_id: 1, orders: vec![order] },
-        BuildCommand::GiveUp { id: 1, attempt: 2 },
-        BuildCommand::FailAttempt(FailAttempt { id: 1, attempt: 2, reason: "r".into(), is_final: true }),
-        BuildCommand::Statistics { segments: vec![1] },
-        BuildCommand::EndClustering(EndClustering {
+        TaskCommand::Assign(AssignTask { id: 1, node: 2, node_revision: 3, logs: 4 }),
+        TaskCommand::Finish(FinishTask { id: 1, attempt: 2, made: TaskOutput::Sorted(sorted()) }),
+        TaskCommand::Fail { id: 1, attempt: 2, reason: "r".into() },
+        TaskCommand::Start { collection_id: 1, index_id: 2 },
+        TaskCommand::Compact(vec![order.clone()]),
+        TaskCommand::BeginCompaction { collection_id: 1, orders: vec![order] },
+        TaskCommand::GiveUp { id: 1, attempt: 2 },
+        TaskCommand::FailAttempt(FailAttempt { id: 1, attempt: 2, reason: "r".into(), is_final: true }),
+        TaskCommand::Statistics { segments: vec![1] },
+        TaskCommand::EndClustering(EndClustering {
             vchannel: "v".into(),
             partition_id: 1,
             version: 2,
@@ -111,10 +111,10 @@ pub fn of_imports() -> Vec<ImportCommand> {
             schema: vec![3],
             files: vec![vec!["f".into()]],
             options: vec![("k".into(), "v".into())],
-            of_deletes: true,
+            is_l0: true,
             timeout_ms: 5,
         })),
-        ImportCommand::Give(AssignImport { job: 1, task: 2, node: 3, node_revision: 4 }),
+        ImportCommand::Assign(AssignImport { job: 1, task: 2, node: 3, node_revision: 4 }),
         ImportCommand::Scan { job: 1, task: 2, attempt: 3, files: vec![4] },
         ImportCommand::Advance { job: 1, task: 2, attempt: 3, rows: 4 },
         ImportCommand::Write(WriteImport { job: 1, task: 2, attempt: 3, segments: vec![written], is_last: true }),

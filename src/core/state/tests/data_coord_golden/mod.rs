@@ -43,7 +43,7 @@ fn segment_entries() {
 
 #[test]
 fn task_entries() {
-    check_entries(complete(commands::of_tasks()).into_iter().map(Command::Build), bytes::TASK_ENTRIES);
+    check_entries(complete(commands::of_tasks()).into_iter().map(Command::Task), bytes::TASK_ENTRIES);
 }
 
 #[test]
@@ -65,21 +65,21 @@ fn garbage_entries() {
 
 #[test]
 fn replies() {
-    let segments = complete(vec![SegmentReply::Done, SegmentReply::Moved, SegmentReply::More]);
+    let segments = complete(vec![SegmentReply::Done, SegmentReply::Conflict, SegmentReply::More]);
     let tasks = complete(vec![
-        BuildReply::Given { attempt: 1 },
-        BuildReply::Gone,
-        BuildReply::Done,
-        BuildReply::Started { more: true },
-        BuildReply::Ordered { works: vec![1] },
-        BuildReply::Begun { id: 1, works: vec![2] },
-        BuildReply::Held,
-        BuildReply::Outdated,
+        TaskReply::Assigned { attempt: 1 },
+        TaskReply::Gone,
+        TaskReply::Done,
+        TaskReply::Started { more: true },
+        TaskReply::Ordered { tasks: vec![1] },
+        TaskReply::Begun { id: 1, tasks: vec![2] },
+        TaskReply::Held,
+        TaskReply::Outdated,
     ]);
     let imports = complete(vec![
         ImportReply::Done,
         ImportReply::Submitted { job: 1 },
-        ImportReply::Given { attempt: 1 },
+        ImportReply::Assigned { attempt: 1 },
         ImportReply::Gone,
         ImportReply::More,
         ImportReply::NotReady,
@@ -95,7 +95,7 @@ fn replies() {
     ]);
     let mut replies = Vec::new();
     replies.extend(segments.into_iter().map(|reply| ("segment", Reply::Segment(reply))));
-    replies.extend(tasks.into_iter().map(|reply| ("task", Reply::Build(reply))));
+    replies.extend(tasks.into_iter().map(|reply| ("task", Reply::Task(reply))));
     replies.extend(imports.into_iter().map(|reply| ("import", Reply::Import(reply))));
     replies.extend(garbage.into_iter().map(|reply| ("garbage", Reply::Garbage(reply))));
     replies.push(("serving", Reply::Serving(ServingReply::Recorded { changed: true })));
@@ -118,16 +118,16 @@ fn keys() {
         ("segment totals", tables::SEGMENT_TOTALS.key(&(1, 2))),
         ("segment sweep", tables::SEGMENT_SWEEPS.key(&(1, 2))),
         ("truncation", tables::TRUNCATIONS.key(&name())),
-        ("work", tables::WORKS.key(&1)),
-        ("work queue", tables::WORK_QUEUE.key(&(1, 2))),
-        ("segment's work", tables::SEGMENT_WORKS.key(&(1, 2, 3))),
+        ("work", tables::TASKS.key(&1)),
+        ("work queue", tables::TASK_QUEUE.key(&(1, 2))),
+        ("segment's work", tables::SEGMENT_TASKS.key(&(1, 2, 3))),
         ("segment's index", tables::SEGMENT_INDEXES.key(&(1, 2))),
         ("index start", tables::INDEX_STARTS.key(&(1, 2))),
         ("index totals", tables::INDEX_TOTALS.key(&(1, 2))),
         ("flushed totals", tables::FLUSHED_TOTALS.key(&1)),
         ("vchannel's compaction", tables::CHANNEL_COMPACTIONS.key(&(name().into(), (1, 2)))),
         ("compaction", tables::COMPACTIONS.key(&1)),
-        ("work's failure", tables::WORK_FAILURES.key(&(1, 2, (3, 4)))),
+        ("work's failure", tables::TASK_FAILURES.key(&(1, 2, (3, 4)))),
         ("clustering", tables::CLUSTERINGS.key(&(name().into(), 1))),
         ("partition's statistics", tables::PARTITION_STATS.key(&(name().into(), 1))),
         ("segment of storage V3", tables::V3_SEGMENTS.key(&1)),

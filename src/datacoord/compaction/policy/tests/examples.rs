@@ -1,7 +1,7 @@
 //! One table for each policy.
 
 use super::*;
-use WorkKind::{Cluster, Merge};
+use TaskKind::{Cluster, Merge};
 
 #[test]
 fn small_segments_are_merged_if_they_fill_a_segment_or_are_several() {
@@ -90,7 +90,7 @@ fn some_collections_are_left_alone() {
 fn deletes_are_compacted_although_merges_are_off() {
     let group = Group { deletes: vec![deletes(9, 100, 1, 1)], ..Group::new(7) };
     let collection = Collection { automatic: false, ..collection(vec![group]) };
-    assert_eq!(planned(&collection), [(WorkKind::Deletes, 7, vec![9])]);
+    assert_eq!(planned(&collection), [(TaskKind::L0Compaction, 7, vec![9])]);
 }
 
 #[test]
@@ -126,15 +126,15 @@ fn deletes_wait_for_older_rows_that_are_not_flushed() {
         let growing = Group { unsaved_from, ..Group::new(7) };
         planned(&collection(vec![everywhere, growing, Group { unsaved_from: of_other, ..Group::new(8) }]))
     };
-    assert_eq!(all(NEVER, NEVER), [(WorkKind::Deletes, -1, vec![1, 2])]);
-    assert_eq!(all(ago(60), NEVER), [(WorkKind::Deletes, -1, vec![1, 2])]);
-    assert_eq!(all(ago(80), NEVER), [(WorkKind::Deletes, -1, vec![1])]);
+    assert_eq!(all(NEVER, NEVER), [(TaskKind::L0Compaction, -1, vec![1, 2])]);
+    assert_eq!(all(ago(60), NEVER), [(TaskKind::L0Compaction, -1, vec![1, 2])]);
+    assert_eq!(all(ago(80), NEVER), [(TaskKind::L0Compaction, -1, vec![1])]);
     assert_eq!(all(ago(80), ago(101)), []);
     assert_eq!(all(0, NEVER), [], "a segment without a position may have any row");
     // Rows of another partition do not matter to the deletes of one.
     let one = Group { deletes: vec![deletes(1, 100, 1, 1)], ..Group::new(7) };
     let other = Group { unsaved_from: 0, ..Group::new(8) };
-    assert_eq!(planned(&collection(vec![one, other])), [(WorkKind::Deletes, 7, vec![1])]);
+    assert_eq!(planned(&collection(vec![one, other])), [(TaskKind::L0Compaction, 7, vec![1])]);
 }
 
 #[test]
@@ -143,8 +143,8 @@ fn deletes_and_merges_of_a_partition_take_turns() {
     let deletes = |partition| Group { deletes: vec![deletes(9, 100, 1, 1)], ..Group::new(partition) };
     let merge = |partition| (Merge, partition, vec![1, 2, 3]);
     let both = Group { segments: segments(&[10, 10, 10]), ..deletes(7) };
-    assert_eq!(planned(&collection(vec![both.clone(), small(8)])), [(WorkKind::Deletes, 7, vec![9]), merge(8)]);
-    assert_eq!(planned(&collection(vec![deletes(-1), small(7)])), [(WorkKind::Deletes, -1, vec![9])]);
+    assert_eq!(planned(&collection(vec![both.clone(), small(8)])), [(TaskKind::L0Compaction, 7, vec![9]), merge(8)]);
+    assert_eq!(planned(&collection(vec![deletes(-1), small(7)])), [(TaskKind::L0Compaction, -1, vec![9])]);
     // Neither begins while the other kind runs. No further merge is added before the deletes.
     assert_eq!(planned(&collection(vec![Group { merging: 1, ..both.clone() }, small(8)])), [merge(8)]);
     assert_eq!(planned(&collection(vec![deletes(-1), Group { merging: 1, ..small(7) }, small(8)])), []);

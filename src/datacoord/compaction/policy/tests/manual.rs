@@ -5,7 +5,7 @@ use roost_core::pb::milvus::ManualCompactionRequest;
 
 use super::super::manual::{Chosen, ManualRequest, Room, chosen};
 use super::*;
-use WorkKind::{Cluster, Merge};
+use TaskKind::{Cluster, Merge};
 
 /// Two partitions with segments of all kinds.
 fn full_collection() -> Collection {
@@ -20,7 +20,7 @@ fn ask(collection: &Collection, request: ManualCompactionRequest) -> Result<Chos
     chosen(collection, &ManualRequest::of(&request))
 }
 
-fn done(collection: &Collection, request: ManualCompactionRequest) -> Vec<(WorkKind, i64, Vec<i64>)> {
+fn done(collection: &Collection, request: ManualCompactionRequest) -> Vec<(TaskKind, i64, Vec<i64>)> {
     outline(&ask(collection, request).unwrap().orders)
 }
 
@@ -52,7 +52,7 @@ fn requested_segments_must_all_be_usable() {
 #[test]
 fn level_0_and_major_compactions_need_no_reason() {
     let request = ManualCompactionRequest { l0_compaction: true, ..Default::default() };
-    assert_eq!(done(&full_collection(), request), [(WorkKind::Deletes, 8, vec![8, 9])]);
+    assert_eq!(done(&full_collection(), request), [(TaskKind::L0Compaction, 8, vec![8, 9])]);
     let request = ManualCompactionRequest { major_compaction: true, ..Default::default() };
     let expected = [(Cluster, 7, vec![1, 2, 3, 4, 5]), (Cluster, 8, vec![6])];
     assert_eq!(done(&full_collection(), request.clone()), expected);

@@ -47,15 +47,15 @@ pub fn collection(groups: Vec<Group>) -> Collection {
 }
 
 /// Returns the kind, the partition and the ascending inputs of each compaction.
-pub fn outline(orders: &[OrderCompaction]) -> Vec<(WorkKind, i64, Vec<i64>)> {
+pub fn outline(orders: &[OrderCompaction]) -> Vec<(TaskKind, i64, Vec<i64>)> {
     let outline = |order: &OrderCompaction| {
         let mut inputs = order.inputs.clone();
         inputs.sort_unstable();
-        (WorkKind::try_from(order.kind).unwrap(), order.partition_id, inputs)
+        (TaskKind::try_from(order.kind).unwrap(), order.partition_id, inputs)
     };
     orders.iter().map(outline).collect()
 }
 
-pub fn planned(collection: &Collection) -> Vec<(WorkKind, i64, Vec<i64>)> {
+pub fn planned(collection: &Collection) -> Vec<(TaskKind, i64, Vec<i64>)> {
     outline(&due(collection, Compaction::default(), NOW_MS))
 }

@@ -92,7 +92,7 @@ fn apply(mut collection: Collection, order: &OrderCompaction, next_id: &mut i64)
         *next_id += 1;
         bytes -= part;
     }
-    if order.kind == i32::from(WorkKind::Deletes) {
+    if order.kind == i32::from(TaskKind::L0Compaction) {
         for group in groups.iter_mut().filter(|group| group.overlaps(order.partition_id)) {
             group.segments.iter_mut().for_each(|segment| {
                 segment.delete_logs += 1;
@@ -114,7 +114,7 @@ proptest! {
             let group = of_partition(&collection, order.partition_id);
             prop_assert!(!order.inputs.is_empty());
             prop_assert!(order.inputs.iter().all(|id| seen.insert(*id)), "in two plans: {order:?}");
-            if order.kind == i32::from(WorkKind::Deletes) {
+            if order.kind == i32::from(TaskKind::L0Compaction) {
                 let all = group.deletes.iter().filter(|deletes| order.inputs.contains(&deletes.id)).collect::<Vec<_>>();
                 prop_assert_eq!(all.len(), order.inputs.len());
                 for other in collection.groups().filter(|other| other.overlaps(order.partition_id)) {
@@ -140,9 +140,9 @@ proptest! {
             }
         }
         // Deletes and merges of a partition are never ordered together.
-        for order in orders.iter().filter(|order| order.kind == i32::from(WorkKind::Deletes)) {
+        for order in orders.iter().filter(|order| order.kind == i32::from(TaskKind::L0Compaction)) {
             let group = of_partition(&collection, order.partition_id);
-            let is_merge = |order: &OrderCompaction| order.kind == i32::from(WorkKind::Merge);
+            let is_merge = |order: &OrderCompaction| order.kind == i32::from(TaskKind::Merge);
             prop_assert!(!orders.iter().any(|order| is_merge(order) && group.overlaps(order.partition_id)));
         }
     }

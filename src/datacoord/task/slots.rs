@@ -1,7 +1,7 @@
 //! The slots that a task needs on a data node. They follow Milvus' settings `dataCoord.slot.*` and the size of the
 //! input.
 
-use roost_core::pb::store::WorkKind;
+use roost_core::pb::store::TaskKind;
 
 const MIB: u64 = 1 << 20;
 /// Milvus' dataCoord.slot.indexTaskSlotUsage and scalarIndexTaskSlotUsage.
@@ -17,13 +17,13 @@ const DELETES: i64 = 8;
 const DELETES_AT_ONCE: i64 = 1000;
 
 /// `bytes` is the size in memory: of the indexed field for an index, else of the segment.
-pub(super) fn room(kind: WorkKind, of_vectors: bool, bytes: u64) -> i64 {
+pub(super) fn slots(kind: TaskKind, of_vectors: bool, bytes: u64) -> i64 {
     let taken = match kind {
-        WorkKind::Index => by_size(if of_vectors { INDEX } else { SCALAR_INDEX }, bytes, [4, 16, 64]),
-        WorkKind::Json => by_size(STATISTICS, bytes.saturating_mul(2), [2, 4, 8]),
-        WorkKind::Merge => MERGE,
-        WorkKind::Cluster => CLUSTER,
-        WorkKind::Sort | WorkKind::Text | WorkKind::Deletes | WorkKind::Unspecified => {
+        TaskKind::Index => by_size(if of_vectors { INDEX } else { SCALAR_INDEX }, bytes, [4, 16, 64]),
+        TaskKind::Json => by_size(STATISTICS, bytes.saturating_mul(2), [2, 4, 8]),
+        TaskKind::Merge => MERGE,
+        TaskKind::Cluster => CLUSTER,
+        TaskKind::Sort | TaskKind::Text | TaskKind::L0Compaction | TaskKind::Unspecified => {
             by_size(STATISTICS, bytes, [2, 4, 8])
         }
     };
@@ -53,20 +53,20 @@ mod tests {
     #[test]
     fn large_segments_take_more() {
         for (kind, vectors, mib, slots) in [
-            (WorkKind::Sort, false, 0, 1),
-            (WorkKind::Sort, false, 20, 2),
-            (WorkKind::Sort, false, 200, 4),
-            (WorkKind::Sort, false, 1100, 16),
-            (WorkKind::Json, false, 60, 4),
-            (WorkKind::Index, true, 0, 1),
-            (WorkKind::Index, true, 20, 4),
-            (WorkKind::Index, true, 200, 16),
-            (WorkKind::Index, true, 1600, 192),
-            (WorkKind::Index, false, 20, 1),
-            (WorkKind::Merge, false, 900, 4),
-            (WorkKind::Cluster, false, 0, 65_535),
+            (TaskKind::Sort, false, 0, 1),
+            (TaskKind::Sort, false, 20, 2),
+            (TaskKind::Sort, false, 200, 4),
+            (TaskKind::Sort, false, 1100, 16),
+            (TaskKind::Json, false, 60, 4),
+            (TaskKind::Index, true, 0, 1),
+            (TaskKind::Index, true, 20, 4),
+            (TaskKind::Index, true, 200, 16),
+            (TaskKind::Index, true, 1600, 192),
+            (TaskKind::Index, false, 20, 1),
+            (TaskKind::Merge, false, 900, 4),
+            (TaskKind::Cluster, false, 0, 65_535),
         ] {
-            assert_eq!(room(kind, vectors, mib * MIB), slots, "{kind:?} of {mib} MiB");
+            assert_eq!(slots(kind, vectors, mib * MIB), slots, "{kind:?} of {mib} MiB");
         }
         assert_eq!([0, 200, 300, 5000].map(for_deletes), [1, 1, 2, 40]);
     }
