@@ -85,7 +85,7 @@ pub fn continued(table: String, next: Option<&str>) -> String {
     }
 }
 
-/// Why something is in its state.
+/// Reasons why a segment, index or job is waiting.
 #[derive(Debug, Serialize)]
 pub struct Causes {
     pub id: i64,

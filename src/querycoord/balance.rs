@@ -62,8 +62,8 @@ impl QueryCoord {
         let (targets, channels) = (dst_node_i_ds.clone(), Vec::new());
         self.transfer(vec![Transfer { collection, source, targets, segments: segments.clone(), channels }]).await?;
         let have_left = || {
-            let held = board.of(collection);
-            segments.retain(|segment| held.find(*segment, source).is_some());
+            let distribution = board.of(collection);
+            segments.retain(|segment| distribution.find(*segment, source).is_some());
             segments.is_empty()
         };
         if board.wait(until(&asked.call, None), have_left).await {
@@ -131,8 +131,9 @@ impl QueryCoord {
         self.checked_all().await?;
         let board = &self.serving.board;
         let transfer = |collection| {
-            let (held, targets) = (board.of(collection), target.into_iter().collect());
-            let (segments, channels) = (held.segments_on(source).collect(), held.channels_on(source).collect());
+            let (distribution, targets) = (board.of(collection), target.into_iter().collect());
+            let (segments, channels) =
+                (distribution.segments_on(source).collect(), distribution.channels_on(source).collect());
             Transfer { collection, source, targets, segments, channels }
         };
         Ok(board.collections().into_iter().filter(|id| board.target(*id).is_some()).map(transfer).collect())

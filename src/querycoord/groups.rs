@@ -195,7 +195,7 @@ impl QueryCoord {
             num_replica,
             ..
         } = &asked.message;
-        let groups = self.look_by_id(asked, *collection_id, |view, row| {
+        let groups = self.read_collection_by_id(asked, *collection_id, |view, row| {
             let load = view.load(row.id)?;
             Ok(transferred(&view.resource_groups()?, load.as_ref(), &row.name, (source, target), *num_replica)?)
         });

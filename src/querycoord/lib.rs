@@ -82,7 +82,7 @@ impl QueryCoord {
     }
 
     /// Reads a collection from one view. Fails if it does not exist.
-    async fn look<T, R>(
+    async fn read_collection<T, R>(
         &self,
         asked: &CallContext<T>,
         database: &str,
@@ -96,7 +96,7 @@ impl QueryCoord {
     }
 
     /// Reads a collection by id from one view. Fails if it does not exist.
-    async fn look_by_id<T, R>(
+    async fn read_collection_by_id<T, R>(
         &self,
         asked: &CallContext<T>,
         id: i64,
@@ -115,7 +115,7 @@ impl QueryCoord {
         database: &str,
         collection: &str,
     ) -> Result<store::Collection, CallError> {
-        self.look(asked, database, collection, |_, row| Ok(row)).await
+        self.read_collection(asked, database, collection, |_, row| Ok(row)).await
     }
 }
 

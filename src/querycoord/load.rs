@@ -35,7 +35,7 @@ impl QueryCoord {
     pub async fn load_collection(&self, asked: &CallContext<LoadCollectionRequest>) -> Result<(), CallError> {
         let LoadCollectionRequest { db_name, collection_name, load_fields, .. } = &asked.message;
         schema::collection_name(collection_name)?;
-        let found = self.look(asked, db_name, collection_name, |view, row| {
+        let found = self.read_collection(asked, db_name, collection_name, |view, row| {
             let schema = row.decoded_schema()?;
             let fields = fields::to_load(&schema, load_fields, asked.message.skip_load_dynamic_field)?;
             check_indexes(&schema, &fields, &view.indexes(row.id)?, collection_name)?;
@@ -61,7 +61,7 @@ impl QueryCoord {
     pub async fn load_partitions(&self, asked: &CallContext<LoadPartitionsRequest>) -> Result<(), CallError> {
         let LoadPartitionsRequest { db_name, collection_name, load_fields, partition_names, .. } = &asked.message;
         schema::collection_name(collection_name)?;
-        let found = self.look(asked, db_name, collection_name, |view, row| {
+        let found = self.read_collection(asked, db_name, collection_name, |view, row| {
             let schema = row.decoded_schema()?;
             if schema.fields.iter().any(|field| field.is_partition_key) {
                 return Err(Rejection::invalid("disable load partitions if partition key mode is used").into());
@@ -94,12 +94,12 @@ impl QueryCoord {
         asked: &CallContext<query::LoadCollectionRequest>,
     ) -> Result<(), CallError> {
         let request = &asked.message;
-        let wish = self.look_by_id(asked, request.collection_id, |view, row| {
+        let load_spec = self.read_collection_by_id(asked, request.collection_id, |view, row| {
             let fields = fields::by_id(&row.decoded_schema()?, &request.load_fields);
             let groups = (request.replica_number, request.resource_groups.as_slice());
-            wish(view, &row, None, fields, groups, request.refresh)
+            load_spec(view, &row, None, fields, groups, request.refresh)
         });
-        self.load(&asked.call, wish.await?, request.priority()).await
+        self.load(&asked.call, load_spec.await?, request.priority()).await
     }
 
     pub(super) async fn load_partitions_by_id(
@@ -107,16 +107,16 @@ impl QueryCoord {
         asked: &CallContext<query::LoadPartitionsRequest>,
     ) -> Result<(), CallError> {
         let request = &asked.message;
-        let wish = self.look_by_id(asked, request.collection_id, |view, row| {
+        let load_spec = self.read_collection_by_id(asked, request.collection_id, |view, row| {
             let fields = fields::by_id(&row.decoded_schema()?, &request.load_fields);
             let groups = (request.replica_number, request.resource_groups.as_slice());
-            wish(view, &row, Some(request.partition_i_ds.clone()), fields, groups, request.refresh)
+            load_spec(view, &row, Some(request.partition_i_ds.clone()), fields, groups, request.refresh)
         });
-        self.load(&asked.call, wish.await?, request.priority()).await
+        self.load(&asked.call, load_spec.await?, request.priority()).await
     }
 
-    async fn load(&self, call: &Call, wish: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
-        let LoadSpec { collection_id, partitions, fields, replicas, refresh } = wish;
+    async fn load(&self, call: &Call, load_spec: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
+        let LoadSpec { collection_id, partitions, fields, replicas, refresh } = load_spec;
         if refresh {
             return self.refresh(call, collection_id).await;
         }
@@ -163,7 +163,7 @@ fn check_indexes(
 }
 
 /// Validates a load request in Milvus' order.
-fn wish(
+fn load_spec(
     view: &View<'_>,
     row: &store::Collection,
     partitions: Option<Vec<i64>>,

@@ -51,12 +51,12 @@ impl QueryCoord {
     }
 
     /// Returns the vchannels and sealed segments that a node reports.
-    fn held_by(&self, node: i64) -> (BTreeSet<String>, BTreeSet<i64>) {
+    fn distribution_of(&self, node: i64) -> (BTreeSet<String>, BTreeSet<i64>) {
         let (mut channels, mut segments) = (BTreeSet::new(), BTreeSet::new());
         let board = &self.serving.board;
-        for held in board.collections().into_iter().map(|id| board.of(id)) {
-            channels.extend(held.channels_on(node));
-            segments.extend(held.segments_on(node));
+        for distribution in board.collections().into_iter().map(|id| board.of(id)) {
+            channels.extend(distribution.channels_on(node));
+            segments.extend(distribution.segments_on(node));
         }
         (channels, segments)
     }
@@ -66,7 +66,7 @@ impl QueryCoord {
         asked: &CallContext<GetQueryNodeDistributionRequest>,
     ) -> Result<GetQueryNodeDistributionResponse, CallError> {
         let id = self.live_node(asked, asked.message.node_id).await?.id;
-        let (channels, segments) = self.held_by(id);
+        let (channels, segments) = self.distribution_of(id);
         Ok(GetQueryNodeDistributionResponse {
             status: Some(common::Status::default()),
             id,
@@ -83,7 +83,8 @@ impl QueryCoord {
         let (source, target) = (asked.message.source_node_id, asked.message.target_node_id);
         self.live_node(asked, source).await?;
         self.live_node(asked, target).await?;
-        let ((channels, segments), (has_channels, has_segments)) = (self.held_by(source), self.held_by(target));
+        let ((channels, segments), (has_channels, has_segments)) =
+            (self.distribution_of(source), self.distribution_of(target));
         if let Some(channel) = channels.difference(&has_channels).next() {
             return Err(Rejection::ChannelLack { channel: channel.clone() }.into());
         }

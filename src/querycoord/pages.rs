@@ -58,11 +58,11 @@ fn distribution(view: &View<'_>, board: &ServingStatus, loads: &[store::Load]) -
     bounded(loads.iter().map(|load| board.of(load.collection_id).copies.len()).sum())?;
     let (mut segments, mut channels, mut views) = (Vec::new(), Vec::new(), Vec::new());
     for load in loads {
-        let (held, id) = (board.of(load.collection_id), load.collection_id.to_string());
-        for copy in &held.copies {
+        let (distribution, id) = (board.of(load.collection_id), load.collection_id.to_string());
+        for copy in &distribution.copies {
             segments.push(segment_on(view, copy.segment, copy.node)?);
         }
-        for one in &held.delegators {
+        for one in &distribution.delegators {
             let (node, name, version) = (one.node, &*one.channel, one.shard.version.to_string());
             let route = |(segment, node): (&i64, &i64)| json!({ "segment_id": segment.to_string(), "node_id": node });
             channels.push(json!({ "node_id": node, "version": version, "collection_id": id, "channel_name": name }));

@@ -124,7 +124,7 @@ impl QueryCoord {
             let detail = format!("failed to {reading}");
             Err(Rejection::CollectionNotLoaded { collection: row.id.to_string(), detail }.into())
         };
-        self.look(asked, database, collection, loaded).await
+        self.read_collection(asked, database, collection, loaded).await
     }
 
     /// Returns the load state; a missing collection has one too.

@@ -34,7 +34,7 @@ impl QueryCoord {
         asked: &CallContext<query::ReleaseCollectionRequest>,
     ) -> Result<(), CallError> {
         let id = asked.message.collection_id;
-        match self.look_by_id(asked, id, |_, _| Ok(())).await {
+        match self.read_collection_by_id(asked, id, |_, _| Ok(())).await {
             Err(CallError::Rejected(Rejection::CollectionIdNotFound { .. })) => Ok(()),
             Err(failure) => Err(failure),
             Ok(()) => self.release(&asked.call, id).await,
@@ -57,7 +57,7 @@ impl QueryCoord {
     pub async fn release_partitions(&self, asked: &CallContext<ReleasePartitionsRequest>) -> Result<(), CallError> {
         let request = &asked.message;
         schema::collection_name(&request.collection_name)?;
-        let found = self.look(asked, &request.db_name, &request.collection_name, |view, row| {
+        let found = self.read_collection(asked, &request.db_name, &request.collection_name, |view, row| {
             if row.decoded_schema()?.fields.iter().any(|field| field.is_partition_key) {
                 return Err(Rejection::invalid("disable release partitions if partition key mode is used").into());
             }
@@ -78,7 +78,7 @@ impl QueryCoord {
             let (expected, actual) = ("any partition".to_owned(), "empty partition list".to_owned());
             return Err(Rejection::ParameterUnexpected { expected, actual, detail: String::new() }.into());
         }
-        let present = self.look_by_id(asked, *collection_id, |view, row| {
+        let present = self.read_collection_by_id(asked, *collection_id, |view, row| {
             let all = view.partitions_of(&row)?.into_iter().map(|partition| partition.id);
             Ok(all.filter(|id| named.contains(id)).collect::<Vec<_>>())
         });

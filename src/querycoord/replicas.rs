@@ -79,7 +79,7 @@ impl QueryCoord {
     ) -> Result<GetQuerySegmentInfoResponse, CallError> {
         let GetQuerySegmentInfoRequest { db_name, collection_name, .. } = &asked.message;
         let row = self.collection(asked, db_name, collection_name).await?;
-        let infos = self.held_segments(asked, row.id, &[]).await?;
+        let infos = self.segments_in_distribution(asked, row.id, &[]).await?;
         let infos = infos.into_iter().map(|info| QuerySegmentInfo {
             segment_id: info.segment_id,
             collection_id: info.collection_id,
@@ -104,13 +104,13 @@ impl QueryCoord {
         asked: &CallContext<query::GetSegmentInfoRequest>,
     ) -> Result<query::GetSegmentInfoResponse, CallError> {
         let query::GetSegmentInfoRequest { collection_id, segment_i_ds: named, .. } = &asked.message;
-        let infos = self.held_segments(asked, *collection_id, named).await?;
+        let infos = self.segments_in_distribution(asked, *collection_id, named).await?;
         Ok(query::GetSegmentInfoResponse { status: Some(common::Status::default()), infos })
     }
 
     /// Returns the segments that query nodes report, and of their indexes those that are loaded. Without names
     /// these are the searched segments, so that each row is counted once.
-    async fn held_segments<T>(
+    async fn segments_in_distribution<T>(
         &self,
         asked: &CallContext<T>,
         collection: i64,
@@ -118,9 +118,9 @@ impl QueryCoord {
     ) -> Result<Vec<query::SegmentInfo>, CallError> {
         let board = &self.serving.board;
         let wanted = if named.is_empty() { board.searched(collection) } else { named.iter().copied().collect() };
-        let held = board.of(collection);
+        let distribution = board.of(collection);
         let mut holders = BTreeMap::<i64, Vec<i64>>::new();
-        for copy in held.copies.iter().filter(|copy| wanted.contains(&copy.segment)) {
+        for copy in distribution.copies.iter().filter(|copy| wanted.contains(&copy.segment)) {
             holders.entry(copy.segment).or_default().push(copy.node);
         }
         if let Some(missing) = named.iter().find(|id| !holders.contains_key(id)) {
@@ -133,7 +133,7 @@ impl QueryCoord {
         let info = |info: roost_core::pb::data::SegmentInfo| {
             let indexes = built.get(&info.id).map(Vec::as_slice).unwrap_or_default();
             let is_loaded = |index: &&IndexFilePathInfo| {
-                held.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))
+                distribution.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))
             };
             let index_infos: Vec<_> = indexes.iter().filter(is_loaded).map(super::serving::index_info).collect();
             let last = index_infos.last();

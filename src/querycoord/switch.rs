@@ -51,12 +51,12 @@ impl QueryCoord {
             if Instant::now() > until(call, None) {
                 return Ok(Some(node));
             }
-            tokio::time::sleep(limits::HELD_INTERVAL_AWAITED).await;
+            tokio::time::sleep(limits::DISTRIBUTION_INTERVAL_AWAITED).await;
         }
         let board = &self.serving.board;
         let lagging = || {
-            let held = board.target(collection).map(|_| board.of(collection))?;
-            held.delegators.iter().find(|one| one.shard.target < version).map(|one| one.node)
+            let distribution = board.target(collection).map(|_| board.of(collection))?;
+            distribution.delegators.iter().find(|one| one.shard.target < version).map(|one| one.node)
         };
         board.wait(until(call, None), || lagging().is_none()).await;
         Ok(lagging())
@@ -83,7 +83,7 @@ impl QueryCoord {
             if Instant::now() > until(call, None) {
                 return Err(replica::Error::NotLeader.into());
             }
-            tokio::time::sleep(limits::HELD_INTERVAL_AWAITED).await;
+            tokio::time::sleep(limits::DISTRIBUTION_INTERVAL_AWAITED).await;
         }
     }
 }

@@ -88,7 +88,7 @@ impl Health {
         *self.unconfirmed.borrow()
     }
 
-    /// Waits until there was no quorum for so long.
+    /// Returns once the quorum has been lost for longer than an election takes.
     pub fn quorum_lost(&self) -> impl Future<Output = ()> + Send + 'static {
         until_set(self.unconfirmed.subscribe())
     }

@@ -33,8 +33,8 @@ pub const BALANCER_RETRY: Duration = Duration::from_millis(100);
 
 /// Interval between requests for a query node's data (Milvus: queryCoord.distPullInterval), and the interval while a
 /// change is expected.
-pub const HELD_INTERVAL: Duration = Duration::from_millis(500);
-pub const HELD_INTERVAL_AWAITED: Duration = Duration::from_millis(50);
+pub const DISTRIBUTION_INTERVAL: Duration = Duration::from_millis(500);
+pub const DISTRIBUTION_INTERVAL_AWAITED: Duration = Duration::from_millis(50);
 /// Maximum time for calls that load data, which last until the data is loaded. They end earlier if the node fails.
 pub const QUERY_NODE_LOAD_WAIT: Duration = Duration::from_secs(1800);
 /// Maximum time for all other calls to query nodes (Milvus: 5 seconds).

@@ -25,7 +25,7 @@ pub struct ServingStatus {
 #[derive(Default)]
 struct ServingSnapshot {
     /// By collection.
-    held: BTreeMap<i64, Arc<Distribution>>,
+    distribution: BTreeMap<i64, Arc<Distribution>>,
     /// Collections whose query nodes do not match their target yet.
     unsettled: BTreeSet<i64>,
     /// Why a collection could not be loaded.
@@ -49,8 +49,11 @@ struct ServingSnapshot {
 impl ServingSnapshot {
     /// Notes how far the delegators have come, after a change of their reports or of the target.
     fn follow(&mut self, collection: i64) {
-        let (Some(held), Some(target)) = (self.held.get(&collection), self.targets.get(&collection)) else { return };
-        let answering = || held.delegators.iter().filter(|one| one.shard.serviceable);
+        let (Some(distribution), Some(target)) = (self.distribution.get(&collection), self.targets.get(&collection))
+        else {
+            return;
+        };
+        let answering = || distribution.delegators.iter().filter(|one| one.shard.serviceable);
         for delegator in answering().filter(|one| one.shard.target == target.version) {
             self.searched.entry(collection).or_default().insert(delegator.channel.clone(), target.clone());
         }
@@ -85,21 +88,21 @@ impl Default for ServingStatus {
 impl ServingStatus {
     /// Returns the data of a collection on all nodes.
     pub fn of(&self, collection: i64) -> Arc<Distribution> {
-        self.picture.lock().held.get(&collection).cloned().unwrap_or_default()
+        self.picture.lock().distribution.get(&collection).cloned().unwrap_or_default()
     }
 
     /// Returns the collections that have data on any node.
     pub fn collections(&self) -> Vec<i64> {
-        self.picture.lock().held.keys().copied().collect()
+        self.picture.lock().distribution.keys().copied().collect()
     }
 
     /// Replaces a node's data of one collection.
-    pub fn update(&self, collection: i64, node: i64, held: NodeData) {
+    pub fn update(&self, collection: i64, node: i64, distribution: NodeData) {
         let mut picture = self.picture.lock();
-        let all = Arc::make_mut(picture.held.entry(collection).or_default());
-        all.replace(node, held);
+        let all = Arc::make_mut(picture.distribution.entry(collection).or_default());
+        all.replace(node, distribution);
         if all.is_empty() {
-            picture.held.remove(&collection);
+            picture.distribution.remove(&collection);
         }
         picture.follow(collection);
     }
@@ -217,12 +220,17 @@ impl ServingStatus {
 
     /// Returns the segments whose files query nodes need: loaded ones, and those that are to be loaded.
     pub fn segments(&self) -> BTreeSet<i64> {
-        let (held, targets) = {
+        let (distribution, targets) = {
             let picture = self.picture.lock();
-            (picture.held.clone(), picture.targets.clone())
+            (picture.distribution.clone(), picture.targets.clone())
         };
         let wanted = targets.values().flat_map(|target| target.channels.values()).flat_map(|one| one.sealed.keys());
-        held.values().flat_map(|held| &held.copies).map(|copy| copy.segment).chain(wanted.copied()).collect()
+        distribution
+            .values()
+            .flat_map(|distribution| &distribution.copies)
+            .map(|copy| copy.segment)
+            .chain(wanted.copied())
+            .collect()
     }
 
     pub fn clear(&self) {

@@ -13,13 +13,13 @@ use super::target::Target;
 /// Returns the channels, segments and scores of a plan.
 pub fn explain(
     target: &Target,
-    teams: &[ReplicaNodes],
+    replica_nodes: &[ReplicaNodes],
     owners: &BTreeMap<String, i64>,
     plan: &Plan,
 ) -> PlanLoadResponse {
     let (names, mut shown) = (target.channels.keys().collect::<Vec<_>>(), PlanLoadResponse::default());
-    for ((team, layout), delegators) in teams.iter().zip(&plan.layouts).zip(&plan.delegators) {
-        let replica = team.replica;
+    for ((nodes, layout), delegators) in replica_nodes.iter().zip(&plan.layouts).zip(&plan.delegators) {
+        let replica = nodes.replica;
         for &name in &names {
             let starts = plan.orders.iter().find_map(|order| match order {
                 Order::Watch { channel, node, replica: of } if channel == name && *of == replica => Some(*node),

@@ -23,11 +23,11 @@ use super::report::{self, Report, Summary, Undecoded};
 use super::request::Call;
 
 /// How long a node may take to report its data (Milvus: queryCoord.distRequestTimeout).
-pub const HELD_WAIT: Duration = Duration::from_secs(5);
+pub const DISTRIBUTION_WAIT: Duration = Duration::from_secs(5);
 /// The maximum size of a query node's report: some 100 bytes for each segment.
-const HELD_BYTES_MAX: usize = 256 << 20;
+const DISTRIBUTION_BYTES_MAX: usize = 256 << 20;
 /// Larger reports are decoded on a thread that may block.
-const HELD_BYTES_SMALL: usize = 64 << 10;
+const DISTRIBUTION_BYTES_SMALL: usize = 64 << 10;
 /// How long a query node may take to connect.
 const QUERY_NODE_CONNECT_WAIT: Duration = Duration::from_secs(3);
 
@@ -102,7 +102,9 @@ pub fn connect(cluster: &str, worker: &Worker) -> Option<Client> {
 }
 
 fn client(channel: NodeChannel) -> Client {
-    QueryNodeClient::new(channel).max_decoding_message_size(HELD_BYTES_MAX).max_encoding_message_size(HELD_BYTES_MAX)
+    QueryNodeClient::new(channel)
+        .max_decoding_message_size(DISTRIBUTION_BYTES_MAX)
+        .max_encoding_message_size(DISTRIBUTION_BYTES_MAX)
 }
 
 impl Node {
@@ -140,12 +142,12 @@ impl Node {
     }
 
     /// Requests a complete report soon.
-    pub fn hurry(&mut self) {
+    pub fn refresh_soon(&mut self) {
         (self.due, self.whole_at) = (self.due.min(self.rested_at), Instant::now());
     }
 
     /// Checks at once whether the node's process is still there.
-    pub fn doubt(&mut self) {
+    pub fn probe_now(&mut self) {
         (self.due, self.exit) = (Instant::now(), None);
     }
 }
@@ -160,14 +162,14 @@ pub async fn ask(
 ) -> Result<Option<Report>, NodeError> {
     let base = Some(MsgBase { source_id: node, target_id: node, ..Default::default() });
     let request = Request::new(GetDataDistributionRequest { base, last_update_ts: since, ..Default::default() });
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(HELD_BYTES_MAX);
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(DISTRIBUTION_BYTES_MAX);
     let call = async {
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         let path = PathAndQuery::from_static("/milvus.proto.query.QueryNode/GetDataDistribution");
         grpc.unary(request, path, Undecoded).await
     };
-    let bytes = within(HELD_WAIT, call).await?;
-    if bytes.len() <= HELD_BYTES_SMALL {
+    let bytes = within(DISTRIBUTION_WAIT, call).await?;
+    if bytes.len() <= DISTRIBUTION_BYTES_SMALL {
         return report::read(&bytes, since, &last);
     }
     let _turn = decoding.acquire().await;
@@ -177,7 +179,7 @@ pub async fn ask(
 
 /// Returns the length of a node's queues of searches, if its metrics contain them.
 pub async fn open_searches(channel: NodeChannel) -> Option<usize> {
-    let text = tokio::time::timeout(HELD_WAIT, load::said(channel, WorkerRole::QueryNode)).await.ok()?.ok()?;
+    let text = tokio::time::timeout(DISTRIBUTION_WAIT, load::said(channel, WorkerRole::QueryNode)).await.ok()?.ok()?;
     let metrics: serde_json::Value = serde_json::from_str(&text).ok()?;
     let queues = metrics.pointer("/quota_metrics/SearchQueue")?;
     let lengths = ["UnsolvedQueue", "ReadyQueue", "ReceiveChan", "ExecuteChan"].map(|name| queues[name].as_u64());

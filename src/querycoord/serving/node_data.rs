@@ -98,11 +98,15 @@ impl Distribution {
     }
 
     /// Replaces the data of one node.
-    pub fn replace(&mut self, node: i64, held: NodeData) {
+    pub fn replace(&mut self, node: i64, distribution: NodeData) {
         self.delegators.retain(|delegator| delegator.node != node);
-        self.delegators.extend(held.shards.into_iter().map(|(channel, shard)| Delegator { node, channel, shard }));
+        self.delegators.extend(distribution.shards.into_iter().map(|(channel, shard)| Delegator {
+            node,
+            channel,
+            shard,
+        }));
         self.copies.retain(|copy| copy.node != node);
-        for (segment, Sealed { channel, version, parts }) in held.sealed {
+        for (segment, Sealed { channel, version, parts }) in distribution.sealed {
             let known = self.channels.iter().find(|known| **known == channel).cloned();
             self.channels.extend(known.is_none().then(|| channel.clone()));
             self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), version, parts });

@@ -81,7 +81,7 @@ pub enum OrderKey {
 }
 
 impl Order {
-    pub fn matter(&self) -> OrderKey {
+    pub fn key(&self) -> OrderKey {
         match self {
             Order::Watch { channel, node, .. }
             | Order::Unwatch { channel, node }

@@ -84,7 +84,7 @@ impl Recoveries {
     }
 
     /// Ends the recovery of a node that works again.
-    pub fn acquit(&mut self, node: i64, now_ms: u64) {
+    pub fn mark_healthy(&mut self, node: i64, now_ms: u64) {
         if let Some(mut task) = self.open.remove(&node).filter(|task| task.is_confirmed) {
             task.shown.cause.push_str("; it is back");
             self.complete(task.shown, now_ms);

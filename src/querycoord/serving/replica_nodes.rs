@@ -24,7 +24,7 @@ type Nodes = LiteMap<i64, NodeView>;
 
 /// Assigns the nodes to replicas. A node stays with its replica, unless another replica would have two nodes fewer.
 /// `homes` contains the resource group of each node.
-pub fn teams(
+pub fn replica_nodes(
     load: &store::Load,
     recorded: &store::Serving,
     nodes: &Nodes,
@@ -65,13 +65,13 @@ pub fn teams(
     let mut streamers = shared(&streamers, before(|replica| &replica.streaming_nodes), &answers, nodes);
     pair_up(&workers, &mut streamers, &answers, nodes);
     let lists = workers.into_iter().zip(streamers);
-    let team = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| ReplicaNodes {
+    let of_replica = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| ReplicaNodes {
         replica: replica.id,
         workers,
         streamers,
         shares: true,
     };
-    load.replicas.iter().zip(lists).map(team).collect()
+    load.replicas.iter().zip(lists).map(of_replica).collect()
 }
 
 /// Whether a group has a streaming node of its own for each of its replicas. Then it uses no other.

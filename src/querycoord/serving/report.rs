@@ -159,11 +159,13 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
     let mut changes: BTreeMap<i64, NodeData> =
         different.chain(released).map(|(id, _)| (*id, NodeData::default())).collect();
     for Segment { id, collection, channel, version, indexes, statistics, .. } in segments {
-        let Some(held) = changes.get_mut(&collection) else { continue };
-        held.sealed.insert(id, Sealed { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
+        let Some(distribution) = changes.get_mut(&collection) else { continue };
+        distribution
+            .sealed
+            .insert(id, Sealed { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
     }
     for view in views {
-        let Some(held) = changes.get_mut(&view.collection) else { continue };
+        let Some(distribution) = changes.get_mut(&view.collection) else { continue };
         let shard = Shard {
             version: version_of(&view),
             target: view.target,
@@ -173,7 +175,7 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
             growing: view.growing.iter().map(|entry| entry.id).collect(),
             partition_statistics: view.partition_statistics,
         };
-        held.shards.insert(view.channel.into(), shard);
+        distribution.shards.insert(view.channel.into(), shard);
     }
     Ok(Some(Report { summary, changes }))
 }

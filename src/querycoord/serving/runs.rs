@@ -72,15 +72,15 @@ struct Queue {
 
 fn of<T>(map: &BTreeMap<Key, T>, collection: i64) -> impl Iterator<Item = (&OrderKey, &T)> {
     let all = map.range((collection, OrderKey::Shard(String::new(), i64::MIN))..);
-    all.take_while(move |((id, _), _)| *id == collection).map(|((_, matter), value)| (matter, value))
+    all.take_while(move |((id, _), _)| *id == collection).map(|((_, key), value)| (key, value))
 }
 
 impl Runs {
     /// Returns the subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
     pub fn busy(&self, collection: i64) -> BTreeMap<OrderKey, Option<i64>> {
         let paused = of(&self.failed, collection).filter(|(_, failure)| failure.retry_at > Instant::now());
-        let open = of(&self.open, collection).map(|(matter, run)| (matter, run.order.loads().and(run.order.worker())));
-        paused.map(|(matter, _)| (matter, None)).chain(open).map(|(matter, worker)| (matter.clone(), worker)).collect()
+        let open = of(&self.open, collection).map(|(key, run)| (key, run.order.loads().and(run.order.worker())));
+        paused.map(|(key, _)| (key, None)).chain(open).map(|(key, worker)| (key.clone(), worker)).collect()
     }
 
     pub fn concerns(&self, collection: i64) -> bool {
@@ -89,8 +89,8 @@ impl Runs {
 
     /// Whether an open order changes which data the nodes have. Upkeep counts only if it delays a segment's release.
     pub fn holds_up(&self, collection: i64, target: &Target) -> bool {
-        let is_spare = |matter: &OrderKey| matches!(matter, OrderKey::Segment(segment, _) if !target.has(*segment));
-        of(&self.open, collection).any(|(matter, run)| !run.order.is_upkeep() || is_spare(matter))
+        let is_spare = |key: &OrderKey| matches!(key, OrderKey::Segment(segment, _) if !target.has(*segment));
+        of(&self.open, collection).any(|(key, run)| !run.order.is_upkeep() || is_spare(key))
     }
 
     /// Whether an order other than upkeep waits for its next attempt.
@@ -122,11 +122,11 @@ impl Runs {
 
     /// Returns the error of an order that keeps failing.
     pub fn failure(&self, collection: i64) -> Option<String> {
-        let is_needed = |matter: &OrderKey, failure: &Failure| {
-            failure.retry_at > Instant::now() || self.open.contains_key(&(collection, matter.clone()))
+        let is_needed = |key: &OrderKey, failure: &Failure| {
+            failure.retry_at > Instant::now() || self.open.contains_key(&(collection, key.clone()))
         };
         let found =
-            of(&self.failed, collection).find(|(matter, one)| one.count >= FAILURES_REPORTED && is_needed(matter, one));
+            of(&self.failed, collection).find(|(key, one)| one.count >= FAILURES_REPORTED && is_needed(key, one));
         found.map(|(_, failure)| failure.error.clone())
     }
 
@@ -142,7 +142,7 @@ impl Runs {
 
     /// Adds an order, unless its subject has one. Returns whether it must be sent now, because it needs no queue.
     pub fn add(&mut self, collection: i64, order: &Order) -> bool {
-        let key = (collection, order.matter());
+        let key = (collection, order.key());
         if self.open.contains_key(&key) {
             return false;
         }
@@ -209,7 +209,7 @@ impl Runs {
 
     /// Records the result of a call. A failed order is retried after a pause that grows with each failure.
     pub fn ended(&mut self, collection: i64, order: &Order, outcome: Result<(), String>) {
-        let (key, now) = ((collection, order.matter()), Instant::now());
+        let (key, now) = ((collection, order.key()), Instant::now());
         // The order may have been cancelled just after its call ended.
         if !self.open.get(&key).is_some_and(|run| run.order == *order && matches!(run.stage, Stage::Running(_))) {
             return;
@@ -247,7 +247,7 @@ impl Runs {
     /// Cancels the orders that `is_void` selects, which also learns whether they were sent. Returns their collections.
     pub fn cancel_where(&mut self, is_void: impl Fn(&Order, bool) -> bool) -> Vec<i64> {
         let void = self.all().filter(|(_, order, sent)| is_void(order, *sent));
-        let keys: Vec<Key> = void.map(|(id, order, _)| (id, order.matter())).collect();
+        let keys: Vec<Key> = void.map(|(id, order, _)| (id, order.key())).collect();
         keys.iter().for_each(|key| self.cancel(key));
         keys.into_iter().map(|(id, _)| id).collect()
     }
@@ -255,7 +255,7 @@ impl Runs {
     /// Cancels the waiting orders of a collection.
     pub fn cancel_waiting(&mut self, collection: i64) {
         let waiting = of(&self.open, collection).filter(|(_, run)| matches!(run.stage, Stage::Waiting(_)));
-        let keys: Vec<Key> = waiting.map(|(matter, _)| (collection, matter.clone())).collect();
+        let keys: Vec<Key> = waiting.map(|(key, _)| (collection, key.clone())).collect();
         keys.iter().for_each(|key| self.cancel(key));
     }
 

@@ -59,7 +59,7 @@ impl<'r, 't> Rows<'r, 't> {
         Ok(book.map(|book| Rows { txn, events, now_ms, book }))
     }
 
-    /// Writes the book and returns its revision.
+    /// Stores the workers' revision counter, and returns its value.
     pub fn close(self) -> u64 {
         WORKER_BOOK.put(self.txn, &(), &self.book);
         self.book.revision

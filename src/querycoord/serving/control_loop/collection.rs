@@ -12,7 +12,7 @@ use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, Ser
 use super::super::layout::Share;
 use super::super::node_data::Ids;
 use super::super::plan::{Pins, Plan, PlanInput, plan};
-use super::super::replica_nodes::{ReplicaNodes, teams};
+use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
 use super::super::target::{Change, Target};
 use super::facts::Facts;
 use super::restarts::Suspicions;
@@ -78,11 +78,11 @@ impl LeaderState<'_> {
             self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
             return Ok(());
         };
-        let (teams, mut made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
+        let (replica_nodes, mut made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
         self.hold_back_restarts(id, &mut made);
-        let recorded = self.record(&facts, &target, &teams, &made);
+        let recorded = self.record(&facts, &target, &replica_nodes, &made);
         self.count(id, made.shares());
-        self.show_workers(id, &teams, &made);
+        self.show_workers(id, &replica_nodes, &made);
         self.give(id, target.version, &made.orders);
         self.give_upkeep(id, target.version, &made.upkeep);
         task.board.set_wait(id, self.awaited(id, &made));
@@ -93,7 +93,8 @@ impl LeaderState<'_> {
         let time_ms = task.clock.wall_ms();
         self.recoveries.observe(id, |node| made.does_without(node), failure.as_ref(), time_ms);
         let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
-        let (is_loaded, replicas, answering) = (facts.recorded.target_version != 0, teams.len(), made.answering);
+        let (is_loaded, replicas, answering) =
+            (facts.recorded.target_version != 0, replica_nodes.len(), made.answering);
         known.health = CollectionHealth { is_loaded, replicas, answering, failure, time_ms, took: began.elapsed() };
         known.pins.take_if(|(_, until)| *until < began);
         let settled = made.settled && !known.stale && !recorded && !self.runs.holds_up(id, &target);
@@ -101,17 +102,17 @@ impl LeaderState<'_> {
         if !settled || made.deferred || self.runs.has_failed(id) {
             self.check_later(id);
         }
-        let able = teams.iter().any(|team| !team.workers.is_empty() && !team.streamers.is_empty());
+        let able = replica_nodes.iter().any(|nodes| !nodes.workers.is_empty() && !nodes.streamers.is_empty());
         self.give_up_stalled(id, &facts, &target, &made, able)
     }
 
     /// Tells operators which nodes each replica uses.
-    fn show_workers(&self, id: i64, teams: &[ReplicaNodes], made: &Plan) {
-        let held = self.task.board.of(id);
+    fn show_workers(&self, id: i64, replica_nodes: &[ReplicaNodes], made: &Plan) {
+        let distribution = self.task.board.of(id);
         let mut workers = Vec::new();
-        for (team, delegators) in teams.iter().zip(&made.delegators) {
+        for (nodes, delegators) in replica_nodes.iter().zip(&made.delegators) {
             let delegators = delegators.iter().map(|(channel, node, _)| (channel.as_str(), *node));
-            workers.extend(held.workers_of(delegators).into_iter().map(|node| (team.replica, node)));
+            workers.extend(distribution.workers_of(delegators).into_iter().map(|node| (nodes.replica, node)));
         }
         self.task.board.set_workers(id, workers);
     }
@@ -127,8 +128,8 @@ impl LeaderState<'_> {
         if made.ready || made.stuck.is_some() {
             return made.stuck.clone();
         }
-        let held = self.task.board.of(id);
-        let late = held.delegators.iter().find(|one| one.shard.catching_up)?;
+        let distribution = self.task.board.of(id);
+        let late = distribution.delegators.iter().find(|one| one.shard.catching_up)?;
         Some(format!("node {} still reads old messages of {}", late.node, late.channel))
     }
 
@@ -259,12 +260,12 @@ impl LeaderState<'_> {
         let id = facts.load.collection_id;
         let known = self.known.get(&id);
         let pins = known.and_then(|known| known.pins.as_ref()).map(|(pins, _)| pins);
-        let teams = teams(&facts.load, &facts.recorded, &self.views, &self.homes);
+        let replica_nodes = replica_nodes(&facts.load, &facts.recorded, &self.views, &self.homes);
         let made = plan(&PlanInput {
             target,
-            teams: &teams,
+            replica_nodes: &replica_nodes,
             nodes: &self.views,
-            held: &self.task.board.of(id),
+            distribution: &self.task.board.of(id),
             totals: &self.totals,
             counted: known.map_or(&[], |known| &known.shares),
             owners: &facts.owners,
@@ -274,7 +275,7 @@ impl LeaderState<'_> {
             policy,
             balances: balances && pins.is_none() && !self.runs.holds_up(id, target) && !self.runs.is_retrying(id),
         });
-        (teams, made)
+        (replica_nodes, made)
     }
 
     /// Replaces the collection's part of the workers' totals.
@@ -302,16 +303,16 @@ impl LeaderState<'_> {
     }
 
     /// Commits the data that proxies and the next leader need. Returns whether anything has changed.
-    fn record(&mut self, facts: &Facts, target: &Target, teams: &[ReplicaNodes], made: &Plan) -> bool {
+    fn record(&mut self, facts: &Facts, target: &Target, replica_nodes: &[ReplicaNodes], made: &Plan) -> bool {
         let (id, recorded) = (facts.load.collection_id, &facts.recorded);
         let names: Vec<String> = target.channels.keys().cloned().collect();
         let is_new = (&names, &target.partitions) != (&recorded.channels, &recorded.partitions);
         let reached = made.ready && is_new;
         let is_read = reached || recorded.target_version != 0;
-        let served: Vec<ServedReplica> = teams
+        let served: Vec<ServedReplica> = replica_nodes
             .iter()
             .zip(&made.delegators)
-            .map(|(team, delegators)| team.served(if is_read { delegators.clone() } else { Vec::new() }))
+            .map(|(nodes, delegators)| nodes.served(if is_read { delegators.clone() } else { Vec::new() }))
             .collect();
         let replicas = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
         let read = if reached { &target.partitions } else { &recorded.partitions };

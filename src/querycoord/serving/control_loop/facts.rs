@@ -47,7 +47,12 @@ impl Facts {
     }
 
     /// Returns the target without a version, or `None` while the collection's creation is not in the logs.
-    pub fn target(&self, view: &View<'_>, old: Option<&Target>, held: &Distribution) -> io::Result<Option<Target>> {
+    pub fn target(
+        &self,
+        view: &View<'_>,
+        old: Option<&Target>,
+        distribution: &Distribution,
+    ) -> io::Result<Option<Target>> {
         let id = self.load.collection_id;
         let partitions = view.partitions(id)?.into_iter().map(|partition| partition.id);
         let partitions = partitions.filter(|partition| self.load.holds(*partition)).collect();
@@ -60,15 +65,15 @@ impl Facts {
         let indexes = indexes.iter().map(|index| index.id).collect();
         new.add_indexes(indexes, old, |segment, index| view.tasks().index(segment, index))?;
         new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
-        mark_dropped(view, held, &mut new)?;
+        mark_dropped(view, distribution, &mut new)?;
         Ok(Some(new))
     }
 }
 
 /// Marks growing segments as flushed if they were dropped so long ago that DataCoord no longer lists them. Delegators
 /// may still search them, but their rows are in other segments.
-fn mark_dropped(view: &View<'_>, held: &Distribution, new: &mut Target) -> io::Result<()> {
-    for delegator in &held.delegators {
+fn mark_dropped(view: &View<'_>, distribution: &Distribution, new: &mut Target) -> io::Result<()> {
+    for delegator in &distribution.delegators {
         let Some(channel) = new.channels.get_mut(&*delegator.channel) else { continue };
         for segment in &delegator.shard.growing {
             let is_dropped = |row: store::Segment| row.state() == SegmentState::Dropped;

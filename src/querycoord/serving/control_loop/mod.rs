@@ -45,7 +45,7 @@ use agenda::Agenda;
 use collection::Known;
 
 /// How long a new leader waits for the first report of every query node before it decides anything.
-const HELD_FIRST_WAIT: Duration = Duration::from_secs(6);
+const DISTRIBUTION_FIRST_WAIT: Duration = Duration::from_secs(6);
 /// Pause before a collection that is not fully served is checked again without an event.
 const SERVING_AGAIN: Duration = Duration::from_secs(1);
 /// Periodic work is spread further when there are more collections than this.
@@ -207,7 +207,7 @@ impl<'t> LeaderState<'t> {
         self.view_nodes();
         self.review_balance();
         if !self.has_reports() {
-            return Ok(due.min(now + limits::HELD_INTERVAL_AWAITED));
+            return Ok(due.min(now + limits::DISTRIBUTION_INTERVAL_AWAITED));
         }
         if self.round_at <= now && self.round_began.is_none() {
             (self.round_at, self.round_began) = (now + limits::SERVING_ROUND, Some(now));
@@ -257,7 +257,7 @@ impl<'t> LeaderState<'t> {
         let is_decoding = self.decoding.available_permits() == 0;
         self.has_seen_all
             || self.nodes.values().all(is_known)
-            || (self.greeted_at.elapsed() > HELD_FIRST_WAIT && !is_decoding)
+            || (self.greeted_at.elapsed() > DISTRIBUTION_FIRST_WAIT && !is_decoding)
     }
 
     /// Schedules all loaded collections, and those that still have data on any node.
@@ -344,7 +344,7 @@ impl<'t> LeaderState<'t> {
         let Ok(ended) = ended else { return };
         match ended {
             Ended::Report { node, asked, answer } => self.handle_report(node, asked, answer),
-            Ended::Exited { node } => self.nodes.get_mut(&node).into_iter().for_each(Node::doubt),
+            Ended::Exited { node } => self.nodes.get_mut(&node).into_iter().for_each(Node::probe_now),
             Ended::Searches { node, open } => self.nodes.get_mut(&node).into_iter().for_each(|one| one.searches = open),
             Ended::Ordered { collection, order, outcome } => self.ordered(collection, &order, outcome),
             Ended::Proposed { collection } => {

@@ -12,7 +12,7 @@ use roost_core::nodes::exit::exited;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::{Command, ServingCommand, View, group_label};
 
-use super::super::node::{HELD_WAIT, Node, NodeError, ask, is_streamer, open_searches};
+use super::super::node::{DISTRIBUTION_WAIT, Node, NodeError, ask, is_streamer, open_searches};
 use super::super::node_data::NodeData;
 use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
@@ -20,12 +20,12 @@ use super::super::report::Report;
 use super::{Ended, LeaderState};
 
 /// How often a node must send a complete report even if it reports no change: some changes do not count for it.
-const HELD_WHOLE_INTERVAL: Duration = Duration::from_secs(10);
+const DISTRIBUTION_WHOLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between two requests to a node.
-const HELD_INTERVAL_MAX: Duration = Duration::from_secs(2);
+const DISTRIBUTION_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// So many reports are awaited at once, because many large ones would all time out. Each counts only for a while.
-const HELD_AT_ONCE: usize = 8;
-const HELD_COUNTED: Duration = Duration::from_secs(1);
+const DISTRIBUTION_AT_ONCE: usize = 8;
+const DISTRIBUTION_COUNTED: Duration = Duration::from_secs(1);
 /// The longest time for which loads wait for the plans of a recovery.
 const PLANS_WAIT: Duration = Duration::from_secs(1);
 /// The pause after a missed report grows by this much with each.
@@ -127,7 +127,7 @@ impl LeaderState<'_> {
 
     /// Ends the replacement of a node that works again. Data that has moved meanwhile stays where it is.
     fn keep_node(&mut self, id: i64) {
-        self.recoveries.acquit(id, self.task.clock.wall_ms());
+        self.recoveries.mark_healthy(id, self.task.clock.wall_ms());
         let replaces = |order: &Order| matches!(order, Order::Load { purpose: Purpose::Missing | Purpose::Drain, .. });
         self.agenda.changed.extend(self.runs.cancel_where(|order, sent| !sent && replaces(order)));
         self.round_at = Instant::now();
@@ -144,21 +144,21 @@ impl LeaderState<'_> {
 
     /// Requests reports from the nodes that are due. Returns when the next request is due.
     pub(super) fn ask_nodes(&mut self) -> Instant {
-        let (now, whole_interval) = (Instant::now(), self.spread(HELD_WHOLE_INTERVAL));
+        let (now, whole_interval) = (Instant::now(), self.spread(DISTRIBUTION_WHOLE_INTERVAL));
         let mut next = now + limits::SERVING_ROUND;
-        let is_open = |node: &&Node| node.asked.is_some_and(|asked| now < asked + HELD_COUNTED);
+        let is_open = |node: &&Node| node.asked.is_some_and(|asked| now < asked + DISTRIBUTION_COUNTED);
         let mut open = self.nodes.values().filter(is_open).count();
         for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.asked.is_none()) {
             // A node that may have died never waits for the reports of others.
             let is_doubted = node.missed > 0 || (node.has_reported && node.exit.is_none());
-            let is_overdue = node.has_reported && node.due + HELD_INTERVAL_MAX < now;
-            if node.due > now || (open >= HELD_AT_ONCE && !is_doubted && !is_overdue) {
-                next = next.min(if node.due > now { node.due } else { now + limits::HELD_INTERVAL_AWAITED });
+            let is_overdue = node.has_reported && node.due + DISTRIBUTION_INTERVAL_MAX < now;
+            if node.due > now || (open >= DISTRIBUTION_AT_ONCE && !is_doubted && !is_overdue) {
+                next = next.min(if node.due > now { node.due } else { now + limits::DISTRIBUTION_INTERVAL_AWAITED });
                 continue;
             }
             let Some(channel) = node.channel.clone() else { continue };
             if self.policy == SegmentPolicy::LeastConnections && node.searches_at <= now {
-                node.searches_at = now + HELD_INTERVAL_MAX;
+                node.searches_at = now + DISTRIBUTION_INTERVAL_MAX;
                 let asking = open_searches(channel.clone());
                 self.calls.spawn(async move { Ended::Searches { node: id, open: asking.await } });
             }
@@ -202,16 +202,17 @@ impl LeaderState<'_> {
         if let Some(Report { summary, changes }) = report {
             self.version = self.version.max(summary.version);
             node.last = Arc::new(summary);
-            for (collection, held) in changes {
-                self.task.board.update(collection, id, held);
+            for (collection, distribution) in changes {
+                self.task.board.update(collection, id, distribution);
                 self.agenda.changed.insert(collection);
             }
             self.task.board.notify();
         }
         self.agenda.changed.extend(self.runs.confirm(id, asked));
         // A node with much data takes long to report it, and must not do that all the time.
-        let rest = |times: u32| ((now - asked) * times).min(HELD_INTERVAL_MAX);
-        let interval = if node.last.has_unready { limits::HELD_INTERVAL_AWAITED } else { limits::HELD_INTERVAL };
+        let rest = |times: u32| ((now - asked) * times).min(DISTRIBUTION_INTERVAL_MAX);
+        let interval =
+            if node.last.has_unready { limits::DISTRIBUTION_INTERVAL_AWAITED } else { limits::DISTRIBUTION_INTERVAL };
         // Requests to many nodes at the same moment would delay the calls of proxies.
         let interval = interval.mul_f64(rand::random_range(0.8..1.2));
         node.rested_at = now + rest(1);
@@ -227,7 +228,7 @@ impl LeaderState<'_> {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.missed = node.missed.saturating_add(1);
         node.due = Instant::now()
-            + MISSED_PAUSE.saturating_mul(node.missed.saturating_mul(node.missed)).min(HELD_INTERVAL_MAX);
+            + MISSED_PAUSE.saturating_mul(node.missed.saturating_mul(node.missed)).min(DISTRIBUTION_INTERVAL_MAX);
         if node.missed == 1 {
             tracing::warn!(node = id, %error, "query node did not report its data");
             self.recoveries.suspect(id, error.to_string(), self.task.clock.wall_ms());
@@ -239,7 +240,7 @@ impl LeaderState<'_> {
         if node.is_gone() {
             tracing::info!(node = id, "query node is not running; replacing it");
             self.replace_node(id, "its process has ended");
-        } else if !node.is_silent && node.answered_at.elapsed() >= HELD_WAIT {
+        } else if !node.is_silent && node.answered_at.elapsed() >= DISTRIBUTION_WAIT {
             tracing::warn!(node = id, "query node does not answer; serving its data elsewhere");
             node.is_silent = true;
             self.agenda.changed.extend(self.runs.remove_node(id));

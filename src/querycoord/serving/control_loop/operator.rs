@@ -14,7 +14,7 @@ use roost_core::state::{LoadSettings, View};
 use super::super::explain::explain;
 use super::super::order::Order;
 use super::super::plan::NodeView;
-use super::super::replica_nodes::{ReplicaNodes, teams};
+use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
 use super::LeaderState;
 use super::facts::Facts;
 
@@ -82,7 +82,7 @@ impl LeaderState<'_> {
         };
         let detail = format!("no streaming node has received collection {} yet", row.name);
         let target = target.ok_or(Rejection::NotSupported { detail })?;
-        let (teams, made) = self.plan(&facts, &target, policy, true);
+        let (replica_nodes, made) = self.plan(&facts, &target, policy, true);
         let is_pinned = self.known.get(&row.id).is_some_and(|known| known.pins.is_some());
         let is_busy = loaded && (!made.settled || self.runs.concerns(row.id));
         let waits = [
@@ -93,7 +93,7 @@ impl LeaderState<'_> {
         ];
         let notes = waits.into_iter().flatten().map(|why| format!("balance waits: {why}")).chain(made.stuck.clone());
         let (policy, notes) = (policy.name().to_owned(), notes.collect());
-        Ok(PlanLoadResponse { policy, loaded, notes, ..explain(&target, &teams, &facts.owners, &made) })
+        Ok(PlanLoadResponse { policy, loaded, notes, ..explain(&target, &replica_nodes, &facts.owners, &made) })
     }
 
     /// Begins all of these transfers or none.
@@ -118,8 +118,9 @@ impl LeaderState<'_> {
         let load = view.load(*collection)?.filter(|_| self.known.contains_key(collection));
         let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
         let members =
-            |team: ReplicaNodes| (team.replica, if channels.is_empty() { team.workers } else { team.streamers });
-        let mut all = teams(&load, &view.serving(*collection)?, &self.views, &self.homes).into_iter().map(members);
+            |nodes: ReplicaNodes| (nodes.replica, if channels.is_empty() { nodes.workers } else { nodes.streamers });
+        let mut all =
+            replica_nodes(&load, &view.serving(*collection)?, &self.views, &self.homes).into_iter().map(members);
         let (replica, mut nodes) = all.find(|(_, nodes)| nodes.contains(source)).unwrap_or_default();
         let is_meant = |node: &i64| node != source && (targets.is_empty() || targets.contains(node));
         nodes.retain(|node| is_meant(node) && self.views.get(node).is_some_and(NodeView::is_open));

@@ -28,7 +28,7 @@ impl LeaderState<'_> {
         for order in orders {
             // These orders may not change the nodes' reports, for example while a worker is missing.
             let is_repeatable = matches!(order, Order::Sync { .. } | Order::Unroute { .. });
-            if is_repeatable && self.runs.is_repeated((id, order.matter()), version) {
+            if is_repeatable && self.runs.is_repeated((id, order.key()), version) {
                 continue;
             }
             if self.runs.add(id, order) {
@@ -93,7 +93,7 @@ impl LeaderState<'_> {
         let loading = if switches { self.runs.loading_through(id) } else { BTreeSet::new() };
         let is_new = self.began.elapsed() < task.late_loads_wait;
         let call = |order: &Order| match self.is_current(id, &target, order) {
-            true => frame.call(&view, order, is_new || loading.contains(&order.matter()), self.stamp()),
+            true => frame.call(&view, order, is_new || loading.contains(&order.key()), self.stamp()),
             false => Ok(None),
         };
         orders.iter().map(call).collect()
@@ -120,8 +120,10 @@ impl LeaderState<'_> {
     }
 
     fn has_dropped_index(&self, id: i64, target: &Target, segment: i64, worker: i64) -> bool {
-        let held = self.task.board.of(id);
-        held.find(segment, worker).is_some_and(|at| target.removable(&held.copies[at].parts).next().is_some())
+        let distribution = self.task.board.of(id);
+        distribution
+            .find(segment, worker)
+            .is_some_and(|at| target.removable(&distribution.copies[at].parts).next().is_some())
     }
 
     /// Makes all nodes release their data of a load that has ended. Returns whether all that answer have done so.
@@ -129,10 +131,12 @@ impl LeaderState<'_> {
         self.task.board.set_target(id, None);
         self.runs.forget_upkeep(id);
         self.runs.cancel_waiting(id);
-        let (held, busy) = (self.task.board.of(id), self.runs.busy(id));
-        let channels =
-            held.delegators.iter().map(|one| Order::Unwatch { channel: one.channel.to_string(), node: one.node });
-        let segments = held.copies.iter().map(|copy| Order::Release {
+        let (distribution, busy) = (self.task.board.of(id), self.runs.busy(id));
+        let channels = distribution
+            .delegators
+            .iter()
+            .map(|one| Order::Unwatch { channel: one.channel.to_string(), node: one.node });
+        let segments = distribution.copies.iter().map(|copy| Order::Release {
             segment: copy.segment,
             channel: copy.channel.to_string(),
             holder: copy.node,
@@ -141,13 +145,13 @@ impl LeaderState<'_> {
         let answers = |order: &Order| self.views.get(&order.callee()).is_some_and(|view| !view.silent);
         let mut orders = channels.chain(segments).filter(answers).peekable();
         let is_cleared = orders.peek().is_none() && !self.runs.concerns(id);
-        let orders = orders.filter(|order| !busy.contains_key(&order.matter()));
+        let orders = orders.filter(|order| !busy.contains_key(&order.key()));
         for order in orders.take(RELEASES_AT_ONCE).collect::<Vec<_>>() {
             let call = request::release(id, &order, |_| None, self.stamp());
             self.runs.add(id, &order);
             self.call(id, order, call);
         }
-        let is_over = held.is_empty() && !self.runs.concerns(id);
+        let is_over = distribution.is_empty() && !self.runs.concerns(id);
         self.task.board.set_settled(id, is_over);
         if !is_over {
             self.check_later(id);
@@ -161,7 +165,7 @@ impl LeaderState<'_> {
     }
 
     fn call(&mut self, collection: i64, order: Order, call: Option<Call>) {
-        let key = (collection, order.matter());
+        let key = (collection, order.key());
         let (Some(call), Some(channel)) = (call, self.nodes.get(&order.callee()).and_then(|node| node.channel.clone()))
         else {
             self.runs.cancel(&key);
@@ -186,7 +190,7 @@ impl LeaderState<'_> {
         self.task.board.set_trouble(collection, said.clone().err());
         self.runs.ended(collection, order, said);
         // A report confirms the change, or shows that a node has died.
-        order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(Node::hurry));
+        order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(Node::refresh_soon));
         let Err(error) = outcome else { return };
         tracing::warn!(collection, %order, %error, "query node failed an order");
         if let NodeError::Refused { code, .. } = error {

@@ -19,7 +19,7 @@ impl LeaderState<'_> {
         for restart in std::mem::take(&mut made.restarts) {
             let nodes = [restart.worker, restart.order.callee()];
             let since = earlier.get(&restart).copied().unwrap_or_else(|| {
-                nodes.iter().for_each(|node| self.nodes.get_mut(node).into_iter().for_each(Node::hurry));
+                nodes.iter().for_each(|node| self.nodes.get_mut(node).into_iter().for_each(Node::refresh_soon));
                 Instant::now()
             });
             let confirms = |node: &i64| self.nodes.get(node).is_some_and(|node| node.last_asked > Some(since));

@@ -16,18 +16,18 @@ const STARTS_MAX: usize = 8;
 
 impl<'s> Planner<'s> {
     /// Plans all vchannels of one replica, and adds their segments to the layout.
-    pub(super) fn channels(&mut self, team: &'s ReplicaNodes, layout: &mut Layout) -> Vec<ReplicaShard<'s>> {
+    pub(super) fn channels(&mut self, nodes: &'s ReplicaNodes, layout: &mut Layout) -> Vec<ReplicaShard<'s>> {
         let (scene, mut lanes, mut published) = (self.scene, Vec::new(), Vec::new());
         for (at, (name, channel)) in scene.target.channels.iter().enumerate() {
             let mut all: Vec<_> =
-                scene.held.delegators_of(name).filter(|one| team.streamers.contains(&one.node)).collect();
+                scene.distribution.delegators_of(name).filter(|one| nodes.streamers.contains(&one.node)).collect();
             // Serviceable delegators come first, then the newest ones.
             all.sort_by_key(|one| {
-                Reverse((one.shard.serviceable, self.stays(team, name, one.node), one.shard.version))
+                Reverse((one.shard.serviceable, self.stays(nodes, name, one.node), one.shard.version))
             });
             let lane =
-                ReplicaShard { team, at, name, loader: all.iter().copied().find(|one| !self.node(one.node).silent) };
-            if !all.iter().any(|one| self.stays(team, name, one.node)) {
+                ReplicaShard { nodes, at, name, loader: all.iter().copied().find(|one| !self.node(one.node).silent) };
+            if !all.iter().any(|one| self.stays(nodes, name, one.node)) {
                 self.watch(lane);
             }
             (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(!all.is_empty()));
@@ -43,20 +43,20 @@ impl<'s> Planner<'s> {
     }
 
     /// Returns the published delegator if it still answers. Its node may have left the replica.
-    fn predecessor(&self, ReplicaShard { team, name, .. }: ReplicaShard<'s>) -> Option<&'s Delegator> {
-        let replica = self.scene.recorded.replicas.iter().find(|replica| replica.id == team.replica)?;
+    fn predecessor(&self, ReplicaShard { nodes, name, .. }: ReplicaShard<'s>) -> Option<&'s Delegator> {
+        let replica = self.scene.recorded.replicas.iter().find(|replica| replica.id == nodes.replica)?;
         let node = replica.delegators.iter().find(|one| one.channel == name)?.node;
         self.scene
-            .held
+            .distribution
             .delegators_of(name)
             .find(|one| one.node == node && one.shard.serviceable && !self.node(node).silent)
     }
 
     /// Whether a node may remain the delegator of a vchannel.
-    pub(super) fn stays(&self, team: &ReplicaNodes, name: &str, node: i64) -> bool {
+    pub(super) fn stays(&self, nodes: &ReplicaNodes, name: &str, node: i64) -> bool {
         let mut pins = self.scene.pins.channels.iter();
-        let pin = pins.find(|((replica, channel), _)| *replica == team.replica && channel == name);
-        !self.node(node).leaving && self.permits(pin.map(|(_, nodes)| nodes), &team.streamers, node)
+        let pin = pins.find(|((replica, channel), _)| *replica == nodes.replica && channel == name);
+        !self.node(node).leaving && self.permits(pin.map(|(_, pinned)| pinned), &nodes.streamers, node)
     }
 
     /// Whether a delegator searches the target.
@@ -66,7 +66,7 @@ impl<'s> Planner<'s> {
 
     /// Sends the target to each delegator that has all routes. `is_complete` says that of the loader.
     fn switch(&mut self, lane: ReplicaShard<'s>, channel: &Channel, all: &[&'s Delegator], is_complete: bool) {
-        let (Some(loader), replica, mut reading) = (lane.loader, lane.team.replica, Vec::new()) else { return };
+        let (Some(loader), replica, mut reading) = (lane.loader, lane.nodes.replica, Vec::new()) else { return };
         for delegator in all {
             let Delegator { node, shard, .. } = delegator;
             if self.node(*node).silent {
@@ -95,8 +95,8 @@ impl<'s> Planner<'s> {
     }
 
     /// Starts a delegator, preferably where the vchannel's log is written.
-    fn watch(&mut self, ReplicaShard { team, name, .. }: ReplicaShard<'_>) {
-        if team.streamers.iter().any(|node| self.scene.busy.contains_key(&OrderKey::Shard(name.to_owned(), *node))) {
+    fn watch(&mut self, ReplicaShard { nodes, name, .. }: ReplicaShard<'_>) {
+        if nodes.streamers.iter().any(|node| self.scene.busy.contains_key(&OrderKey::Shard(name.to_owned(), *node))) {
             return;
         }
         let cost = |node: &i64| {
@@ -104,25 +104,25 @@ impl<'s> Planner<'s> {
             let (view, planned) = (self.node(*node), self.plan.orders.iter().filter(is_here).count());
             (Some(node) != self.scene.owners.get(name), view.channels + view.loading + planned)
         };
-        let is_open = |node: &i64| self.node(*node).is_open() && self.stays(team, name, *node);
-        match team.streamers.iter().copied().filter(is_open).min_by_key(cost) {
-            Some(node) => self.order(Order::Watch { channel: name.to_owned(), node, replica: team.replica }),
-            None => self.plan.stuck = Some(format!("replica {} has no streaming node for {name}", team.replica)),
+        let is_open = |node: &i64| self.node(*node).is_open() && self.stays(nodes, name, *node);
+        match nodes.streamers.iter().copied().filter(is_open).min_by_key(cost) {
+            Some(node) => self.order(Order::Watch { channel: name.to_owned(), node, replica: nodes.replica }),
+            None => self.plan.stuck = Some(format!("replica {} has no streaming node for {name}", nodes.replica)),
         }
     }
 
     /// Moves delegators to the nodes that write their logs. Returns whether any moves.
     pub(super) fn follow_logs(&mut self, lanes: &[ReplicaShard<'_>]) -> bool {
         let before = self.plan.orders.len();
-        for ReplicaShard { team, name, .. } in lanes {
-            let Some(&node) = self.scene.owners.get(*name).filter(|node| team.streamers.contains(node)) else {
+        for ReplicaShard { nodes, name, .. } in lanes {
+            let Some(&node) = self.scene.owners.get(*name).filter(|node| nodes.streamers.contains(node)) else {
                 continue;
             };
-            if !self.node(node).is_open() || self.scene.held.delegators_of(name).any(|one| one.node == node) {
+            if !self.node(node).is_open() || self.scene.distribution.delegators_of(name).any(|one| one.node == node) {
                 continue;
             }
             match self.node(node).loading < STARTS_MAX {
-                true => self.order(Order::Watch { channel: (*name).to_owned(), node, replica: team.replica }),
+                true => self.order(Order::Watch { channel: (*name).to_owned(), node, replica: nodes.replica }),
                 false => self.plan.deferred = true,
             }
         }

@@ -19,10 +19,10 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     pub fn find(scene: &PlanInput<'_>) -> Option<Self> {
-        let held = scene.held;
-        let channels = held.delegators.iter().filter(|one| is_left_delegator(scene, one));
+        let distribution = scene.distribution;
+        let channels = distribution.delegators.iter().filter(|one| is_left_delegator(scene, one));
         let channels = channels.map(|one| Order::Unwatch { channel: one.channel.to_string(), node: one.node });
-        let segments = held.copies.iter().filter(|copy| is_left_copy(scene, copy)).map(|copy| Order::Release {
+        let segments = distribution.copies.iter().filter(|copy| is_left_copy(scene, copy)).map(|copy| Order::Release {
             segment: copy.segment,
             channel: copy.channel.to_string(),
             holder: copy.node,
@@ -32,7 +32,7 @@ impl Leftovers {
         if releases.is_empty() {
             return None;
         }
-        let mut own = held.clone();
+        let mut own = distribution.clone();
         own.delegators.retain(|one| !is_left_delegator(scene, one));
         own.copies.retain(|copy| !is_left_copy(scene, copy));
         Some(Leftovers { releases, own })
@@ -45,14 +45,14 @@ impl Leftovers {
         for order in &self.releases {
             nodes.get_mut(&order.callee()).into_iter().for_each(|view| view.avoided = true);
         }
-        let mut plan = plan_own(&PlanInput { held: &self.own, nodes: &nodes, balances: false, ..*scene });
+        let mut plan = plan_own(&PlanInput { distribution: &self.own, nodes: &nodes, balances: false, ..*scene });
         let answers = |order: &Order| nodes.get(&order.callee()).is_some_and(|view| !view.silent);
         let mut releases = self.releases.into_iter().filter(answers).peekable();
         if releases.peek().is_some() {
             plan.settled = false;
             plan.stuck = plan.stuck.map(|_| "query nodes still release the data of the previous load".to_owned());
         }
-        let releases = releases.filter(|order| !scene.busy.contains_key(&order.matter()));
+        let releases = releases.filter(|order| !scene.busy.contains_key(&order.key()));
         plan.orders.extend(releases.take(RELEASES_AT_ONCE));
         plan
     }
@@ -73,5 +73,5 @@ fn is_left_copy(scene: &PlanInput<'_>, copy: &SegmentCopy) -> bool {
     let uses =
         |one: &Delegator| one.shard.routes.get(&copy.segment) == Some(&copy.node) && !is_left_delegator(scene, one);
     scene.target.has_replaced(&copy.parts)
-        || (is_older(scene, copy.version) && !scene.held.delegators_of(&copy.channel).any(uses))
+        || (is_older(scene, copy.version) && !scene.distribution.delegators_of(&copy.channel).any(uses))
 }

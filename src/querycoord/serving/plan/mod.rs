@@ -69,9 +69,9 @@ pub struct Pins {
 /// The input of the planner.
 pub struct PlanInput<'s> {
     pub target: &'s Target,
-    pub teams: &'s [ReplicaNodes],
+    pub replica_nodes: &'s [ReplicaNodes],
     pub nodes: &'s LiteMap<i64, NodeView>,
-    pub held: &'s Distribution,
+    pub distribution: &'s Distribution,
     /// The data of all collections on each worker, and the part of it that the last plan of this one has counted.
     pub totals: &'s LiteMap<i64, Share>,
     pub counted: &'s [(i64, Share)],
@@ -154,7 +154,7 @@ struct Reader<'s> {
 /// One vchannel of one replica.
 #[derive(Clone, Copy)]
 struct ReplicaShard<'s> {
-    team: &'s ReplicaNodes,
+    nodes: &'s ReplicaNodes,
     /// The position in the target.
     at: usize,
     name: &'s str,
@@ -184,12 +184,12 @@ pub fn plan(scene: &PlanInput<'_>) -> Plan {
 
 /// Plans with data that all belongs to the present load.
 fn plan_own(scene: &PlanInput<'_>) -> Plan {
-    let (used, answering) = (vec![false; scene.held.copies.len()], vec![0; scene.target.channels.len()]);
+    let (used, answering) = (vec![false; scene.distribution.copies.len()], vec![0; scene.target.channels.len()]);
     let mut planner = Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0 };
-    let mut replicas = Vec::with_capacity(scene.teams.len());
-    for team in scene.teams {
-        let mut layout = planner.layout(team);
-        let lanes = planner.channels(team, &mut layout);
+    let mut replicas = Vec::with_capacity(scene.replica_nodes.len());
+    for nodes in scene.replica_nodes {
+        let mut layout = planner.layout(nodes);
+        let lanes = planner.channels(nodes, &mut layout);
         planner.place(&lanes, &mut layout);
         replicas.push((lanes, layout));
     }
@@ -208,7 +208,7 @@ fn plan_own(scene: &PlanInput<'_>) -> Plan {
 impl Planner<'_> {
     fn order(&mut self, order: Order) {
         let is_releasing = order.loads().zip(order.worker()).is_some_and(|(id, node)| self.is_busy(id, node));
-        if !self.scene.busy.contains_key(&order.matter())
+        if !self.scene.busy.contains_key(&order.key())
             && !is_releasing
             && !order.nodes().any(|node| self.node(node).silent)
         {
@@ -234,10 +234,10 @@ impl Planner<'_> {
 
     /// Computes the progress.
     fn judge(&mut self) {
-        let PlanInput { teams, target, recorded, .. } = self.scene;
-        let able = teams.iter().filter(|team| !team.streamers.is_empty()).count();
+        let PlanInput { replica_nodes, target, recorded, .. } = self.scene;
+        let able = replica_nodes.iter().filter(|nodes| !nodes.streamers.is_empty()).count();
         let read = |name: &String| {
-            teams.iter().filter(|team| self.readers.contains_key(&(team.replica, name.as_str()))).count()
+            replica_nodes.iter().filter(|nodes| self.readers.contains_key(&(nodes.replica, name.as_str()))).count()
         };
         let fewest = target.channels.keys().map(read).min().unwrap_or(0);
         // A first load, also of new partitions, needs every replica: proxies use any. Later, one replica is enough.
@@ -247,7 +247,7 @@ impl Planner<'_> {
         plan.ready = fewest >= enough;
         plan.answering = self.answering.iter().copied().min().unwrap_or(0);
         let is_quiet = plan.orders.is_empty() && !plan.deferred && self.readers.values().all(|reader| reader.alone);
-        plan.settled = fewest.min(plan.answering) == teams.len() && is_quiet;
+        plan.settled = fewest.min(plan.answering) == replica_nodes.len() && is_quiet;
         plan.percent = u32::try_from(plan.done.saturating_mul(100) / self.wanted.max(1)).unwrap_or(99).min(99);
     }
 }

@@ -7,15 +7,15 @@ use super::Planner;
 
 impl Planner<'_> {
     pub(super) fn release_unused(&mut self) {
-        let held = self.scene.held;
-        for delegator in &held.delegators {
+        let distribution = self.scene.distribution;
+        for delegator in &distribution.delegators {
             if self.is_spare_delegator(delegator) {
                 self.order(Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node });
             } else {
                 self.remove_dead_routes(delegator);
             }
         }
-        for (at, copy) in held.copies.iter().enumerate() {
+        for (at, copy) in distribution.copies.iter().enumerate() {
             if !self.used[at]
                 && let Some(delegator) = self.is_spare(copy)
             {
@@ -33,7 +33,7 @@ impl Planner<'_> {
             return;
         }
         for (&segment, &worker) in routes.iter().filter(|(segment, _)| !channel.sealed.contains_key(segment)) {
-            if scene.held.find(segment, worker).is_none() && !self.node(worker).unknown {
+            if scene.distribution.find(segment, worker).is_none() && !self.node(worker).unknown {
                 let channel = delegator.channel.to_string();
                 self.order(Order::Unroute { segment, channel, delegator: delegator.node });
             }
@@ -45,21 +45,22 @@ impl Planner<'_> {
     /// remove the route, and searches would silently miss the segment from its next load until the next target.
     fn dispose(&self, copy: &SegmentCopy, delegator: Option<i64>) -> Order {
         let (scene, &SegmentCopy { segment, node, .. }, channel) = (self.scene, copy, copy.channel.to_string());
-        let all = || scene.held.delegators_of(&copy.channel);
+        let all = || scene.distribution.delegators_of(&copy.channel);
         let route = all().find(|one| Some(one.node) == delegator).and_then(|one| one.shard.routes.get(&segment));
-        let routed = route.and_then(|worker| scene.held.find(segment, *worker)).map(|at| &scene.held.copies[at]);
+        let routed =
+            route.and_then(|worker| scene.distribution.find(segment, *worker)).map(|at| &scene.distribution.copies[at]);
         if !scene.target.has(segment) || routed.is_some_and(|routed| routed.version >= copy.version) {
             return Order::Release { segment, channel, holder: node, delegator };
         }
-        let may_keep = |team: &&ReplicaNodes| {
-            team.workers.contains(&node)
+        let may_keep = |nodes: &&ReplicaNodes| {
+            nodes.workers.contains(&node)
                 && !self.node(node).leaving
-                && self.permits(scene.pins.segments.get(&(team.replica, segment)), &team.workers, node)
-                && all().filter(|one| team.streamers.contains(&one.node)).count() == 1
+                && self.permits(scene.pins.segments.get(&(nodes.replica, segment)), &nodes.workers, node)
+                && all().filter(|one| nodes.streamers.contains(&one.node)).count() == 1
         };
-        match scene.teams.iter().find(may_keep).zip(delegator) {
-            Some((team, delegator)) => {
-                Order::Route { segment, channel, worker: node, delegator, replica: team.replica }
+        match scene.replica_nodes.iter().find(may_keep).zip(delegator) {
+            Some((nodes, delegator)) => {
+                Order::Route { segment, channel, worker: node, delegator, replica: nodes.replica }
             }
             // If the delegator does use the copy, its searches fail until it has another route.
             None => Order::Release { segment, channel, holder: node, delegator: None },
@@ -69,19 +70,19 @@ impl Planner<'_> {
     /// Whether proxies have another delegator that searches the target. A planned replacement stays.
     fn is_spare_delegator(&self, delegator: &Delegator) -> bool {
         let (scene, node, name) = (self.scene, delegator.node, &*delegator.channel);
-        let published = |team: &ReplicaNodes| {
+        let published = |nodes: &ReplicaNodes| {
             let leader =
-                self.readers.get(&(team.replica, name)).map(|one| one.leader.node).filter(|one| *one != node)?;
-            let recorded = &scene.recorded.replicas.iter().find(|recorded| recorded.id == team.replica)?.delegators;
+                self.readers.get(&(nodes.replica, name)).map(|one| one.leader.node).filter(|one| *one != node)?;
+            let recorded = &scene.recorded.replicas.iter().find(|recorded| recorded.id == nodes.replica)?.delegators;
             recorded.iter().any(|one| one.channel == name && one.node == leader && one.serviceable).then_some(leader)
         };
-        match scene.teams.iter().find(|team| team.streamers.contains(&node)) {
+        match scene.replica_nodes.iter().find(|nodes| nodes.streamers.contains(&node)) {
             _ if !scene.target.channels.contains_key(name) => true,
-            Some(team) => {
-                let merit = |node: i64| (self.stays(team, name, node), scene.owners.get(name) == Some(&node));
-                published(team).is_some_and(|leader| self.reads(delegator) || merit(node) <= merit(leader))
+            Some(nodes) => {
+                let merit = |node: i64| (self.stays(nodes, name, node), scene.owners.get(name) == Some(&node));
+                published(nodes).is_some_and(|leader| self.reads(delegator) || merit(node) <= merit(leader))
             }
-            None => scene.teams.iter().any(|team| published(team).is_some()),
+            None => scene.replica_nodes.iter().any(|nodes| published(nodes).is_some()),
         }
     }
 
@@ -89,13 +90,13 @@ impl Planner<'_> {
     fn is_spare(&self, copy: &SegmentCopy) -> Option<Option<i64>> {
         let (scene, SegmentCopy { segment, node, channel: name, .. }) = (self.scene, copy);
         let Some(channel) = scene.target.channels.get(&**name) else { return Some(None) };
-        let all = || scene.held.delegators_of(name);
+        let all = || scene.distribution.delegators_of(name);
         // Delegators of other replicas count too, because nodes change between replicas.
         let users = || all().filter(|one| one.shard.routes.get(segment) == Some(node));
-        let team = scene.teams.iter().find(|team| team.workers.contains(node));
-        let reader = team.map(|team| self.readers.get(&(team.replica, &**name)));
+        let nodes = scene.replica_nodes.iter().find(|nodes| nodes.workers.contains(node));
+        let reader = nodes.map(|nodes| self.readers.get(&(nodes.replica, &**name)));
         // A delegator may be about to use this copy, or a worker to release another one.
-        let holders = scene.held.copies_of(*segment).map(|(_, one)| one.node);
+        let holders = scene.distribution.copies_of(*segment).map(|(_, one)| one.node);
         if all().map(|one| one.node).chain(holders).any(|node| self.is_busy(*segment, node)) {
             return None;
         }
@@ -113,6 +114,6 @@ impl Planner<'_> {
             return Some(all().find(is_reachable).map(|one| one.node));
         };
         let leader = reader?.leader;
-        scene.held.find(*segment, *leader.shard.routes.get(segment)?).map(|_| Some(leader.node))
+        scene.distribution.find(*segment, *leader.shard.routes.get(segment)?).map(|_| Some(leader.node))
     }
 }

@@ -15,7 +15,7 @@ const MOVES_MAX: usize = 5;
 
 impl Planner<'_> {
     /// Returns the workers of a replica, still without its segments.
-    pub(super) fn layout(&self, team: &ReplicaNodes) -> Layout {
+    pub(super) fn layout(&self, nodes: &ReplicaNodes) -> Layout {
         let scene = self.scene;
         let (mut total, mut view) = (seeker(scene.totals), seeker(scene.nodes));
         let mut counted = seeker(scene.counted.iter().copied());
@@ -25,7 +25,7 @@ impl Planner<'_> {
             Worker { id: *id, view: view(id).copied().unwrap_or_default(), others, ..Worker::default() }
         };
         let mut layout =
-            Layout::new(scene.policy, scene.target.channels.len(), team.workers.iter().map(worker).collect());
+            Layout::new(scene.policy, scene.target.channels.len(), nodes.workers.iter().map(worker).collect());
         layout.placements.reserve(scene.target.channels.values().map(|channel| channel.sealed.len()).sum());
         layout
     }
@@ -36,7 +36,7 @@ impl Planner<'_> {
         let is_serviceable = lane.loader.is_some_and(|loader| loader.shard.serviceable);
         let (mut is_complete, mut answers) = (true, is_serviceable);
         let mut route_of = lane.loader.map(|loader| seeker(&loader.shard.routes));
-        let mut copy_of = seeker(scene.held.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
+        let mut copy_of = seeker(scene.distribution.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
         for (id @ &segment, sealed) in &channel.sealed {
             let listed = route_of.as_mut().and_then(|find| find(id)).copied();
             let copy = listed.and_then(|node| copy_of((segment, node))).inspect(|at| self.used[*at] = true);
@@ -92,11 +92,11 @@ impl Planner<'_> {
 
     /// Keeps a copy from being released. Returns its position, if it exists.
     fn use_copy(&mut self, segment: i64, node: i64) -> Option<usize> {
-        self.scene.held.find(segment, node).inspect(|at| self.used[*at] = true)
+        self.scene.distribution.find(segment, node).inspect(|at| self.used[*at] = true)
     }
 
     fn allows(&self, lane: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
-        self.permits(self.scene.pins.segments.get(&(lane.team.replica, segment)), &lane.team.workers, node)
+        self.permits(self.scene.pins.segments.get(&(lane.nodes.replica, segment)), &lane.nodes.workers, node)
     }
 
     /// Whether a segment may stay on a worker.
@@ -106,7 +106,7 @@ impl Planner<'_> {
 
     /// Routes to a copy that a worker already has, and returns that worker. In a hurry, even a leaving one will do.
     fn reuse(&mut self, lane: ReplicaShard<'_>, segment: i64, layout: &Layout, hurry: bool) -> Option<usize> {
-        let holders = self.scene.held.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
+        let holders = self.scene.distribution.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
         let keeps = |at: &usize| self.keeps(lane, segment, &layout.workers[*at]);
         let holder = holders.filter(|at| keeps(at) || (hurry && !layout.workers[*at].view.silent)).max_by_key(keeps)?;
         if let Some(loader) = lane.loader {
@@ -117,7 +117,7 @@ impl Planner<'_> {
 
     fn route(&mut self, lane: ReplicaShard<'_>, segment: i64, worker: i64, delegator: i64) {
         if self.use_copy(segment, worker).is_some() {
-            let (channel, replica) = (lane.name.into(), lane.team.replica);
+            let (channel, replica) = (lane.name.into(), lane.nodes.replica);
             self.order(Order::Route { segment, channel, worker, delegator, replica });
         }
     }
@@ -152,11 +152,11 @@ impl Planner<'_> {
         for (_, at, purpose) in open {
             let Placement { segment, channel, reason, .. } = layout.placements[at];
             let lane = lanes[channel];
-            let routes = routes(self.scene.held, lane.name, segment);
+            let routes = routes(self.scene.distribution, lane.name, segment);
             let allowed = |node| self.allows(lane, segment, node);
             let unrouted = layout.best(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
             let Some(worker) = unrouted.or_else(|| layout.best(channel, allowed)) else {
-                let replica = lane.team.replica;
+                let replica = lane.nodes.replica;
                 self.plan.stuck = Some(format!("replica {replica} has no query node for segment {segment}"));
                 return;
             };
@@ -189,7 +189,7 @@ impl Planner<'_> {
         let has_room = worker.view.loading + worker.planned < purpose.backlog_max();
         self.plan.deferred |= !has_room;
         let Some(loader) = lane.loader.filter(|_| has_room) else { return false };
-        let (channel, replica) = (lane.name.into(), lane.team.replica);
+        let (channel, replica) = (lane.name.into(), lane.nodes.replica);
         self.order(Order::Load { segment, channel, worker: worker.id, delegator: loader.node, replica, purpose });
         true
     }
@@ -200,7 +200,7 @@ impl Planner<'_> {
             let Some((at, worker, reason)) = layout.best_move() else { return };
             let Placement { segment, channel, .. } = layout.placements[at];
             let (lane, to) = (lanes[channel], &layout.workers[worker]);
-            let is_routed = routes(self.scene.held, lane.name, segment).iter().any(|(node, _)| *node == to.id);
+            let is_routed = routes(self.scene.distribution, lane.name, segment).iter().any(|(node, _)| *node == to.id);
             if is_routed || !self.load(lane, segment, to, Purpose::Balance) {
                 return;
             }
@@ -211,6 +211,6 @@ impl Planner<'_> {
 
 /// Returns the workers to which delegators route a segment. It must not be loaded on these: Milvus' delegator sends no
 /// earlier deletes to a worker to which it has a route already.
-fn routes<'d>(held: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d Delegator)> {
-    held.delegators_of(channel).filter_map(|one| Some((*one.shard.routes.get(&segment)?, one))).collect()
+fn routes<'d>(distribution: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d Delegator)> {
+    distribution.delegators_of(channel).filter_map(|one| Some((*one.shard.routes.get(&segment)?, one))).collect()
 }

@@ -14,8 +14,8 @@ impl Planner<'_> {
     /// Brings the copy at this position up to date.
     pub(super) fn keep_up(&mut self, lane: ReplicaShard<'_>, sealed: &Sealed, at: usize) {
         let Some(delegator) = lane.loader.map(|loader| loader.node) else { return };
-        let copy = &self.scene.held.copies[at];
-        let (segment, worker, replica) = (copy.segment, copy.node, lane.team.replica);
+        let copy = &self.scene.distribution.copies[at];
+        let (segment, worker, replica) = (copy.segment, copy.node, lane.nodes.replica);
         let complete = |lack| Order::Complete { segment, channel: lane.name.into(), worker, delegator, replica, lack };
         let dropped: Vec<_> = self.scene.target.removable(&copy.parts).collect();
         let indexes: Ids = sealed.indexes.iter().copied().filter(|id| !copy.parts.has_index(*id)).collect();
@@ -38,7 +38,7 @@ impl Planner<'_> {
         versions
             .retain(|(partition, version)| *version > of.shard.partition_statistics.get(partition).map_or(0, |v| *v));
         if !versions.is_empty() {
-            let replica = lane.team.replica;
+            let replica = lane.nodes.replica;
             self.order(Order::PartitionStatistics { channel: lane.name.into(), node: of.node, replica, versions });
         }
     }
@@ -47,9 +47,9 @@ impl Planner<'_> {
     /// with a vchannel or a segment, and does not report them.
     pub(super) fn define_late_index(&mut self) {
         let Some(index) = self.scene.target.late_index else { return };
-        let held = self.scene.held;
-        let workers = held.copies.iter().map(|copy| copy.node);
-        for node in workers.chain(held.delegators.iter().map(|one| one.node)).collect::<BTreeSet<_>>() {
+        let distribution = self.scene.distribution;
+        let workers = distribution.copies.iter().map(|copy| copy.node);
+        for node in workers.chain(distribution.delegators.iter().map(|one| one.node)).collect::<BTreeSet<_>>() {
             self.order(Order::Define { node, index });
         }
     }

@@ -10,10 +10,10 @@ impl World {
         let wanted: BTreeSet<i64> = self.logs.values().flat_map(|log| log.sealed.keys()).copied().collect();
         let mut copies = BTreeMap::<i64, usize>::new();
         for node in self.nodes.values() {
-            for id in node.held.sealed.keys() {
+            for id in node.distribution.sealed.keys() {
                 *copies.entry(*id).or_default() += 1;
             }
-            for shard in node.held.shards.values() {
+            for shard in node.distribution.shards.values() {
                 let over = self.logs.values().flat_map(|log| &log.over);
                 assert!(over.clone().all(|id| !shard.growing.contains(id)), "rows of the log that are in files");
                 assert!(shard.routes.keys().all(|id| wanted.contains(id)), "routes that keep files: {shard:?}");
@@ -21,7 +21,7 @@ impl World {
         }
         assert_eq!(copies.keys().copied().collect::<BTreeSet<_>>(), wanted);
         assert!(copies.values().all(|count| *count == self.load.replicas.len()), "{copies:?}");
-        let shards: usize = self.nodes.values().map(|node| node.held.shards.len()).sum();
+        let shards: usize = self.nodes.values().map(|node| node.distribution.shards.len()).sum();
         assert_eq!(shards, self.logs.len() * self.load.replicas.len());
     }
 }

@@ -20,7 +20,7 @@ use roost_core::pb::store;
 
 use super::order::{Order, OrderKey};
 use super::plan::NodeView;
-use super::replica_nodes::teams;
+use super::replica_nodes::replica_nodes;
 use model::{Deed, World};
 
 #[test]
@@ -46,7 +46,7 @@ fn saved_rows_are_loaded_before_the_first_search() {
     world.settle();
     assert_eq!(world.count(0), Some(world.rows));
     // Both workers have a part of the segments.
-    assert!(world.workers().iter().all(|node| !world.nodes[node].held.sealed.is_empty()));
+    assert!(world.workers().iter().all(|node| !world.nodes[node].distribution.sealed.is_empty()));
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
     world.happen(Deed::Flush);
     world.settle();
     for worker in world.workers() {
-        world.nodes.get_mut(&worker).unwrap().held.sealed.clear();
+        world.nodes.get_mut(&worker).unwrap().distribution.sealed.clear();
     }
     assert_eq!(world.count(0), None);
     assert_eq!(world.step(|_| true), ["load 101 on 3 by 1"], "on worker 2 it would lack its deletes");
@@ -113,7 +113,7 @@ fn a_lost_segment_avoids_the_worker_to_which_a_silent_delegator_has_a_route() {
         world.happen(deed);
     }
     world.settle();
-    world.nodes.get_mut(&2).unwrap().held.sealed.clear();
+    world.nodes.get_mut(&2).unwrap().distribution.sealed.clear();
     world.happen(Deed::AddStreamer);
     world.happen(Deed::Hang(0));
     assert_eq!(world.step(|_| true), ["watch 0 on 3"]);
@@ -132,7 +132,7 @@ fn a_delegator_is_replaced_if_its_only_worker_lost_segments() {
         world.happen(deed);
     }
     world.settle();
-    world.nodes.get_mut(&2).unwrap().held.sealed.clear();
+    world.nodes.get_mut(&2).unwrap().distribution.sealed.clear();
     world.busy.extend([101, 103].map(|segment| (OrderKey::Segment(segment, 1), None)));
     assert_eq!(world.step(|_| true), [""; 0], "open releases may still remove the routes");
     world.busy.clear();
@@ -168,9 +168,9 @@ fn a_move_that_another_leader_began_is_completed() {
     world.happen(Deed::Insert);
     world.happen(Deed::Flush);
     world.settle();
-    let mut copy = world.nodes[&2].held.sealed[&101].clone();
+    let mut copy = world.nodes[&2].distribution.sealed[&101].clone();
     copy.version += 1;
-    world.nodes.get_mut(&3).unwrap().held.sealed.insert(101, copy);
+    world.nodes.get_mut(&3).unwrap().distribution.sealed.insert(101, copy);
 
     world.pins.segments.insert((0, 101), [2].into());
     let mut orders = Vec::new();
@@ -230,7 +230,7 @@ fn a_delegator_outside_its_replica_answers_until_the_next_one_does() {
         world.step(|_| true);
         assert_eq!(world.count(0), Some(world.rows));
     }
-    assert!(world.nodes[&1].held.shards.is_empty());
+    assert!(world.nodes[&1].distribution.shards.is_empty());
 }
 
 #[test]
@@ -256,9 +256,10 @@ fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     let mut told = store::Serving::default();
     let workers = |told: &mut store::Serving, nodes: &LiteMap<i64, NodeView>| {
         let homes = nodes.iter().filter(|(_, place)| !place.leaving).map(|(id, _)| (*id, "g".to_owned())).collect();
-        let teams = teams(&load, told, nodes, &homes);
-        told.replicas = teams.iter().map(|team| store::ServingReplica::from(&team.served(Vec::new()))).collect();
-        teams.into_iter().map(|team| team.workers).collect::<Vec<_>>()
+        let replica_nodes = replica_nodes(&load, told, nodes, &homes);
+        told.replicas =
+            replica_nodes.iter().map(|nodes| store::ServingReplica::from(&nodes.served(Vec::new()))).collect();
+        replica_nodes.into_iter().map(|nodes| nodes.workers).collect::<Vec<_>>()
     };
     assert_eq!(workers(&mut told, &nodes), [vec![1, 3, 5], vec![2, 4]]);
     nodes.remove(&4);
@@ -279,9 +280,9 @@ fn a_group_with_its_own_streaming_node_uses_no_other() {
     let replicas = vec![store::Replica { id: 7, resource_group: "g".into() }];
     let load = store::Load { replicas, ..Default::default() };
     let homes = [(2, "g".to_owned())].into_iter().collect();
-    assert_eq!(teams(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [2]);
+    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [2]);
     nodes.insert(2, NodeView { leaving: true, ..streamer });
-    assert_eq!(teams(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [1, 2]);
+    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [1, 2]);
 }
 
 fn deeds() -> impl Strategy<Value = Vec<(Deed, u64)>> {

@@ -15,7 +15,7 @@ use roost_core::pb::store;
 use super::super::node_data::{Distribution, NodeData, Parts, Sealed, Shard};
 use super::super::order::{Order, OrderKey};
 use super::super::plan::{NodeView, Pins, Plan, PlanInput, plan};
-use super::super::replica_nodes::{ReplicaNodes, teams};
+use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
 use super::super::target::{Channel, Sealed as Wanted, Target};
 
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ pub enum Deed {
 #[derive(Default)]
 pub struct Node {
     pub place: NodeView,
-    pub held: NodeData,
+    pub distribution: NodeData,
     /// The data that searches use, by vchannel.
     reads: BTreeMap<Arc<str>, Reads>,
 }
@@ -133,7 +133,7 @@ impl World {
                 self.rows += id;
                 self.logs.get_mut(&name).unwrap().growing.insert(id, id);
                 for node in self.nodes.values_mut() {
-                    if let Some(shard) = node.held.shards.get_mut(name.as_str()) {
+                    if let Some(shard) = node.distribution.shards.get_mut(name.as_str()) {
                         shard.growing.insert(id);
                     }
                 }
@@ -184,8 +184,8 @@ impl World {
 
     pub fn copy_data(&mut self, from: i64, to: i64) {
         let place = self.nodes[&to].place;
-        let Node { held, reads, .. } = &self.nodes[&from];
-        self.nodes.insert(to, Node { place, held: held.clone(), reads: reads.clone() });
+        let Node { distribution, reads, .. } = &self.nodes[&from];
+        self.nodes.insert(to, Node { place, distribution: distribution.clone(), reads: reads.clone() });
     }
 
     /// Adds the nodes that each replica needs, and ends the sessions of silent ones.
@@ -226,17 +226,17 @@ impl World {
         (self.amend)(&mut target);
         self.look();
         let nodes = self.nodes.iter().map(|(id, node)| (*id, node.place)).collect::<LiteMap<_, _>>();
-        let mut held = Distribution::default();
-        self.nodes.iter().for_each(|(id, node)| held.replace(*id, node.held.clone()));
+        let mut distribution = Distribution::default();
+        self.nodes.iter().for_each(|(id, node)| distribution.replace(*id, node.distribution.clone()));
         let homes = nodes.iter().filter(|(_, place)| place.is_worker && !place.leaving);
         let homes = homes.map(|(id, _)| (*id, "g".to_owned())).collect();
-        let teams = teams(&self.load, &self.recorded, &nodes, &homes);
+        let replica_nodes = replica_nodes(&self.load, &self.recorded, &nodes, &homes);
         let owners = self.logs.keys().map(|name| (name.clone(), name.parse::<i64>().unwrap() + 1)).collect();
         let scene = PlanInput {
             target: &target,
-            teams: &teams,
+            replica_nodes: &replica_nodes,
             nodes: &nodes,
-            held: &held,
+            distribution: &distribution,
             owners: &owners,
             recorded: &self.recorded,
             totals: &LiteMap::new(),
@@ -251,20 +251,20 @@ impl World {
         for order in made.orders.iter().filter(|order| is_done(order)) {
             done.push(self.carry_out(order, &target));
         }
-        let recorded = self.record(&target, &teams, &made);
+        let recorded = self.record(&target, &replica_nodes, &made);
         self.last = Plan { settled: made.settled && made.orders.is_empty() && !recorded, ..made };
         done
     }
 
     /// Returns whether anything has changed.
-    fn record(&mut self, target: &Target, teams: &[ReplicaNodes], made: &Plan) -> bool {
+    fn record(&mut self, target: &Target, replica_nodes: &[ReplicaNodes], made: &Plan) -> bool {
         let before = self.recorded.clone();
         if made.ready {
             self.recorded.target_version = target.version;
             self.recorded.partitions.clone_from(&target.partitions);
         }
         let delegators = made.delegators.iter().cloned();
-        let served = teams.iter().zip(delegators).map(|(team, delegators)| team.served(delegators));
+        let served = replica_nodes.iter().zip(delegators).map(|(nodes, delegators)| nodes.served(delegators));
         self.recorded.replicas = served.map(|served| store::ServingReplica::from(&served)).collect();
         self.recorded != before
     }
@@ -286,14 +286,18 @@ impl World {
     /// Advances the time of delegators.
     fn look(&mut self) {
         let holders: BTreeMap<i64, BTreeSet<i64>> =
-            self.nodes.iter().map(|(id, node)| (*id, node.held.sealed.keys().copied().collect())).collect();
+            self.nodes.iter().map(|(id, node)| (*id, node.distribution.sealed.keys().copied().collect())).collect();
         for node in self.nodes.values_mut() {
-            for (name, shard) in &mut node.held.shards {
+            for (name, shard) in &mut node.distribution.shards {
                 let reads = node.reads.get_mut(name).unwrap();
                 reads.behind = reads.behind.saturating_sub(1);
                 shard.catching_up = reads.behind > 0;
                 let has = |id: &i64| {
-                    shard.routes.get(id).and_then(|at| holders.get(at)).is_some_and(|held| held.contains(id))
+                    shard
+                        .routes
+                        .get(id)
+                        .and_then(|at| holders.get(at))
+                        .is_some_and(|distribution| distribution.contains(id))
                 };
                 shard.serviceable = reads.synced && reads.sealed.keys().all(has);
             }
@@ -315,19 +319,19 @@ impl World {
                 let at = self.nodes.get_mut(node).unwrap();
                 let reads = Reads { behind: 2, over: wanted.over.clone(), ..Reads::default() };
                 at.reads.insert(name.clone(), reads);
-                at.held.shards.insert(name, shard);
+                at.distribution.shards.insert(name, shard);
                 format!("watch {channel} on {node}")
             }
             Order::Unwatch { channel, node } => {
                 let at = self.nodes.get_mut(node).unwrap();
-                at.held.shards.remove(channel.as_str());
+                at.distribution.shards.remove(channel.as_str());
                 at.reads.remove(channel.as_str());
                 format!("unwatch {channel} on {node}")
             }
             Order::Sync { channel, node, .. } => {
                 let wanted = &target.channels[channel];
                 let at = self.nodes.get_mut(node).unwrap();
-                let shard = at.held.shards.get_mut(channel.as_str()).expect("500: no such delegator");
+                let shard = at.distribution.shards.get_mut(channel.as_str()).expect("500: no such delegator");
                 shard.target = target.version;
                 let reads = at.reads.get_mut(channel.as_str()).unwrap();
                 (reads.synced, reads.sealed, reads.over) = (true, wanted.rows(), wanted.over.clone());
@@ -339,29 +343,29 @@ impl World {
                 let loads = matches!(order, Order::Load { .. });
                 self.loads += 1;
                 let sealed = Sealed { channel: channel.as_str().into(), version: self.loads, parts: Parts::default() };
-                let held = &mut self.nodes.get_mut(worker).unwrap().held.sealed;
-                assert!(loads || held.contains_key(segment), "a route to a worker that has nothing");
-                held.insert(*segment, sealed);
+                let distribution = &mut self.nodes.get_mut(worker).unwrap().distribution.sealed;
+                assert!(loads || distribution.contains_key(segment), "a route to a worker that has nothing");
+                distribution.insert(*segment, sealed);
                 let at = self.nodes.get_mut(delegator).unwrap();
-                at.held.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
+                at.distribution.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
                 format!("{} {segment} on {worker} by {delegator}", if loads { "load" } else { "route" })
             }
             Order::Unroute { segment, channel, delegator } => {
                 let at = self.nodes.get_mut(delegator).unwrap();
-                at.held.shards.get_mut(channel.as_str()).expect("500").routes.remove(segment);
+                at.distribution.shards.get_mut(channel.as_str()).expect("500").routes.remove(segment);
                 format!("unroute {segment} on {delegator}")
             }
             Order::Release { segment, channel, holder, delegator } => {
                 let at = delegator.and_then(|at| self.nodes.get_mut(&at));
-                if let Some(shard) = at.and_then(|at| at.held.shards.get_mut(channel.as_str())) {
+                if let Some(shard) = at.and_then(|at| at.distribution.shards.get_mut(channel.as_str())) {
                     shard.routes.retain(|id, at| id != segment || at != holder);
                 }
-                self.nodes.get_mut(holder).unwrap().held.sealed.remove(segment);
+                self.nodes.get_mut(holder).unwrap().distribution.sealed.remove(segment);
                 format!("release {segment} on {holder}")
             }
             Order::ReleaseGrowing { segment, channel, delegator } => {
                 let at = self.nodes.get_mut(delegator).unwrap();
-                at.held.shards.get_mut(channel.as_str()).unwrap().growing.remove(segment);
+                at.distribution.shards.get_mut(channel.as_str()).unwrap().growing.remove(segment);
                 format!("forget {segment} on {delegator}")
             }
             upkeep => panic!("upkeep among the orders: {upkeep}"),
@@ -379,13 +383,13 @@ impl World {
         for name in self.logs.keys() {
             let node = delegators.iter().find(|one| one.channel == *name)?.node;
             let node = self.nodes.get(&node)?;
-            let (shard, reads) = (node.held.shards.get(name.as_str())?, node.reads.get(name.as_str())?);
+            let (shard, reads) = (node.distribution.shards.get(name.as_str())?, node.reads.get(name.as_str())?);
             if !shard.serviceable {
                 return None;
             }
             for (id, rows) in reads.sealed.iter().filter(|(id, _)| reads.known.contains(id)) {
                 let at = shard.routes.get(id)?;
-                self.nodes.get(at)?.held.sealed.get(id)?;
+                self.nodes.get(at)?.distribution.sealed.get(id)?;
                 found += rows;
             }
             // A growing segment has as many rows as its id.

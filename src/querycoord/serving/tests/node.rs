@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 /// The data of all nodes.
 #[derive(Default)]
 pub struct Nodes {
-    held: Mutex<BTreeMap<i64, Held>>,
+    distribution: Mutex<BTreeMap<i64, NodeDistribution>>,
     /// The received calls, as text.
     pub asked: Mutex<Vec<String>>,
     /// Loads wait while this is locked.
@@ -41,7 +41,7 @@ pub struct Nodes {
 }
 
 #[derive(Default)]
-struct Held {
+struct NodeDistribution {
     sealed: BTreeMap<i64, SegmentVersionInfo>,
     shards: BTreeMap<String, Shard>,
     changed: i64,
@@ -108,7 +108,7 @@ impl Nodes {
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        self.held.lock().insert(id, Held { changed: 1, ..Held::default() });
+        self.distribution.lock().insert(id, NodeDistribution { changed: 1, ..NodeDistribution::default() });
         let service = QueryNodeServer::new(Node { id, nodes: self.clone() });
         runtime.spawn(async move {
             let incoming = TcpListenerStream::new(TcpListener::from_std(listener).unwrap());
@@ -119,7 +119,7 @@ impl Nodes {
 
     /// Deletes the data of a dead node.
     pub fn forget(&self, id: i64) {
-        self.held.lock().remove(&id);
+        self.distribution.lock().remove(&id);
     }
 
     /// Removes a worker's segments, and leaves the routes to them.
@@ -130,9 +130,9 @@ impl Nodes {
     /// Releases a segment through its delegator, like a delayed order of a former leader.
     pub fn release(&self, delegator: i64, segment: i64) {
         self.change(delegator, |all| {
-            for held in all.values_mut() {
-                held.sealed.remove(&segment);
-                held.shards.values_mut().for_each(|shard| shard.remove_route(segment));
+            for distribution in all.values_mut() {
+                distribution.sealed.remove(&segment);
+                distribution.shards.values_mut().for_each(|shard| shard.remove_route(segment));
             }
         });
     }
@@ -140,10 +140,10 @@ impl Nodes {
     /// Returns the rows that a search through this delegator finds, and the searched partitions. Returns `None` if the
     /// search fails.
     pub fn search(&self, id: i64, channel: &str) -> Option<(i64, Vec<i64>)> {
-        let held = self.held.lock();
-        let shard = held.get(&id)?.shards.get(channel)?;
+        let distribution = self.distribution.lock();
+        let shard = distribution.get(&id)?.shards.get(channel)?;
         let is_held = |segment: &i64| {
-            let at = shard.routes.get(segment).and_then(|place| held.get(&place.node_id));
+            let at = shard.routes.get(segment).and_then(|place| distribution.get(&place.node_id));
             at.is_some_and(|node| node.sealed.contains_key(segment))
         };
         let is_ready = shard.is_synced && shard.wants.iter().all(is_held);
@@ -152,14 +152,17 @@ impl Nodes {
 
     /// Returns the number of segments and vchannels on a node.
     pub fn has(&self, id: i64) -> usize {
-        self.held.lock().get(&id).map_or(0, |held| held.sealed.len() + held.shards.len())
+        self.distribution
+            .lock()
+            .get(&id)
+            .map_or(0, |distribution| distribution.sealed.len() + distribution.shards.len())
     }
 
-    fn change<T>(&self, id: i64, change: impl FnOnce(&mut BTreeMap<i64, Held>) -> T) -> T {
-        let mut held = self.held.lock();
-        let outcome = change(&mut held);
-        held.values_mut().for_each(|held| held.changed += 1);
-        assert!(held.contains_key(&id), "a dead node was asked");
+    fn change<T>(&self, id: i64, change: impl FnOnce(&mut BTreeMap<i64, NodeDistribution>) -> T) -> T {
+        let mut distribution = self.distribution.lock();
+        let outcome = change(&mut distribution);
+        distribution.values_mut().for_each(|distribution| distribution.changed += 1);
+        assert!(distribution.contains_key(&id), "a dead node was asked");
         outcome
     }
 }
@@ -209,8 +212,8 @@ impl QueryNode for Node {
         }
         self.hang().await;
         let since = request.get_ref().last_update_ts;
-        let held = self.nodes.held.lock();
-        let own = held.get(&self.id).ok_or_else(|| Status::unavailable("dying"))?;
+        let distribution = self.nodes.distribution.lock();
+        let own = distribution.get(&self.id).ok_or_else(|| Status::unavailable("dying"))?;
         let mut answer = GetDataDistributionResponse {
             status: Some(common::Status::default()),
             node_id: self.id,
@@ -228,7 +231,7 @@ impl QueryNode for Node {
             let (channel, collection, version) = (name.clone(), shard.collection, shard.version);
             answer.channels.push(ChannelVersionInfo { channel: channel.clone(), collection, version });
             let has = |id: &i64| {
-                let at = shard.routes.get(id).and_then(|place| held.get(&place.node_id));
+                let at = shard.routes.get(id).and_then(|place| distribution.get(&place.node_id));
                 at.is_some_and(|node| node.sealed.contains_key(id))
             };
             let serviceable = shard.is_synced && shard.wants.iter().all(has);
@@ -261,7 +264,9 @@ impl QueryNode for Node {
             ..Shard::default()
         };
         let name = request.infos[0].channel_name.clone();
-        self.nodes.change(self.id, |held| held.get_mut(&self.id).unwrap().shards.entry(name).or_insert(shard).version);
+        self.nodes.change(self.id, |distribution| {
+            distribution.get_mut(&self.id).unwrap().shards.entry(name).or_insert(shard).version
+        });
         Ok(Response::new(common::Status::default()))
     }
 
@@ -269,7 +274,7 @@ impl QueryNode for Node {
         self.check(&request, format!("{} unwatch", self.id))?;
         let name = request.into_inner().channel_name;
         drop(self.nodes.unwatches.lock().await);
-        self.nodes.change(self.id, |held| held.get_mut(&self.id).unwrap().shards.remove(&name));
+        self.nodes.change(self.id, |distribution| distribution.get_mut(&self.id).unwrap().shards.remove(&name));
         Ok(Response::new(common::Status::default()))
     }
 
@@ -288,11 +293,11 @@ impl QueryNode for Node {
         if request.load_scope() != query::LoadScope::Full {
             return Ok(Response::new(common::Status::default()));
         }
-        let answer = self.nodes.change(self.id, |held| {
-            if !held.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
+        let answer = self.nodes.change(self.id, |distribution| {
+            if !distribution.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
                 return refused(500, "channel not found");
             }
-            let Some(worker) = held.get_mut(&target) else { return refused(905, "node not available") };
+            let Some(worker) = distribution.get_mut(&target) else { return refused(905, "node not available") };
             let segment = SegmentVersionInfo {
                 id: info.segment_id,
                 collection: info.collection_id,
@@ -303,7 +308,7 @@ impl QueryNode for Node {
             };
             worker.sealed.insert(info.segment_id, segment);
             let place = SegmentDist { node_id: target, version: request.version };
-            let shard = held.get_mut(&self.id).unwrap().shards.get_mut(&info.insert_channel).unwrap();
+            let shard = distribution.get_mut(&self.id).unwrap().shards.get_mut(&info.insert_channel).unwrap();
             shard.routes.insert(info.segment_id, place);
             common::Status::default()
         });
@@ -314,15 +319,15 @@ impl QueryNode for Node {
         self.check(&request, format!("{} release on {}", self.id, request.get_ref().node_id))?;
         let request = request.into_inner();
         assert!(request.base.is_some(), "the node dies");
-        self.nodes.change(self.id, |held| {
+        self.nodes.change(self.id, |distribution| {
             for id in &request.segment_i_ds {
                 if request.need_transfer
-                    && let Some(shard) = held.get_mut(&self.id).unwrap().shards.get_mut(&request.shard)
+                    && let Some(shard) = distribution.get_mut(&self.id).unwrap().shards.get_mut(&request.shard)
                     && shard.routes.get(id).is_some_and(|place| place.node_id == request.node_id)
                 {
                     shard.remove_route(*id);
                 }
-                held.get_mut(&request.node_id).and_then(|holder| holder.sealed.remove(id));
+                distribution.get_mut(&request.node_id).and_then(|holder| holder.sealed.remove(id));
             }
         });
         Ok(Response::new(common::Status::default()))
@@ -332,8 +337,8 @@ impl QueryNode for Node {
         self.check(&request, format!("{} sync", self.id))?;
         let request = request.into_inner();
         drop(self.nodes.syncs.lock().await);
-        let answer = self.nodes.change(self.id, |held| {
-            let Some(shard) = held.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
+        let answer = self.nodes.change(self.id, |distribution| {
+            let Some(shard) = distribution.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
                 return refused(500, "channel not found");
             };
             for action in request.actions {

@@ -31,7 +31,7 @@ fn an_order_is_complete_when_both_nodes_have_reported_after_it() {
     let (_, order) = runs.take().unwrap();
     runs.ended(7, &order, Ok(()));
     assert!(runs.confirm(2, before).is_empty() && runs.confirm(1, Instant::now()).is_empty());
-    assert_eq!(runs.busy(7), [(order.matter(), Some(2))].into());
+    assert_eq!(runs.busy(7), [(order.key(), Some(2))].into());
     assert_eq!(runs.confirm(2, Instant::now()), [7]);
     assert!(!runs.concerns(7));
 }

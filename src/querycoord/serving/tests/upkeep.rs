@@ -16,7 +16,7 @@ pub fn loaded() -> World {
 }
 
 pub fn parts(world: &mut World) -> &mut Parts {
-    &mut world.nodes.get_mut(&2).unwrap().held.sealed.get_mut(&101).unwrap().parts
+    &mut world.nodes.get_mut(&2).unwrap().distribution.sealed.get_mut(&101).unwrap().parts
 }
 
 fn upkeep(world: &mut World) -> Vec<String> {
@@ -53,7 +53,7 @@ fn a_delegator_gets_the_partition_statistics_that_it_lacks() {
     world.amend =
         |target| target.channels.get_mut("0").unwrap().info.partition_stats_versions = [(1, 9), (2, 5)].into();
     let mut report = |versions: &[(i64, i64)]| {
-        let shard = world.nodes.get_mut(&1).unwrap().held.shards.get_mut("0").unwrap();
+        let shard = world.nodes.get_mut(&1).unwrap().distribution.shards.get_mut("0").unwrap();
         shard.partition_statistics = versions.iter().copied().collect();
         upkeep(&mut world);
         world.last.upkeep.clone()
@@ -74,7 +74,7 @@ fn upkeep_without_effect_is_repeated_less_and_less_often() {
         runs.add(7, &ignored);
         runs.take().unwrap();
         runs.ended(7, &ignored, Ok(()));
-        runs.cancel(&(7, ignored.matter()));
+        runs.cancel(&(7, ignored.key()));
     }
     assert!(runs.rests_until(7, &ignored).unwrap().duration_since(std::time::Instant::now()).as_secs() > 64);
     assert_eq!(runs.rests_until(7, &order(lack(104))), None, "other statistics are loaded at once");
