@@ -92,6 +92,7 @@ impl Cluster {
         propose(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] })).await;
         let order = AssignOrder { name: pchannel_name(0), term: 1, node };
         propose(Command::PChannel(PChannelCommand::Assign { orders: vec![order] })).await;
+        propose(Command::PChannel(PChannelCommand::AssignDone { taken: vec![(pchannel_name(0), 2)] })).await;
         propose(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") })).await;
         let (collection, partition) = {
             let view = replica.view().unwrap();

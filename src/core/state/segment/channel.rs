@@ -126,11 +126,11 @@ pub(super) fn has_place(read: &dyn Read, row: &store::Segment) -> io::Result<boo
         && (of_all || PARTITIONS.get(read, &(row.collection_id, row.partition_id))?.is_some()))
 }
 
-/// Checks that the node owns the vchannel's log or is being assigned it. A previous owner stops its task after this
-/// rejection, so it is returned only if the owner is certain.
+/// Checks that the node owns the vchannel's log. A previous owner stops its task after this rejection, so it is
+/// returned only if the owner is certain.
 ///
-/// Reports carry no term. While a pchannel returns to a node, a report may come from its old instance, which has
-/// forgotten the rows of rejected saves.
+/// Reports carry no term. Until the node confirms the assignment, a report may come from an instance of any earlier
+/// term, which has forgotten the rows of rejected saves.
 pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i64) -> Result<(), Refusal> {
     if vchannel.is_empty() {
         return Ok(());
@@ -143,8 +143,7 @@ pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i6
     if owner.server_id != node {
         return Err(Rejection::ChannelNotFound { channel: vchannel.to_owned() }.into());
     }
-    let had_it = row.histories.iter().filter_map(|past| past.node.as_ref()).any(|past| past.server_id == node);
-    if ctx.apply_version >= RETURNING_OWNER_SINCE && row.state() == store::PChannelState::Assigning && had_it {
+    if ctx.apply_version >= RETURNING_OWNER_SINCE && row.state() == store::PChannelState::Assigning {
         let detail = format!("node {node} has not opened the log of vchannel {vchannel} under term {} yet", row.term);
         return Err(Rejection::NotReady { detail }.into());
     }

@@ -252,10 +252,13 @@ fn a_previous_owner_cannot_pass_its_rejected_save_when_the_channel_returns() {
 
     cluster.assigned();
     assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
-    // A node that did not have the channel before reports as soon as it is chosen.
-    cluster.node = second;
+
+    // On a log that fences, a move also ends without the release by a silent owner.
     cluster.assign(second);
-    cluster.checkpoint(20);
+    cluster.assigned();
+    cluster.assign(first);
+    let from_old_instance = SaveCheckpoints { node: first, positions: vec![(cluster.vchannel(), position(20))] };
+    assert!(matches!(cluster.run(SegmentCommand::Checkpoints(from_old_instance)), Err(Rejection::NotReady { .. })));
 }
 
 #[test]

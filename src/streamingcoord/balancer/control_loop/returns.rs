@@ -15,12 +15,15 @@ use roost_core::state::{AssignOrder, View};
 
 use super::LeaderState;
 
+/// A channel under one term, on the node that may have it open.
+type Instance = (store::StreamingNode, PChannelInfo);
+
 impl LeaderState<'_> {
     /// Returns the orders whose nodes hold no old instance of the channel. The others count as not taken.
     pub(super) async fn released(&mut self, orders: Vec<AssignOrder>) -> io::Result<Vec<AssignOrder>> {
         let instances = self.old_instances(&orders)?;
         let nodes = &self.balancer.nodes;
-        let release = |instance: Option<(store::StreamingNode, PChannelInfo)>| async move {
+        let release = |instance: Option<Instance>| async move {
             let Some((node, channel)) = instance else { return Ok::<(), NodeError>(()) };
             nodes.remove(&node, channel, limits::NODE_STATUS_WAIT).await
         };
@@ -37,18 +40,46 @@ impl LeaderState<'_> {
         Ok(released)
     }
 
-    /// Returns for each order the older term under which its node may hold the channel.
-    fn old_instances(&self, orders: &[AssignOrder]) -> io::Result<Vec<Option<(store::StreamingNode, PChannelInfo)>>> {
+    fn old_instances(&self, orders: &[AssignOrder]) -> io::Result<Vec<Option<Instance>>> {
         let view = self.balancer.replica.view()?;
-        let view = View::new(view.as_ref());
-        let mut instances = Vec::with_capacity(orders.len());
-        for order in orders {
-            let of_node = |past: store::PChannelTerm| {
-                let node = past.node.filter(|node| node.server_id == order.node)?;
-                Some((node, PChannelInfo { name: order.name.clone(), term: past.term, access_mode: past.access_mode }))
-            };
-            instances.push(view.pchannel(&order.name)?.and_then(|row| row.histories.into_iter().find_map(of_node)));
+        orders.iter().map(|order| old_instance(&View::new(view.as_ref()), order)).collect()
+    }
+}
+
+/// Returns the newest earlier term under which the order's node may still hold the channel. Finished moves count too:
+/// on a log that fences they end without the answer of a silent owner.
+fn old_instance(view: &View<'_>, order: &AssignOrder) -> io::Result<Option<Instance>> {
+    let Some(row) = view.pchannel(&order.name)? else { return Ok(None) };
+    let instance = |past: store::PChannelTerm| {
+        let node = past.node.filter(|node| node.server_id == order.node && past.term < row.term)?;
+        Some((node, PChannelInfo { name: order.name.clone(), term: past.term, access_mode: past.access_mode }))
+    };
+    let earlier = view.pchannel_terms(&order.name)?.into_iter().chain(row.histories.iter().cloned());
+    Ok(earlier.filter_map(instance).max_by_key(|(_, channel)| channel.term))
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS};
+    use roost_raft::kv::{MemTables, Txn};
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_held_the_channel_before_a_finished_move_must_release_it() {
+        let tables = MemTables::default();
+        let mut txn = Txn::new(&tables);
+        let name = "a".to_owned();
+        for (term, server_id) in [(2, 1), (3, 2), (4, 1), (5, 3)] {
+            let node = Some(store::StreamingNode { server_id, ..Default::default() });
+            let past = store::PChannelTerm { term, node: node.clone(), ..Default::default() };
+            PCHANNEL_TERMS.put(&mut txn, &(name.clone().into(), term), &past);
+            PCHANNEL_ROWS.put(&mut txn, &name, &store::PChannel { term, node, ..Default::default() });
         }
-        Ok(instances)
+        let terms = [1, 2, 3, 4].map(|node| {
+            let order = AssignOrder { name: name.clone(), term: 5, node };
+            old_instance(&View::new(&txn), &order).unwrap().map(|(_, channel)| channel.term)
+        });
+        assert_eq!(terms, [Some(4), Some(3), None, None]);
     }
 }
