@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn large_segments_take_more() {
-        for (kind, vectors, mib, slots) in [
+        for (kind, vectors, mib, expected) in [
             (TaskKind::Sort, false, 0, 1),
             (TaskKind::Sort, false, 20, 2),
             (TaskKind::Sort, false, 200, 4),
@@ -66,7 +66,7 @@ mod tests {
             (TaskKind::Merge, false, 900, 4),
             (TaskKind::Cluster, false, 0, 65_535),
         ] {
-            assert_eq!(slots(kind, vectors, mib * MIB), slots, "{kind:?} of {mib} MiB");
+            assert_eq!(slots(kind, vectors, mib * MIB), expected, "{kind:?} of {mib} MiB");
         }
         assert_eq!([0, 200, 300, 5000].map(for_deletes), [1, 1, 2, 40]);
     }
