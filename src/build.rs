@@ -1,4 +1,5 @@
 //! Finds the commit that is built, for `--version`. A build from an archive can name it in `ROOST_COMMIT`.
+//! Only the two programs run this script, so that a new commit does not compile the crates below them again.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,12 +7,15 @@ use std::process::Command;
 fn main() {
     println!("cargo:rerun-if-env-changed=ROOST_COMMIT");
     let commit = std::env::var("ROOST_COMMIT").ok().or_else(checked_out);
-    println!("cargo:rustc-env=ROOST_BUILT_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    let commit = commit.as_deref().unwrap_or("unknown");
+    println!("cargo:rustc-env=ROOST_BUILD={} (commit {commit})", env!("CARGO_PKG_VERSION"));
 }
 
 fn checked_out() -> Option<String> {
+    let package = std::env::current_dir().ok()?;
+    let workspace = package.ancestors().find(|folder| folder.join("Cargo.lock").exists())?;
     // An unpacked archive may lie inside another project's repository.
-    if !Path::new(".git").exists() {
+    if !workspace.join(".git").exists() {
         return None;
     }
     // Git adds a line to the log whenever HEAD moves. Cargo would build again each time for a file that is missing.

@@ -5,8 +5,8 @@
 //! which a test checks.
 
 pub use roost_core::{
-    MILVUS_VERSION, VERSION, access, admin, client, cluster, config, error, limits, nodes, pb, process, proxies, quota,
-    rpc, schema, state,
+    MILVUS_VERSION, VERSION, access, admin, client, cluster, config, error, limits, nodes, objects, pb, process,
+    proxies, quota, rpc, schema, state, vault,
 };
 pub use roost_datacoord as datacoord;
 pub use roost_querycoord as querycoord;
@@ -23,4 +23,4 @@ pub mod gateway;
 pub mod server;
 
 /// What `--version` prints: Roost's version, and the commit that was built.
-pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("ROOST_BUILT_COMMIT"), ")");
+pub const BUILD: &str = env!("ROOST_BUILD");

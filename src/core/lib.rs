@@ -17,6 +17,9 @@ pub mod process;
 pub mod cluster;
 pub mod rpc;
 
+pub mod objects;
+pub mod vault;
+
 pub mod client;
 pub mod nodes;
 

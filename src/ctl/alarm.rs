@@ -8,7 +8,7 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::Report;
 use super::view::{AlarmView, alarm_table, views};
-use roost::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
+use roost_core::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
 
 const JSON: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
 

@@ -7,7 +7,7 @@ use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, facts};
-use roost::pb::milvus::{
+use roost_core::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DropAliasRequest, ListAliasesRequest,
 };
 

@@ -16,13 +16,13 @@ use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, note, table};
 use super::session::Secured;
 use super::snapshot_restore::{self, NodeArgs};
-use roost::config::{self, Config};
-use roost::datacoord::backup::{self, SCRATCH, Scratch, Vault};
-use roost::limits;
-use roost::pb::backup::backups_client::BackupsClient;
-use roost::pb::backup::*;
-use roost::pb::store::Backup;
-use roost::state::backup::parse_name;
+use roost_core::config::{self, Config};
+use roost_core::limits;
+use roost_core::pb::backup::backups_client::BackupsClient;
+use roost_core::pb::backup::*;
+use roost_core::pb::store::Backup;
+use roost_core::state::backup::parse_name;
+use roost_core::vault::{self, SCRATCH, Scratch, Vault};
 
 const NOW_JSON: &str = "\
 Waits until the backup is verified. --timeout limits each wait for the leader, not the whole backup.
@@ -173,7 +173,7 @@ async fn verify_here(config: &Config, name: Option<String>) -> Result<Verificati
     let vault = open(config).await?;
     let found = find(&vault, name).await?;
     let folder = std::env::temp_dir().join(format!("roost-verify-{:016x}", random()));
-    backup::verify(config, &vault, &found, Scratch::new(folder, None).map_err(failed)?).await.map_err(failed)
+    vault::verify(config, &vault, &found, Scratch::new(folder, None).map_err(failed)?).await.map_err(failed)
 }
 
 fn random() -> u64 {
@@ -203,7 +203,7 @@ async fn find(vault: &Vault, name: Option<String>) -> Result<Backup, Failure> {
     let (backups, unreadable) = vault.backups().await.map_err(failed)?;
     match unreadable.first() {
         Some(why) => Err(failed(format!("{why}. It may be the newest backup: name the one you mean"))),
-        None => backup::newest(&backups).cloned().map_err(failed),
+        None => vault::newest(&backups).cloned().map_err(failed),
     }
 }
 

@@ -7,7 +7,7 @@ use super::Context;
 use super::channel::client;
 use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, or_dash, table};
-use roost::pb::roost_streaming::{
+use roost_core::pb::roost_streaming::{
     AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse,
     ListBroadcastsRequest,
 };

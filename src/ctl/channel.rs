@@ -9,9 +9,9 @@ use super::channel_plan::PlanView;
 use super::exit::Failure;
 use super::output::{Done, Report, facts, or_dash, table};
 use super::session::{Secured, Session};
-use roost::limits;
-use roost::pb::roost_streaming::streaming_client::StreamingClient;
-use roost::pb::roost_streaming::{
+use roost_core::limits;
+use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_core::pb::roost_streaming::{
     BalanceRequest, Channel, DescribeChannelRequest, DescribeChannelResponse, ListChannelsRequest, MoveChannelRequest,
     PlanRequest, Term,
 };

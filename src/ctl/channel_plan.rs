@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::channel::some;
 use super::exit::one_line;
 use super::output::{Report, facts, or_dash, table};
-use roost::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
+use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 
 #[derive(Debug, Serialize)]
 pub struct PlanView {

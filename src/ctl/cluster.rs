@@ -10,7 +10,7 @@ use super::exit::{Failure, one_line};
 use super::member::MemberArg;
 use super::output::{Report, facts, or_dash, table};
 use super::view::{AlarmView, MemberView, alarm_table, hex, node_state, views};
-use roost::pb::admin::{
+use roost_core::pb::admin::{
     ClusterStatusRequest, ClusterStatusResponse, HealthRequest, HealthResponse, InitRequest, InitResponse,
     MemberReport, NodeStatus, Verdict,
 };
@@ -320,7 +320,7 @@ impl Report for Initialized {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost::pb::admin::{Address, Alarm, Member, NodeState, Role};
+    use roost_core::pb::admin::{Address, Alarm, Member, NodeState, Role};
 
     fn report(id: u64, status: Option<NodeStatus>) -> MemberReport {
         let address = Address { client: format!("h:{id}"), internal: format!("h:1{id}"), ..Default::default() };

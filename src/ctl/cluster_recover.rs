@@ -9,9 +9,9 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Report, facts};
 use super::snapshot_restore::load;
-use roost::cluster::data_dir::{self, Replaced};
-use roost::cluster::recover::{Recovered, recover};
-use roost::config;
+use roost_core::cluster::data_dir::{self, Replaced};
+use roost_core::cluster::recover::{Recovered, recover};
+use roost_core::config;
 
 pub const HELP: &str = "\
 Use it only if a majority of the voters is lost for good, and only on one node: the survivor with the newest log. Stop

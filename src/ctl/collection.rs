@@ -13,11 +13,11 @@ use super::exit::Failure;
 use super::output::{Done, Report, table};
 use super::tso::given_at;
 use super::{Context, property, schema_file, undrop};
-use roost::pb::catalog::{
+use roost_core::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
 };
-use roost::pb::common::{ConsistencyLevel, KeyValuePair};
-use roost::pb::milvus::ShowCollectionsRequest;
+use roost_core::pb::common::{ConsistencyLevel, KeyValuePair};
+use roost_core::pb::milvus::ShowCollectionsRequest;
 
 const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "\

@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::output::{Report, facts, table};
 use super::tso::given_at;
 use super::{property, schema_file};
-use roost::pb::catalog::InspectCollectionResponse;
-use roost::pb::schema::{DataType, FieldSchema, FunctionSchema};
+use roost_core::pb::catalog::InspectCollectionResponse;
+use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema};
 
 /// A collection's schema and state.
 #[derive(Debug, Serialize)]
@@ -200,9 +200,9 @@ impl Report for Collection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost::pb::common::KeyValuePair;
-    use roost::pb::milvus::DescribeCollectionResponse;
-    use roost::pb::schema::{CollectionSchema, StructArrayFieldSchema};
+    use roost_core::pb::common::KeyValuePair;
+    use roost_core::pb::milvus::DescribeCollectionResponse;
+    use roost_core::pb::schema::{CollectionSchema, StructArrayFieldSchema};
 
     #[test]
     fn fields_show_what_they_are() {

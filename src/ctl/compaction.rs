@@ -8,7 +8,7 @@ use super::alias::DatabaseArg;
 use super::data::{Selection, ask, client, continued, present, set, time};
 use super::exit::Failure;
 use super::output::{Report, facts, or_dash, table};
-use roost::client::data::{
+use roost_core::client::data::{
     Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, RunCompactionRequest,
     RunCompactionResponse,
 };

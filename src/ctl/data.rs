@@ -10,10 +10,10 @@ use super::exit::Failure;
 use super::output::Report;
 use super::session::Secured;
 use super::tso::given_at;
-use roost::client::data::data_client::DataClient;
-use roost::client::data::{Cause, Filter};
-use roost::limits;
-use roost::state::LOGICAL_BITS;
+use roost_core::client::data::data_client::DataClient;
+use roost_core::client::data::{Cause, Filter};
+use roost_core::limits;
+use roost_core::state::LOGICAL_BITS;
 
 /// Which rows a list contains.
 #[derive(Debug, clap::Args)]

@@ -10,9 +10,9 @@ use super::exit::Failure;
 use super::output::{Done, Report, facts, table};
 use super::tso::given_at;
 use super::{Context, property};
-use roost::pb::common::KeyValuePair;
-use roost::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest};
-use roost::pb::rootcoord::{AlterDatabaseRequest, DescribeDatabaseRequest};
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest};
+use roost_core::pb::rootcoord::{AlterDatabaseRequest, DescribeDatabaseRequest};
 
 const LIST_JSON: &str = "JSON: {\"databases\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\", \"properties\": {key: value}}";

@@ -3,8 +3,8 @@
 use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::{Report, table};
-use roost::pb::monitor::monitor_client::MonitorClient;
-use roost::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
+use roost_core::pb::monitor::monitor_client::MonitorClient;
+use roost_core::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
 
 pub const JSON: &str = "\
 JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted\": further findings, \"complete\"}";

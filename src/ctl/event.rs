@@ -8,9 +8,9 @@ use super::Context;
 use super::data::time;
 use super::exit::{Failure, one_line};
 use super::output::{Report, note};
-use roost::pb::monitor::monitor_client::MonitorClient;
-use roost::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
-use roost::state::journal::KINDS;
+use roost_core::pb::monitor::monitor_client::MonitorClient;
+use roost_core::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
+use roost_core::state::journal::KINDS;
 
 const JSON: &str = "\
 JSON: one object a line: {\"id\", \"time_ms\", \"kind\", \"action\", \"subject\", \"collection_id\", \"detail\",

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use roost::error::code::UNAVAILABLE;
-use roost::pb::common;
+use roost_core::error::code::UNAVAILABLE;
+use roost_core::pb::common;
 
 /// Metadata key of the reason for a refusal, which is more precise than gRPC's code.
 pub const REASON_KEY: &str = "roost-reason";

@@ -9,12 +9,12 @@ use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, or_dash, table};
-use roost::pb::access::{ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, SetConditionRequest};
-use roost::pb::milvus::{
+use roost_core::pb::access::{ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, SetConditionRequest};
+use roost_core::pb::milvus::{
     GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeRequest, OperatePrivilegeType, PrivilegeEntity,
     RoleEntity, UserEntity,
 };
-use roost::state::access::ROOT;
+use roost_core::state::access::ROOT;
 
 const JSON: &str =
     "JSON: {\"grants\": [{\"role\", \"privilege\", \"database\", \"object\", \"type\", \"grantor\", \"condition\"}]}";
@@ -198,7 +198,7 @@ impl View {
 impl From<ExplainResponse> for Explained {
     fn from(response: ExplainResponse) -> Self {
         let ExplainResponse { allowed, reason, grants } = response;
-        let view = |relevant: roost::pb::access::RelevantGrant| {
+        let view = |relevant: roost_core::pb::access::RelevantGrant| {
             View::of(relevant.grant.unwrap_or_default(), Some(relevant.holds))
         };
         Explained { allowed, reason, grants: grants.into_iter().map(view).collect() }
@@ -242,7 +242,7 @@ mod tests {
             grantor: String::new(),
             condition: "weekday < 6".into(),
         };
-        let relevant = roost::pb::access::RelevantGrant { grant: Some(grant), holds: false };
+        let relevant = roost_core::pb::access::RelevantGrant { grant: Some(grant), holds: false };
         let response = ExplainResponse { allowed: false, reason: "why".into(), grants: vec![relevant] };
         let expected = "denied: why\n\
                         ROLE    PRIVILEGE  ON         TYPE        CONDITION    HOLDS\n\

@@ -11,13 +11,13 @@ use super::output::{Done, Report, table};
 use super::query::{DONE_JSON, coordinator, listed};
 use super::replica::TransferArgs;
 use super::{Context, property};
-use roost::pb::common::KeyValuePair;
-use roost::pb::milvus::{
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::{
     CreateResourceGroupRequest, DropResourceGroupRequest, ListResourceGroupsRequest, TransferNodeRequest,
 };
-use roost::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
-use roost::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
-use roost::state::name::resource_group_name;
+use roost_core::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
+use roost_core::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
+use roost_core::state::name::resource_group_name;
 
 const LIST_JSON: &str = "\
 JSON: {\"groups\": [{\"name\", \"requests\", \"limits\", \"nodes\", \"replicas\", \"transfer_from\", \"transfer_to\",

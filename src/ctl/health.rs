@@ -3,9 +3,9 @@
 use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::{Report, table};
-use roost::limits;
-use roost::pb::monitor::monitor_client::MonitorClient;
-use roost::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
+use roost_core::limits;
+use roost_core::pb::monitor::monitor_client::MonitorClient;
+use roost_core::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
 
 pub const JSON: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy,

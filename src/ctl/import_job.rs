@@ -8,7 +8,7 @@ use super::confirm::confirm;
 use super::data::{Selection, ask, client, continued, present, set, time};
 use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, or_dash, table};
-use roost::client::data::{
+use roost_core::client::data::{
     AbortImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile, ImportJob,
 };
 

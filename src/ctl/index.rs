@@ -10,7 +10,7 @@ use super::alias::DatabaseArg;
 use super::data::{Selection, ask, continued, present};
 use super::exit::{Failure, one_line};
 use super::output::{Report, facts, or_dash, table};
-use roost::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause};
+use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause};
 
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"collection\", \"collection_id\", \"field_id\", \"type\", \"state\", \"rows\",

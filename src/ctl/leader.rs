@@ -8,7 +8,7 @@ use super::connect::Endpoint;
 use super::exit::Failure;
 use super::output::{Report, facts, note, or_dash};
 use super::view::AddressView;
-use roost::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
+use roost_core::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 
 const SHOW_JSON: &str = "\
 JSON: {\"leader\": id or null, \"term\": n, \"address\": {\"peer\", \"client\", \"internal\"} or null}
@@ -139,7 +139,7 @@ async fn transfer(context: &Context, to: Option<u64>) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost::pb::admin::Address;
+    use roost_core::pb::admin::Address;
 
     fn answered(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, Failure>) {
         let address = leader.map(|id| Address { client: format!("c{id}:1"), ..Default::default() });

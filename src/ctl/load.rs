@@ -10,9 +10,9 @@ use super::exit::{Failure, one_line};
 use super::output::{Report, facts, or_dash, table};
 use super::query::{CollectionArg, DONE_JSON, coordinator, listed, serving};
 use super::replica::ReplicaArgs;
-use roost::config::SegmentPolicy;
-use roost::pb::query::{LoadBalanceRequest, LoadCollectionRequest, ReleaseCollectionRequest};
-use roost::pb::serving::*;
+use roost_core::config::SegmentPolicy;
+use roost_core::pb::query::{LoadBalanceRequest, LoadCollectionRequest, ReleaseCollectionRequest};
+use roost_core::pb::serving::*;
 
 const LIST_JSON: &str =
     "JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\"}]}";

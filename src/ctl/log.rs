@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::Report;
-use roost::pb::admin::{LogEntry, LogTailRequest};
+use roost_core::pb::admin::{LogEntry, LogTailRequest};
 
 const JSON: &str = "JSON: one object a line: {\"index\", \"term\", \"kind\": command|membership|blank|..., \"text\"}";
 

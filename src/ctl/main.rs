@@ -65,9 +65,12 @@ use connect::{ConnectArgs, Dialer};
 use exit::Failure;
 use output::{Format, Output};
 
+/// What `--version` prints: Roost's version, and the commit that was built.
+const BUILD: &str = env!("ROOST_BUILD");
+
 /// Operates a Roost cluster through any of its nodes
 #[derive(Debug, Parser)]
-#[command(name = "roostctl", version = roost::BUILD, after_help = exit::EXIT_CODES, disable_help_subcommand = true)]
+#[command(name = "roostctl", version = BUILD, after_help = exit::EXIT_CODES, disable_help_subcommand = true)]
 struct Cli {
     #[command(flatten)]
     connect: ConnectArgs,

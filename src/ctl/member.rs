@@ -13,8 +13,8 @@ use super::exit::{Failure, one_line};
 use super::output::{Report, facts, note, or_dash};
 use super::session::Interrupted;
 use super::view::{MemberView, member_table, views};
-use roost::limits;
-use roost::pb::admin::{
+use roost_core::limits;
+use roost_core::pb::admin::{
     Address, Member, MemberAddRequest, MemberChangeResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest, ReplacePhase, Role,
 };

@@ -12,12 +12,12 @@ use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, or_dash, table};
 use super::query::serving;
 use super::session::Secured;
-use roost::limits;
-use roost::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
-use roost::pb::session::session_client::SessionClient;
-use roost::pb::session::{DrainRequest, FreezeRequest, ListRequest, LoadReport, Resources, Worker};
-use roost::pb::store::WorkerRole;
-use roost::state::worker::role_name;
+use roost_core::limits;
+use roost_core::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
+use roost_core::pb::session::session_client::SessionClient;
+use roost_core::pb::session::{DrainRequest, FreezeRequest, ListRequest, LoadReport, Resources, Worker};
+use roost_core::pb::store::WorkerRole;
+use roost_core::state::worker::role_name;
 
 const LIST_JSON: &str = "\
 JSON: {\"revision\", \"nodes\": [{\"id\", \"role\", \"address\", \"version\", \"hostname\", \"labels\": {name: value}, \

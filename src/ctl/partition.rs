@@ -9,7 +9,7 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, facts, table};
 use super::tso::given_at;
-use roost::pb::milvus::{CreatePartitionRequest, DropPartitionRequest, ShowPartitionsRequest};
+use roost_core::pb::milvus::{CreatePartitionRequest, DropPartitionRequest, ShowPartitionsRequest};
 
 const LIST_JSON: &str = "JSON: {\"partitions\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\"}";

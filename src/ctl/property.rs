@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost::pb::common::KeyValuePair;
+use roost_core::pb::common::KeyValuePair;
 
 /// Parses one `KEY=VALUE`. The value may be empty or contain further equals signs.
 pub fn parse(text: &str) -> Result<KeyValuePair, String> {

@@ -7,10 +7,10 @@ use super::alias::DatabaseArg;
 use super::exit::Failure;
 use super::output::Done;
 use super::session::{MilvusAnswer, Secured};
-use roost::limits;
-use roost::pb::catalog::InspectCollectionRequest;
-use roost::pb::query::query_coord_client::QueryCoordClient;
-use roost::pb::serving::serving_client::ServingClient;
+use roost_core::limits;
+use roost_core::pb::catalog::InspectCollectionRequest;
+use roost_core::pb::query::query_coord_client::QueryCoordClient;
+use roost_core::pb::serving::serving_client::ServingClient;
 
 pub const DONE_JSON: &str = "JSON: {\"kind\", \"name\", \"done\"}";
 

@@ -5,11 +5,11 @@ use clap::Subcommand;
 use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::{Report as Shown, facts, or_dash, table};
-use roost::pb::internal::GetQuotaMetricsRequest;
-use roost::proxies::ProxyLine;
-use roost::proxies::report::{CountLine, DenialLine, FactorLine, RateLine, Report};
-use roost::quota::Level;
-use roost::quota::load::NodeLine;
+use roost_core::pb::internal::GetQuotaMetricsRequest;
+use roost_core::proxies::ProxyLine;
+use roost_core::proxies::report::{CountLine, DenialLine, FactorLine, RateLine, Report};
+use roost_core::quota::Level;
+use roost_core::quota::load::NodeLine;
 
 const LIST_JSON: &str =
     "JSON: {\"counts\": [{\"what\", \"database\", \"used\", \"limit\"}]}; without a database: for the whole cluster";

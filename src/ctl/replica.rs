@@ -9,8 +9,8 @@ use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::{Report, table};
 use super::query::{CollectionArg, DONE_JSON, coordinator, listed};
-use roost::pb::milvus::{GetReplicasRequest, ReplicaInfo};
-use roost::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
+use roost_core::pb::milvus::{GetReplicasRequest, ReplicaInfo};
+use roost_core::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
 
 const LIST_JSON: &str = "JSON: {\"replicas\": [{\"id\", \"group\", \"nodes\", \"delegators\": {channel: node}}]}";
 

@@ -7,7 +7,7 @@ use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, named};
-use roost::pb::milvus::{
+use roost_core::pb::milvus::{
     CreateRoleRequest, DropRoleRequest, OperateUserRoleRequest, OperateUserRoleType, RoleEntity, RoleResult,
     SelectRoleRequest,
 };

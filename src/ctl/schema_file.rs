@@ -8,10 +8,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::exit::Failure;
-use roost::pb::common::KeyValuePair;
-use roost::pb::schema::value_field::Data;
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType, ValueField};
-use roost::state::system_field::FIRST_USER_ID;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::schema::value_field::Data;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType, ValueField};
+use roost_core::state::system_field::FIRST_USER_ID;
 
 pub const FORM: &str = "\
 FILE is JSON: {\"description\": text, \"dynamic_field\": bool,
@@ -67,7 +67,7 @@ struct Function {
 /// Reads the schema of a collection called `name`.
 pub fn read(path: &Path, name: &str) -> Result<CollectionSchema, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}", path.display()));
-    let text = roost::config::read_text(path).map_err(|error| failed(&error))?;
+    let text = roost_core::config::read_text(path).map_err(|error| failed(&error))?;
     parse(&text, name).map_err(|error| failed(&error))
 }
 

@@ -7,7 +7,7 @@ use super::Context;
 use super::data::{Causes, Selection, ask, continued, present, set, time};
 use super::exit::{Failure, one_line};
 use super::output::{Report, facts, or_dash, table};
-use roost::client::data::{DescribeSegmentRequest, DescribeSegmentResponse, Segment, SegmentIndex, Task};
+use roost_core::client::data::{DescribeSegmentRequest, DescribeSegmentResponse, Segment, SegmentIndex, Task};
 
 const LIST_JSON: &str = "\
 JSON: {\"segments\": [{\"id\", \"collection_id\", \"partition_id\", \"vchannel\", \"state\", \"level\", \"rows\",

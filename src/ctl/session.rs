@@ -8,13 +8,13 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::exit::{self, Failure};
-use roost::cluster::peers::Authenticate;
-use roost::limits;
-use roost::pb::access::access_client::AccessClient;
-use roost::pb::admin::admin_client::AdminClient;
-use roost::pb::catalog::catalog_client::CatalogClient;
-use roost::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost::pb::{catalog, common, internal, milvus, query, rootcoord};
+use roost_core::cluster::peers::Authenticate;
+use roost_core::limits;
+use roost_core::pb::access::access_client::AccessClient;
+use roost_core::pb::admin::admin_client::AdminClient;
+use roost_core::pb::catalog::catalog_client::CatalogClient;
+use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_core::pb::{catalog, common, internal, milvus, query, rootcoord};
 
 /// A connection whose calls carry the cluster's secret.
 pub type Secured = InterceptedService<Channel, Authenticate>;

@@ -14,8 +14,8 @@ use super::snapshot_expiry::{self, complete_until_ms};
 use super::snapshot_file::PartialFile;
 use super::snapshot_restore::NodeArgs;
 use super::view::hex;
-use roost::pb::admin::snapshot_save_chunk::Part;
-use roost::pb::admin::{
+use roost_core::pb::admin::snapshot_save_chunk::Part;
+use roost_core::pb::admin::{
     SnapshotBegin, SnapshotSaveChunk, SnapshotSaveRequest, SnapshotStatusRequest, SnapshotStatusResponse,
     SnapshotTriggerRequest, SnapshotTriggerResponse,
 };

@@ -11,9 +11,9 @@ use roost_raft::snapshot::SnapshotReader;
 
 use super::data::time;
 use super::output::note;
-use roost::config::ObjectStorage;
-use roost::state::View;
-use roost::state::backup::{self, BACKUP_BOOK};
+use roost_core::config::ObjectStorage;
+use roost_core::state::View;
+use roost_core::state::backup::{self, BACKUP_BOOK};
 
 /// Returns the time in milliseconds since 1970, or `None` if the file cannot be read.
 pub fn complete_until_ms(file: &Path) -> Option<u64> {
@@ -65,5 +65,5 @@ fn has_passed(time_ms: u64) -> bool {
 }
 
 fn shown(time_ms: u64) -> String {
-    time(time_ms.min(u64::MAX >> roost::state::LOGICAL_BITS))
+    time(time_ms.min(u64::MAX >> roost_core::state::LOGICAL_BITS))
 }

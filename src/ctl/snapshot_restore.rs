@@ -13,9 +13,9 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::member::{MemberArg, check_distinct};
 use super::output::{Report, facts};
-use roost::cluster::data_dir;
-use roost::cluster::restore::{self, Restore};
-use roost::config::{self, Config};
+use roost_core::cluster::data_dir;
+use roost_core::cluster::restore::{self, Restore};
+use roost_core::config::{self, Config};
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]

@@ -11,8 +11,8 @@ use super::exit::Failure;
 use super::output::{Report, or_dash, table};
 use super::session::Session;
 use super::view::hex;
-use roost::limits;
-use roost::pb::admin::{MemberListRequest, StateHashRequest, StateHashResponse};
+use roost_core::limits;
+use roost_core::pb::admin::{MemberListRequest, StateHashRequest, StateHashResponse};
 
 const JSON: &str = "\
 JSON: {\"index\", \"equal\": bool, \"nodes\": [{\"node_id\", \"hash\": hex or null, \"error\": text or null}]}

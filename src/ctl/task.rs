@@ -8,7 +8,7 @@ use super::confirm::confirm;
 use super::data::{Selection, ask, client, continued, present, set, time};
 use super::exit::{Failure, one_line};
 use super::output::{Done, Report, or_dash, table};
-use roost::client::data::{CancelTaskRequest, ListedTask, Task};
+use roost_core::client::data::{CancelTaskRequest, ListedTask, Task};
 
 const LIST_JSON: &str = "\
 JSON: {\"tasks\": [{\"id\", \"kind\", \"collection_id\", \"segments\": [id], \"node\": or null, \"attempt\",

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
-use roost::admin::testing;
+use roost_core::admin::testing;
 
 use super::*;
 use page::{assert_true_to_the_program, is_placeholder, pages, words};
@@ -325,7 +325,7 @@ fn completion_covers_every_noun() {
 
 #[test]
 fn command_lines_of_the_manual_parse() {
-    let programs = BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost::config::Args::command())]);
+    let programs = BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost_core::config::Args::command())]);
     let (mut wrong, mut seen) = (Vec::new(), 0);
     for page in pages() {
         for (complete, line) in page.commands() {

@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::Context;
 use super::exit::Failure;
 use super::output::{Report, facts};
-use roost::cluster::leader::tso::LOGICAL_BITS;
-use roost::pb::admin::TsoNowRequest;
+use roost_core::cluster::leader::tso::LOGICAL_BITS;
+use roost_core::pb::admin::TsoNowRequest;
 
 const JSON: &str = "\
 JSON: {\"timestamp\": n, \"physical_ms\": n, \"logical\": n, \"utc\": \"2026-01-02T03:04:05.678Z\"}

@@ -7,7 +7,7 @@ use super::alias::DatabaseArg;
 use super::data::{ask, client, present, time};
 use super::exit::{Failure, one_line};
 use super::output::{Report, table};
-use roost::client::data::{DroppedCollection, ListDroppedCollectionsRequest, UndropCollectionRequest};
+use roost_core::client::data::{DroppedCollection, ListDroppedCollectionsRequest, UndropCollectionRequest};
 
 pub const LIST_JSON: &str = "\
 JSON: {\"collections\": [{\"name\", \"id\", \"state\", \"dropped_ms\", \"kept_until_ms\", \"segments\", \"rows\",

@@ -10,9 +10,9 @@ use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, facts, named, or_dash};
-use roost::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
-use roost::pb::internal::CredentialInfo;
-use roost::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
+use roost_core::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
+use roost_core::pb::internal::CredentialInfo;
+use roost_core::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
 
 const JSON: &str = "JSON: {\"users\": [{\"name\", \"roles\", \"description\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"user\" or \"password\", \"name\", \"done\"}";
@@ -92,7 +92,7 @@ async fn users(context: &Context, name: Option<String>) -> Result<Vec<User>, Fai
     let request = SelectUserRequest { user, include_role_info: true, ..SelectUserRequest::default() };
     let session = context.dialer.any().await?;
     let reply = session.ask(request, |mut client, request| async move { client.select_user(request).await }).await?;
-    let user = |result: roost::pb::milvus::UserResult| User {
+    let user = |result: roost_core::pb::milvus::UserResult| User {
         name: result.user.unwrap_or_default().name,
         roles: result.roles.into_iter().map(|role| role.name).collect(),
         description: result.description,

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::exit::one_line;
 use super::output::{or_dash, table};
-use roost::pb::admin;
+use roost_core::pb::admin;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AddressView {

@@ -1,6 +1,6 @@
 //! DataCoord manages the segments of collections with their files, the checkpoints of vchannels, and indexes.
 //!
-//! - `segments`: segments and vchannels; `files`: names of files; `objects`: the object store;
+//! - `segments`: segments and vchannels;
 //! - `recovery`: which segments and log positions make up a collection;
 //! - `flush`: flushes; `statistics`: numbers of rows, and sizes;
 //! - `index`: the definitions of indexes, and their progress;
@@ -14,12 +14,10 @@
 pub mod backup;
 mod compaction;
 mod data_nodes;
-pub mod files;
 mod flush;
 mod gc;
 mod import;
 mod index;
-mod objects;
 mod operator;
 mod pages;
 pub mod recovery;
@@ -38,6 +36,7 @@ use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::config::{Index, ObjectStorage};
+use roost_core::objects::{self, files};
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::rpc::component::{Component, limited};
 use roost_streamingcoord::broadcast::LogWriter;

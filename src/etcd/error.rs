@@ -64,7 +64,6 @@ pub const TOO_MANY_REQUESTS: Refusal = refusal(Code::ResourceExhausted, "etcdser
 
 pub const NO_LEADER: Refusal = refusal(Code::Unavailable, "etcdserver: no leader");
 pub const NOT_LEADER: Refusal = refusal(Code::FailedPrecondition, "etcdserver: not leader");
-pub const LEADER_CHANGED: Refusal = refusal(Code::Unavailable, "etcdserver: leader changed");
 pub const BAD_TRANSFEREE: Refusal = refusal(Code::FailedPrecondition, "etcdserver: bad leader transferee");
 pub const STOPPED: Refusal = refusal(Code::Unavailable, "etcdserver: server stopped");
 pub const TIMEOUT: Refusal = refusal(Code::Unavailable, "etcdserver: request timed out");

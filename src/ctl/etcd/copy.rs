@@ -10,8 +10,8 @@ use super::pages::{self, Digest, Pages};
 use super::resume::Progress;
 use super::store::{Denied, Store};
 use super::{Copied, Options};
-use roost::pb::etcd::api::{PutRequest, RangeRequest, ResponseHeader};
-use roost::pb::etcd::kv::KeyValue;
+use roost_core::pb::etcd::api::{PutRequest, RangeRequest, ResponseHeader};
+use roost_core::pb::etcd::kv::KeyValue;
 use std::time::Duration;
 
 /// Puts in one transaction of a copy: fewer than the 128 operations that etcd accepts by default.

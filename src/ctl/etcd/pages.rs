@@ -1,8 +1,8 @@
 //! Keys under a prefix at one revision, read in pages of a bounded size, and their hash.
 
 use super::store::{Denied, Store};
-use roost::pb::etcd::api::RangeRequest;
-use roost::pb::etcd::kv::KeyValue;
+use roost_core::pb::etcd::api::RangeRequest;
+use roost_core::pb::etcd::kv::KeyValue;
 
 /// Keys in the first page that `roostctl import` and `export` read. Even with etcd's largest values they fit a reply.
 const CTL_COPY_FIRST_PAGE_KEYS: i64 = 64;

@@ -10,11 +10,11 @@ use tonic::{Code, Request, Response, Status};
 
 use super::super::connect::Endpoint;
 use super::super::exit::{self, Failure};
-use roost::limits;
-use roost::pb::etcd::api::auth_client::AuthClient;
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::request_op::Request as Op;
-use roost::pb::etcd::api::{
+use roost_core::limits;
+use roost_core::pb::etcd::api::auth_client::AuthClient;
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::request_op::Request as Op;
+use roost_core::pb::etcd::api::{
     AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 

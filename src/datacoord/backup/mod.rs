@@ -1,8 +1,8 @@
 //! Backups that the leader writes to `backup.url`. The log records them (`state/backup`), so that garbage collection
 //! keeps their files.
 //!
-//! - `task`: when a backup is due; `write`: its steps; `verify`: its trial restore;
-//! - `vault`: the files at the URL; `retention`: which of them stay;
+//! - `task`: when a backup is due; `write`: its steps;
+//! - `retention`: which backups stay in the vault (`roost_core::vault`);
 //! - `service`: the operators' API; `status`: health and metrics.
 
 mod retention;
@@ -11,12 +11,9 @@ mod status;
 mod task;
 #[cfg(test)]
 mod tests;
-mod vault;
-mod verify;
 mod write;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
@@ -31,12 +28,8 @@ use roost_core::config::{BackupSchedule, Config};
 use roost_core::pb::backup::backups_server::BackupsServer;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
+use roost_core::vault::{SCRATCH, Scratch};
 use tonic::service::Routes;
-
-pub use vault::{Vault, newest};
-pub use verify::{SCRATCH, Scratch, verify};
-
-const NO_URL: &str = "backup.url is not set";
 
 /// A node's part in backups. Cheap to clone.
 #[derive(Clone)]
@@ -124,10 +117,4 @@ impl Component for Backups {
     fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(status::BackupMetrics(self.shared.replica.clone())));
     }
-}
-
-/// Runs work on a thread that may block.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
-    done.and_then(|result| result).map_err(|error| error.to_string())
 }

@@ -12,11 +12,11 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::state::backup::{self, BackupCommand, parse_name};
 use roost_core::state::garbage::GarbageView;
+use roost_core::vault::{Vault, backup_of, manifest_file};
 use roost_raft::kv::Read;
 
+use super::Shared;
 use super::task::Halt;
-use super::vault::{backup_of, manifest_file};
-use super::{Shared, Vault};
 
 /// How long a read may wait for a majority.
 const READ_WAIT: Duration = Duration::from_secs(10);

@@ -6,10 +6,11 @@ use roost_core::error::Rejection;
 use roost_core::pb::backup::*;
 use roost_core::state::backup::{self, BackupCommand, BackupReply};
 use roost_core::state::{Command, Reply};
+use roost_core::vault::{NO_URL, Vault, verify};
 use tonic::{Request, Response, Status};
 
 use super::retention::Catalog;
-use super::{Backups, NO_URL, Shared, Vault, verify};
+use super::{Backups, Shared};
 
 type Answer<T> = Result<Response<T>, Status>;
 

@@ -11,8 +11,9 @@ use roost_core::error::Rejection;
 use roost_core::pb::store::BackupBook;
 use roost_core::state::backup::{self, BackupCommand, BackupReply};
 use roost_core::state::{Command, Reply, View};
+use roost_core::vault::{SCRATCH, Vault};
 
-use super::{Findings, SCRATCH, Shared, Vault, retention};
+use super::{Findings, Shared, retention};
 
 /// Interval between checks whether anything is due. Operators wait this long for a requested backup.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

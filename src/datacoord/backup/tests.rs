@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use roost_core::admin::SnapshotSource;
 use roost_core::pb::store::{Backup, BackupBook};
+use roost_core::vault::{self, Vault, newest, verify};
 
 use super::retention::Catalog;
 use super::*;

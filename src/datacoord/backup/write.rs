@@ -7,11 +7,11 @@ use roost_core::admin::SnapshotSource;
 use roost_core::pb::store::Backup;
 use roost_core::state::View;
 use roost_core::state::backup::{self, BACKUPS, BackupCommand, BackupReply};
+use roost_core::vault::{Vault, blocking, piece_file, restored};
 use tokio::sync::mpsc;
 
+use super::Shared;
 use super::task::Halt;
-use super::vault::piece_file;
-use super::{Shared, Vault, blocking, verify};
 
 /// A piece is one request, which must fit into object_storage.request_timeout_ms.
 const PIECE_BYTES: usize = 4 << 20;
@@ -51,7 +51,7 @@ impl Shared {
         let (node_id, url) = (self.replica.node_id(), self.config.backup.url().unwrap_or_default().to_owned());
         let row = Backup { cluster_id, node_id, url, ended_ms, index, next_id, ..row };
         let row = upload(&vault, row, source).await?;
-        let open_ids = verify::restored(&self.config, &vault, &row, self.scratch().await?, backup::open_ids).await?;
+        let open_ids = restored(&self.config, &vault, &row, self.scratch().await?, backup::open_ids).await?;
         vault.publish(&row).await?;
         if vault.backup(&row.name).await? != row {
             return Err(Halt::Failed(format!("the manifest of {} differs from what was written", row.name)));

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use roost_core::objects::files::INDEX_FOLDER as INDEXES;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
@@ -16,7 +17,6 @@ use roost_raft::kv::Read;
 
 use super::names::{JSON, OLD_JSON, TEXTS};
 use crate::compaction::clustering::FOLDER as PARTITION_STATS;
-use crate::index::builds::FOLDER as INDEXES;
 
 /// The folders whose files are checked.
 pub(super) const FOLDERS: [&str; 10] = [

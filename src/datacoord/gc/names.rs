@@ -1,10 +1,8 @@
 //! The files of records, and the ids in names of files.
 
+use roost_core::objects::files::{INDEX_FOLDER as INDEXES, Kind, Place, path};
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store;
-
-use crate::files::{Kind, Place, path};
-use crate::index::builds::FOLDER as INDEXES;
 
 /// The folders of text indexes, and of statistics of JSON fields in their current and their older format.
 pub(super) const TEXTS: &str = "text_log";

@@ -2,14 +2,12 @@
 
 use std::io;
 
+use roost_core::objects::files::{INDEX_FOLDER, below};
 use roost_core::pb::common::{IndexState, KeyValuePair};
 use roost_core::pb::index::IndexFilePathInfo;
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::param_key::INDEX_TYPE;
-
-/// The folder of index files, below the root path of the object store.
-pub const FOLDER: &str = "index_files";
 
 /// Returns the finished indexes of each of these segments. File names are complete, below the object store's root path
 /// `root` ([`roost_core::config::ObjectStorage::root`]). An index without files means that the segment is searched
@@ -76,5 +74,5 @@ fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexF
 /// Returns the folder of a segment's index files.
 pub(crate) fn folder(root: &str, built: &store::SegmentIndex) -> String {
     let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = built;
-    crate::files::below(root, &format!("{FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
+    below(root, &format!("{INDEX_FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
 }

@@ -1,6 +1,7 @@
 //! The request to build an index of one segment.
 
 use roost_core::config::ObjectStorage;
+use roost_core::objects::files::{INDEX_FOLDER, below};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::data::Binlog;
 use roost_core::pb::index::{CreateJobRequest, OptionalFieldInfo};
@@ -10,7 +11,6 @@ use roost_core::state::param_key::{DIM, INDEX_TYPE, ISOLATION};
 use roost_core::state::{pairs, switch};
 
 use super::subject::Subject;
-use crate::index::builds::FOLDER;
 
 /// Set if every query node can read indexes without an additional encoding.
 const NON_ENCODING: &str = "index.nonEncoding";
@@ -36,7 +36,7 @@ pub(super) fn request(
     let is_isolated = subject.property(ISOLATION).and_then(|on| switch(&on.to_lowercase())).unwrap_or(false);
     CreateJobRequest {
         cluster_id: cluster.to_owned(),
-        index_file_prefix: crate::files::below(storage.root(), FOLDER),
+        index_file_prefix: below(storage.root(), INDEX_FOLDER),
         build_id: task.task_id(),
         index_version: task.attempt,
         storage_config: Some(storage.to_wire()),

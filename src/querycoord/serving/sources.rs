@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use roost_core::objects::files::{Kind, Place, with_paths};
 use roost_core::pb::data::SegmentInfo;
 use roost_core::pb::index;
 use roost_core::state::View;
-use roost_datacoord::files::{Kind, Place, with_paths};
 use roost_datacoord::recovery::{Recovery, later_deletes, recovery as whole};
 use roost_datacoord::{builds, definition, segments as records};
 

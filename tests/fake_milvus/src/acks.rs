@@ -8,11 +8,11 @@ use futures::StreamExt;
 use tokio::sync::mpsc;
 
 use crate::limits;
-use roost::cluster::peers::Peers;
-use roost::pb::common::ImmutableMessage;
-use roost::pb::streaming::BroadcastAckRequest;
-use roost::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
-use roost::process::backoff::Backoff;
+use roost_core::cluster::peers::Peers;
+use roost_core::pb::common::ImmutableMessage;
+use roost_core::pb::streaming::BroadcastAckRequest;
+use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
+use roost_core::process::backoff::Backoff;
 
 /// Real nodes acknowledge in all their logs at once. One at a time would hold up every flush behind a busy catalogue.
 const AT_ONCE: usize = 16;

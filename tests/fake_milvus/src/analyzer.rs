@@ -1,7 +1,7 @@
 //! The analyzers that a node of Milvus 2.6.20 can create, as far as their names decide. Roost's own list is not used,
 //! so that tests notice an error in it.
 
-use roost::pb::query::AnalyzerInfo;
+use roost_core::pb::query::AnalyzerInfo;
 use serde_json::Value;
 
 /// Returns the reason with which a node refuses the first invalid analyzer.

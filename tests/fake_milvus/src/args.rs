@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::limits;
-use roost::pb::sim;
+use roost_core::pb::sim;
 
 /// How many nodes of one kind one process may simulate.
 const NODES: RangeInclusive<i64> = 0..=limits::NODES_MAX as i64;
@@ -199,7 +199,7 @@ pub struct Run {
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=3600))]
     pub ttl: u32,
     /// The version of Milvus that the nodes report; they behave like the default one
-    #[arg(long, value_name = "VERSION", default_value = roost::MILVUS_VERSION)]
+    #[arg(long, value_name = "VERSION", default_value = roost_core::MILVUS_VERSION)]
     pub milvus_version: String,
     /// KEY=VALUE, of all nodes; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]

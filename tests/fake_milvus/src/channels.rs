@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::wal::{Refused, Wal, Wals};
 use crate::limits;
-use roost::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
+use roost_core::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 
 /// The pchannels that a streaming node serves or has served under one server id.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 //! Creates and copies columns in Milvus' format.
 
-use roost::pb::common::KeyValuePair;
-use roost::pb::schema::field_data::Field;
-use roost::pb::schema::scalar_field::Data as Scalars;
-use roost::pb::schema::value_field::Data as Value;
-use roost::pb::schema::vector_field::Data as Vectors;
-use roost::pb::schema::{ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField};
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::schema::field_data::Field;
+use roost_core::pb::schema::scalar_field::Data as Scalars;
+use roost_core::pb::schema::value_field::Data as Value;
+use roost_core::pb::schema::vector_field::Data as Vectors;
+use roost_core::pb::schema::{ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField};
 
 /// Creates an empty column for a field; `None` if its type is not supported.
 pub fn empty(schema: &FieldSchema) -> Option<FieldData> {

@@ -8,14 +8,14 @@ use tonic::{Request, Response, Status};
 use super::node::Node;
 use super::orders::meant;
 use super::wal::LOGICAL_BITS;
-use roost::admin::operations::check_metric;
-use roost::error::ok_status;
-use roost::pb::common::StateCode;
-use roost::pb::milvus::{
+use roost_core::admin::operations::check_metric;
+use roost_core::error::ok_status;
+use roost_core::pb::common::StateCode;
+use roost_core::pb::milvus::{
     ComponentInfo, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
 };
-use roost::pb::sim::Metrics;
-use roost::pb::streaming::streaming_node_state_service_server::StreamingNodeStateService;
+use roost_core::pb::sim::Metrics;
+use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateService;
 
 pub(super) type Answer<T> = Result<Response<T>, Status>;
 

@@ -11,12 +11,12 @@ use super::handler::gone;
 use super::message;
 use super::node::Node;
 use super::wal::{Record, Refused};
-use roost::pb::streaming::consume_request::Request;
-use roost::pb::streaming::consume_response::Response;
-use roost::pb::streaming::create_v_channel_consumer_response::Response as Created;
-use roost::pb::streaming::deliver_filter::Filter;
-use roost::pb::streaming::deliver_policy::Policy;
-use roost::pb::streaming::{
+use roost_core::pb::streaming::consume_request::Request;
+use roost_core::pb::streaming::consume_response::Response;
+use roost_core::pb::streaming::create_v_channel_consumer_response::Response as Created;
+use roost_core::pb::streaming::deliver_filter::Filter;
+use roost_core::pb::streaming::deliver_policy::Policy;
+use roost_core::pb::streaming::{
     CloseConsumerResponse, CloseVChannelConsumerResponse, ConsumeMessageReponse, ConsumeRequest, ConsumeResponse,
     CreateVChannelConsumerRequest, CreateVChannelConsumerResponse, CreateVChannelConsumersResponse, DeliverFilter,
     StreamingCode, StreamingError,

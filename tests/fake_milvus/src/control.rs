@@ -7,8 +7,8 @@ use tonic::{Request, Response, Status};
 use super::node::Node;
 use super::proxy::Proxy;
 use super::wal::Wals;
-use roost::pb::sim::sim_server::Sim;
-use roost::pb::sim::{
+use roost_core::pb::sim::sim_server::Sim;
+use roost_core::pb::sim::{
     FlushRequest, FlushResponse, NodesRequest, NodesResponse, Power, RowsRequest, RowsResponse, SwitchRequest,
     SwitchResponse, WalsRequest, WalsResponse, WriteRequest, WriteResponse,
 };

@@ -8,9 +8,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::limits;
-use roost::cluster::peers::{Authenticate, Peers};
-use roost::pb::common;
-use roost::process::backoff::Backoff;
+use roost_core::cluster::peers::{Authenticate, Peers};
+use roost_core::pb::common;
+use roost_core::process::backoff::Backoff;
 
 /// What generated clients are made of.
 pub type Link = InterceptedService<Channel, Authenticate>;

@@ -12,15 +12,15 @@ use super::component::{Answer, Component};
 use super::orders::meant;
 use super::reads::{Refusal, code, status};
 use super::{import, work};
-use roost::error::ok_status;
-use roost::pb::common;
-use roost::pb::data::data_node_server::DataNode;
-use roost::pb::data::{CompactionPlan, QuerySlotRequest, QuerySlotResponse};
-use roost::pb::index::index_node_server::IndexNode;
-use roost::pb::index::{
+use roost_core::error::ok_status;
+use roost_core::pb::common;
+use roost_core::pb::data::data_node_server::DataNode;
+use roost_core::pb::data::{CompactionPlan, QuerySlotRequest, QuerySlotResponse};
+use roost_core::pb::index::index_node_server::IndexNode;
+use roost_core::pb::index::{
     CreateJobRequest, CreateStatsRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
 };
-use roost::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
+use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 
 /// Milvus' codes for a task that is here already.
 const TASK_KNOWN: i32 = 703;

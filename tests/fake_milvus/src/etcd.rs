@@ -13,17 +13,17 @@ use tonic::{Code, Request, Response, Status};
 
 use super::register::role_name;
 use crate::limits;
-use roost::client::{Membership, Registration};
-use roost::cluster::peers::Peers;
-use roost::pb::etcd::api::auth_client::AuthClient;
-use roost::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::lease_client::LeaseClient;
-use roost::pb::etcd::api::{
+use roost_core::client::{Membership, Registration};
+use roost_core::cluster::peers::Peers;
+use roost_core::pb::etcd::api::auth_client::AuthClient;
+use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::{
     AuthenticateRequest, Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest, request_op,
 };
-use roost::pb::session::Role;
+use roost_core::pb::session::Role;
 
 /// Attempts to move the counter on before others are let through.
 const COUNTER_ATTEMPTS: usize = 64;

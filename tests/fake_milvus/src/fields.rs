@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::columns::integer;
-use roost::pb::schema::value_field::Data as Value;
-use roost::pb::schema::{FieldData, FieldSchema, ValueField};
+use roost_core::pb::schema::value_field::Data as Value;
+use roost_core::pb::schema::{FieldData, FieldSchema, ValueField};
 
 /// The maximum size of all fields in the process.
 const FIELD_BYTES_MAX: usize = 256 << 20;

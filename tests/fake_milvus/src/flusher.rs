@@ -16,16 +16,16 @@ use super::saved::{Buffer, Saver};
 use super::store::Row;
 use super::wal::Record;
 use crate::limits;
-use roost::pb::common::MsgBase;
-use roost::pb::data::data_coord_client::DataCoordClient;
-use roost::pb::data::{
+use roost_core::pb::common::MsgBase;
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::data::{
     AllocSegmentRequest, DropVirtualChannelRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest, SegmentInfo,
     UpdateChannelCheckpointRequest,
 };
-use roost::pb::messages::{
+use roost_core::pb::messages::{
     DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, MessageType,
 };
-use roost::pb::msg::MsgPosition;
+use roost_core::pb::msg::MsgPosition;
 use std::time::Duration;
 
 /// How often a node says how far its logs are saved.

@@ -22,10 +22,10 @@ use super::orders::{meant, rejected};
 use super::shards::Owner;
 use super::wal::Refused;
 use crate::limits;
-use roost::nodes::streaming_error::refusal;
-use roost::pb::messages::{self, ManualFlushExtraResponse, MessageType};
-use roost::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerService;
-use roost::pb::streaming::{
+use roost_core::nodes::streaming_error::refusal;
+use roost_core::pb::messages::{self, ManualFlushExtraResponse, MessageType};
+use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerService;
+use roost_core::pb::streaming::{
     CloseProducerResponse, ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateConsumerResponse,
     CreateProducerRequest, CreateProducerResponse, GetReplicateCheckpointRequest, GetReplicateCheckpointResponse,
     GetSalvageCheckpointRequest, GetSalvageCheckpointResponse, PChannelInfo, ProduceMessageResponse,

@@ -9,15 +9,15 @@ use prost::Message;
 use super::data_node::Outcome;
 use super::reads::{Refusal, code};
 use super::store::{Row, Store};
-use roost::datacoord::files::Place;
-use roost::error::ok_status;
-use roost::pb::data::{
+use roost_core::error::ok_status;
+use roost_core::objects::files::Place;
+use roost_core::pb::data::{
     FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, ImportTaskStateV2, PartitionImportStats,
     PreImportRequest, QueryImportResponse, QueryPreImportResponse,
 };
-use roost::pb::index::StorageConfig;
-use roost::pb::internal::ImportFile;
-use roost::pb::schema::CollectionSchema;
+use roost_core::pb::index::StorageConfig;
+use roost_core::pb::internal::ImportFile;
+use roost_core::pb::schema::CollectionSchema;
 
 const FINISHED: &str = "JobStateFinished";
 const FAILED: &str = "JobStateFailed";
@@ -175,7 +175,7 @@ fn write(store: &Store, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<
     ids.nth(rows).ok_or_else(|| format!("{} ids do not suffice for {rows} rows", range.end - range.begin))?;
     let mut written = Vec::new();
     for ((vchannel, partition), keys) in shares {
-        let fits = |segment: &&roost::pb::data::ImportRequestSegment| {
+        let fits = |segment: &&roost_core::pb::data::ImportRequestSegment| {
             segment.vchannel == vchannel && segment.partition_id == partition
         };
         let segment = request.request_segments.iter().find(fits);
@@ -224,8 +224,8 @@ fn job_state(state: ImportTaskStateV2) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost::pb::data::{IdRange, ImportRequestSegment};
-    use roost::pb::schema::FieldSchema;
+    use roost_core::pb::data::{IdRange, ImportRequestSegment};
+    use roost_core::pb::schema::FieldSchema;
 
     fn request(paths: &[&str], ids: i64) -> ImportRequest {
         let file = |(id, path): (i64, &&str)| ImportFile { id, paths: vec![(*path).to_owned()] };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost::pb::sim::{BroadcastPart, Wal};
+use roost_core::pb::sim::{BroadcastPart, Wal};
 
 /// In words: where a message was accepted under an older term than one before it, or a term had two owners.
 pub fn violations(wals: &[Wal]) -> Vec<String> {
@@ -84,8 +84,8 @@ fn out_of_order(parts: &[&BroadcastPart]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost::pb::messages::ResourceKey;
-    use roost::pb::sim::Epoch;
+    use roost_core::pb::messages::ResourceKey;
+    use roost_core::pb::sim::Epoch;
 
     fn wal(epochs: &[(i64, i64, u64, u64)]) -> Vec<Wal> {
         let epoch = |(term, server_id, first_offset, accepted): &(i64, i64, u64, u64)| Epoch {

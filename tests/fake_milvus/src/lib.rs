@@ -67,11 +67,11 @@ use store::Store;
 use wal::Wals;
 use world::World;
 
-use roost::client::{Coordinators, Registration};
-use roost::config::{Log, LogFormat};
-use roost::pb::session::{Resources, Role};
-use roost::pb::sim::sim_server::SimServer;
-use roost::process::{shutdown, telemetry};
+use roost_core::client::{Coordinators, Registration};
+use roost_core::config::{Log, LogFormat};
+use roost_core::pb::session::{Resources, Role};
+use roost_core::pb::sim::sim_server::SimServer;
+use roost_core::process::{shutdown, telemetry};
 
 pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_of};
 pub use message::offset as message_offset;
@@ -134,7 +134,8 @@ async fn simulate(run: Run) -> io::Result<()> {
     io::stdout().flush()?;
     let serving = Server::builder()
         .add_service(
-            SimServer::new(Control { nodes, wals, proxy }).max_encoding_message_size(roost::limits::REPLY_BYTES_MAX),
+            SimServer::new(Control { nodes, wals, proxy })
+                .max_encoding_message_size(roost_core::limits::REPLY_BYTES_MAX),
         )
         .serve_with_incoming(TcpListenerStream::new(control));
     tokio::select! {

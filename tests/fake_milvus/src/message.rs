@@ -9,10 +9,10 @@ use prost::Message as _;
 
 use super::store::Row;
 use super::wal::Record;
-use roost::pb::common::{ImmutableMessage, MessageId, WalName};
-use roost::pb::messages::{BroadcastHeader, Message, MessageType};
-use roost::pb::msg::MsgPosition;
-use roost::pb::sim::Rows;
+use roost_core::pb::common::{ImmutableMessage, MessageId, WalName};
+use roost_core::pb::messages::{BroadcastHeader, Message, MessageType};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::sim::Rows;
 
 /// Its type, decimal.
 const TYPE: &str = "_t";
@@ -208,7 +208,7 @@ fn base36(mut number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost::pb::messages::FlushMessageHeader;
+    use roost_core::pb::messages::FlushMessageHeader;
 
     #[test]
     fn numbers_are_written_in_base_36() {

@@ -23,14 +23,14 @@ use super::wal::Wals;
 use super::wire::{self, Current};
 use super::world::World;
 use crate::limits;
-use roost::pb::data::data_node_server::DataNodeServer;
-use roost::pb::index::index_node_server::IndexNodeServer;
-use roost::pb::query::query_node_server::QueryNodeServer;
-use roost::pb::session::Role;
-use roost::pb::sim::{self, Knobs, Metrics, Power};
-use roost::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
-use roost::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
-use roost::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
+use roost_core::pb::data::data_node_server::DataNodeServer;
+use roost_core::pb::index::index_node_server::IndexNodeServer;
+use roost_core::pb::query::query_node_server::QueryNodeServer;
+use roost_core::pb::session::Role;
+use roost_core::pb::sim::{self, Knobs, Metrics, Power};
+use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
+use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
+use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
 
 /// Bytes of a message on the wire, and of a reply.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;

@@ -9,9 +9,9 @@ use super::channels::Channels;
 use super::flusher::Flusher;
 use super::node::Node;
 use super::wal::{LOGICAL_BITS, Refused};
-use roost::nodes::streaming_error::refusal;
-use roost::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerService;
-use roost::pb::streaming::{
+use roost_core::nodes::streaming_error::refusal;
+use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerService;
+use roost_core::pb::streaming::{
     PChannelAccessMode, PChannelInfo, StreamingCode, StreamingNodeManagerAssignRequest,
     StreamingNodeManagerAssignResponse, StreamingNodeManagerCollectStatusRequest,
     StreamingNodeManagerCollectStatusResponse, StreamingNodeManagerRemoveRequest, StreamingNodeManagerRemoveResponse,

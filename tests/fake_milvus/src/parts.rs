@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::message;
 use super::wal::Record;
-use roost::pb::sim::BroadcastPart;
+use roost_core::pb::sim::BroadcastPart;
 
 /// Parts of broadcasts that a log remembers.
 const BROADCASTS_MAX: usize = 4096;

@@ -6,10 +6,10 @@ use tonic::{Request, Response, Status};
 use super::component::{Answer, Component};
 use super::orders::meant;
 use super::reads::{Delegator, Refusal, code, status};
-use roost::pb::milvus::{self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
-use roost::pb::query::query_node_server::QueryNode;
-use roost::pb::session::Role;
-use roost::pb::{common, internal, query};
+use roost_core::pb::milvus::{self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
+use roost_core::pb::query::query_node_server::QueryNode;
+use roost_core::pb::session::Role;
+use roost_core::pb::{common, internal, query};
 
 impl Component {
     /// After the checks that every call of the coordinator goes through; the server id.

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::etcd::Etcd;
 use super::node::Node;
 use crate::limits;
-use roost::client::{Coordinators, Membership, Registration, Standing, WorkerSession};
-use roost::pb::session::{LoadReport, Role};
-use roost::pb::store::WorkerRole;
-use roost::process::backoff::Backoff;
-use roost::state::worker;
+use roost_core::client::{Coordinators, Membership, Registration, Standing, WorkerSession};
+use roost_core::pb::session::{LoadReport, Role};
+use roost_core::pb::store::WorkerRole;
+use roost_core::process::backoff::Backoff;
+use roost_core::state::worker;
 
 #[derive(Clone)]
 pub struct Registrar {

@@ -7,14 +7,14 @@ use super::flusher::Ending;
 use super::store::Row;
 use super::world::World;
 use crate::limits;
-use roost::datacoord::files::{Kind, Place};
-use roost::pb::common::MsgBase;
-use roost::pb::data::data_coord_client::DataCoordClient;
-use roost::pb::data::{
+use roost_core::objects::files::{Kind, Place};
+use roost_core::pb::common::MsgBase;
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::data::{
     CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentInfo, SegmentLevel, SegmentStartPosition,
 };
-use roost::pb::msg::MsgPosition;
-use roost::pb::schema::CollectionSchema;
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::CollectionSchema;
 
 /// Milvus' codes after which a node does not try again: the channel is another's, the segment is not known.
 const DONE: [i32; 2] = [500, 600];

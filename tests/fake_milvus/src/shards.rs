@@ -9,14 +9,14 @@ use prost::Message as _;
 use super::message::{self, own};
 use super::wal::{Record, Refused, Wal};
 use crate::limits;
-use roost::pb::messages::{
+use roost_core::pb::messages::{
     CreatePartitionMessageHeader, DeleteMessageHeader, DropCollectionMessageHeader, DropPartitionMessageHeader,
     FlushMessageHeader, InsertMessageHeader, Message, MessageType, PartitionSegmentAssignment, SegmentAssignment,
 };
-use roost::pb::msg::CreateCollectionRequest;
-use roost::pb::schema::CollectionSchema;
-use roost::pb::sim::Rows;
-use roost::pb::streaming::StreamingCode;
+use roost_core::pb::msg::CreateCollectionRequest;
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::sim::Rows;
+use roost_core::pb::streaming::StreamingCode;
 
 /// Of one pchannel, by virtual channel.
 #[derive(Debug, Default)]

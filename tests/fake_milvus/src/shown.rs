@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use tonic::transport::{Channel, Endpoint};
 
 use super::args::{At, Command};
-use roost::limits;
-use roost::pb::sim::sim_client::SimClient;
-use roost::pb::sim::{self, NodesRequest, SwitchRequest, WalsRequest};
+use roost_core::limits;
+use roost_core::pb::sim::sim_client::SimClient;
+use roost_core::pb::sim::{self, NodesRequest, SwitchRequest, WalsRequest};
 
 /// Asks, and prints the answer.
 pub async fn ask(command: Command) -> io::Result<()> {

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use roost::datacoord::files::{Kind, Place};
-use roost::pb::data::{Binlog, FieldBinlog};
-use roost::pb::schema::{CollectionSchema, DataType};
+use roost_core::objects::files::{Kind, Place};
+use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::schema::{CollectionSchema, DataType};
 
 /// A row is a key and when it was written; a delete the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -18,19 +18,19 @@ use super::register::{Registrar, Way};
 use super::wal::Wals;
 use super::world::World;
 use super::{CREATE_CONSUMER, CREATE_PRODUCER};
-use roost::client::{Coordinators, Registration};
-use roost::nodes::streaming_error::streaming_code;
-use roost::pb::messages::Message;
-use roost::pb::session::Role;
-use roost::pb::sim::{Knobs, Power};
-use roost::pb::streaming::consume_response::Response as Consumed;
-use roost::pb::streaming::create_v_channel_consumer_response::Response as Created;
-use roost::pb::streaming::deliver_policy::Policy;
-use roost::pb::streaming::produce_message_response::Response as Appended;
-use roost::pb::streaming::produce_response::Response as Produced;
-use roost::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
-use roost::pb::streaming::streaming_node_manager_service_client::StreamingNodeManagerServiceClient;
-use roost::pb::streaming::{
+use roost_core::client::{Coordinators, Registration};
+use roost_core::nodes::streaming_error::streaming_code;
+use roost_core::pb::messages::Message;
+use roost_core::pb::session::Role;
+use roost_core::pb::sim::{Knobs, Power};
+use roost_core::pb::streaming::consume_response::Response as Consumed;
+use roost_core::pb::streaming::create_v_channel_consumer_response::Response as Created;
+use roost_core::pb::streaming::deliver_policy::Policy;
+use roost_core::pb::streaming::produce_message_response::Response as Appended;
+use roost_core::pb::streaming::produce_response::Response as Produced;
+use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
+use roost_core::pb::streaming::streaming_node_manager_service_client::StreamingNodeManagerServiceClient;
+use roost_core::pb::streaming::{
     ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateProducerRequest, CreateVChannelConsumerRequest,
     DeliverPolicy, PChannelInfo, ProduceMessageRequest, ProduceRequest, ProduceResponse, StreamingCode,
     StreamingNodeManagerAssignRequest, StreamingNodeManagerCollectStatusRequest, StreamingNodeManagerRemoveRequest,
@@ -263,7 +263,9 @@ async fn switches_reject_isolate_and_lag() {
     let mut manager = wire.manager();
     let status = manager.collect_status(wire.request(StreamingNodeManagerCollectStatusRequest {}));
     let wals = within(status).await.unwrap().into_inner().metrics.unwrap().wals;
-    let Some(roost::pb::streaming::streaming_node_wal_metrics::Metrics::Rw(rw)) = wals[0].metrics else { panic!() };
+    let Some(roost_core::pb::streaming::streaming_node_wal_metrics::Metrics::Rw(rw)) = wals[0].metrics else {
+        panic!()
+    };
     assert_eq!((wals[0].info.clone(), (rw.mvcc_time_tick - rw.recovery_time_tick) >> 18), (Some(info(2)), 5_000));
 
     node.turn(Knobs { isolated: true, ..Knobs::default() });

@@ -13,10 +13,10 @@ use super::message;
 use super::parts::Parts;
 use super::shards::Shards;
 use crate::limits;
-use roost::pb::common::ImmutableMessage;
-use roost::pb::messages::{Message, MessageType};
-use roost::pb::sim;
-use roost::pb::streaming::StreamingCode;
+use roost_core::pb::common::ImmutableMessage;
+use roost_core::pb::messages::{Message, MessageType};
+use roost_core::pb::sim;
+use roost_core::pb::streaming::StreamingCode;
 
 /// What a log keeps for consumers: so many messages, and so many bytes unless a single one is larger.
 const WAL_MESSAGES_MAX: usize = 1024;
@@ -26,7 +26,7 @@ const WAL_BYTES_MAX: usize = 1 << 20;
 /// Changes of owner that a log remembers.
 const EPOCHS_MAX: usize = 4096;
 
-pub use roost::cluster::leader::tso::LOGICAL_BITS;
+pub use roost_core::cluster::leader::tso::LOGICAL_BITS;
 
 /// Why a log was not opened or a message not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

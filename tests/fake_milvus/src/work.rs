@@ -11,16 +11,16 @@ use prost::Message;
 
 use super::data_node::Outcome;
 use super::store::Store;
-use roost::datacoord::files::{Kind, Place};
-use roost::error::ok_status;
-use roost::pb::common::IndexState;
-use roost::pb::data::{CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState};
-use roost::pb::index::query_jobs_v2_response::Result as Job;
-use roost::pb::index::{
+use roost_core::error::ok_status;
+use roost_core::objects::files::{Kind, Place};
+use roost_core::pb::common::IndexState;
+use roost_core::pb::data::{CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState};
+use roost_core::pb::index::query_jobs_v2_response::Result as Job;
+use roost_core::pb::index::{
     CreateJobRequest, CreateStatsRequest, IndexJobResults, IndexTaskInfo, JobState, QueryJobsV2Response,
     QueryTaskResponse, StatsResult, StatsResults, StatsSubJob,
 };
-use roost::state::vector::has_vectors;
+use roost_core::state::vector::has_vectors;
 
 const FINISHED: &str = "JobStateFinished";
 const FAILED: &str = "JobStateFailed";

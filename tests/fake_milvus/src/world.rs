@@ -11,9 +11,9 @@ use super::fields::Fields;
 use super::node::Node;
 use super::store::Store;
 use super::wal::Wals;
-use roost::pb::common::{MsgBase, MsgType};
-use roost::pb::rootcoord::AllocIdRequest;
-use roost::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_core::pb::common::{MsgBase, MsgType};
+use roost_core::pb::rootcoord::AllocIdRequest;
+use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 
 /// Ids that are taken from the coordinator at once.
 const IDS: u32 = 1000;

@@ -2,11 +2,12 @@
 
 use std::sync::LazyLock;
 
+use roost_core::objects::files;
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::store::{Collection, IdCounter};
 use roost_core::state::tables::ID_COUNTER;
 use roost_core::state::testing::segments::{flushed, write};
-use roost_datacoord::{files, is_orphan};
+use roost_datacoord::is_orphan;
 use roost_raft::kv::{MemTables, Txn};
 
 /// The only segment that has a record.

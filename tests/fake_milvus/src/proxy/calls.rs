@@ -21,12 +21,12 @@ use crate::limits;
 use crate::reads::{Refusal, code, status};
 use crate::shards::NewRows;
 use crate::store::Row;
-use roost::error::{Rejection, ok_status};
-use roost::pb::common::{KeyValuePair, Status};
-use roost::pb::internal::RateType;
-use roost::pb::schema::i_ds::IdField;
-use roost::pb::schema::{DataType, IDs, LongArray};
-use roost::pb::sim::Rows;
+use roost_core::error::{Rejection, ok_status};
+use roost_core::pb::common::{KeyValuePair, Status};
+use roost_core::pb::internal::RateType;
+use roost_core::pb::schema::i_ds::IdField;
+use roost_core::pb::schema::{DataType, IDs, LongArray};
+use roost_core::pb::sim::Rows;
 
 /// Milvus' code for a client with an outdated schema. The client then reads the schema and tries again.
 const SCHEMA_MISMATCH: i32 = 109;

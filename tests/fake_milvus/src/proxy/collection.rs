@@ -8,13 +8,13 @@ use super::search::invalid;
 use crate::columns::parameter;
 use crate::coordinator::{Said, ask, said};
 use crate::world::World;
-use roost::error::Rejection;
-use roost::pb::common::Status;
-use roost::pb::data::data_coord_client::DataCoordClient;
-use roost::pb::index::DescribeIndexRequest;
-use roost::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
-use roost::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::error::Rejection;
+use roost_core::pb::common::Status;
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::index::DescribeIndexRequest;
+use roost_core::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
+use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 /// The partition of new rows if the client names none.
 const DEFAULT_PARTITION: &str = "_default";

@@ -7,7 +7,7 @@ use super::collection::unserved;
 use super::search::{Hit, Metric, invalid};
 use crate::columns::parameter;
 use crate::store::Row;
-use roost::pb::common::{KeyValuePair, Status};
+use roost_core::pb::common::{KeyValuePair, Status};
 
 /// The default constant of reciprocal rank fusion.
 const RANK_CONSTANT: f64 = 60.0;

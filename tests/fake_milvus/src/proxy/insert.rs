@@ -7,10 +7,10 @@ use super::output::integers;
 use super::rows::WriteRequest;
 use super::search::invalid;
 use crate::columns::{add, copy, empty, fill, integer, parameter};
-use roost::pb::common::Status;
-use roost::pb::schema::field_data::Field;
-use roost::pb::schema::scalar_field::Data;
-use roost::pb::schema::{FieldData, FieldSchema, ScalarField};
+use roost_core::pb::common::Status;
+use roost_core::pb::schema::field_data::Field;
+use roost_core::pb::schema::scalar_field::Data;
+use roost_core::pb::schema::{FieldData, FieldSchema, ScalarField};
 
 /// Checked rows.
 pub struct Complete {

@@ -5,11 +5,11 @@ use super::search::invalid;
 use crate::columns::{add, copy, empty, fill};
 use crate::fields::{Fields, Place};
 use crate::store::Row;
-use roost::error::Rejection;
-use roost::pb::common::Status;
-use roost::pb::schema::field_data::Field;
-use roost::pb::schema::scalar_field::Data;
-use roost::pb::schema::{DataType, FieldData, FieldSchema, LongArray, ScalarField};
+use roost_core::error::Rejection;
+use roost_core::pb::common::Status;
+use roost_core::pb::schema::field_data::Field;
+use roost_core::pb::schema::scalar_field::Data;
+use roost_core::pb::schema::{DataType, FieldData, FieldSchema, LongArray, ScalarField};
 
 /// The output field that counts rows.
 pub const COUNT: &str = "count(*)";

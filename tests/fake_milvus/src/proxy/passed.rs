@@ -7,14 +7,14 @@ use super::collection::{Collection, accepted, failed, unserved};
 use super::rows::{ImportFiles, ImportStarted, ImportTask, ImportTaskId, ImportTasks};
 use super::search::invalid;
 use crate::coordinator::ask;
-use roost::error::ok_status;
-use roost::pb::common::{KeyValuePair, Status};
-use roost::pb::data::data_coord_client::DataCoordClient;
-use roost::pb::internal::{
+use roost_core::error::ok_status;
+use roost_core::pb::common::{KeyValuePair, Status};
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::internal::{
     GetImportProgressRequest, ImportFile, ImportJobState, ImportRequestInternal, ListImportsRequestInternal, RateType,
 };
-use roost::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
-use roost::pb::query::{self, query_coord_client::QueryCoordClient};
+use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
+use roost_core::pb::query::{self, query_coord_client::QueryCoordClient};
 
 impl Proxy {
     /// Splits texts into words on a query node.

@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::collection::Collection;
-use roost::error::Rejection;
-use roost::pb::common::{ErrorCode, Status};
-use roost::pb::internal::RateType;
-use roost::pb::milvus::QuotaState;
-use roost::pb::proxy::{Limiter, LimiterNode};
+use roost_core::error::Rejection;
+use roost_core::pb::common::{ErrorCode, Status};
+use roost_core::pb::internal::RateType;
+use roost_core::pb::milvus::QuotaState;
+use roost_core::pb::proxy::{Limiter, LimiterNode};
 
 /// Names a limiter by its kind and the ids of its path.
 type LimiterKey = (RateType, Vec<i64>);

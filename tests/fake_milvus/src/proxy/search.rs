@@ -11,9 +11,9 @@ use super::rows::{PlaceholderGroup, SearchRequest};
 use crate::columns::{parameter, vector};
 use crate::fields::Fields;
 use crate::store::Row;
-use roost::error::Rejection;
-use roost::pb::common::{KeyValuePair, Status};
-use roost::pb::schema::{DataType, FieldSchema};
+use roost_core::error::Rejection;
+use roost_core::pb::common::{KeyValuePair, Status};
+use roost_core::pb::schema::{DataType, FieldSchema};
 
 /// Milvus' limit for the hits of a query, and for the queries of a search.
 const HITS_MAX: usize = 16_384;

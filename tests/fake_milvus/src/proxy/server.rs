@@ -23,12 +23,12 @@ use super::rows::{
 use super::told::Told;
 use crate::component::Answer;
 use crate::node::Node;
-use roost::MILVUS_VERSION;
-use roost::error::{Rejection, ok_status};
-use roost::pb::common::{self, ServerInfo, StateCode};
-use roost::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
-use roost::pb::proxy::proxy_server::ProxyServer;
-use roost::rpc::handler::{Reply, connection_database};
+use roost_core::MILVUS_VERSION;
+use roost_core::error::{Rejection, ok_status};
+use roost_core::pb::common::{self, ServerInfo, StateCode};
+use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
+use roost_core::pb::proxy::proxy_server::ProxyServer;
+use roost_core::rpc::handler::{Reply, connection_database};
 
 /// The maximum size of a request: the default of Milvus' `proxy.grpc.serverMaxRecvSize`.
 const REQUEST_BYTES_MAX: usize = 64 << 20;

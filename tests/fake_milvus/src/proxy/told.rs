@@ -10,11 +10,11 @@ use super::rates::Rates;
 use crate::component::{Answer, Component};
 use crate::node::Node;
 use crate::orders::meant;
-use roost::error::ok_status;
-use roost::pb::common;
-use roost::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use roost::pb::proxy::proxy_server::Proxy;
-use roost::pb::proxy::{
+use roost_core::error::ok_status;
+use roost_core::pb::common;
+use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
+use roost_core::pb::proxy::proxy_server::Proxy;
+use roost_core::pb::proxy::{
     InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest,
     RefreshPolicyInfoCacheRequest, SetRatesRequest,
 };

@@ -14,10 +14,10 @@ use crate::message;
 use crate::store::Row;
 use crate::wal::{Record, Wal};
 use crate::world::World;
-use roost::pb::data::SegmentLevel;
-use roost::pb::messages::{InsertMessageHeader, MessageType};
-use roost::pb::msg::MsgPosition;
-use roost::pb::query::WatchDmChannelsRequest;
+use roost_core::pb::data::SegmentLevel;
+use roost_core::pb::messages::{InsertMessageHeader, MessageType};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::query::WatchDmChannelsRequest;
 
 /// The node of a route whose worker could not be reached.
 const OFFLINE: i64 = -1;

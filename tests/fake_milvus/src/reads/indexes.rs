@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Refusal, code};
 use crate::store::Store;
-use roost::pb::query::{FieldIndexInfo, JsonStatsInfo, SegmentLoadInfo};
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::query::{FieldIndexInfo, JsonStatsInfo, SegmentLoadInfo};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 /// Nodes ignore JSON statistics of any other format.
 const JSON_FORMAT: i64 = 3;

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 pub use delegator::Delegator;
 pub use segments::Segments;
 
-use roost::error::ok_status;
-use roost::pb::common::{ErrorCode, Status};
+use roost_core::error::ok_status;
+use roost_core::pb::common::{ErrorCode, Status};
 
 /// The delegators and segments of one node. They are lost when it restarts.
 #[derive(Default)]

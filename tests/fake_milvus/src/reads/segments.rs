@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use super::indexes::Indexes;
 use super::{Refusal, code};
 use crate::store::{Row, Store};
-use roost::pb::data::FieldBinlog;
-use roost::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
 
 /// The sealed segments that one node has loaded.
 #[derive(Default)]

@@ -2,8 +2,10 @@
 
 use super::Reads;
 use super::delegator::Delegator;
-use roost::error::ok_status;
-use roost::pb::query::{ChannelVersionInfo, GetDataDistributionResponse, LeaderView, LeaderViewStatus, SegmentDist};
+use roost_core::error::ok_status;
+use roost_core::pb::query::{
+    ChannelVersionInfo, GetDataDistributionResponse, LeaderView, LeaderViewStatus, SegmentDist,
+};
 
 impl Reads {
     /// The short form if a call has changed nothing since `known`: a delegator that caught up, or lost a worker, is no

@@ -2,8 +2,8 @@
 
 use super::delegator::{Delegator, Route};
 use super::{Refusal, code};
-use roost::pb::data::SegmentLevel;
-use roost::pb::query::{
+use roost_core::pb::data::SegmentLevel;
+use roost_core::pb::query::{
     DataScope, DropIndexRequest, LoadScope, LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentLoadInfo, SyncAction,
     SyncDistributionRequest, SyncType,
 };

@@ -7,12 +7,12 @@ use serde_json::json;
 
 use super::statistics;
 use crate::store::{Row, Store};
-use roost::datacoord::files::{Kind, Place, with_paths};
-use roost::pb::data::{
+use roost_core::objects::files::{Kind, Place, with_paths};
+use roost_core::pb::data::{
     CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
 };
-use roost::pb::schema::CollectionSchema;
-use roost::state::physical_ms;
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::state::physical_ms;
 
 /// What a row takes in one file.
 const ROW_BYTES: i64 = 16;

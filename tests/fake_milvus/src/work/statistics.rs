@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::store::Store;
-use roost::datacoord::files::{Place, below};
-use roost::pb::data::{JsonKeyStats, TextIndexStats};
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost::state::switch;
+use roost_core::objects::files::{Place, below};
+use roost_core::pb::data::{JsonKeyStats, TextIndexStats};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::state::switch;
 
 /// The only format of JSON statistics that a node builds.
 pub const JSON_FORMAT: i64 = 3;

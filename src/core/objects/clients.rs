@@ -6,7 +6,8 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
-use roost_core::config::{CloudProvider, ObjectStorage, Secret};
+
+use crate::config::{CloudProvider, ObjectStorage, Secret};
 
 /// Requests that are repeated at once. A later run repeats the others.
 const RETRIES: usize = 2;

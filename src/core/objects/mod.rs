@@ -1,6 +1,10 @@
 //! The object store of Milvus' nodes. Roost lists and deletes files, and writes a few small ones.
+//!
+//! - `files`: the names of a segment's files;
+//! - `clients`: one client for each provider; `region`: the region of a bucket.
 
 mod clients;
+pub mod files;
 mod region;
 
 use std::collections::BTreeSet;
@@ -10,13 +14,14 @@ use futures::{StreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore};
-use roost_core::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
+
+use crate::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
 
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;
 
 /// A store with a root path. Names of files are relative to the root path.
-pub(super) struct Store {
+pub struct Store {
     inner: Box<dyn ObjectStore>,
     root: Path,
     /// Whether one request can delete many files.
@@ -26,13 +31,13 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(inner: Box<dyn ObjectStore>, root: &str) -> Result<Self, String> {
+    pub fn new(inner: Box<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
         Ok(Store { inner, root, in_bulk: false, credentials: Vec::new() })
     }
 
     /// Connects to the configured store, and asks it for a region that is not set. The error contains no secrets.
-    pub(super) async fn connect(settings: &ObjectStorage) -> Result<Self, String> {
+    pub async fn connect(settings: &ObjectStorage) -> Result<Self, String> {
         if settings.kind == StorageKind::Local || !is_amazon_like(settings) || !settings.region.is_empty() {
             return Self::open(settings);
         }
@@ -51,7 +56,7 @@ impl Store {
     }
 
     /// Describes a failed request for operators, without credentials.
-    pub(super) fn explain(&self, error: &Error) -> String {
+    pub fn explain(&self, error: &Error) -> String {
         let mut text = error.to_string();
         // The text of a network error omits its cause, such as a refused connection or an unknown certificate.
         let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
@@ -63,7 +68,7 @@ impl Store {
     }
 
     /// Connects to the configured store without its root path, as users name the files of an import.
-    pub(super) async fn connect_whole(settings: &ObjectStorage) -> Result<Self, String> {
+    pub async fn connect_whole(settings: &ObjectStorage) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             return Self::new(Box::new(LocalFileSystem::new()), "");
         }
@@ -71,7 +76,7 @@ impl Store {
     }
 
     /// Returns the full name of a file.
-    pub(super) fn path(&self, file: &str) -> Result<Path, Error> {
+    pub fn path(&self, file: &str) -> Result<Path, Error> {
         match self.root.as_ref() {
             "" => Ok(Path::parse(file)?),
             root => Ok(Path::parse(format!("{root}/{file}"))?),
@@ -79,7 +84,7 @@ impl Store {
     }
 
     /// Returns a file's name below the root path.
-    pub(super) fn name<'p>(&self, path: &'p Path) -> Option<&'p str> {
+    pub fn name<'p>(&self, path: &'p Path) -> Option<&'p str> {
         match self.root.as_ref() {
             "" => Some(path.as_ref()),
             root => path.as_ref().strip_prefix(root)?.strip_prefix('/'),
@@ -87,7 +92,7 @@ impl Store {
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
-    pub(super) async fn read(&self, file: &str) -> Result<Option<Vec<u8>>, String> {
+    pub async fn read(&self, file: &str) -> Result<Option<Vec<u8>>, String> {
         match async { self.inner.get(&self.path(file)?).await?.bytes().await }.await {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(Error::NotFound { .. }) => Ok(None),
@@ -96,13 +101,13 @@ impl Store {
     }
 
     /// Replaces the content of a file.
-    pub(super) async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
+    pub async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
         let written = async { self.inner.put(&self.path(file)?, content.into()).await }.await;
         written.map(drop).map_err(|error| self.explain(&error))
     }
 
     /// Lists all files in a folder and its subfolders.
-    pub(super) fn list(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+    pub fn list(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
         match self.path(folder) {
             Ok(folder) => self.inner.list(Some(&folder)),
             Err(error) => stream::once(async { Err(error) }).boxed(),
@@ -110,7 +115,7 @@ impl Store {
     }
 
     /// Lists the names in one folder that begin with the prefix, in order. Names of folders end with a slash.
-    pub(super) async fn entries(&self, prefix: &str) -> Result<Vec<String>, Error> {
+    pub async fn entries(&self, prefix: &str) -> Result<Vec<String>, Error> {
         let folder = prefix.trim_end_matches(|letter: char| letter != '/');
         let path = self.path(folder)?;
         let found = self.inner.list_with_delimiter(Some(&path)).await?;
@@ -124,7 +129,7 @@ impl Store {
     }
 
     /// Deletes files, and returns those that are left with the reasons. Missing files count as deleted.
-    pub(super) async fn delete(&self, files: &[Path]) -> Vec<(Path, String)> {
+    pub async fn delete(&self, files: &[Path]) -> Vec<(Path, String)> {
         if self.in_bulk {
             return self.delete_in_bulk(files).await;
         }

@@ -3,9 +3,11 @@
 
 use std::fmt;
 
-use roost_core::error::Rejection;
-use roost_core::pb::data::{Binlog, FieldBinlog};
+use crate::error::Rejection;
+use crate::pb::data::{Binlog, FieldBinlog};
 
+/// The folder of all index files.
+pub const INDEX_FOLDER: &str = "index_files";
 /// Maximum number of rows or bytes of one file: far more than a node can write.
 const MOST: i64 = 1 << 40;
 /// The size of a file that the node did not find. With a local store, a streaming node of Milvus 2.6.20 looks for its
@@ -35,7 +37,8 @@ pub struct Place {
 }
 
 impl Kind {
-    pub(crate) fn folder(self) -> &'static str {
+    /// Returns the folder of all files of this kind.
+    pub fn folder(self) -> &'static str {
         match self {
             Kind::Insert => "insert_log",
             Kind::Stats => "stats_log",

@@ -2,19 +2,26 @@
 //! snapshot file, and the manifest `NAME.json`. The manifest is written last and deleted first.
 //!
 //! Pieces are plain objects, because the parts of an interrupted multipart upload would stay in the bucket unseen.
+//! DataCoord writes backups. `roostctl` also reads and verifies them, without a cluster.
+
+mod verify;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use roost_core::config::{BackupLocation, Config};
-use roost_core::pb::store::Backup;
-use roost_core::state::backup::{newest_first, parse_name, without_open_ids};
 use tokio::io::AsyncWriteExt;
 
-use super::{NO_URL, blocking};
+use crate::config::{BackupLocation, Config};
 use crate::objects::Store;
+use crate::pb::store::Backup;
+use crate::state::backup::{newest_first, parse_name, without_open_ids};
+
+pub use verify::{SCRATCH, Scratch, restored, verify};
+
+/// The error of a node that has no place for backups.
+pub const NO_URL: &str = "backup.url is not set";
 
 /// The backups at one URL, of any cluster. Errors are texts for operators, without credentials.
 pub struct Vault {
@@ -28,16 +35,18 @@ enum Place {
     Bucket(Store),
 }
 
-pub(super) fn manifest_file(name: &str) -> String {
+/// Returns the name of a backup's manifest.
+pub fn manifest_file(name: &str) -> String {
     format!("{name}.json")
 }
 
-pub(super) fn piece_file(name: &str, number: u32) -> String {
+/// Returns the name of a backup's piece.
+pub fn piece_file(name: &str, number: u32) -> String {
     format!("{name}.{number:06}.part")
 }
 
 /// Returns the name of the backup that a file belongs to.
-pub(super) fn backup_of(file: &str) -> Option<&str> {
+pub fn backup_of(file: &str) -> Option<&str> {
     file.split_once('.').map(|(name, _)| name).filter(|name| parse_name(name).is_some())
 }
 
@@ -100,13 +109,13 @@ impl Vault {
     }
 
     /// Writes the manifest, which makes the pieces a backup.
-    pub(super) async fn publish(&self, backup: &Backup) -> Result<(), String> {
+    pub async fn publish(&self, backup: &Backup) -> Result<(), String> {
         let manifest = serde_json::to_vec_pretty(&without_open_ids(backup.clone()));
         self.write(&manifest_file(&backup.name), manifest.map_err(|error| error.to_string())?).await
     }
 
     /// Returns the names of all files.
-    pub(super) async fn files(&self) -> Result<Vec<String>, String> {
+    pub async fn files(&self) -> Result<Vec<String>, String> {
         let listed = match &self.place {
             Place::Folder(folder) => in_folder(folder, list).await,
             Place::Bucket(store) => store.entries("").await.map_err(|error| store.explain(&error)),
@@ -123,7 +132,7 @@ impl Vault {
     }
 
     /// Returns when the file is durable.
-    pub(super) async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
+    pub async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
         let written = match &self.place {
             Place::Folder(folder) => in_folder(&folder.join(file), move |path| write(path, &content)).await,
             Place::Bucket(store) => store.write(file, content).await,
@@ -132,7 +141,7 @@ impl Vault {
     }
 
     /// A missing file counts as deleted.
-    pub(super) async fn delete(&self, file: &str) -> Result<(), String> {
+    pub async fn delete(&self, file: &str) -> Result<(), String> {
         let deleted = match &self.place {
             Place::Folder(folder) => {
                 in_folder(&folder.join(file), |path| unless_missing(fs::remove_file(path)).map(drop)).await
@@ -148,6 +157,12 @@ impl Vault {
     fn failed(&self, verb: &str, file: &str, why: &dyn std::fmt::Display) -> String {
         format!("cannot {verb} {}/{file}: {why}", self.url.trim_end_matches('/'))
     }
+}
+
+/// Runs work on a thread that may block.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
+    done.and_then(|result| result).map_err(|error| error.to_string())
 }
 
 async fn in_folder<T: Send + 'static>(

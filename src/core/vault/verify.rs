@@ -7,14 +7,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt;
-use roost_core::cluster::data_dir;
-use roost_core::cluster::restore::{Restore, restore};
-use roost_core::config::Config;
-use roost_core::pb::backup::Verification;
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::store::{self, Backup};
-use roost_core::state::tables::{COLLECTION_NAMES, SEGMENTS};
-use roost_core::state::{Roost, View};
 use roost_raft::kv::Read;
 use roost_raft::machine::Machine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
@@ -22,9 +14,16 @@ use roost_raft::types::Member;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Vault, blocking};
-use crate::files::{Kind, Place, path};
-use crate::index::builds::FOLDER as INDEXES;
+use crate::cluster::data_dir;
+use crate::cluster::restore::{Restore, restore};
+use crate::config::Config;
 use crate::objects::Store;
+use crate::objects::files::{INDEX_FOLDER, Kind, Place, path};
+use crate::pb::backup::Verification;
+use crate::pb::common::{IndexState, SegmentState};
+use crate::pb::store::{self, Backup};
+use crate::state::tables::{COLLECTION_NAMES, SEGMENTS};
+use crate::state::{Roost, View};
 
 /// The scratch folder in a data directory. The node removes it when it starts.
 pub const SCRATCH: &str = "backup.scratch";
@@ -64,7 +63,7 @@ impl Drop for Scratch {
 }
 
 /// Restores a backup into the scratch folder, and returns what `read` finds in the restored state.
-pub(super) async fn restored<T: Send + 'static>(
+pub async fn restored<T: Send + 'static>(
     config: &Config,
     vault: &Vault,
     backup: &Backup,
@@ -147,7 +146,7 @@ fn add_files(view: &View<'_>, segment: &store::Segment, names: &mut BTreeSet<Str
         }
     }
     for index in view.tasks().indexes(segment_id)?.iter().filter(|index| index.state() == IndexState::Finished) {
-        let folder = format!("{INDEXES}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
+        let folder = format!("{INDEX_FOLDER}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
         names.extend(index.files.iter().map(|file| format!("{folder}/{file}")));
     }
     Ok(())

@@ -3,9 +3,9 @@
 
 use object_store::aws::AwsAuthorizer;
 use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
-use roost_core::config::ObjectStorage;
 
 use super::clients::{self, USUAL_REGION};
+use crate::config::ObjectStorage;
 
 /// Returns `None` if the store does not tell. The next request then shows why.
 pub(super) async fn discover(settings: &ObjectStorage) -> Option<String> {
