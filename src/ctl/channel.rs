@@ -7,9 +7,9 @@ use tokio::time::sleep;
 use super::Context;
 use super::channel_plan::PlanView;
 use super::exit::Failure;
+use super::limits;
 use super::output::{Done, Report, facts, or_dash, table};
 use super::session::{Secured, Session};
-use roost_core::limits;
 use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
 use roost_core::pb::roost_streaming::{
     BalanceRequest, Channel, DescribeChannelRequest, DescribeChannelResponse, ListChannelsRequest, MoveChannelRequest,

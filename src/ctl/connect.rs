@@ -13,10 +13,10 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::exit::{self, Failure};
+use super::limits;
 use super::session::{self, Client, Session};
 use roost_core::cluster::peers::Peers;
 use roost_core::config::unquoted;
-use roost_core::limits;
 use roost_core::pb::admin::{LeaderShowRequest, LeaderShowResponse};
 
 /// Maximum of `roostctl --timeout`. A day is longer than any operator waits, and can be added to an instant without

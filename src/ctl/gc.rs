@@ -9,13 +9,13 @@ use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::data::{ask, client, present, set, time};
 use super::exit::{Failure, one_line};
+use super::limits;
 use super::output::{Done, Report, facts, or_dash, table};
 use super::session::Session;
 use roost_core::client::data::{
     DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, PauseGarbageCollectionRequest,
     ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest, StartGarbageRunRequest,
 };
-use roost_core::limits;
 
 const LIST_JSON: &str = "\
 JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_id\": or null for all, \"ticket\",

@@ -30,6 +30,7 @@ mod health;
 mod import_job;
 mod index;
 mod leader;
+mod limits;
 mod load;
 mod log;
 mod member;

@@ -10,10 +10,10 @@ use super::Context;
 use super::confirm::confirm;
 use super::connect::Endpoint;
 use super::exit::{Failure, one_line};
+use super::limits;
 use super::output::{Report, facts, note, or_dash};
 use super::session::Interrupted;
 use super::view::{MemberView, member_table, views};
-use roost_core::limits;
 use roost_core::pb::admin::{
     Address, Member, MemberAddRequest, MemberChangeResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest, ReplacePhase, Role,

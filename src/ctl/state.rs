@@ -8,10 +8,10 @@ use tokio::time::{Instant, sleep};
 
 use super::Context;
 use super::exit::Failure;
+use super::limits;
 use super::output::{Report, or_dash, table};
 use super::session::Session;
 use super::view::hex;
-use roost_core::limits;
 use roost_core::pb::admin::{MemberListRequest, StateHashRequest, StateHashResponse};
 
 const JSON: &str = "\

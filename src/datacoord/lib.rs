@@ -18,6 +18,7 @@ mod flush;
 mod gc;
 mod import;
 mod index;
+mod limits;
 mod operator;
 mod pages;
 pub mod recovery;

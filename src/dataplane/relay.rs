@@ -13,12 +13,12 @@ use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::rpc::body::held;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 
 use super::proxies::{Answers, Busy, Proxies};
+use crate::limits;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
 const PROXY_CONNECT_WAIT: Duration = Duration::from_secs(2);

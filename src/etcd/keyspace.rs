@@ -7,7 +7,6 @@ use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::Replica;
-use roost_core::limits;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, QueryError};
@@ -18,11 +17,12 @@ use tonic::Status;
 
 use super::error::{self, QUARANTINE, REQUEST_TOO_LARGE, TIMEOUT, refused, unread};
 use super::{Headers, validate};
+use crate::limits;
 
 /// Bytes that etcd counts in addition to the request, for its own log entry around it.
 const ETCD_REQUEST_ENVELOPE_BYTES: usize = 18;
 /// Maximum number of concurrent reads of ranges with many keys. Each read uses a blocking thread and up to
-/// [`ETCD_REPLY_BYTES_MAX`]. Further reads wait.
+/// [`limits::ETCD_REPLY_BYTES_MAX`]. Further reads wait.
 const ETCD_SCANS_MAX: usize = 4;
 /// Maximum number of concurrent hashes over the whole history. A second one would only be slower.
 const ETCD_HASHES_MAX: usize = 1;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use prost::Message;
 use roost_core::cluster::call::Call;
-use roost_core::limits;
 use roost_core::pb::etcd::api::kv_server::Kv;
 use roost_core::pb::etcd::api::*;
 use roost_core::rpc::body::HeldRoom;
@@ -13,6 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::error::{TIMEOUT, TOO_MANY_REQUESTS};
 use super::keyspace::Keyspace;
+use crate::limits;
 
 /// Maximum number of bytes in large replies that are being sent, because clients may read slowly. Further replies wait.
 const ETCD_REPLY_BYTES_IN_FLIGHT_MAX: usize = 2 * limits::ETCD_REPLY_BYTES_MAX;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use roost_core::cluster::call::Call;
-use roost_core::limits;
 use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use roost_core::pb::etcd::api::range_request::{SortOrder, SortTarget};
 use roost_core::pb::etcd::api::request_op::Request as Op;
@@ -24,6 +23,7 @@ use tonic::{Code, Status};
 use super::Keyspace;
 use super::error::{STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use super::watch::{Hub, Lost, Subscription};
+use crate::limits;
 
 /// Maximum number of waiting Lock and Campaign calls. Half of [`limits::ETCD_CALLS_MAX`] stays free for quick calls.
 const LOCK_WAITERS_MAX: usize = limits::ETCD_CALLS_MAX / 2;

@@ -7,7 +7,6 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::pb::common;
 use roost_core::pb::milvus::{self, RunAnalyzerResponse};
 use roost_core::pb::query::{
@@ -23,6 +22,7 @@ use super::QueryCoord;
 use super::built_in::is_built_in;
 use super::release::until;
 use super::serving::{NodeError, connect, live};
+use crate::limits;
 
 /// The next node is asked too if no answer has come after this time.
 const NEXT_NODE_PAUSE: Duration = Duration::from_millis(200);

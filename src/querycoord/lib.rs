@@ -17,6 +17,7 @@ mod built_in;
 mod fields;
 mod groups;
 mod leaders;
+mod limits;
 mod load;
 mod nodes;
 mod operator;

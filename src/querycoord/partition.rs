@@ -9,13 +9,13 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::cluster::replica;
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::pb::query::SyncNewCreatedPartitionRequest;
 use roost_core::pb::store::WorkerRole;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
 
 use super::{Progress, QueryCoord};
+use crate::limits;
 
 impl QueryCoord {
     /// Loads a partition of a loaded collection, and waits for it. Every proxy calls this after each CreatePartition.

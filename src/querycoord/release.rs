@@ -10,11 +10,12 @@ use roost_core::error::Rejection;
 use roost_core::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest};
 use roost_core::pb::query;
 use roost_core::rpc::handler::CallContext;
+use roost_core::schema;
 use roost_core::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply, View};
-use roost_core::{limits, schema};
 
 use super::QueryCoord;
 use super::progress::partition_ids;
+use crate::limits;
 
 /// The part of a call's time that is reserved for its answer. The release continues in the background.
 const ANSWER_TIME: Duration = Duration::from_millis(500);

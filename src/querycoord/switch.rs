@@ -6,10 +6,10 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::replica;
 use roost_core::error::Rejection;
-use roost_core::limits;
 
 use super::QueryCoord;
 use super::release::until;
+use crate::limits;
 
 impl QueryCoord {
     /// Makes a new target. Its progress is shown as that of the refresh.

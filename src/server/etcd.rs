@@ -10,7 +10,6 @@ use roost_core::cluster::peers::Peers;
 use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::{Config, Names};
-use roost_core::limits;
 use roost_core::nodes::Publish;
 use roost_core::pb::etcd::api::auth_server::AuthServer;
 use roost_core::pb::etcd::api::cluster_server::ClusterServer;
@@ -30,6 +29,7 @@ use crate::etcd::{
     AuthService, ClusterService, ElectionService, EtcdGauges, Headers, Keyspace, KvService, LeaseService, LockQueue,
     LockService, MaintenanceService, Operator,
 };
+use crate::limits;
 
 /// The full names of the services on the client listener.
 pub(super) const NAMES: &[&str] = &[

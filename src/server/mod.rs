@@ -37,7 +37,6 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use roost_core::cluster::leader;
 use roost_core::config::Listen;
-use roost_core::limits;
 use roost_core::process::shutdown::{self, Shutdown};
 use roost_core::rpc::{ClusterSecretLayer, ForwardedCallLayer};
 use roost_raft::network::{AppendService, demux};
@@ -57,6 +56,8 @@ pub use process::main;
 pub use tls::{Certificate, TlsError};
 
 use std::time::Duration;
+
+use crate::limits;
 
 /// Maximum number of concurrent calls on one connection. HTTP/2 recommends at least 100, and load generators open few
 /// connections.

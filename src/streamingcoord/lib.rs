@@ -8,5 +8,6 @@
 pub mod balancer;
 pub mod broadcast;
 pub mod discovery;
+mod limits;
 pub mod policy;
 pub mod service;

@@ -1,4 +1,4 @@
-//! Limits of the admin API and of `roostctl`.
+//! Limits of the admin API.
 
 use std::time::Duration;
 
@@ -10,18 +10,6 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Maximum time for a member to return its status; later it counts as unreachable.
 pub const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Maximum time for an endpoint to answer a probe before the next one is tried.
-pub const CTL_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Pause before `roostctl` tries the endpoints again. Several rounds fit in an election.
-pub const CTL_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// Interval of `roostctl`'s HTTP/2 pings, so that a stream from a stopped node ends (`log tail --follow`).
-pub const CTL_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Maximum time for the reply to such a ping.
-pub const CTL_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between checks of a new member's progress during a replacement.
 pub const REPLACE_POLL: Duration = Duration::from_millis(200);

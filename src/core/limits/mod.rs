@@ -1,5 +1,6 @@
-//! Limits that several modules share, with their reasons. Limits that a single module uses are defined there. Milvus'
-//! own limits have Milvus' defaults and can be configured (`Limits`); limits that protect the server are constants.
+//! Limits that several modules share, with their reasons. Limits that a single module or a single other crate uses are
+//! defined there. Milvus' own limits have Milvus' defaults and can be configured (`Limits`); limits that protect the
+//! server are constants.
 
 mod admin;
 mod etcd;

@@ -9,18 +9,9 @@ pub const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of a request on the client and internal listeners. Schemas are smaller than a megabyte. Milvus' default
 /// for clients is 64 MiB, but that is for vectors, which are not sent here.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Maximum size of the headers of one call.
-pub const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Concurrent health and reflection calls on one node, and the size of each. They are small and answered immediately.
-pub const OTHER_CALLS_IN_FLIGHT_MAX: usize = 1024;
-pub const OTHER_CALL_BYTES_MAX: usize = 64 << 10;
-/// Listings of up to [`REPLY_BYTES_MAX`] that are read from the tables at once; further ones wait.
-pub const LISTINGS_IN_PROGRESS_MAX: usize = 4;
 /// Token buckets of databases and collections on a node, one for each kind of rate. Full buckets are not stored.
 /// Milvus' default of 64 databases needs some hundreds of buckets of 48 bytes.
 pub const QUOTA_BUCKETS_MAX: usize = 65_536;
-/// Total size of buffered request bodies and of listings that are being sent.
-pub const CALL_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 /// Interval between probes of an idle connection. It is closed if a probe stays unanswered for [`KEEPALIVE_TIMEOUT`].
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,7 +36,5 @@ pub const COLLECTIONS_PER_FLUSH: usize = 4096;
 /// Collections in one page of a listing. With long names, more would exceed [`MESSAGE_BYTES_MAX`].
 pub const LIST_PAGE: usize = 1024;
 
-/// Time that a stopping node gives open calls to finish.
-pub const DRAIN_WAIT: Duration = Duration::from_secs(5);
 /// Maximum size of a reply. The listing of 65,536 collections with the longest names fits.
 pub const REPLY_BYTES_MAX: usize = 64 << 20;

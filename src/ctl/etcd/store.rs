@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::super::connect::Endpoint;
 use super::super::exit::{self, Failure};
-use roost_core::limits;
+use crate::limits;
 use roost_core::pb::etcd::api::auth_client::AuthClient;
 use roost_core::pb::etcd::api::kv_client::KvClient;
 use roost_core::pb::etcd::api::request_op::Request as Op;

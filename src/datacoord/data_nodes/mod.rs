@@ -16,7 +16,6 @@ use std::sync::Arc;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use roost_core::cluster::replica::Replica;
-use roost_core::limits;
 use roost_core::nodes::milvus_channel::dial_for_term;
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::View;
@@ -25,6 +24,8 @@ use tokio::sync::{Notify, oneshot};
 use abandoned::Abandoned;
 use node::{DataNode, Error};
 use std::time::Duration;
+
+use crate::limits;
 
 /// How long a node may take to report its free slots, because the other nodes wait for it.
 const DATA_NODE_SLOTS_WAIT: Duration = Duration::from_secs(1);

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use roost_core::limits;
 use roost_core::nodes::milvus_channel::NodeChannel;
 use roost_core::pb::common;
 use roost_core::pb::data::QuerySlotRequest;
@@ -12,6 +11,8 @@ use roost_core::pb::data::data_node_client::DataNodeClient;
 use roost_core::pb::index::index_node_client::IndexNodeClient;
 use roost_core::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
 use tonic::{Request, Response, Status};
+
+use crate::limits;
 
 /// Error codes of a node that already has the task.
 const HAS_PLAN: i32 = 2315;

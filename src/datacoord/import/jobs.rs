@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::limits;
 use roost_core::state::import::ImportView;
 use roost_core::state::{Event, ImportCommand, View};
 use tokio::sync::Notify;
@@ -15,6 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
 use super::drive::{Job, drive};
+use crate::limits;
 use crate::task::drive::Shared;
 
 /// How long users can ask for an ended job (Milvus: dataCoord.import.taskRetention).

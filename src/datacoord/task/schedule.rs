@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::replica::Events;
-use roost_core::limits;
 use roost_core::state::View;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -13,6 +12,7 @@ use tokio::time::Instant;
 use super::changed;
 use super::drive::{Shared, drive};
 use super::queue::{Ended, Queue, Ticket};
+use crate::limits;
 
 /// New tasks that are read at once.
 const PAGE: usize = 4096;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::limits;
 use roost_core::state::{TaskCommand, TaskReply, View};
 
 use super::changed;
 use super::drive::Shared;
+use crate::limits;
 
 /// New indexes whose existing segments are processed in turn.
 const INDEX_STARTS_AT_ONCE: usize = 16;

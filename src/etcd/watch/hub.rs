@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_core::cluster::replica::{AppliedEvents, Events, Replica};
-use roost_core::limits;
 use roost_core::pb::etcd::kv;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
@@ -27,6 +26,7 @@ use super::index::{Index, Target};
 use super::queue::{Item, Matches, WatchQueue};
 use super::selector::Selector;
 use super::subscription::{Lost, Subscription};
+use crate::limits;
 
 /// Maximum number of changes queued for one stream. Beyond it, or beyond the bytes below, the stream reads history
 /// instead. A client that reads a thousand changes at a time still gets them from memory.

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
 use roost_core::error::code::INTERNAL;
-use roost_core::limits;
 use roost_core::nodes::milvus_channel::{NodeChannel, dial, dial_for_term};
 use roost_core::pb::common::{self, MsgBase};
 use roost_core::pb::query::GetDataDistributionRequest;
@@ -21,6 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::report::{self, Report, Summary, Undecoded};
 use super::request::Call;
+use crate::limits;
 
 /// How long a node may take to report its data (Milvus: queryCoord.distRequestTimeout).
 pub const DISTRIBUTION_WAIT: Duration = Duration::from_secs(5);

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use roost_core::limits;
 use roost_core::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
 use super::order::{Order, OrderKey, Purpose};
 use super::target::Target;
+use crate::limits;
 
 /// Pause before an order is repeated if the node has executed it without the expected result.
 const SERVING_REPEATED: Duration = Duration::from_secs(1);

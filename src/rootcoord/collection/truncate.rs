@@ -1,7 +1,7 @@
 //! Truncation of collections, which deletes all rows but keeps the collection.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
@@ -15,6 +15,9 @@ use roost_core::state::{CollectionChange, TruncateCollection, View};
 use roost_querycoord::QueryCoord;
 
 use crate::catalog::Catalog;
+
+/// Interval between checks whether the rows of a truncated collection are deleted.
+const TRUNCATED_LOOK: Duration = Duration::from_millis(50);
 
 impl Catalog {
     /// Must run on the leader. Deletes all rows that were written so far, and waits until no search finds them.
@@ -67,7 +70,7 @@ impl Catalog {
                     "the rows will go when streaming nodes have heard of it, and so may those written until then";
                 return Err(Rejection::OutcomeUnknown { detail: detail.into() }.into());
             }
-            tokio::time::sleep(limits::TRUNCATED_LOOK).await;
+            tokio::time::sleep(TRUNCATED_LOOK).await;
         }
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use roost_core::limits;
 use roost_core::rpc::{local, source};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -18,6 +17,7 @@ use tower::Service;
 use super::dispatch::{Ingress, Side, grpc_code, plain};
 use super::{etcd, inflate};
 use crate::etcd::error::{NO_LEADER, REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::limits;
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// The calls of the etcd API that need no token.

@@ -13,7 +13,6 @@ use roost_core::cluster::peers::{CLUSTER, Peers, SECRET};
 use roost_core::cluster::replica::Replica;
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::quota::Gate;
@@ -32,6 +31,7 @@ use super::until_shutdown::UntilShutdown;
 use super::{anonymous, etcd, inflate, proxied, rest, unary};
 use crate::dataplane::{DataPlane, RELAYED};
 use crate::etcd::access::Guard as EtcdGuard;
+use crate::limits;
 use crate::server::admission::{Lobby, Logins};
 use crate::server::listener::ANONYMOUS_CONNECTIONS_MAX;
 

@@ -10,7 +10,6 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call;
-use roost_core::limits;
 use roost_core::rpc::body::{BodyError, HeldRoom, held, keep_up_to};
 use roost_core::rpc::{Proof, local, source};
 use tonic::body::Body;
@@ -26,6 +25,7 @@ use super::methods::{EtcdCall, Method};
 use super::until_shutdown::UntilShutdown;
 use crate::etcd::access::{Admission, Guard};
 use crate::etcd::error::{NO_LEADER, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::limits;
 use crate::server::admission::OpenCall;
 
 /// Time for a call that waits for other clients and has no deadline. etcd waits forever. A year is as good, and can be

@@ -18,7 +18,6 @@ use roost_core::cluster::call_error::{CallError, answer};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::{replica, retry};
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::pb::common;
 use roost_core::pb::milvus::ShowCollectionsResponse;
 use roost_core::process::metrics::Metrics;
@@ -28,6 +27,7 @@ use tonic::body::Body;
 use tower::{Layer, Service, ServiceExt};
 
 use super::*;
+use crate::limits;
 
 const CREATE: &str = "/milvus.proto.milvus.MilvusService/CreateCollection";
 const LIST: &str = "/milvus.proto.milvus.MilvusService/ShowCollections";

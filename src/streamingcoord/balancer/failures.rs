@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use roost_core::limits;
 use roost_core::process::backoff::Backoff;
+
+use crate::limits;
 
 /// A failure, and the pause after the next consecutive one.
 #[derive(Clone, Debug)]

@@ -44,6 +44,7 @@ use roost_core::cluster::loads::Loads;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::{self, Replica};
+use roost_core::config;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::nodes::wal_kind;
@@ -51,10 +52,10 @@ use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::PChannelState;
 use roost_core::pb::streaming::PChannelInfo;
 use roost_core::state::{Command, PChannelCommand, View};
-use roost_core::{config, limits};
 
 use super::discovery::{Assignments, Published};
 use super::policy::Registry;
+use crate::limits;
 
 /// Maximum number of operators' requests that wait for the balancer.
 const BALANCER_QUESTIONS_MAX: usize = 64;

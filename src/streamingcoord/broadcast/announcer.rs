@@ -10,10 +10,11 @@ use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::pb::schema::DataType;
 use roost_core::pb::store;
 use roost_core::state::{BroadcastCommand, Command, View};
+
+use crate::limits;
 
 /// Collections that are announced in one command when the first streaming node joins.
 const COLLECTIONS_ANNOUNCED_AT_ONCE: usize = 64;

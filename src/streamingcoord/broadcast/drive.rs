@@ -10,13 +10,13 @@ use prost::Message as _;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
+use roost_core::config;
 use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::process::backoff::Backoff;
 use roost_core::state::broadcast::{Acked, message};
 use roost_core::state::limits::MAX_CHECKPOINT_BYTES;
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
-use roost_core::{config, limits};
 use roost_raft::mutation;
 use tokio::sync::{Notify, Semaphore};
 
@@ -24,6 +24,7 @@ use super::metrics::BroadcastMetrics;
 use super::producer;
 use super::producers::Producers;
 use super::progress::BroadcastProgress;
+use crate::limits;
 
 /// Acknowledgements in one log entry: each has up to 5 KiB.
 const CHECKPOINTS_AT_ONCE: usize = 256;

@@ -8,7 +8,6 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use prost::Message as _;
-use roost_core::limits;
 use roost_core::nodes::milvus_channel::NodeChannel;
 use roost_core::nodes::streaming_error::streaming_error;
 use roost_core::pb::messages::Message;
@@ -28,6 +27,8 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status, Streaming};
 
 use std::time::Duration;
+
+use crate::limits;
 
 /// How long a node may take to open a stream or to answer an append.
 const PRODUCE_WAIT: Duration = Duration::from_secs(10);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::{AppliedEvents, Replica};
+use roost_core::config;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::store::BroadcastState;
 use roost_core::state::{Event, View};
-use roost_core::{config, limits};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -20,6 +20,7 @@ use super::metrics::BroadcastMetrics;
 use super::producers::Producers;
 use super::progress::BroadcastProgress;
 use super::resource_locks::ResourceLocks;
+use crate::limits;
 
 /// Pending broadcasts that the leader holds in memory, the earliest ones: some 500 bytes each, without their messages.
 const BROADCASTS_IN_MEMORY: usize = 8192;

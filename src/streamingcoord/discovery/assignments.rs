@@ -12,7 +12,6 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prost::Message;
 use roost_core::cluster::replica::Replica;
-use roost_core::limits;
 use roost_core::pb::store::{self, PChannelState, WorkerRole};
 use roost_core::pb::streaming::assignment_discover_response::Response;
 use roost_core::pb::streaming::{
@@ -26,6 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
 use std::time::Duration;
+
+use crate::limits;
 
 /// Changes within this time of each other are published together: channels that move together are taken one by one.
 const ASSIGNMENT_GATHER: Duration = Duration::from_millis(10);

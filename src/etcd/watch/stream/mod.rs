@@ -12,7 +12,6 @@ mod requests;
 use std::collections::{HashMap, VecDeque};
 
 use futures::{FutureExt, StreamExt};
-use roost_core::limits;
 use roost_core::pb::etcd::api::{WatchRequest, WatchResponse};
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -26,6 +25,7 @@ use super::queue::{Gap, Item, Matches, Taken};
 use super::selector::Selector;
 use super::{Inbound, change::Change};
 use crate::etcd::{Headers, error};
+use crate::limits;
 
 /// The watch id in the responses for rejected watchers and progress requests.
 const NO_WATCH_ID: i64 = -1;

@@ -1,6 +1,5 @@
 //! The requests of a client on its stream: create a watcher, cancel one, and report the progress.
 
-use roost_core::limits;
 use roost_core::pb::etcd::api::watch_create_request::FilterType;
 use roost_core::pb::etcd::api::watch_request::RequestUnion;
 use roost_core::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -10,6 +9,7 @@ use super::super::Inbound;
 use super::super::deliver::{EventFilter, Watcher};
 use super::super::selector::Selector;
 use super::{Interest, NO_WATCH_ID, WatchStream};
+use crate::limits;
 
 /// Limits on the watchers of one stream and on the bytes of their keys. etcd has no such limits, and its clients put
 /// all their watches on one stream.

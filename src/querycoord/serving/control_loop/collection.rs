@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::config::SegmentPolicy;
-use roost_core::limits;
 use roost_core::pb::store;
 use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, ServingCommand, View, Waiting};
 
@@ -17,6 +16,7 @@ use super::super::target::{Change, Target};
 use super::facts::Facts;
 use super::restarts::Suspicions;
 use super::{CollectionHealth, Ended, LeaderState};
+use crate::limits;
 
 /// A collection's target is read again only after this many times the duration of the last read, or after the maximum.
 const READ_REST: u32 = 20;

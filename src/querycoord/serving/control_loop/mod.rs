@@ -24,7 +24,6 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 use roost_core::cluster::leader::LeaderTerm;
 use roost_core::config::SegmentPolicy;
-use roost_core::limits;
 use roost_core::pb::common::LoadPriority;
 use roost_core::state::Event;
 use roost_core::state::tables::LOADS;
@@ -41,6 +40,7 @@ use super::recovery::{Recoveries, State};
 use super::report::Report;
 use super::runs::Runs;
 use super::{ServingStatus, ServingTask};
+use crate::limits;
 use agenda::Agenda;
 use collection::Known;
 

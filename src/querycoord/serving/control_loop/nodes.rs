@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use roost_core::config::SegmentPolicy;
-use roost_core::limits;
 use roost_core::nodes::exit::exited;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::{Command, ServingCommand, View, group_label};
@@ -18,6 +17,7 @@ use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
 use super::super::report::Report;
 use super::{Ended, LeaderState};
+use crate::limits;
 
 /// How often a node must send a complete report even if it reports no change: some changes do not count for it.
 const DISTRIBUTION_WHOLE_INTERVAL: Duration = Duration::from_secs(10);

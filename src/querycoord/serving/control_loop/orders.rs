@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
-use roost_core::limits;
 use roost_core::state::View;
 
 use super::super::node::{self, Node, NodeError};
@@ -13,6 +12,7 @@ use super::super::order::{Lack, Order};
 use super::super::request::{self, Call, Frame, Stamp};
 use super::super::target::Target;
 use super::{Ended, LeaderState};
+use crate::limits;
 
 /// Segments and channels of a released collection that are released at the same time.
 const RELEASES_AT_ONCE: usize = 256;

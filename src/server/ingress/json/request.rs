@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use roost_core::limits;
 use roost_core::rpc::json::{JsonMethod, JsonObjects};
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -13,6 +12,7 @@ use tonic::body::Body;
 
 use super::Share;
 use crate::etcd::error::{REQUEST_TOO_LARGE, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::limits;
 
 /// The maximum length of a request. Base64 needs four bytes for three.
 const JSON_BYTES_MAX: usize = limits::ETCD_MESSAGE_BYTES_MAX / 3 * 4;

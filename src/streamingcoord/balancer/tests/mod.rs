@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::loads::Loads;
+use roost_core::config;
 use roost_core::pb::store::{self, PChannelState, WorkerCapacity, WorkerRole};
 use roost_core::state::View;
 use roost_core::state::tables::{PCHANNEL_ROWS, WORKERS};
-use roost_core::{config, limits};
 use roost_raft::kv::{MemTables, Txn};
 
 use super::channel_collections::ChannelCollections;
@@ -19,6 +19,7 @@ use super::operation::Outcome;
 use super::planning::examined;
 use super::previous_owners::PreviousOwners;
 use super::snapshot::{ClusterSnapshot, Known};
+use crate::limits;
 use crate::policy::{Move, Plan};
 
 /// Node 1 has `a`, node 2 is taking `b`, and `c` has no owner.

@@ -1,0 +1,37 @@
+//! Limits of the listeners and of the etcd v3 API, with their reasons. Where etcd has a default, the same value is
+//! used, so that clients see no difference.
+
+use std::time::Duration;
+
+// Those that several crates share.
+pub use roost_core::limits::*;
+
+/// Maximum size of the headers of one call.
+pub const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// Concurrent health and reflection calls on one node, and the size of each. They are small and answered immediately.
+pub const OTHER_CALLS_IN_FLIGHT_MAX: usize = 1024;
+pub const OTHER_CALL_BYTES_MAX: usize = 64 << 10;
+/// Listings of up to [`REPLY_BYTES_MAX`] that are read from the tables at once; further ones wait.
+pub const LISTINGS_IN_PROGRESS_MAX: usize = 4;
+/// Total size of buffered request bodies and of listings that are being sent.
+pub const CALL_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
+/// Time that a stopping node gives open calls to finish.
+pub const DRAIN_WAIT: Duration = Duration::from_secs(5);
+
+/// Maximum size of an encoded request that goes to the log (etcd's `--max-request-bytes`).
+pub const ETCD_REQUEST_BYTES_MAX: usize = 1536 << 10;
+/// Maximum size of a message: the largest request and the margin that etcd adds to it.
+pub const ETCD_MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + (512 << 10);
+/// Maximum size of a reply. Several times the Range reply for a Milvus with 65,536 collections and a key for every
+/// field and partition. etcd has no limit, and its clients accept any size.
+pub const ETCD_REPLY_BYTES_MAX: usize = 256 << 20;
+/// Total size of requests without a reply, including incomplete messages of streams. A hundred of the largest requests
+/// fit, and more than the relay may have in flight.
+pub const ETCD_CALL_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
+/// Concurrent unary calls of etcd clients on one node. Lock and Campaign may wait for other clients for any time, so
+/// these calls are limited separately from Milvus' calls.
+pub const ETCD_CALLS_MAX: usize = 16_384;
+/// Watch and keep-alive streams on one node. Several times the number that 10,000 clients with both need.
+pub const ETCD_STREAMS_MAX: usize = 65_536;
+/// Requests that a stream reads before it checks its watchers again.
+pub const WATCH_REQUESTS_PER_TURN: usize = 64;
