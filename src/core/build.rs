@@ -18,6 +18,26 @@ const ELSEWHERE: [(&str, &str); 6] = [
     (".v3electionpb", "::roost_proto::v3electionpb"),
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
+/// Messages of `roost.data.v1` that roostctl prints as they are, and their fields that are null if they are 0 or empty.
+const PRINTED_DATA: [(&str, &[&str]); 17] = [
+    ("Cause", &[]),
+    ("Compaction", &["kind", "partition_id", "vchannel", "node", "request", "started_ms"]),
+    ("GarbagePause", &["collection_id"]),
+    ("GarbageRun", &["started_ms", "ended_ms", "foreign_written_ms"]),
+    ("ImportFile", &[]),
+    ("ImportJob", &["reason", "ended_ms"]),
+    ("Index", &["reason"]),
+    ("IndexCause", &[]),
+    ("ListCompactionsResponse", &["next"]),
+    ("ListGarbageRunsResponse", &["held"]),
+    ("ListImportJobsResponse", &["next"]),
+    ("ListIndexesResponse", &["next"]),
+    ("ListSegmentsResponse", &["next"]),
+    ("RunCompactionResponse", &[]),
+    ("Segment", &["dropped_ms"]),
+    ("SegmentIndex", &["name", "reason"]),
+    ("Task", &["node"]),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
@@ -47,6 +67,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         config = config.message_attribute(package, "#[derive(serde::Serialize)]");
     }
     config = config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
+    for (message, optional) in PRINTED_DATA {
+        config = config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");
+        for field in optional {
+            let attribute = "#[serde(serialize_with = \"crate::pb::null_if_unset\")]";
+            config = config.field_attribute(format!(".roost.data.v1.{message}.{field}"), attribute);
+        }
+    }
     // The manifest of a backup, which other versions read too.
     let manifest = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
     config = config.message_attribute(".roost.store.v1.Backup", manifest);

@@ -35,3 +35,12 @@ pub mod etcd {
 
 /// Every package's descriptors, annotations included, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Writes 0 and the empty text as null, because a message has no other way to say that a field is not set.
+fn null_if_unset<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
+where
+    T: Default + PartialEq + serde::Serialize,
+    S: serde::Serializer,
+{
+    if *value == T::default() { serializer.serialize_none() } else { value.serialize(serializer) }
+}

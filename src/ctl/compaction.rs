@@ -5,12 +5,12 @@ use serde::Serialize;
 
 use super::Context;
 use super::alias::DatabaseArg;
-use super::data::{Selection, ask, client, continued, present, set, time};
+use super::data::{Selection, ask, client, continued, present, set, text_or_dash, time_or_dash};
 use super::exit::Failure;
 use super::output::{Report, facts, or_dash, table};
 use roost_core::client::data::{
-    Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, RunCompactionRequest,
-    RunCompactionResponse,
+    Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse,
+    RunCompactionRequest, RunCompactionResponse,
 };
 
 const LIST_JSON: &str = "\
@@ -64,9 +64,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::List { selection, partition, state, requested } => {
             let asked = ListCompactionsRequest { filter: Some(selection.filter(partition, state)), requested };
             let rpc = ask(context, asked, |mut data, asked| async move { data.list_compactions(asked).await });
-            let found = rpc.await?;
-            let compactions = found.compactions.into_iter().map(Line::from).collect();
-            context.output.print(&Lines { compactions, next: present(found.next) })
+            context.output.print(&rpc.await?)
         }
         Command::Show { id } => {
             let asked = DescribeCompactionRequest { id };
@@ -84,19 +82,12 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let asked = RunCompactionRequest { db_name: place.db, collection, partition, kind: kind.to_owned() };
             let rpc =
                 session.of(asked, |channel, request| async move { client(channel).run_compaction(request).await });
-            let RunCompactionResponse { id, parts } = rpc.await?;
-            context.output.print(&Begun { id, parts })
+            context.output.print(&rpc.await?)
         }
     }
 }
 
-#[derive(Debug, Serialize)]
-struct Begun {
-    id: Option<i64>,
-    parts: u32,
-}
-
-impl Report for Begun {
+impl Report for RunCompactionResponse {
     fn table(&self) -> String {
         match self.id {
             Some(id) => format!("compaction {id} with {} parts has begun", self.parts),
@@ -105,113 +96,66 @@ impl Report for Begun {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct Lines {
-    compactions: Vec<Line>,
-    next: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct Line {
-    id: i64,
-    kind: Option<String>,
-    state: String,
-    collection_id: i64,
-    partition_id: Option<i64>,
-    vchannel: Option<String>,
-    node: Option<i64>,
-    attempt: i64,
-    request: Option<i64>,
-    sources: Vec<i64>,
-    targets: Vec<i64>,
-    started_ms: Option<u64>,
-}
-
-impl From<Compaction> for Line {
-    fn from(row: Compaction) -> Self {
-        Line {
-            id: row.id,
-            kind: present(row.kind),
-            state: row.state,
-            collection_id: row.collection_id,
-            partition_id: set(row.partition_id),
-            vchannel: present(row.vchannel),
-            node: set(row.node),
-            attempt: row.attempt,
-            request: set(row.request),
-            sources: row.sources,
-            targets: row.targets,
-            started_ms: set(row.started_ms),
-        }
-    }
-}
-
 const HEADER: [&str; 9] = ["ID", "KIND", "STATE", "COLLECTION", "PARTITION", "NODE", "ATTEMPT", "SOURCES", "TARGETS"];
 
-impl Line {
-    fn row(&self) -> Vec<String> {
-        let partition = or_dash(self.partition_id);
-        let (sources, targets) = (self.sources.len().to_string(), self.targets.len().to_string());
-        let (id, collection) = (self.id.to_string(), self.collection_id.to_string());
-        let (state, attempt) = (self.state.clone(), self.attempt.to_string());
-        vec![
-            id,
-            or_dash(self.kind.clone()),
-            state,
-            collection,
-            partition,
-            or_dash(self.node),
-            attempt,
-            sources,
-            targets,
-        ]
-    }
+fn row(compaction: &Compaction) -> Vec<String> {
+    vec![
+        compaction.id.to_string(),
+        text_or_dash(&compaction.kind),
+        compaction.state.clone(),
+        compaction.collection_id.to_string(),
+        or_dash(set(compaction.partition_id)),
+        or_dash(set(compaction.node)),
+        compaction.attempt.to_string(),
+        compaction.sources.len().to_string(),
+        compaction.targets.len().to_string(),
+    ]
 }
 
-impl Report for Lines {
+impl Report for ListCompactionsResponse {
     fn table(&self) -> String {
-        continued(table(&HEADER, self.compactions.iter().map(Line::row)), self.next.as_deref())
+        continued(table(&HEADER, self.compactions.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
 struct Shown {
     #[serde(flatten)]
-    line: Line,
+    compaction: Compaction,
     waits_for: Option<String>,
-    parts: Vec<Line>,
+    parts: Vec<Compaction>,
 }
 
 impl From<DescribeCompactionResponse> for Shown {
     fn from(found: DescribeCompactionResponse) -> Self {
         Shown {
-            line: Line::from(found.compaction.unwrap_or_default()),
+            compaction: found.compaction.unwrap_or_default(),
             waits_for: present(found.waits_for),
-            parts: found.parts.into_iter().map(Line::from).collect(),
+            parts: found.parts,
         }
     }
 }
 
 impl Report for Shown {
     fn table(&self) -> String {
-        let line = &self.line;
+        let line = &self.compaction;
         let ids = |ids: &[i64]| or_dash(present(ids.iter().map(i64::to_string).collect::<Vec<_>>().join(" ")));
         let text = facts(&[
             ("id", line.id.to_string()),
-            ("kind", or_dash(line.kind.clone())),
+            ("kind", text_or_dash(&line.kind)),
             ("state", line.state.clone()),
             ("waits for", or_dash(self.waits_for.clone())),
             ("collection", line.collection_id.to_string()),
-            ("partition", or_dash(line.partition_id)),
-            ("vchannel", or_dash(line.vchannel.clone())),
-            ("node", or_dash(line.node)),
-            ("started", or_dash(line.started_ms.map(time))),
+            ("partition", or_dash(set(line.partition_id))),
+            ("vchannel", text_or_dash(&line.vchannel)),
+            ("node", or_dash(set(line.node))),
+            ("started", time_or_dash(line.started_ms)),
             ("replaces", ids(&line.sources)),
             ("new segments", ids(&line.targets)),
         ]);
         match self.parts.is_empty() {
             true => text,
-            false => format!("{text}\n\n{}", table(&HEADER, self.parts.iter().map(Line::row))),
+            false => format!("{text}\n\n{}", table(&HEADER, self.parts.iter().map(row))),
         }
     }
 }
@@ -233,7 +177,19 @@ mod tests {
 
     #[test]
     fn nothing_to_compact_is_no_error() {
-        assert_eq!(Begun { id: None, parts: 0 }.table(), "there is nothing to compact");
-        assert_eq!(serde_json::to_string(&Begun { id: None, parts: 0 }).unwrap(), r#"{"id":null,"parts":0}"#);
+        let nothing = RunCompactionResponse { id: None, parts: 0 };
+        assert_eq!(nothing.table(), "there is nothing to compact");
+        assert_eq!(serde_json::to_string(&nothing).unwrap(), r#"{"id":null,"parts":0}"#);
+    }
+
+    #[test]
+    fn the_json_has_the_released_form() {
+        let list = ListCompactionsResponse { compactions: vec![Compaction::default()], next: String::new() };
+        let expected = concat!(
+            r#"{"compactions":[{"id":0,"kind":null,"state":"","collection_id":0,"partition_id":null,"#,
+            r#""vchannel":null,"node":null,"attempt":0,"request":null,"sources":[],"targets":[],"#,
+            r#""started_ms":null}],"next":null}"#,
+        );
+        assert_eq!(serde_json::to_string(&list).unwrap(), expected);
     }
 }

@@ -6,8 +6,8 @@ use tonic::{Request, Response, Status};
 
 use super::Context;
 use super::alias::DatabaseArg;
-use super::exit::Failure;
-use super::output::Report;
+use super::exit::{Failure, one_line};
+use super::output::{Report, or_dash};
 use super::session::Secured;
 use super::tso::given_at;
 use roost_core::client::data::data_client::DataClient;
@@ -77,36 +77,31 @@ pub fn time(unix_ms: u64) -> String {
     given_at(unix_ms << LOGICAL_BITS)
 }
 
-/// Appends how to continue a list that has more rows.
-pub fn continued(table: String, next: Option<&str>) -> String {
-    match next {
-        Some(next) => format!("{table}\nmore with --after {next}"),
-        None => table,
-    }
+/// Formats milliseconds since 1970, where 0 means never.
+pub fn time_or_dash(unix_ms: u64) -> String {
+    or_dash(set(unix_ms).map(time))
+}
+
+/// Formats a text of the server that may be empty.
+pub fn text_or_dash(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { one_line(text) }
+}
+
+/// Appends how to continue a list that has more rows. `next` is empty at its end.
+pub fn continued(table: String, next: &str) -> String {
+    if next.is_empty() { table } else { format!("{table}\nmore with --after {next}") }
 }
 
 /// Reasons why a segment, index or job is waiting.
 #[derive(Debug, Serialize)]
 pub struct Causes {
     pub id: i64,
-    pub causes: Vec<CauseLine>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct CauseLine {
-    lacks: String,
-    text: String,
-}
-
-impl From<Cause> for CauseLine {
-    fn from(Cause { lacks, text }: Cause) -> Self {
-        CauseLine { lacks, text }
-    }
+    pub causes: Vec<Cause>,
 }
 
 impl Report for Causes {
     fn table(&self) -> String {
-        let line = |cause: &CauseLine| format!("not {}: {}", cause.lacks, super::exit::one_line(&cause.text));
+        let line = |cause: &Cause| format!("not {}: {}", cause.lacks, one_line(&cause.text));
         self.causes.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 }

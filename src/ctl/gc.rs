@@ -1,20 +1,20 @@
 //! `roostctl gc list|show|run|pause|resume|release`: the deletion of files that are no longer needed.
 
 use clap::{Subcommand, value_parser};
-use serde::Serialize;
 use tokio::time::sleep;
 
 use super::Context;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
-use super::data::{ask, client, present, set, time};
+use super::data::{ask, client, set, time, time_or_dash};
 use super::exit::{Failure, one_line};
 use super::limits;
-use super::output::{Done, Report, facts, or_dash, table};
+use super::output::{Done, Report, facts, table};
 use super::session::Session;
 use roost_core::client::data::{
-    DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, PauseGarbageCollectionRequest,
-    ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest, StartGarbageRunRequest,
+    DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, ListGarbageRunsResponse,
+    PauseGarbageCollectionRequest, ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest,
+    StartGarbageRunRequest,
 };
 
 const LIST_JSON: &str = "\
@@ -93,15 +93,9 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::List => {
             let asked = ListGarbageRunsRequest {};
             let rpc = ask(context, asked, |mut data, asked| async move { data.list_garbage_runs(asked).await });
-            let found = rpc.await?;
-            context.output.print(&Status {
-                held: present(found.held),
-                reviewed: found.reviewed,
-                pauses: found.pauses.into_iter().map(Pause::from).collect(),
-                runs: found.runs.into_iter().map(Run::from).collect(),
-            })
+            context.output.print(&rpc.await?)
         }
-        Command::Show { id } => context.output.print(&Run::from(described(&context.dialer.any().await?, id).await?)),
+        Command::Show { id } => context.output.print(&described(&context.dialer.any().await?, id).await?),
         Command::Run { dry_run: dry, wait } => {
             let session = context.dialer.with_leader().await?;
             let asked = StartGarbageRunRequest { dry };
@@ -116,7 +110,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
                 sleep(limits::CTL_RETRY_PAUSE).await;
                 run = described(&session, id).await?;
             }
-            context.output.print(&Run::from(run))
+            context.output.print(&run)
         }
         Command::Pause { scope, minutes } => {
             let (name, seconds) = (scope.name(), u64::from(minutes) * 60);
@@ -167,96 +161,24 @@ async fn described(session: &Session, id: i64) -> Result<GarbageRun, Failure> {
     session.of(asked, |channel, request| async move { client(channel).describe_garbage_run(request).await }).await
 }
 
-#[derive(Debug, Serialize)]
-struct Status {
-    held: Option<String>,
-    reviewed: bool,
-    pauses: Vec<Pause>,
-    runs: Vec<Run>,
-}
-
-#[derive(Debug, Serialize)]
-struct Pause {
-    collection_id: Option<i64>,
-    ticket: String,
-    until_ms: u64,
-}
-
-impl From<GarbagePause> for Pause {
-    fn from(GarbagePause { collection_id, ticket, until_ms }: GarbagePause) -> Self {
-        Pause { collection_id: set(collection_id), ticket, until_ms }
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct Run {
-    id: i64,
-    state: String,
-    dry: bool,
-    scan: bool,
-    created_ms: u64,
-    started_ms: Option<u64>,
-    ended_ms: Option<u64>,
-    files: u64,
-    bytes: u64,
-    failed_files: u64,
-    segments: u64,
-    indexes: u64,
-    errors: Vec<String>,
-    examples: Vec<String>,
-    missing_files: u64,
-    incomplete_collections: Vec<String>,
-    foreign_files: u64,
-    foreign_bytes: u64,
-    foreign_written_ms: Option<u64>,
-    foreign_examples: Vec<String>,
-}
-
-impl From<GarbageRun> for Run {
-    fn from(run: GarbageRun) -> Self {
-        Run {
-            id: run.id,
-            state: run.state,
-            dry: run.dry,
-            scan: run.scan,
-            created_ms: run.created_ms,
-            started_ms: set(run.started_ms),
-            ended_ms: set(run.ended_ms),
-            files: run.files,
-            bytes: run.bytes,
-            failed_files: run.failed_files,
-            segments: run.segments,
-            indexes: run.indexes,
-            errors: run.errors,
-            examples: run.examples,
-            missing_files: run.missing_files,
-            incomplete_collections: run.incomplete_collections,
-            foreign_files: run.foreign_files,
-            foreign_bytes: run.foreign_bytes,
-            foreign_written_ms: set(run.foreign_written_ms),
-            foreign_examples: run.foreign_examples,
-        }
-    }
-}
-
-impl Report for Status {
+impl Report for ListGarbageRunsResponse {
     fn table(&self) -> String {
-        let row = |run: &Run| {
+        let row = |run: &GarbageRun| {
             let (files, bytes, failed) = (run.files.to_string(), run.bytes.to_string(), run.failed_files.to_string());
             let dry = if run.dry { "yes" } else { "no" }.to_owned();
             vec![run.id.to_string(), run.state.clone(), dry, time(run.created_ms), files, bytes, failed]
         };
         let mut lines = Vec::new();
-        if let Some(reason) = &self.held {
-            let next = match self.runs.iter().find(|run| run.scan && run.ended_ms.is_some()) {
+        if !self.held.is_empty() {
+            let next = match self.runs.iter().find(|run| run.scan && run.ended_ms != 0) {
                 Some(run) if run.missing_files > 0 => format!("files are missing, see `gc show {}`", run.id),
                 _ if self.reviewed => "`gc release` allows them".to_owned(),
                 _ => "start with `gc run --dry-run`".to_owned(),
             };
-            lines.push(format!("deletions are held back because {}: {next}", one_line(reason)));
+            lines.push(format!("deletions are held back because {}: {next}", one_line(&self.held)));
         }
-        lines.extend(self.pauses.iter().map(|Pause { collection_id, ticket, until_ms }| {
-            let of = collection_id.map_or_else(|| "all collections".to_owned(), |id| format!("collection {id}"));
+        lines.extend(self.pauses.iter().map(|GarbagePause { collection_id, ticket, until_ms }| {
+            let of = set(*collection_id).map_or_else(|| "all collections".to_owned(), |id| format!("collection {id}"));
             format!("paused for {of} until {} (ticket {})", time(*until_ms), one_line(ticket))
         }));
         let header = ["RUN", "STATE", "DRY", "CREATED", "FILES", "BYTES", "FAILED"];
@@ -265,7 +187,7 @@ impl Report for Status {
     }
 }
 
-impl Report for Run {
+impl Report for GarbageRun {
     fn table(&self) -> String {
         let verb = if self.dry { "would delete" } else { "deleted" };
         let deleted = format!("{} files of {} bytes", self.files, self.bytes);
@@ -273,7 +195,7 @@ impl Report for Run {
             ("run", self.id.to_string()),
             ("state", self.state.clone()),
             ("created", time(self.created_ms)),
-            ("ended", or_dash(self.ended_ms.map(time))),
+            ("ended", time_or_dash(self.ended_ms)),
             (verb, deleted),
             ("segments", self.segments.to_string()),
             ("indexes", self.indexes.to_string()),
@@ -281,28 +203,26 @@ impl Report for Run {
         ]);
         let errors = self.errors.iter().map(|error| format!("error: {}", one_line(error)));
         let files = self.examples.iter().map(|file| one_line(file));
-        std::iter::once(text).chain(errors).chain(files).chain(self.findings()).collect::<Vec<_>>().join("\n")
+        std::iter::once(text).chain(errors).chain(files).chain(findings(self)).collect::<Vec<_>>().join("\n")
     }
 }
 
-impl Run {
-    /// Describes the missing and the foreign files.
-    fn findings(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        if self.foreign_files > 0 {
-            let (files, bytes, last) =
-                (self.foreign_files, self.foreign_bytes, or_dash(self.foreign_written_ms.map(time)));
-            lines.push(format!("foreign: {files} files of {bytes} bytes are from another cluster, the last of {last}"));
-            lines.push("They are kept, unless you use `gc release --adopt`:".to_owned());
-            lines.extend(self.foreign_examples.iter().map(|file| one_line(file)));
-        }
-        if self.missing_files > 0 {
-            let collections = one_line(&self.incomplete_collections.join(", "));
-            lines.push(format!("missing: {} recorded files of {collections}", self.missing_files));
-            lines.push("Nothing is deleted until you put them back, or drop what lacks them.".to_owned());
-        }
-        lines
+/// Describes the missing and the foreign files.
+fn findings(run: &GarbageRun) -> Vec<String> {
+    let mut lines = Vec::new();
+    if run.foreign_files > 0 {
+        let GarbageRun { foreign_files: files, foreign_bytes: bytes, .. } = run;
+        let last = time_or_dash(run.foreign_written_ms);
+        lines.push(format!("foreign: {files} files of {bytes} bytes are from another cluster, the last of {last}"));
+        lines.push("They are kept, unless you use `gc release --adopt`:".to_owned());
+        lines.extend(run.foreign_examples.iter().map(|file| one_line(file)));
     }
+    if run.missing_files > 0 {
+        let collections = one_line(&run.incomplete_collections.join(", "));
+        lines.push(format!("missing: {} recorded files of {collections}", run.missing_files));
+        lines.push("Nothing is deleted until you put them back, or drop what lacks them.".to_owned());
+    }
+    lines
 }
 
 #[cfg(test)]
@@ -313,11 +233,11 @@ mod tests {
     fn what_holds_deletions_back_comes_first() {
         let pause = GarbagePause { collection_id: 0, ticket: "backup".into(), until_ms: 0 };
         let run = GarbageRun { id: 3, state: "completed".into(), dry: true, files: 2, ..GarbageRun::default() };
-        let status = Status {
-            held: Some("the cluster was restored".into()),
+        let status = ListGarbageRunsResponse {
+            held: "the cluster was restored".into(),
             reviewed: true,
-            pauses: vec![Pause::from(pause)],
-            runs: vec![Run::from(run)],
+            pauses: vec![pause],
+            runs: vec![run],
         };
         let people = status.table();
         let lines: Vec<&str> = people.lines().collect();
@@ -326,7 +246,7 @@ mod tests {
         assert!(lines[3].starts_with("3    completed  yes"), "{people}");
 
         let run = GarbageRun { id: 4, scan: true, ended_ms: 1, missing_files: 2, ..GarbageRun::default() };
-        let people = Status { runs: vec![Run::from(run)], ..status }.table();
+        let people = ListGarbageRunsResponse { runs: vec![run], ..status }.table();
         assert!(people.contains("restored: files are missing, see `gc show 4`"), "{people}");
     }
 
@@ -340,7 +260,7 @@ mod tests {
             foreign_examples,
             ..GarbageRun::default()
         };
-        let people = Run::from(run).table();
+        let people = run.table();
         assert!(people.contains("\nmissing: 2 recorded files of default.books\n"), "{people}");
         assert!(people.contains("--adopt`:\ninsert_log/4\n"), "{people}");
     }
@@ -349,8 +269,25 @@ mod tests {
     fn a_dry_run_names_files() {
         let examples = vec!["insert_log/1/2/3".to_owned()];
         let run = GarbageRun { dry: true, files: 1, bytes: 9, examples, ..GarbageRun::default() };
-        let people = Run::from(run).table();
+        let people = run.table();
         assert!(people.contains("would delete: 1 files of 9 bytes"), "{people}");
         assert!(people.ends_with("\ninsert_log/1/2/3"), "{people}");
+    }
+
+    #[test]
+    fn the_json_has_the_released_form() {
+        let list = ListGarbageRunsResponse {
+            pauses: vec![GarbagePause::default()],
+            runs: vec![GarbageRun::default()],
+            ..ListGarbageRunsResponse::default()
+        };
+        let expected = concat!(
+            r#"{"held":null,"reviewed":false,"pauses":[{"collection_id":null,"ticket":"","until_ms":0}],"#,
+            r#""runs":[{"id":0,"state":"","dry":false,"scan":false,"created_ms":0,"started_ms":null,"#,
+            r#""ended_ms":null,"files":0,"bytes":0,"failed_files":0,"segments":0,"indexes":0,"errors":[],"#,
+            r#""examples":[],"missing_files":0,"incomplete_collections":[],"foreign_files":0,"foreign_bytes":0,"#,
+            r#""foreign_written_ms":null,"foreign_examples":[]}]}"#,
+        );
+        assert_eq!(serde_json::to_string(&list).unwrap(), expected);
     }
 }

@@ -5,11 +5,12 @@ use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
-use super::data::{Selection, ask, client, continued, present, set, time};
+use super::data::{Selection, ask, client, continued, text_or_dash, time, time_or_dash};
 use super::exit::{Failure, one_line};
-use super::output::{Done, Report, facts, or_dash, table};
+use super::output::{Done, Report, facts, table};
 use roost_core::client::data::{
     AbortImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile, ImportJob,
+    ListImportJobsResponse,
 };
 
 const LIST_JSON: &str = "\
@@ -47,9 +48,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::List { selection, partition, state } => {
             let asked = selection.filter(partition, state);
             let rpc = ask(context, asked, |mut data, asked| async move { data.list_import_jobs(asked).await });
-            let found = rpc.await?;
-            let jobs = found.jobs.into_iter().map(Line::from).collect();
-            context.output.print(&Lines { jobs, next: present(found.next) })
+            context.output.print(&rpc.await?)
         }
         Command::Show { id } => {
             let asked = DescribeImportJobRequest { id };
@@ -70,100 +69,53 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct Lines {
-    jobs: Vec<Line>,
-    next: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct Line {
-    id: i64,
-    collection: String,
-    collection_id: i64,
-    state: String,
-    reason: Option<String>,
-    created_ms: u64,
-    ended_ms: Option<u64>,
-    tasks_left: u32,
-}
-
-impl From<ImportJob> for Line {
-    fn from(row: ImportJob) -> Self {
-        Line {
-            id: row.id,
-            collection: row.collection,
-            collection_id: row.collection_id,
-            state: row.state,
-            reason: present(row.reason),
-            created_ms: row.created_ms,
-            ended_ms: set(row.ended_ms),
-            tasks_left: row.tasks_left,
-        }
-    }
-}
-
-impl Report for Lines {
+impl Report for ListImportJobsResponse {
     fn table(&self) -> String {
-        let row = |line: &Line| {
-            let reason = or_dash(line.reason.as_deref().map(one_line));
+        let row = |line: &ImportJob| {
+            let reason = text_or_dash(&line.reason);
             let (collection, state) = (line.collection.clone(), line.state.clone());
             vec![line.id.to_string(), collection, state, time(line.created_ms), reason]
         };
         let header = ["ID", "COLLECTION", "STATE", "CREATED", "REASON"];
-        continued(table(&header, self.jobs.iter().map(row)), self.next.as_deref())
+        continued(table(&header, self.jobs.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
 struct Shown {
     #[serde(flatten)]
-    line: Line,
+    job: ImportJob,
     percent: i64,
     rows: i64,
     imported_rows: i64,
-    files: Vec<FileLine>,
-}
-
-#[derive(Debug, Serialize)]
-struct FileLine {
-    name: String,
-    bytes: i64,
-    rows: i64,
-    percent: i64,
+    files: Vec<ImportFile>,
 }
 
 impl From<DescribeImportJobResponse> for Shown {
     fn from(found: DescribeImportJobResponse) -> Self {
-        let file = |ImportFile { name, bytes, rows, percent }| FileLine { name, bytes, rows, percent };
-        Shown {
-            line: Line::from(found.job.unwrap_or_default()),
-            percent: found.percent,
-            rows: found.rows,
-            imported_rows: found.imported_rows,
-            files: found.files.into_iter().map(file).collect(),
-        }
+        let DescribeImportJobResponse { job, percent, rows, imported_rows, files } = found;
+        Shown { job: job.unwrap_or_default(), percent, rows, imported_rows, files }
     }
 }
 
 impl Report for Shown {
     fn table(&self) -> String {
-        let line = &self.line;
+        let line = &self.job;
         let text = facts(&[
             ("id", line.id.to_string()),
             ("collection", format!("{} ({})", line.collection, line.collection_id)),
             ("state", line.state.clone()),
-            ("reason", or_dash(line.reason.as_deref().map(one_line))),
+            ("reason", text_or_dash(&line.reason)),
             ("progress", format!("{} %", self.percent)),
             ("rows", format!("{} of {}", self.imported_rows, self.rows)),
             ("tasks left", line.tasks_left.to_string()),
             ("created", time(line.created_ms)),
-            ("ended", or_dash(line.ended_ms.map(time))),
+            ("ended", time_or_dash(line.ended_ms)),
         ]);
         if self.files.is_empty() {
             return text;
         }
-        let row = |file: &FileLine| {
+        let row = |file: &ImportFile| {
             vec![one_line(&file.name), file.bytes.to_string(), file.rows.to_string(), format!("{} %", file.percent)]
         };
         format!("{text}\n\n{}", table(&["FILE", "BYTES", "ROWS", "PROGRESS"], self.files.iter().map(row)))
@@ -185,5 +137,17 @@ mod tests {
         assert!(people.ends_with("[a.parquet]  9      4     50 %"), "{people}");
         let programs = serde_json::to_value(&shown).unwrap();
         assert_eq!((&programs["ended_ms"], &programs["files"][0]["rows"]), (&serde_json::Value::Null, &4.into()));
+    }
+
+    #[test]
+    fn the_json_has_the_released_form() {
+        let list = ListImportJobsResponse { jobs: vec![ImportJob::default()], next: String::new() };
+        let expected = concat!(
+            r#"{"jobs":[{"id":0,"collection":"","collection_id":0,"state":"","reason":null,"created_ms":0,"#,
+            r#""ended_ms":null,"tasks_left":0}],"next":null}"#,
+        );
+        assert_eq!(serde_json::to_string(&list).unwrap(), expected);
+        let expected = r#"{"name":"","bytes":0,"rows":0,"percent":0}"#;
+        assert_eq!(serde_json::to_string(&ImportFile::default()).unwrap(), expected);
     }
 }

@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use super::Context;
 use super::alias::DatabaseArg;
-use super::data::{Selection, ask, continued, present};
+use super::data::{Selection, ask, continued, text_or_dash};
 use super::exit::{Failure, one_line};
-use super::output::{Report, facts, or_dash, table};
-use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause};
+use super::output::{Report, facts, table};
+use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause, ListIndexesResponse};
 
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"collection\", \"collection_id\", \"field_id\", \"type\", \"state\", \"rows\",
@@ -62,13 +62,11 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::List { selection, state } => {
             let asked = selection.filter(None, state);
             let rpc = ask(context, asked, |mut data, asked| async move { data.list_indexes(asked).await });
-            let found = rpc.await?;
-            let indexes = found.indexes.into_iter().map(Line::from).collect();
-            context.output.print(&Lines { indexes, next: present(found.next) })
+            context.output.print(&rpc.await?)
         }
         Command::Show { named } => {
             let DescribeIndexResponse { index, params, .. } = described(context, named).await?;
-            context.output.print(&Shown { line: Line::from(index.unwrap_or_default()), params })
+            context.output.print(&Shown { index: index.unwrap_or_default(), params })
         }
         Command::Explain { named } => context.output.print(&Explained::from(described(context, named).await?)),
     }
@@ -79,72 +77,29 @@ async fn described(context: &Context, named: Named) -> Result<DescribeIndexRespo
     ask(context, asked, |mut data, asked| async move { data.describe_index(asked).await }).await
 }
 
-#[derive(Debug, Serialize)]
-struct Lines {
-    indexes: Vec<Line>,
-    next: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct Line {
-    id: i64,
-    name: String,
-    collection: String,
-    collection_id: i64,
-    field_id: i64,
-    r#type: String,
-    state: String,
-    rows: i64,
-    indexed_rows: i64,
-    segments: i64,
-    indexed_segments: i64,
-    failed_segments: i64,
-    reason: Option<String>,
-}
-
-impl From<Index> for Line {
-    fn from(row: Index) -> Self {
-        Line {
-            id: row.id,
-            name: row.name,
-            collection: row.collection,
-            collection_id: row.collection_id,
-            field_id: row.field_id,
-            r#type: row.r#type,
-            state: row.state,
-            rows: row.rows,
-            indexed_rows: row.indexed_rows,
-            segments: row.segments,
-            indexed_segments: row.indexed_segments,
-            failed_segments: row.failed_segments,
-            reason: present(row.reason),
-        }
-    }
-}
-
-impl Report for Lines {
+impl Report for ListIndexesResponse {
     fn table(&self) -> String {
-        let row = |line: &Line| {
+        let row = |line: &Index| {
             let segments = format!("{}/{}", line.indexed_segments, line.segments);
             let rows = format!("{}/{}", line.indexed_rows, line.rows);
             let (name, collection) = (line.name.clone(), line.collection.clone());
             vec![line.id.to_string(), name, collection, line.r#type.clone(), line.state.clone(), segments, rows]
         };
         let header = ["ID", "NAME", "COLLECTION", "TYPE", "STATE", "SEGMENTS", "ROWS"];
-        continued(table(&header, self.indexes.iter().map(row)), self.next.as_deref())
+        continued(table(&header, self.indexes.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
 struct Shown {
     #[serde(flatten)]
-    line: Line,
+    index: Index,
     params: BTreeMap<String, String>,
 }
 
 impl Report for Shown {
     fn table(&self) -> String {
-        let line = &self.line;
+        let line = &self.index;
         let params = self.params.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>();
         facts(&[
             ("id", line.id.to_string()),
@@ -157,7 +112,7 @@ impl Report for Shown {
             ("rows", format!("{} of {}", line.indexed_rows, line.rows)),
             ("segments", format!("{} of {}", line.indexed_segments, line.segments)),
             ("failed segments", line.failed_segments.to_string()),
-            ("last error", or_dash(line.reason.as_deref().map(one_line))),
+            ("last error", text_or_dash(&line.reason)),
         ])
     }
 }
@@ -166,29 +121,20 @@ impl Report for Shown {
 struct Explained {
     id: i64,
     state: String,
-    causes: Vec<Group>,
+    causes: Vec<IndexCause>,
     partial: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct Group {
-    text: String,
-    segments: u32,
-    example: i64,
 }
 
 impl From<DescribeIndexResponse> for Explained {
     fn from(found: DescribeIndexResponse) -> Self {
         let index = found.index.unwrap_or_default();
-        let group = |IndexCause { text, segments, example }| Group { text, segments, example };
-        let causes = found.causes.into_iter().map(group).collect();
-        Explained { id: index.id, state: index.state, causes, partial: found.partial }
+        Explained { id: index.id, state: index.state, causes: found.causes, partial: found.partial }
     }
 }
 
 impl Report for Explained {
     fn table(&self) -> String {
-        let line = |Group { text, segments, example }: &Group| match segments {
+        let line = |IndexCause { text, segments, example }: &IndexCause| match segments {
             1 => format!("segment {example}: {}", one_line(text)),
             _ => format!("{segments} segments, such as {example}: {}", one_line(text)),
         };
@@ -221,7 +167,20 @@ mod tests {
     #[test]
     fn progress_is_a_fraction() {
         let index = Index { id: 4, name: "v".into(), segments: 3, indexed_segments: 1, ..Index::default() };
-        let lines = Lines { indexes: vec![Line::from(index)], next: None };
+        let lines = ListIndexesResponse { indexes: vec![index], next: String::new() };
         assert!(lines.table().contains("1/3"), "{}", lines.table());
+    }
+
+    #[test]
+    fn the_json_has_the_released_form() {
+        let list = ListIndexesResponse { indexes: vec![Index::default()], next: String::new() };
+        let expected = concat!(
+            r#"{"indexes":[{"id":0,"name":"","collection":"","collection_id":0,"field_id":0,"type":"","state":"","#,
+            r#""rows":0,"indexed_rows":0,"segments":0,"indexed_segments":0,"failed_segments":0,"reason":null}],"#,
+            r#""next":null}"#,
+        );
+        assert_eq!(serde_json::to_string(&list).unwrap(), expected);
+        let expected = r#"{"text":"","segments":0,"example":0}"#;
+        assert_eq!(serde_json::to_string(&IndexCause::default()).unwrap(), expected);
     }
 }

@@ -4,10 +4,12 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
-use super::data::{Causes, Selection, ask, continued, present, set, time};
-use super::exit::{Failure, one_line};
+use super::data::{Causes, Selection, ask, continued, present, set, text_or_dash, time_or_dash};
+use super::exit::Failure;
 use super::output::{Report, facts, or_dash, table};
-use roost_core::client::data::{DescribeSegmentRequest, DescribeSegmentResponse, Segment, SegmentIndex, Task};
+use roost_core::client::data::{
+    DescribeSegmentRequest, DescribeSegmentResponse, ListSegmentsResponse, Segment, SegmentIndex, Task,
+};
 
 const LIST_JSON: &str = "\
 JSON: {\"segments\": [{\"id\", \"collection_id\", \"partition_id\", \"vchannel\", \"state\", \"level\", \"rows\",
@@ -47,15 +49,10 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::List { selection, partition, state } => {
             let asked = selection.filter(partition, state);
             let rpc = ask(context, asked, |mut data, asked| async move { data.list_segments(asked).await });
-            let found = rpc.await?;
-            let segments = found.segments.into_iter().map(Line::from).collect();
-            context.output.print(&Lines { segments, next: present(found.next) })
+            context.output.print(&rpc.await?)
         }
         Command::Show { id } => context.output.print(&Shown::from(described(context, id).await?)),
-        Command::Explain { id } => {
-            let causes = described(context, id).await?.causes.into_iter().map(Into::into).collect();
-            context.output.print(&Causes { id, causes })
-        }
+        Command::Explain { id } => context.output.print(&Causes { id, causes: described(context, id).await?.causes }),
     }
 }
 
@@ -64,54 +61,9 @@ async fn described(context: &Context, id: i64) -> Result<DescribeSegmentResponse
     ask(context, asked, |mut data, asked| async move { data.describe_segment(asked).await }).await
 }
 
-#[derive(Debug, Serialize)]
-struct Lines {
-    segments: Vec<Line>,
-    next: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct Line {
-    id: i64,
-    collection_id: i64,
-    partition_id: i64,
-    vchannel: String,
-    state: String,
-    level: String,
-    rows: i64,
-    deleted_rows: i64,
-    disk_bytes: u64,
-    memory_bytes: u64,
-    sorted: bool,
-    visible: bool,
-    compaction_from: Vec<i64>,
-    dropped_ms: Option<u64>,
-}
-
-impl From<Segment> for Line {
-    fn from(row: Segment) -> Self {
-        Line {
-            id: row.id,
-            collection_id: row.collection_id,
-            partition_id: row.partition_id,
-            vchannel: row.vchannel,
-            state: row.state,
-            level: row.level,
-            rows: row.rows,
-            deleted_rows: row.deleted_rows,
-            disk_bytes: row.disk_bytes,
-            memory_bytes: row.memory_bytes,
-            sorted: row.sorted,
-            visible: row.visible,
-            compaction_from: row.compaction_from,
-            dropped_ms: set(row.dropped_ms),
-        }
-    }
-}
-
-impl Report for Lines {
+impl Report for ListSegmentsResponse {
     fn table(&self) -> String {
-        let row = |line: &Line| {
+        let row = |line: &Segment| {
             let numbers = [line.id, line.collection_id, line.partition_id].map(|id| id.to_string());
             let sizes = [line.rows.to_string(), line.disk_bytes.to_string()];
             let visible = if line.visible { "yes" } else { "no" }.to_owned();
@@ -119,64 +71,30 @@ impl Report for Lines {
             [&numbers[..], &state, &sizes].concat()
         };
         let header = ["ID", "COLLECTION", "PARTITION", "STATE", "LEVEL", "VISIBLE", "ROWS", "BYTES"];
-        continued(table(&header, self.segments.iter().map(row)), self.next.as_deref())
+        continued(table(&header, self.segments.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
 struct Shown {
     #[serde(flatten)]
-    line: Line,
+    segment: Segment,
     row_files: u32,
     delete_files: u32,
-    indexes: Vec<IndexLine>,
-    tasks: Vec<TaskLine>,
-}
-
-#[derive(Debug, Serialize)]
-struct IndexLine {
-    index_id: i64,
-    name: Option<String>,
-    r#type: String,
-    state: String,
-    reason: Option<String>,
-    files: u32,
-    disk_bytes: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct TaskLine {
-    id: i64,
-    kind: String,
-    node: Option<i64>,
-    attempt: i64,
+    indexes: Vec<SegmentIndex>,
+    tasks: Vec<Task>,
 }
 
 impl From<DescribeSegmentResponse> for Shown {
     fn from(found: DescribeSegmentResponse) -> Self {
-        let index = |row: SegmentIndex| IndexLine {
-            index_id: row.index_id,
-            name: present(row.name),
-            r#type: row.r#type,
-            state: row.state,
-            reason: present(row.reason),
-            files: row.files,
-            disk_bytes: row.disk_bytes,
-        };
-        let task = |Task { id, kind, node, attempt }| TaskLine { id, kind, node: set(node), attempt };
-        Shown {
-            line: Line::from(found.segment.unwrap_or_default()),
-            row_files: found.row_files,
-            delete_files: found.delete_files,
-            indexes: found.indexes.into_iter().map(index).collect(),
-            tasks: found.tasks.into_iter().map(task).collect(),
-        }
+        let DescribeSegmentResponse { segment, row_files, delete_files, indexes, tasks, .. } = found;
+        Shown { segment: segment.unwrap_or_default(), row_files, delete_files, indexes, tasks }
     }
 }
 
 impl Report for Shown {
     fn table(&self) -> String {
-        let line = &self.line;
+        let line = &self.segment;
         let from = line.compaction_from.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
         let mut text = facts(&[
             ("id", line.id.to_string()),
@@ -193,20 +111,20 @@ impl Report for Shown {
             ("bytes in memory", line.memory_bytes.to_string()),
             ("files", format!("{} with rows, {} with deletes", self.row_files, self.delete_files)),
             ("made from", or_dash(present(from))),
-            ("dropped", or_dash(line.dropped_ms.map(time))),
+            ("dropped", time_or_dash(line.dropped_ms)),
         ]);
         if !self.indexes.is_empty() {
-            let row = |index: &IndexLine| {
-                let reason = or_dash(index.reason.as_deref().map(one_line));
-                let name = or_dash(index.name.clone());
+            let row = |index: &SegmentIndex| {
+                let reason = text_or_dash(&index.reason);
+                let name = text_or_dash(&index.name);
                 vec![name, index.r#type.clone(), index.state.clone(), index.disk_bytes.to_string(), reason]
             };
             let header = ["INDEX", "TYPE", "STATE", "BYTES", "REASON"];
             text = format!("{text}\n\n{}", table(&header, self.indexes.iter().map(row)));
         }
         if !self.tasks.is_empty() {
-            let row = |task: &TaskLine| {
-                vec![task.id.to_string(), task.kind.clone(), or_dash(task.node), task.attempt.to_string()]
+            let row = |task: &Task| {
+                vec![task.id.to_string(), task.kind.clone(), or_dash(set(task.node)), task.attempt.to_string()]
             };
             text = format!("{text}\n\n{}", table(&["TASK", "KIND", "NODE", "ATTEMPT"], self.tasks.iter().map(row)));
         }
@@ -225,11 +143,11 @@ mod tests {
 
     #[test]
     fn a_list_says_how_to_continue() {
-        let mut lines = Lines { segments: vec![Line::from(segment())], next: Some("6.7".into()) };
+        let mut lines = ListSegmentsResponse { segments: vec![segment()], next: "6.7".into() };
         let rows = "ID  COLLECTION  PARTITION  STATE    LEVEL  VISIBLE  ROWS  BYTES\n\
                     7   5           6          flushed  L1     yes      3     0";
         assert_eq!(lines.table(), format!("{rows}\nmore with --after 6.7"));
-        lines.next = None;
+        lines.next.clear();
         assert_eq!(lines.table(), rows);
     }
 
@@ -250,5 +168,25 @@ mod tests {
         assert!(people.ends_with("TASK  KIND  NODE  ATTEMPT\n9     sort  -     0"), "{people}");
         let programs = serde_json::to_value(&shown).unwrap();
         assert_eq!((&programs["id"], &programs["tasks"][0]["node"]), (&7.into(), &serde_json::Value::Null));
+    }
+
+    #[test]
+    fn the_json_has_the_released_form() {
+        let found = DescribeSegmentResponse {
+            segment: Some(segment()),
+            indexes: vec![SegmentIndex::default()],
+            tasks: vec![Task::default()],
+            ..DescribeSegmentResponse::default()
+        };
+        let expected = concat!(
+            r#"{"id":7,"collection_id":5,"partition_id":6,"vchannel":"","state":"flushed","level":"L1","rows":3,"#,
+            r#""deleted_rows":0,"disk_bytes":0,"memory_bytes":0,"sorted":false,"visible":true,"compaction_from":[],"#,
+            r#""dropped_ms":null,"row_files":0,"delete_files":0,"indexes":[{"index_id":0,"name":null,"type":"","#,
+            r#""state":"","reason":null,"files":0,"disk_bytes":0}],"tasks":[{"id":0,"kind":"","node":null,"#,
+            r#""attempt":0}]}"#,
+        );
+        assert_eq!(serde_json::to_string(&Shown::from(found)).unwrap(), expected);
+        let expected = r#"{"segments":[],"next":null}"#;
+        assert_eq!(serde_json::to_string(&ListSegmentsResponse::default()).unwrap(), expected);
     }
 }

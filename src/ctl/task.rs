@@ -96,6 +96,6 @@ impl Line {
 
 impl Report for Lines {
     fn table(&self) -> String {
-        continued(table(&HEADER, self.tasks.iter().map(Line::row)), self.next.as_deref())
+        continued(table(&HEADER, self.tasks.iter().map(Line::row)), self.next.as_deref().unwrap_or_default())
     }
 }
