@@ -1,0 +1,82 @@
+//! The commands and the world that the tests of garbage collection share.
+
+mod origins;
+mod pauses;
+mod records;
+mod releases;
+mod runs;
+
+use roost_raft::kv::Txn;
+
+use super::*;
+use crate::state::testing::*;
+use crate::state::{Command, Reply};
+
+const HOUR_MS: u64 = 3_600_000;
+const SCHEDULE: Schedule = Schedule { interval_ms: HOUR_MS, scan_interval_ms: 3 * HOUR_MS };
+/// Ids begin at the time only if the clock is far from zero.
+const TODAY_MS: u64 = 1_800_000_000_000;
+
+impl World {
+    fn collect_at(&mut self, at_ms: u64, command: GarbageCommand) -> GarbageReply {
+        match self.run_at(at_ms, None, Command::Garbage(command)) {
+            Reply::Garbage(reply) => reply,
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn collect(&mut self, command: GarbageCommand) -> GarbageReply {
+        self.collect_at(START_MS, command)
+    }
+
+    fn begun_at(&mut self, at_ms: u64) -> Option<i64> {
+        match self.collect_at(at_ms, GarbageCommand::Begin(SCHEDULE)) {
+            GarbageReply::Begun { run } => run,
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn ask(&mut self, dry: bool) -> i64 {
+        let GarbageReply::Asked { run } = self.collect(GarbageCommand::Ask { dry }) else { panic!("not asked") };
+        run
+    }
+
+    fn garbage(&self) -> GarbageView<'_> {
+        GarbageView::new(&self.tables)
+    }
+
+    fn write(&mut self, write: impl FnOnce(&mut Txn<'_>)) {
+        let mut txn = Txn::new(&self.tables);
+        write(&mut txn);
+        let rows = txn.into_rows();
+        self.tables.commit(rows);
+    }
+}
+
+fn world() -> (World, store::Collection) {
+    let mut world = World::default();
+    let Reply::CollectionCreated { collection_id, .. } =
+        world.run(Command::CreateCollection(create_collection("", "c")))
+    else {
+        panic!("not created");
+    };
+    let collection = world.view().collection_by_id(collection_id).unwrap().unwrap();
+    assert_eq!(world.begun_at(START_MS), None);
+    (world, collection)
+}
+
+fn pause(collection_id: i64, ticket: &str, for_ms: u64) -> GarbageCommand {
+    GarbageCommand::Pause { collection_id, ticket: ticket.into(), for_ms }
+}
+
+fn resume(collection_id: i64, ticket: &str) -> GarbageCommand {
+    GarbageCommand::Resume { collection_id, ticket: ticket.into() }
+}
+
+fn step(run: i64, collections: &[i64]) -> GarbageCommand {
+    GarbageCommand::Step(Step { run, progress: Progress::default(), collections: collections.to_vec() })
+}
+
+fn end(run: i64) -> GarbageCommand {
+    GarbageCommand::End { run, progress: Progress::default() }
+}

@@ -1,0 +1,77 @@
+//! When runs begin, and how long their rows are kept.
+
+use super::*;
+use crate::pb::store::GarbageRunState;
+
+impl World {
+    /// Lets more dry runs than are kept pass a paused run, and returns that run.
+    fn overtaken_run(&mut self) -> i64 {
+        self.collect(pause(0, "backup", HOUR_MS));
+        let waiting = self.ask(false);
+        for _ in 0..120 {
+            let run = self.ask(true);
+            assert_eq!(self.begun_at(START_MS), Some(run));
+            self.collect(end(run));
+        }
+        waiting
+    }
+}
+
+#[test]
+fn runs_follow_the_schedule_and_continue_under_a_new_leader() {
+    let (mut world, _) = world();
+    assert!(!world.garbage().is_due(SCHEDULE).unwrap());
+    assert_eq!(world.begun_at(START_MS + HOUR_MS - 1), None);
+    let run = world.begun_at(START_MS + HOUR_MS).unwrap();
+    assert!(!world.garbage().run(run).unwrap().unwrap().scan);
+    assert_eq!(world.begun_at(START_MS + HOUR_MS), Some(run), "a new leader continues it");
+    let mut progress = Progress { files: 3, failed_files: 1, ..Progress::default() };
+    (0..100).for_each(|number| progress.fail(format!("{number}{}", "é".repeat(600))));
+    world.collect(GarbageCommand::Step(Step { run, progress, collections: Vec::new() }));
+    world.collect(end(run));
+    let ended = world.garbage().run(run).unwrap().unwrap();
+    assert_eq!((ended.state(), ended.files), (GarbageRunState::PartiallyFailed, 3));
+    assert!(ended.errors.len() == 10 && ended.errors.iter().all(|error| error.len() <= 500));
+    assert_eq!(world.collect(step(run, &[1])), GarbageReply::Over);
+    let scan = world.begun_at(START_MS + 4 * HOUR_MS).unwrap();
+    assert!(world.garbage().run(scan).unwrap().unwrap().scan);
+    world.collect(end(scan));
+    for _ in 0..120 {
+        let GarbageReply::Asked { run } = world.collect(GarbageCommand::Ask { dry: true }) else { panic!() };
+        assert_eq!(world.begun_at(START_MS), Some(run));
+        world.collect(end(run));
+    }
+    let runs = world.garbage().runs().unwrap();
+    assert_eq!((runs.len(), runs[0].id), (100, scan + 120));
+    assert!(runs.iter().all(|run| run.state() == GarbageRunState::Completed));
+}
+
+#[test]
+fn a_waiting_run_keeps_its_row_however_many_pass_it() {
+    let (mut world, _) = world();
+    let waiting = world.overtaken_run();
+    world.collect(resume(0, "backup"));
+    assert_eq!(world.begun_at(START_MS), Some(waiting));
+    world.collect(end(waiting));
+    assert_eq!(world.garbage().run(waiting).unwrap().unwrap().state(), GarbageRunState::Completed);
+    world.ask(true);
+    assert_eq!((world.garbage().run(waiting).unwrap(), world.garbage().runs().unwrap().len()), (None, 100));
+}
+
+#[test]
+fn a_run_whose_row_version_9_has_deleted_is_dropped_when_its_turn_comes() {
+    for version in [9, 10] {
+        let (mut world, _) = world();
+        world.apply_version = 9;
+        let lost = world.overtaken_run();
+        assert_eq!(world.begun_at(START_MS), None);
+        let open = world.garbage().status().unwrap().open;
+        assert_eq!((world.garbage().run(lost).unwrap(), open), (None, vec![lost]), "old entries have their results");
+
+        world.apply_version = version;
+        let later = world.ask(false);
+        world.collect(resume(0, "backup"));
+        assert_eq!(world.begun_at(START_MS), Some(later));
+        assert_eq!(world.garbage().status().unwrap().open, [later]);
+    }
+}
