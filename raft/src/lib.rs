@@ -1,5 +1,6 @@
 //! A host for replicated state machines: openraft on RocksDB, independent of Milvus. OVERVIEW.md describes the paths of
 //! a write, a read and a snapshot, and what is fsynced when.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod apply;
 mod apply_version;

@@ -2,6 +2,7 @@
 //! log and the leader.
 //!
 //! Modules may use only those above them in this list, which a test checks.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod limits;
 pub mod pb;
@@ -29,6 +30,8 @@ pub mod quota;
 pub mod proxies;
 
 pub mod admin;
+
+pub mod services;
 
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]

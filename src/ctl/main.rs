@@ -3,6 +3,7 @@
 //! A verb builds a request, makes one call through `connect`, and converts the answer into a report that `output`
 //! prints.
 //! Data goes to stdout and everything else to stderr; `exit` lists the exit codes.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod alarm;
 mod alias;

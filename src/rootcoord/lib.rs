@@ -1,5 +1,6 @@
 //! RootCoord: databases, collections, timestamps and ids, and the API for Milvus' processes. The gateway serves the
 //! same catalog to clients.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod alias;
 mod announced;
@@ -8,8 +9,10 @@ mod catalog;
 mod channel;
 mod clock;
 mod collection;
+mod component;
 mod database;
 mod describe;
+mod listings;
 mod operator;
 mod partition;
 mod service;
@@ -18,5 +21,6 @@ pub use cache::{CacheGauges, Listing, MetadataCache};
 pub use catalog::Catalog;
 pub use clock::allocate_after;
 pub use collection::{DroppedCollectionGc, Lookup};
+pub use listings::{Lister, WithListings};
 pub use operator::CatalogService;
 pub use service::RootCoordService;

@@ -3,11 +3,18 @@
 //! - `policy`: pure functions that distribute channels over nodes; `balancer`: decides when to plan, and executes
 //!   plans;
 //! - `broadcast`: messages for several channels;
-//! - `discovery`: publishes the assignments to clients; `service`: the operators' API.
+//! - `discovery`: publishes the assignments to clients; `service`: the operators' API;
+//! - `component`: builds all of it; `extensions`: what a program may add.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod balancer;
 pub mod broadcast;
+mod component;
 pub mod discovery;
+mod extensions;
 mod limits;
 pub mod policy;
 pub mod service;
+
+pub use component::StreamingCoord;
+pub use extensions::Extensions;

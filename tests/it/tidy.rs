@@ -1,6 +1,8 @@
 //! Source rules that the compiler does not check. Each rule fails with the places and the reason. A wrong rule is
 //! changed here, together with its reason, instead of being worked around.
 
+mod layers;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,6 +44,17 @@ impl Source {
         });
         let end = inline.unwrap_or(usize::MAX);
         self.lines().take_while(move |(number, _)| *number < end)
+    }
+
+    /// Returns the names in the code before the unit tests.
+    fn names(&self) -> BTreeSet<String> {
+        self.lines_before_tests().flat_map(|(_, line)| names(line)).collect()
+    }
+
+    /// Returns the crate of a file below `src/`.
+    fn owner(&self) -> Option<&'static str> {
+        let folder = self.path.strip_prefix("src/")?.split('/').next()?;
+        Some(CRATES.into_iter().chain(["ctl"]).find(|name| *name == folder).unwrap_or("roostd"))
     }
 
     fn is_test(&self) -> bool {
@@ -106,6 +119,13 @@ fn code(line: &str) -> String {
     kept
 }
 
+/// Returns the names in the code of a line.
+fn names(line: &str) -> Vec<String> {
+    let code = code(line);
+    let parts = code.split(|c: char| !c.is_alphanumeric() && c != '_');
+    parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
+}
+
 #[track_caller]
 fn assert_none(found: Vec<String>, reason: &str) {
     assert!(found.is_empty(), "{reason}:\n  {}", found.join("\n  "));
@@ -152,6 +172,18 @@ fn files_have_a_limited_length() {
         }
     }
     assert_none(found, &format!("more than {FILE_LINES_MAX} lines are usually about two things: split the file"));
+}
+
+#[test]
+fn clippy_limits_the_length_of_functions_in_every_crate() {
+    let sources = sources();
+    let is_root = |path: &str| {
+        matches!(path, "raft/src/lib.rs" | "src/lib.rs" | "src/ctl/main.rs")
+            || CRATES.iter().any(|name| path == format!("src/{name}/lib.rs"))
+    };
+    let lint = "#![cfg_attr(not(test), warn(clippy::too_many_lines))]";
+    let without = sources.iter().filter(|source| is_root(&source.path) && !source.text.contains(lint));
+    assert_none(without.map(|source| source.path.clone()).collect(), &format!("a crate of the product has {lint}"));
 }
 
 #[test]
@@ -255,85 +287,6 @@ fn only_tests_use_test_support() {
 }
 
 #[test]
-fn modules_use_only_those_above_them() {
-    let sources = sources();
-    let found = ["src/core/", "src/"].map(|folder| uses_of_later_modules(&sources, folder)).concat();
-    assert_none(found, "lib.rs lists the modules so that each uses only those above it");
-}
-
-#[test]
-fn crates_use_only_those_above_them() {
-    let mut found = Vec::new();
-    for (place, name) in CRATES.iter().enumerate() {
-        let manifest = fs::read_to_string(checkout().join(format!("src/{name}/Cargo.toml"))).unwrap();
-        let used = CRATES[place + 1..].iter().filter(|later| manifest.contains(&format!("roost-{later}")));
-        found.extend(used.map(|later| format!("{name} uses {later}")));
-    }
-    assert_none(found, "docs/architecture.md lists the crates so that each uses only those above it");
-}
-
-fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
-    let map = sources.iter().find(|source| source.path == format!("{folder}lib.rs")).unwrap();
-    let order: Vec<&str> = map.lines().filter_map(|(_, line)| declared_module(line)).collect();
-    let place = |name: &str| order.iter().position(|module| *module == name);
-    let mut found = Vec::new();
-    for source in sources.iter().filter(|source| source.is_product()) {
-        let Some(path) = source.path.strip_prefix(folder) else { continue };
-        let Some(own) = place(path.split(['/', '.']).next().unwrap_or_default()) else { continue };
-        let text: String = source.lines_before_tests().map(|(_, line)| code(line) + "\n").collect();
-        // As many steps up as the module is deep lead to the root too.
-        let depth = path.trim_end_matches("/mod.rs").split('/').count();
-        for used in modules_used(&text.replace(&"super::".repeat(depth), "crate::")) {
-            if place(used).is_some_and(|used| used > own) {
-                found.push(format!("{}: {} uses {used}", source.path, order[own]));
-            }
-        }
-    }
-    found
-}
-
-#[test]
-fn a_use_of_a_later_module_is_found_by_either_path() {
-    let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
-    let sources = [
-        source("src/lib.rs", "mod low;\nmod high;"),
-        source("src/high/mod.rs", "use crate::low::A;"),
-        source("src/low/mod.rs", "use crate::high::A;"),
-        source("src/low/near.rs", "use super::high::A;"),
-        source("src/low/far.rs", "use super::super::high::A;"),
-    ];
-    let found = uses_of_later_modules(&sources, "src/");
-    assert_eq!(found, ["src/low/mod.rs: low uses high", "src/low/far.rs: low uses high"]);
-}
-
-/// Returns the first names of all paths that begin with `crate::`.
-fn modules_used(text: &str) -> Vec<&str> {
-    let mut used = Vec::new();
-    for rest in text.split("crate::").skip(1) {
-        let Some(group) = rest.strip_prefix('{') else {
-            used.extend(rest.split(|c: char| !c.is_alphanumeric() && c != '_').next());
-            continue;
-        };
-        let (mut depth, mut start) = (1, 0);
-        for (at, c) in group.char_indices() {
-            match c {
-                '{' => depth += 1,
-                '}' => depth -= 1,
-                _ => {}
-            }
-            if depth == 0 || depth == 1 && c == ',' {
-                used.extend(group[start..at].trim().split(|c: char| !c.is_alphanumeric() && c != '_').next());
-                start = at + 1;
-            }
-            if depth == 0 {
-                break;
-            }
-        }
-    }
-    used
-}
-
-#[test]
 fn every_file_is_compiled() {
     let sources = sources();
     let build_scripts = ["src/build.rs", "src/core/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
@@ -341,6 +294,7 @@ fn every_file_is_compiled() {
     let is_root = |path: &str| {
         path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())
             || matches!(path, "src/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")
+            || path.starts_with("src/examples/")
             || path.starts_with("src/bin/") && path.matches('/').count() == 2
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
             || matches!(path, "tests/bench/src/main.rs" | "tests/chaos/src/main.rs" | "tests/chaos/src/lib.rs")
@@ -394,5 +348,4 @@ fn a_line_is_read_without_comments_and_strings() {
     assert_eq!(declared_module("pub(crate) mod pieces;"), Some("pieces"));
     assert_eq!(declared_module("mod tests {"), Some("tests"));
     assert_eq!(declared_module("// mod gone;"), None);
-    assert_eq!(modules_used("use crate::a::b; crate::{c, d::{e, f}, g}::h crate::i"), ["a", "c", "d", "g", "i"]);
 }

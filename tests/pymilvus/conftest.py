@@ -132,7 +132,7 @@ def kill_the_leader_while_writing(cluster):
     """kill -9 with writers on every node; measures what a client of a survivor waits for its next write."""
     leader = cluster.leader()
     stop = threading.Event()
-    acknowledged = {node: [] for node in NODES}
+    acknowledged: dict[int, list[tuple[str, float]]] = {node: [] for node in NODES}
     errors = []
 
     def write(node):

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from typing import TypeAlias
 
 import grpc
 import pytest
@@ -14,7 +15,7 @@ TYPO = {"tokenizer": "standrad"}
 BUILT_IN = {"tokenizer": "standard", "filter": ["lowercase"]}
 WITH_DICTIONARY = {"tokenizer": {"type": "lindera", "dict_kind": "ipadic"}}
 
-Stub = milvus_pb2_grpc.MilvusServiceStub
+Stub: TypeAlias = milvus_pb2_grpc.MilvusServiceStub
 
 
 @pytest.fixture

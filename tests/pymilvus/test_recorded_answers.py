@@ -13,6 +13,7 @@ import lzma
 import re
 import time
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
@@ -30,12 +31,12 @@ ROOT = (("authorization", "cm9vdDpNaWx2dXM="),)
 IGNORED = {"extra_info", "detail"}
 
 
-def recorded(name: str) -> list[dict]:
+def recorded(name: str) -> list[dict[str, Any]]:
     with lzma.open(RECORDED / f"{name}.jsonl.xz", "rt", encoding="utf-8") as lines:
         return [json.loads(line) for line in lines]
 
 
-def request(call: str, fields: dict) -> Message:
+def request(call: str, fields: dict[str, Any]) -> Message:
     fields = dict(fields)
     schema = fields.pop("schema", None) if call in NESTED else None
     message = json_format.ParseDict(fields, getattr(milvus_pb2, METHODS[call].input_type.name)())
@@ -44,7 +45,7 @@ def request(call: str, fields: dict) -> Message:
     return message
 
 
-def comparable(value: object, key: str = "") -> object:
+def comparable(value: object, key: str = "") -> Any:
     """Replaces ids and times, which differ between two clusters, and sorts lists of key-value pairs."""
     if isinstance(value, dict):
         return {name: comparable(item, name) for name, item in value.items() if name not in IGNORED}
@@ -59,7 +60,7 @@ def comparable(value: object, key: str = "") -> object:
     return "<n>" if isinstance(value, int | float) and abs(value) >= 1e12 else value
 
 
-def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict) -> object:
+def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict[str, Any]) -> object:
     try:
         reply = getattr(stub, call)(request(call, fields), timeout=60, metadata=ROOT)
     except grpc.RpcError as error:

@@ -14,7 +14,7 @@ mod service;
 mod snapshot;
 
 /// Generated from `proto/roost/peer.proto`.
-#[allow(missing_docs, clippy::all, clippy::unwrap_used)]
+#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
 pub mod proto {
     tonic::include_proto!("roost.peer.v1");
 }

@@ -4,6 +4,7 @@ use super::{Parts, Rejection, kind};
 
 impl Rejection {
     /// The table of rejections, with the kind, the fields and the detail of each.
+    #[allow(clippy::too_many_lines, reason = "a table, with one row for each rejection")]
     pub(super) fn parts(&self) -> Parts<'_> {
         use Rejection::*;
         match self {

@@ -10,40 +10,26 @@ use crate::state::{Event, View};
 
 /// Returns what the event makes stale. `view` includes the event and perhaps later ones.
 pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidation>> {
-    // If the database is already dropped, its own event invalidates it.
-    let database = |id: i64| Ok::<_, io::Error>(view.database_by_id(id)?.map(|row| row.name).unwrap_or_default());
-    let of_collection = |why, database_id: i64, id: i64, name: &str| {
-        let database = database(database_id)?;
-        // Without the database, the name would denote a collection of the default database.
-        let collection = if database.is_empty() { String::new() } else { name.to_owned() };
-        Ok::<_, io::Error>(Invalidation::Meta(StaleMeta {
-            why,
-            database,
-            collection,
-            collection_id: id,
-            partition: String::new(),
-        }))
-    };
     let things = match event {
         Event::DatabaseDropped { name, .. } => vec![of_database(MsgType::DropDatabase, name)],
         Event::DatabaseAltered { name, .. } => vec![of_database(MsgType::AlterDatabase, name)],
         // Only the notice of a drop makes a proxy forget the vchannels of an id, and it may have missed the first one.
         Event::CollectionDropped { database_id, collection_id, name }
         | Event::CollectionUndropped { database_id, collection_id, name, .. } => {
-            vec![of_collection(MsgType::DropCollection, *database_id, *collection_id, name)?]
+            collection(view, MsgType::DropCollection, *database_id, *collection_id, name)?
         }
         Event::CollectionAltered { database_id, collection_id, name }
         | Event::CollectionTruncated { database_id, collection_id, name } => {
-            vec![of_collection(MsgType::AlterCollection, *database_id, *collection_id, name)?]
+            collection(view, MsgType::AlterCollection, *database_id, *collection_id, name)?
         }
         Event::CollectionRenamed { old_database_id, old_name, collection_id, .. } => {
-            vec![of_collection(MsgType::RenameCollection, *old_database_id, *collection_id, old_name)?]
+            collection(view, MsgType::RenameCollection, *old_database_id, *collection_id, old_name)?
         }
         Event::AliasSet { database_id, collection_id, name } => {
-            vec![of_collection(MsgType::AlterAlias, *database_id, *collection_id, name)?]
+            collection(view, MsgType::AlterAlias, *database_id, *collection_id, name)?
         }
         Event::AliasDropped { database_id, collection_id, name } => {
-            vec![of_collection(MsgType::DropAlias, *database_id, *collection_id, name)?]
+            collection(view, MsgType::DropAlias, *database_id, *collection_id, name)?
         }
         Event::PartitionCreated { collection_id, name, .. } => {
             partition(view, MsgType::CreatePartition, *collection_id, name)?
@@ -81,6 +67,14 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::GarbageChanged => Vec::new(),
     };
     Ok(things)
+}
+
+fn collection(view: &View<'_>, why: MsgType, database_id: i64, id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
+    // If the database is already dropped, its own event invalidates it.
+    let database = view.database_by_id(database_id)?.map(|row| row.name).unwrap_or_default();
+    // Without the database, the name would denote a collection of the default database.
+    let collection = if database.is_empty() { String::new() } else { name.to_owned() };
+    Ok(vec![Invalidation::Meta(StaleMeta { why, database, collection, collection_id: id, partition: String::new() })])
 }
 
 /// Whether the event is one of the frequent ones, from the key space or the oracle, that never concern proxies. They do

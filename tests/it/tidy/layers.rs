@@ -1,0 +1,163 @@
+//! Rules about what belongs into which crate and module, and what it may use.
+
+use super::*;
+
+/// Sources of values that differ between nodes: tasks, randomness, clocks, and the order of a hash table.
+const IMPURE: [&str; 7] = ["tokio", "rand", "RandomState", "Instant", "SystemTime", "HashMap", "HashSet"];
+/// The generated modules of the gRPC services that `core` implements. This list may only shrink.
+const SERVICES_IN_CORE: [&str; 5] =
+    ["access_server", "admin_server", "relay_server", "session_server", "timestamp_server"];
+
+#[test]
+fn the_state_machine_is_deterministic() {
+    let sources = sources();
+    let in_state = |source: &Source| source.is_product() && source.path.starts_with("src/core/state/");
+    let found =
+        search(&sources, in_state, |_, _, line| names(line).into_iter().find(|name| IMPURE.contains(&name.as_str())));
+    assert_none(found, "every node must get the same result from a command: use the entry's time, and sorted maps");
+}
+
+#[test]
+fn core_gets_no_new_service() {
+    let sources = sources();
+    let in_core = |source: &Source| source.is_product() && source.owner() == Some("core");
+    let found = search(&sources, in_core, |_, _, line| {
+        // A client or a route may need the name of any service.
+        if line.contains("SERVICE_NAME") {
+            return None;
+        }
+        let is_service = |name: &String| name.ends_with("_server") && code(line).contains(&format!("::{name}::"));
+        names(line).into_iter().filter(is_service).find(|name| !SERVICES_IN_CORE.contains(&name.as_str()))
+    });
+    assert_none(found, "a change of core compiles every crate again: put a service into a coordinator or the server");
+}
+
+#[test]
+fn core_has_no_limit_of_a_single_other_crate() {
+    assert_none(
+        misplaced_limits(&sources()),
+        "a change of core compiles every crate again: move the limit to its user",
+    );
+}
+
+/// Returns the constants of `core/limits` that neither `core` nor two other crates use.
+fn misplaced_limits(sources: &[Source]) -> Vec<String> {
+    let defines = |source: &Source| source.path.starts_with("src/core/limits/");
+    let others = sources.iter().filter(|source| source.is_product() && !defines(source));
+    let used: Vec<_> = others.filter_map(|source| Some((source.owner()?, source.names()))).collect();
+    search(sources, defines, |_, _, line| {
+        let (name, _) = line.strip_prefix("pub const ")?.split_once(':')?;
+        let users: BTreeSet<&str> = used.iter().filter(|(_, all)| all.contains(name)).map(|(user, _)| *user).collect();
+        (users.len() < 2 && !users.contains("core")).then(|| format!("{name} is used by {users:?}"))
+    })
+}
+
+#[test]
+fn a_limit_of_a_single_other_crate_is_found() {
+    let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
+    let sources = [
+        source("src/core/limits/mod.rs", "pub const A: u8 = 1;\npub const B: u8 = 1;\npub const C: u8 = 1;"),
+        source("src/core/rpc/mod.rs", "limits::A // limits::C"),
+        source("src/ctl/main.rs", "limits::B"),
+        source("src/ctl/tests.rs", "limits::C"),
+        source("src/etcd/kv.rs", "limits::B + limits::C"),
+        source("src/server/mod.rs", "limits::C"),
+    ];
+    assert_eq!(misplaced_limits(&sources), [r#"src/core/limits/mod.rs:3: C is used by {"roostd"}"#]);
+}
+
+#[test]
+fn the_other_programs_do_not_wait_for_the_server() {
+    let mut found = Vec::new();
+    for folder in ["src/ctl", "tests/fake_milvus"] {
+        let manifest = fs::read_to_string(checkout().join(folder).join("Cargo.toml")).unwrap();
+        let upper = CRATES[1..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
+        let used = upper.filter(|name| manifest.lines().any(|line| line.starts_with(name.as_str())));
+        found.extend(used.map(|name| format!("{folder} uses {name}")));
+    }
+    assert_none(found, "roostctl and roost-sim use only core, so that they are compiled beside the coordinators");
+}
+
+#[test]
+fn modules_use_only_those_above_them() {
+    let sources = sources();
+    let found = ["src/core/", "src/"].map(|folder| uses_of_later_modules(&sources, folder)).concat();
+    assert_none(found, "lib.rs lists the modules so that each uses only those above it");
+}
+
+#[test]
+fn crates_use_only_those_above_them() {
+    let mut found = Vec::new();
+    for (place, name) in CRATES.iter().enumerate() {
+        let manifest = fs::read_to_string(checkout().join(format!("src/{name}/Cargo.toml"))).unwrap();
+        let used = CRATES[place + 1..].iter().filter(|later| manifest.contains(&format!("roost-{later}")));
+        found.extend(used.map(|later| format!("{name} uses {later}")));
+    }
+    assert_none(found, "docs/architecture.md lists the crates so that each uses only those above it");
+}
+
+fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
+    let map = sources.iter().find(|source| source.path == format!("{folder}lib.rs")).unwrap();
+    let order: Vec<&str> = map.lines().filter_map(|(_, line)| declared_module(line)).collect();
+    let place = |name: &str| order.iter().position(|module| *module == name);
+    let mut found = Vec::new();
+    for source in sources.iter().filter(|source| source.is_product()) {
+        let Some(path) = source.path.strip_prefix(folder) else { continue };
+        let Some(own) = place(path.split(['/', '.']).next().unwrap_or_default()) else { continue };
+        let text: String = source.lines_before_tests().map(|(_, line)| code(line) + "\n").collect();
+        // As many steps up as the module is deep lead to the root too.
+        let depth = path.trim_end_matches("/mod.rs").split('/').count();
+        for used in modules_used(&text.replace(&"super::".repeat(depth), "crate::")) {
+            if place(used).is_some_and(|used| used > own) {
+                found.push(format!("{}: {} uses {used}", source.path, order[own]));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn a_use_of_a_later_module_is_found_by_either_path() {
+    let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
+    let sources = [
+        source("src/lib.rs", "mod low;\nmod high;"),
+        source("src/high/mod.rs", "use crate::low::A;"),
+        source("src/low/mod.rs", "use crate::high::A;"),
+        source("src/low/near.rs", "use super::high::A;"),
+        source("src/low/far.rs", "use super::super::high::A;"),
+    ];
+    let found = uses_of_later_modules(&sources, "src/");
+    assert_eq!(found, ["src/low/mod.rs: low uses high", "src/low/far.rs: low uses high"]);
+}
+
+/// Returns the first names of all paths that begin with `crate::`.
+fn modules_used(text: &str) -> Vec<&str> {
+    let mut used = Vec::new();
+    for rest in text.split("crate::").skip(1) {
+        let Some(group) = rest.strip_prefix('{') else {
+            used.extend(rest.split(|c: char| !c.is_alphanumeric() && c != '_').next());
+            continue;
+        };
+        let (mut depth, mut start) = (1, 0);
+        for (at, c) in group.char_indices() {
+            match c {
+                '{' => depth += 1,
+                '}' => depth -= 1,
+                _ => {}
+            }
+            if depth == 0 || depth == 1 && c == ',' {
+                used.extend(group[start..at].trim().split(|c: char| !c.is_alphanumeric() && c != '_').next());
+                start = at + 1;
+            }
+            if depth == 0 {
+                break;
+            }
+        }
+    }
+    used
+}
+
+#[test]
+fn modules_are_found_in_groups_of_imports() {
+    assert_eq!(modules_used("use crate::a::b; crate::{c, d::{e, f}, g}::h crate::i"), ["a", "c", "d", "g", "i"]);
+}
