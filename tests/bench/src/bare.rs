@@ -2,8 +2,8 @@
 //! limit set by the machine and by the client's own work.
 
 use anyhow::{Context, Result, ensure};
-use roost::pb::etcd::api::kv_server::{Kv, KvServer};
-use roost::pb::etcd::api::{
+use roost_core::pb::etcd::api::kv_server::{Kv, KvServer};
+use roost_core::pb::etcd::api::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost::pb::etcd::api::{PutRequest, StatusRequest};
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_core::pb::etcd::api::{PutRequest, StatusRequest};
 use roost_raft::restore::restore;
 use roost_raft::types::Member;
 use tempfile::TempDir;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use prost::Message;
-use roost::pb::common::{self, KeyValuePair};
-use roost::pb::milvus::CreateCollectionRequest;
-use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::milvus::CreateCollectionRequest;
+use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tempfile::TempDir;
 use tonic::Status;
 use tonic::transport::Channel;

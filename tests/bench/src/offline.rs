@@ -7,8 +7,8 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use prost::Message;
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost::state::{Command, CreateCollection, DEFAULT_PARTITION, Entry, Limits, Reply, Roost, View};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::state::{Command, CreateCollection, DEFAULT_PARTITION, Entry, Limits, Reply, Roost, View};
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn};
 use roost_raft::machine::{ApplyContext, Machine};

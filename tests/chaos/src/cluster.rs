@@ -9,8 +9,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use roost::pb::admin::admin_client::AdminClient;
-use roost::pb::admin::{Address, LeaderShowRequest, NodeStatus, StateHashRequest, StateHashResponse, StatusRequest};
+use roost_core::pb::admin::admin_client::AdminClient;
+use roost_core::pb::admin::{
+    Address, LeaderShowRequest, NodeStatus, StateHashRequest, StateHashResponse, StatusRequest,
+};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;

@@ -1,10 +1,10 @@
 //! Requests of the etcd API with numbers as values, as the load of keys sends them.
 
-use roost::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost::pb::etcd::api::{
+use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_core::pb::etcd::api::{
     Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
 };
-use roost::pb::etcd::kv::KeyValue;
+use roost_core::pb::etcd::kv::KeyValue;
 
 /// Writes `new` if the value equals `expected`, which may be absent. Otherwise reads the value.
 pub fn swap(key: &str, expected: Option<u64>, new: u64) -> TxnRequest {

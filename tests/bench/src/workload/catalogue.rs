@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use roost::access::policy::{Groups, RolePolicy, UserPolicy, Wanted};
-use roost::access::privilege::Privilege;
-use roost::pb::milvus::DescribeCollectionRequest;
-use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost::state::access::{GrantKey, ObjectType};
+use roost_core::access::policy::{Groups, RolePolicy, UserPolicy, Wanted};
+use roost_core::access::privilege::Privilege;
+use roost_core::pb::milvus::DescribeCollectionRequest;
+use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_core::state::access::{GrantKey, ObjectType};
 
 use super::root_coord::{self, CLIENTS};
 use crate::cluster::{Cluster, Side};

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message;
-use roost::pb::common::KeyValuePair;
-use roost::pb::milvus::CreateCollectionRequest;
-use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::CreateCollectionRequest;
+use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::Status;
 use tonic::transport::Channel;
 

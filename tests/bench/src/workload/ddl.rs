@@ -1,9 +1,9 @@
 //! CreateCollection: one call of Roost compared with the transactions that Milvus makes for it in its etcd.
 
 use anyhow::Result;
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::request_op::Request;
-use roost::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::request_op::Request;
+use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::lease_client::LeaseClient;
-use roost::pb::etcd::api::watch_client::WatchClient;
-use roost::pb::etcd::api::watch_request::RequestUnion;
-use roost::pb::etcd::api::{
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::watch_client::WatchClient;
+use roost_core::pb::etcd::api::watch_request::RequestUnion;
+use roost_core::pb::etcd::api::{
     LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::mpsc;

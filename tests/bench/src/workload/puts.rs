@@ -3,9 +3,9 @@
 use anyhow::Result;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::request_op::Request;
-use roost::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::request_op::Request;
+use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
-use roost::pb::query::query_coord_client::QueryCoordClient;
-use roost::pb::query::{GetShardLeadersRequest, SegmentLoadInfo};
-use roost::pb::serving::serving_client::ServingClient;
-use roost::pb::serving::{ListRecoveriesRequest, SetBalanceRequest};
-use roost::pb::store::{self, WorkerRole};
-use roost::state::tables::STREAMING;
-use roost::state::*;
+use roost_core::pb::query::query_coord_client::QueryCoordClient;
+use roost_core::pb::query::{GetShardLeadersRequest, SegmentLoadInfo};
+use roost_core::pb::serving::serving_client::ServingClient;
+use roost_core::pb::serving::{ListRecoveriesRequest, SetBalanceRequest};
+use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::tables::STREAMING;
+use roost_core::state::*;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -100,7 +100,7 @@ fn register(state: &mut State, nodes: &Nodes) -> Result<Victim> {
             request: id.to_le_bytes().into(),
             role: role.into(),
             address,
-            version: roost::MILVUS_VERSION.to_owned(),
+            version: roost_core::MILVUS_VERSION.to_owned(),
             hostname: String::new(),
             labels: label.into_iter().collect(),
             capacity: None,

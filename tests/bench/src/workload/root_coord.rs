@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message;
-use roost::pb::common::{MsgBase, MsgType, Status as Answer};
-use roost::pb::milvus::{
+use roost_core::pb::common::{MsgBase, MsgType, Status as Answer};
+use roost_core::pb::milvus::{
     CreateCollectionRequest, DescribeCollectionRequest, HasCollectionRequest, ShowCollectionsRequest,
 };
-use roost::pb::rootcoord::AllocTimestampRequest;
-use roost::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_core::pb::rootcoord::AllocTimestampRequest;
+use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
-use roost::client::Timestamps;
-use roost::cluster::leader::tso::Window;
-use roost::pb::rootcoord::AllocTimestampRequest;
-use roost::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_core::client::Timestamps;
+use roost_core::cluster::leader::tso::Window;
+use roost_core::pb::rootcoord::AllocTimestampRequest;
+use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -1,9 +1,9 @@
 //! Replicated writes: puts, and Roost's own changes of a collection compared with etcd's puts of the same size.
 
 use anyhow::Result;
-use roost::pb::common::KeyValuePair;
-use roost::pb::milvus::AlterCollectionRequest;
-use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::milvus::AlterCollectionRequest;
+use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use roost::pb::sim::{Epoch, Wal};
+use roost_core::pb::sim::{Epoch, Wal};
 use roost_sim::invariant;
 
 use crate::history::{Checker, Violation};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost::pb::sim::{BroadcastPart, Wal};
+use roost_core::pb::sim::{BroadcastPart, Wal};
 use roost_sim::invariant;
 
 use crate::history::{Checker, Violation};

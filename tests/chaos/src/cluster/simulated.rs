@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use roost::pb::session::session_client::SessionClient;
-use roost::pb::session::{DrainRequest, ListRequest, Worker};
-use roost::pb::sim::sim_client::SimClient;
-use roost::pb::sim::{self, Knobs, Power};
-use roost::pb::streaming::StreamingCode;
+use roost_core::pb::session::session_client::SessionClient;
+use roost_core::pb::session::{DrainRequest, ListRequest, Worker};
+use roost_core::pb::sim::sim_client::SimClient;
+use roost_core::pb::sim::{self, Knobs, Power};
+use roost_core::pb::streaming::StreamingCode;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;

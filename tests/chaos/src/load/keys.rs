@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader};
+use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader};
 
 use super::{CALL, Epoch, Fate, PAUSE, Shared, Through, WATCHED, fate, lock};
 use crate::check::key::{Input, Output};

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost::pb::roost_streaming::ListChannelsRequest;
-use roost::pb::roost_streaming::streaming_client::StreamingClient;
-use roost::pb::session::ListRequest;
-use roost::pb::session::session_client::SessionClient;
-use roost::pb::sim::NodesRequest;
-use roost::pb::sim::sim_client::SimClient;
+use roost_core::pb::roost_streaming::ListChannelsRequest;
+use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_core::pb::session::ListRequest;
+use roost_core::pb::session::session_client::SessionClient;
+use roost_core::pb::sim::NodesRequest;
+use roost_core::pb::sim::sim_client::SimClient;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -45,7 +45,7 @@ async fn look(shared: &Shared, mut sim: SimClient<Channel>, number: usize, fence
 }
 
 async fn holdings(sim: &mut SimClient<Channel>) -> Result<Vec<Held>, Status> {
-    let of_node = |node: roost::pb::sim::Node| {
+    let of_node = |node: roost_core::pb::sim::Node| {
         let held = move |pchannel, term| Held { pchannel, term, server_id: node.server_id };
         node.channels.into_iter().map(move |info| held(info.name, info.term))
     };

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use roost::pb::etcd::api::watch_client::WatchClient;
-use roost::pb::etcd::api::watch_request::RequestUnion;
-use roost::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
-use roost::pb::etcd::kv::event::EventType;
+use roost_core::pb::etcd::api::watch_client::WatchClient;
+use roost_core::pb::etcd::api::watch_request::RequestUnion;
+use roost_core::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use roost_core::pb::etcd::kv::event::EventType;
 use tonic::Status;
 
 use super::keys::number;

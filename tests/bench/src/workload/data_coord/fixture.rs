@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use roost::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost::pb::data::{Binlog, FieldBinlog};
-use roost::pb::msg::MsgPosition;
-use roost::pb::store;
-use roost::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
-use roost::state::{
+use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store;
+use roost_core::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
+use roost_core::state::{
     Command, CreateIndex, IndexCommand, IndexReply, LOGICAL_BITS, PChannelCommand, Reply, Roost, segment,
 };
 use roost_raft::machine::Machine;

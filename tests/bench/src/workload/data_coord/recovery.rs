@@ -1,8 +1,8 @@
 //! Requests a recovery view and decodes it into whole records of segments, as Milvus' own processes do.
 
 use anyhow::Result;
-use roost::pb::common::Status;
-use roost::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, VchannelInfo};
+use roost_core::pb::common::Status;
+use roost_core::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, VchannelInfo};
 use roost_proto::codec::SliceCodec;
 use tonic::Request;
 use tonic::client::Grpc;

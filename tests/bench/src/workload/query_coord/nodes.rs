@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use prost::encoding::message;
 use prost::{DecodeError, Message};
-use roost::pb::common::{self, KeyValuePair};
-use roost::pb::data::{
+use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::data::{
     CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionStateResponse, CompactionTaskState,
     CompactionType, QuerySlotResponse,
 };
-use roost::pb::index::{CreateTaskRequest, JobState, QueryTaskRequest, QueryTaskResponse};
-use roost::pb::query::*;
+use roost_core::pb::index::{CreateTaskRequest, JobState, QueryTaskRequest, QueryTaskResponse};
+use roost_core::pb::query::*;
 
 /// The fields of `GetDataDistributionResponse` with segments, channels and views.
 const SEGMENTS: u32 = 3;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use roost::state::limits::MAX_PCHANNELS_ADDED;
-use roost::state::{Command, PChannelCommand, Roost, pchannel_name};
-use roost::streamingcoord::policy::{ChannelView, ClusterView, NodeView, Policy, Settings, VChannelFair};
+use roost_core::state::limits::MAX_PCHANNELS_ADDED;
+use roost_core::state::{Command, PChannelCommand, Roost, pchannel_name};
 use roost_raft::machine::Machine;
+use roost_streamingcoord::policy::{ChannelView, ClusterView, NodeView, Policy, Settings, VChannelFair};
 
 use super::metric;
 use crate::offline::{State, collection};
