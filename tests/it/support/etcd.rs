@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use roost::pb::etcd::api::kv_client::KvClient;
-use roost::pb::etcd::api::lease_client::LeaseClient;
-use roost::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost::pb::etcd::api::watch_client::WatchClient;
-use roost::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest};
-use roost::pb::etcd::kv::KeyValue;
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::lease_client::LeaseClient;
+use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_core::pb::etcd::api::watch_client::WatchClient;
+use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use roost_core::pb::etcd::kv::KeyValue;
 use tempfile::TempDir;
 use tonic::Status;
 use tonic::body::Body;

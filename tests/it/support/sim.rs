@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use roost::pb::sim::sim_client::SimClient;
-use roost::pb::sim::{
+use roost_core::pb::sim::sim_client::SimClient;
+use roost_core::pb::sim::{
     FlushRequest, Knobs, Metrics, Node, NodesRequest, NodesResponse, Power, RowsRequest, SwitchRequest, WalsRequest,
     WalsResponse, WriteRequest,
 };

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use roost::pb::messages::Message;
-use roost::pb::streaming::assignment_discover_response::Response as Told;
-use roost::pb::streaming::produce_message_response::Response as Appended;
-use roost::pb::streaming::produce_response::Response as Produced;
-use roost::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
-use roost::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
-use roost::pb::streaming::{
+use roost_core::pb::messages::Message;
+use roost_core::pb::streaming::assignment_discover_response::Response as Told;
+use roost_core::pb::streaming::produce_message_response::Response as Appended;
+use roost_core::pb::streaming::produce_response::Response as Produced;
+use roost_core::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
+use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
+use roost_core::pb::streaming::{
     AssignmentDiscoverRequest, AssignmentDiscoverResponse, PChannelInfo, ProduceMessageRequest, ProduceRequest,
     ProduceResponse, StreamingCode, produce_request,
 };
@@ -131,7 +131,7 @@ impl Producer {
         let answer = match within(self.answers.message()).await {
             Ok(answer) => answer.and_then(|answer| answer.response).ok_or_else(|| lost("the stream ended"))?,
             Err(status) => {
-                let code = roost::nodes::streaming_error::streaming_code(&status);
+                let code = roost_core::nodes::streaming_error::streaming_code(&status);
                 return Err(code.map_or(NotAppended::Lost(status), NotAppended::Refused));
             }
         };
