@@ -80,9 +80,28 @@ def test_each_node_finds_all_rows(served, books, node):
 
 
 @pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        ("title == 'book 5'", [5]),
+        ('title in ["book 7", "book 299"] and id > 7', [299]),
+        ("shelf == 3 and id < 20", [3, 10, 17]),
+        ("shelf != 'top'", []),
+        ("colour != 'red'", []),
+    ],
+)
+def test_filters_read_declared_and_dynamic_fields(served, books, condition, expected):
+    assert [row["id"] for row in served.client(1).query(books, filter=condition, **STRONG)] == expected
+
+
+def test_a_constant_of_another_type_is_refused(served, books):
+    with pytest.raises(MilvusException, match="another type"):
+        served.client(1).query(books, filter="title == 5", **STRONG)
+
+
+@pytest.mark.parametrize(
     "ask",
     [
-        lambda client, name: client.query(name, filter="title == 'book 5'", **STRONG),
+        lambda client, name: client.query(name, filter="title like 'book%'", **STRONG),
         lambda client, name: client.delete(name, filter="id == 1 or id == 2", timeout=CALL_SECONDS),
         lambda client, name: client.search(name, [[1.0] * 8], group_by_field="title", **STRONG),
     ],

@@ -7,6 +7,26 @@ use roost_core::pb::schema::value_field::Data as Value;
 use roost_core::pb::schema::vector_field::Data as Vectors;
 use roost_core::pb::schema::{ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField};
 
+/// A value that filters can compare.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scalar {
+    Integer(i64),
+    Text(String),
+}
+
+impl Scalar {
+    pub fn is_text(&self) -> bool {
+        matches!(self, Scalar::Text(_))
+    }
+
+    pub fn integer(&self) -> Option<i64> {
+        match self {
+            Scalar::Integer(integer) => Some(*integer),
+            Scalar::Text(_) => None,
+        }
+    }
+}
+
 /// Creates an empty column for a field; `None` if its type is not supported.
 pub fn empty(schema: &FieldSchema) -> Option<FieldData> {
     let dim = parameter(&schema.type_params, "dim").and_then(|dim| dim.parse().ok()).unwrap_or_default();
@@ -143,6 +163,23 @@ pub fn integer(column: &FieldData, index: usize) -> Option<i64> {
         }
         _ => None,
     }
+}
+
+/// Returns the integer or text at `index`; `None` if it is null.
+pub fn scalar(column: &FieldData, index: usize) -> Option<Scalar> {
+    let Some(Field::Scalars(ScalarField { data: Some(Scalars::StringData(texts)) })) = &column.field else {
+        return integer(column, index).map(Scalar::Integer);
+    };
+    let text = texts.data.get(index).filter(|_| column.valid_data.get(index) != Some(&false))?;
+    Some(Scalar::Text(text.clone()))
+}
+
+/// Returns the JSON at `index`; `None` if the column has another type.
+pub fn json(column: &FieldData, index: usize) -> Option<serde_json::Value> {
+    let Some(Field::Scalars(ScalarField { data: Some(Scalars::JsonData(documents)) })) = &column.field else {
+        return None;
+    };
+    serde_json::from_slice(documents.data.get(index)?).ok()
 }
 
 /// Returns the vector at `index`; `None` unless it consists of floats.

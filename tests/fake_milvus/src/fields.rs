@@ -9,9 +9,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::columns::integer;
+use super::columns::{Scalar, json, scalar};
 use roost_core::pb::schema::value_field::Data as Value;
-use roost_core::pb::schema::{FieldData, FieldSchema, ValueField};
+use roost_core::pb::schema::{FieldData, FieldSchema};
 
 /// The maximum size of all fields in the process.
 const FIELD_BYTES_MAX: usize = 256 << 20;
@@ -59,14 +59,22 @@ impl Place {
         self.batch.columns.iter().find(|column| column.field_id == field_id)
     }
 
-    /// Returns the value of an integer field; `None` if it is null.
-    pub fn integer(&self, field: &FieldSchema) -> Option<i64> {
-        match (self.column(field.field_id), &field.default_value) {
-            (Some(column), _) => integer(column, self.index),
-            (None, Some(ValueField { data: Some(Value::LongData(value)) })) => Some(*value),
-            (None, Some(ValueField { data: Some(Value::IntData(value)) })) => Some((*value).into()),
-            (None, _) => None,
+    /// Returns the value of a field of integers or texts; `None` if it is null.
+    pub fn scalar(&self, field: &FieldSchema) -> Option<Scalar> {
+        if let Some(column) = self.column(field.field_id) {
+            return scalar(column, self.index);
         }
+        match field.default_value.as_ref()?.data.as_ref()? {
+            Value::LongData(value) => Some(Scalar::Integer(*value)),
+            Value::IntData(value) => Some(Scalar::Integer((*value).into())),
+            Value::StringData(value) => Some(Scalar::Text(value.clone())),
+            _ => None,
+        }
+    }
+
+    /// Returns the value of a key in a JSON field; `None` if the row lacks it.
+    pub fn member(&self, field: &FieldSchema, key: &str) -> Option<serde_json::Value> {
+        json(self.column(field.field_id)?, self.index)?.as_object_mut()?.remove(key)
     }
 }
 

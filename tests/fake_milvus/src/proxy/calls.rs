@@ -10,7 +10,8 @@ use super::collection::{Collection, failed, unserved};
 use super::filter::Filter;
 use super::fusion::Fusion;
 use super::insert::complete;
-use super::output::{COUNT, Output, integers, lost};
+use super::output::{COUNT, Output, integers};
+use super::predicate::Predicate;
 use super::rows::{
     DeleteRequest, HybridSearchRequest, MutationResult, QueryRequest, QueryResults, SearchRequest, SearchResultData,
     SearchResults, WriteRequest,
@@ -25,7 +26,7 @@ use roost_core::error::{Rejection, ok_status};
 use roost_core::pb::common::{KeyValuePair, Status};
 use roost_core::pb::internal::RateType;
 use roost_core::pb::schema::i_ds::IdField;
-use roost_core::pb::schema::{DataType, IDs, LongArray};
+use roost_core::pb::schema::{IDs, LongArray};
 use roost_core::pb::sim::Rows;
 
 /// Milvus' code for a client with an outdated schema. The client then reads the schema and tries again.
@@ -37,8 +38,7 @@ fn ids(data: Vec<i64>) -> Option<IDs> {
 
 fn parsed(text: &str, templates: &[Vec<u8>]) -> Result<Filter, Status> {
     let filter = Filter::parse(text).filter(|_| templates.is_empty());
-    filter
-        .ok_or_else(|| unserved(&format!("the filter `{text}`, only integers compared with constants, `in` and `and`")))
+    filter.ok_or_else(|| unserved(&format!("the filter `{text}`, only integers, texts, comparisons, `in` and `and`")))
 }
 
 impl Proxy {
@@ -118,23 +118,7 @@ impl Proxy {
 
     /// Returns the rows that pass a filter. `names` are the partitions to read; empty means all.
     async fn filtered(&self, collection: &Collection, filter: &Filter, names: &[String]) -> Result<Vec<Row>, Status> {
-        let mut tests = Vec::new();
-        for test in &filter.tests {
-            let field = collection.field(&test.field).filter(|field| is_integer(field.data_type()));
-            tests.push((test, field.ok_or_else(|| unserved(&format!("filters by {}, no integer field", test.field)))?));
-        }
-        let passes = |row: &Row| -> Result<bool, Status> {
-            for (test, field) in &tests {
-                let value = match field.is_primary_key {
-                    true => Some(row.key),
-                    false => self.world.fields.find(row.id).ok_or_else(|| lost(&field.name, row))?.integer(field),
-                };
-                if !test.passes(value) {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        };
+        let predicate = Predicate::of(collection, filter)?;
         let partitions = collection.partitions(names).await?;
         let (since, mut found) = (Instant::now(), Vec::new());
         let rows = loop {
@@ -147,7 +131,7 @@ impl Proxy {
             }
         };
         for row in rows {
-            if passes(&row)? {
+            if predicate.passes(&self.world.fields, &row)? {
                 found.push(row);
             }
         }
@@ -270,8 +254,4 @@ impl Proxy {
 /// Whether a repeated call may succeed: a node or a channel is just being replaced.
 fn is_temporary(refusal: &Status) -> bool {
     refusal.retriable || [code::CHANNEL_NOT_AVAILABLE, code::NODE_NOT_FOUND].contains(&refusal.code)
-}
-
-fn is_integer(data_type: DataType) -> bool {
-    matches!(data_type, DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64)
 }

@@ -1,6 +1,9 @@
-//! Parses filters of queries and searches. It supports comparisons of integer fields with numbers, `in` and `and`.
+//! Parses filters of queries and searches. It supports comparisons of fields with integers and texts, `in` and `and`.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
+
+use crate::columns::Scalar;
 
 /// The maximum number of opening parentheses in a filter.
 const DEPTH_MAX: usize = 100;
@@ -11,7 +14,7 @@ pub struct Filter {
     pub tests: Vec<Test>,
 }
 
-/// One comparison of a field with numbers.
+/// One comparison of a field with constants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Test {
     pub field: String,
@@ -20,20 +23,27 @@ pub struct Test {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Allows {
-    In(BTreeSet<i64>),
-    Not(i64),
-    /// Both bounds are included.
-    Between(i64, i64),
+    In(BTreeSet<Scalar>),
+    /// The orders that a value may have relative to the constant.
+    Compared(&'static [Ordering], Scalar),
 }
 
 impl Test {
-    /// `None` is null, which passes no test.
-    pub fn passes(&self, value: Option<i64>) -> bool {
+    /// `None` is null, which passes no test. Neither does a value of another type than the constant.
+    pub fn passes(&self, value: Option<&Scalar>) -> bool {
         value.is_some_and(|value| match &self.allows {
-            Allows::In(list) => list.contains(&value),
-            Allows::Not(other) => value != *other,
-            Allows::Between(least, most) => (*least..=*most).contains(&value),
+            Allows::In(list) => list.contains(value),
+            Allows::Compared(orders, constant) => {
+                value.is_text() == constant.is_text() && orders.contains(&value.cmp(constant))
+            }
         })
+    }
+
+    pub fn constants(&self) -> Vec<&Scalar> {
+        match &self.allows {
+            Allows::In(list) => list.iter().collect(),
+            Allows::Compared(_, constant) => vec![constant],
+        }
     }
 }
 
@@ -56,18 +66,18 @@ impl Filter {
     pub fn keys(&self, primary: &str) -> Option<Vec<i64>> {
         let list = self.tests.iter().find_map(|test| match &test.allows {
             Allows::In(list) => Some(list),
-            Allows::Not(_) | Allows::Between(..) => None,
+            Allows::Compared(..) => None,
         })?;
         let only_keys = self.tests.iter().all(|test| test.field == primary);
-        let fits = |key: &&i64| self.tests.iter().all(|test| test.passes(Some(**key)));
-        only_keys.then(|| list.iter().filter(fits).copied().collect())
+        let passing = list.iter().filter(|key| self.tests.iter().all(|test| test.passes(Some(key))));
+        if only_keys { passing.map(Scalar::integer).collect() } else { None }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Word {
     Name(String),
-    Number(i64),
+    Constant(Scalar),
     Sign(&'static str),
 }
 
@@ -83,7 +93,12 @@ fn words(text: &str) -> Option<Vec<Word>> {
             words.push(Word::Sign(sign));
         } else if first.is_ascii_digit() || first == '-' {
             length += rest.get(1..)?.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len() - 1);
-            words.push(Word::Number(rest.get(..length)?.parse().ok()?));
+            words.push(Word::Constant(Scalar::Integer(rest.get(..length)?.parse().ok()?)));
+        } else if matches!(first, '\'' | '"') {
+            // Escapes are not supported.
+            let (text, _) = rest.get(1..)?.split_once(first).filter(|(text, _)| !text.contains('\\'))?;
+            length += text.len() + 1;
+            words.push(Word::Constant(Scalar::Text(text.to_owned())));
         } else if first.is_ascii_alphabetic() || first == '_' {
             length = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
             words.push(Word::Name(rest.get(..length)?.to_owned()));
@@ -122,39 +137,39 @@ fn all(words: &mut Vec<Word>, tests: &mut Vec<Test>) -> Option<()> {
     }
 }
 
-/// Parses `field in [1, 2]`, `field < 5`, `5 > field` or `1 < field <= 5`.
+/// Parses `field in [1, 2]`, `field == 'a'`, `5 > field` or `1 < field <= 5`.
 fn test(words: &mut Vec<Word>, tests: &mut Vec<Test>) -> Option<()> {
-    let before = match words.last() {
-        Some(Word::Number(number)) => {
-            let number = *number;
-            words.pop();
-            Some((number, comparison(words)?))
-        }
-        _ => None,
+    let field = match words.pop()? {
+        Word::Name(field) => field,
+        Word::Constant(first) => return range(first, words, tests),
+        Word::Sign(_) => return None,
     };
-    let Some(Word::Name(field)) = words.pop() else { return None };
-    if let Some((number, sign)) = before {
-        tests.push(Test { field: field.clone(), allows: compared(mirrored(sign), number) });
-        // The second comparison of a range must have the same direction.
-        let goes_on = matches!(words.last(), Some(Word::Sign("<" | "<=" | ">" | ">=")));
-        if !goes_on {
-            return Some(());
-        }
-        let next = comparison(words)?;
-        (next.starts_with('<') == sign.starts_with('<') && sign != "==" && sign != "!=").then_some(())?;
-        let Some(Word::Number(number)) = words.pop() else { return None };
-        tests.push(Test { field, allows: compared(next, number) });
-        return Some(());
-    }
-    let allows = if takes(words, "in") {
-        Allows::In(list(words)?)
-    } else {
-        let sign = comparison(words)?;
-        let Some(Word::Number(number)) = words.pop() else { return None };
-        compared(sign, number)
-    };
+    let allows =
+        if takes(words, "in") { Allows::In(list(words)?) } else { compared(comparison(words)?, constant(words)?) };
     tests.push(Test { field, allows });
     Some(())
+}
+
+/// Parses the rest of a test that begins with a constant.
+fn range(first: Scalar, words: &mut Vec<Word>, tests: &mut Vec<Test>) -> Option<()> {
+    let sign = comparison(words)?;
+    let Some(Word::Name(field)) = words.pop() else { return None };
+    tests.push(Test { field: field.clone(), allows: compared(mirrored(sign), first) });
+    if !matches!(words.last(), Some(Word::Sign("<" | "<=" | ">" | ">="))) {
+        return Some(());
+    }
+    // The second comparison of a range must have the same direction.
+    let next = comparison(words)?;
+    (next.starts_with('<') == sign.starts_with('<') && sign != "==" && sign != "!=").then_some(())?;
+    tests.push(Test { field, allows: compared(next, constant(words)?) });
+    Some(())
+}
+
+fn constant(words: &mut Vec<Word>) -> Option<Scalar> {
+    match words.pop() {
+        Some(Word::Constant(constant)) => Some(constant),
+        _ => None,
+    }
 }
 
 fn comparison(words: &mut Vec<Word>) -> Option<&'static str> {
@@ -175,25 +190,23 @@ fn mirrored(sign: &'static str) -> &'static str {
     }
 }
 
-fn compared(sign: &str, number: i64) -> Allows {
-    // No number is below the minimum or above the maximum.
-    let none = || Allows::In(BTreeSet::new());
+fn compared(sign: &str, constant: Scalar) -> Allows {
+    use Ordering::{Equal, Greater, Less};
     match sign {
-        "==" => Allows::In([number].into()),
-        "!=" => Allows::Not(number),
-        "<" => number.checked_sub(1).map_or_else(none, |most| Allows::Between(i64::MIN, most)),
-        "<=" => Allows::Between(i64::MIN, number),
-        ">" => number.checked_add(1).map_or_else(none, |least| Allows::Between(least, i64::MAX)),
-        _ => Allows::Between(number, i64::MAX),
+        "==" => Allows::In([constant].into()),
+        "!=" => Allows::Compared(&[Less, Greater], constant),
+        "<" => Allows::Compared(&[Less], constant),
+        "<=" => Allows::Compared(&[Less, Equal], constant),
+        ">" => Allows::Compared(&[Greater], constant),
+        _ => Allows::Compared(&[Equal, Greater], constant),
     }
 }
 
-fn list(words: &mut Vec<Word>) -> Option<BTreeSet<i64>> {
+fn list(words: &mut Vec<Word>) -> Option<BTreeSet<Scalar>> {
     let mut list = BTreeSet::new();
     takes(words, "[").then_some(())?;
     while !takes(words, "]") {
-        let Some(Word::Number(number)) = words.pop() else { return None };
-        list.insert(number);
+        list.insert(constant(words)?);
         (takes(words, ",") || words.last() == Some(&Word::Sign("]"))).then_some(())?;
     }
     Some(list)
@@ -207,7 +220,7 @@ mod tests {
     fn passing(text: &str) -> Vec<i64> {
         let filter = Filter::parse(text).unwrap_or_else(|| panic!("{text}"));
         assert!(filter.tests.iter().all(|test| test.field == "id"));
-        (0..10).filter(|value| filter.tests.iter().all(|test| test.passes(Some(*value)))).collect()
+        (0..10).filter(|value| filter.tests.iter().all(|test| test.passes(Some(&Scalar::Integer(*value))))).collect()
     }
 
     #[test]
@@ -227,6 +240,21 @@ mod tests {
     }
 
     #[test]
+    fn texts_are_compared() {
+        let passing = |text: &str| -> Vec<&str> {
+            let tests = Filter::parse(text).unwrap().tests;
+            let mut values = vec!["", "a and b", "biology", "it's", "é"];
+            values.retain(|value| tests.iter().all(|test| test.passes(Some(&Scalar::Text(value.to_string())))));
+            values
+        };
+        assert_eq!(passing("subject == 'biology'"), ["biology"]);
+        assert_eq!(passing("subject in ['', \"it's\", 'é']"), ["", "it's", "é"]);
+        assert_eq!(passing("subject == 'a and b' and subject != ''"), ["a and b"]);
+        assert_eq!(passing("'b' <= subject < 'j'"), ["biology", "it's"]);
+        assert_eq!(passing("subject != 1"), [""; 0], "a text is not unlike a number");
+    }
+
+    #[test]
     fn what_is_not_understood_is_no_filter() {
         for text in [
             "id == 1 or id == 2",
@@ -237,7 +265,10 @@ mod tests {
             "id == 1.5",
             "id == 99999999999999999999",
             "id == -",
-            "title == 'a'",
+            "title == 'a",
+            "title == 'a\"",
+            "title == 'a\\'b'",
+            "'a' == 'a'",
             "title like \"a%\"",
             "id + 1 == 2",
             "id not == 1",
@@ -262,6 +293,7 @@ mod tests {
         assert_eq!(keys("id in [3,1,2] and id < 3"), Some(vec![1, 2]));
         assert_eq!(keys("id == 7"), Some(vec![7]));
         assert_eq!(keys("id > 7"), None);
+        assert_eq!(keys("id in [1, '2']"), None);
         assert_eq!(keys("id in [1] and n == 1"), None);
         assert_eq!(keys("n in [1]"), None);
     }

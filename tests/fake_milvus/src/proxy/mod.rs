@@ -9,6 +9,7 @@ mod fusion;
 mod insert;
 mod output;
 mod passed;
+mod predicate;
 mod rates;
 mod rows;
 mod search;
