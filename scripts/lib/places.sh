@@ -20,7 +20,7 @@ VENV=${ROOST_VENV:-$CACHE/roost-venv}
 # A Python environment with the newest pymilvus, for a smoke test in scripts/test.
 NEWEST_VENV=${ROOST_NEWEST_VENV:-$CACHE/roost-newest-venv}
 
-# A Python environment with a real Milvus server and its older client, for scripts/quickstart --with-milvus and
+# A Python environment with a real Milvus server and its older client, for scripts/quickstart --as-etcd and
 # scripts/bench.
 MILVUS_VENV=${ROOST_MILVUS_VENV:-$CACHE/roost-milvus-venv}
 
@@ -29,15 +29,17 @@ export ROOST_TOOLS_VENV=${ROOST_TOOLS_VENV:-$CACHE/roost-tools-venv}
 export ROOST_AZURITE=${ROOST_AZURITE:-$CACHE/roost-azurite}
 # Milvus' SDKs for Node.js, Java and Go.
 export ROOST_SDKS=${ROOST_SDKS:-$CACHE/roost-sdks}
-# MinIO and Kafka, for scripts/test --milvus.
+# cargo-deny for scripts/test, and MinIO and Kafka for scripts/test --milvus.
 export ROOST_SERVERS=${ROOST_SERVERS:-$CACHE/roost-servers}
 
 # The roostd of each released commit, for the upgrades of scripts/test --long: COMMIT/roostd.
 # shellcheck disable=SC2034 # used by setup.sh
 RELEASES=${ROOST_RELEASES:-$CACHE/roost-releases}
 
-# Cargo's profile: release for users and benchmarks, dev for tests.
-export ROOST_PROFILE=${ROOST_PROFILE:-release}
+# Cargo's profile: dev for the quick start and the tests, release for production and benchmarks.
+export ROOST_PROFILE=${ROOST_PROFILE:-dev}
+# As in .cargo/config.toml, for programs that are not started by cargo.
+[[ $ROOST_PROFILE != dev ]] || export RUST_MIN_STACK=16777216
 
 # The directory of roostd, roostctl and roost-sim; set it to use other builds. Cargo's folder for the profile dev is
 # debug.

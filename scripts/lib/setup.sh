@@ -16,6 +16,7 @@ NODE_SDK_DATE=2026-10-01
 
 # The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a log.
 MINIO_VERSION=2024.12.18.13.15.44
+CARGO_DENY_VERSION=0.19.0
 # A client of conda-forge that pip installs.
 RATTLER_VERSION=0.28.0
 
@@ -149,18 +150,22 @@ setup_go_sdk() {
 
 setup_kafka() { setup_jars "$ROOST_SERVERS/kafka" "$CHECKOUT/tests/milvus/kafka/pom.xml" Kafka; }
 
-# Debian has no MinIO, so it comes from conda-forge.
-setup_minio() {
-    local installed=$ROOST_SERVERS/minio-$MINIO_VERSION.installed client=$ROOST_SERVERS/rattler
+# setup_conda NAME PACKAGE VERSION: installs a built program that Debian lacks from conda-forge into ROOST_SERVERS/NAME.
+setup_conda() {
+    local installed=$ROOST_SERVERS/$1-$3.installed client=$ROOST_SERVERS/rattler
     [[ -e $installed ]] && return 0
     mkdir -p "$ROOST_SERVERS"
     echo "py-rattler==$RATTLER_VERSION" >"$client.txt"
     setup_environment "$client" "$client.txt" 'a client of conda-forge'
-    step "Installing MinIO into $ROOST_SERVERS/minio"
-    with_progress 'installing MinIO' "$client/bin/python" -B "$CHECKOUT/scripts/lib/conda_forge.py" \
-        "minio-server==$MINIO_VERSION" "$ROOST_SERVERS/minio" >&2
+    step "Installing $1 into $ROOST_SERVERS/$1"
+    with_progress "installing $1" "$client/bin/python" -B "$CHECKOUT/scripts/lib/conda_forge.py" \
+        "$2==$3" "$ROOST_SERVERS/$1" >&2
     touch "$installed"
 }
+
+setup_minio() { setup_conda minio minio-server "$MINIO_VERSION"; }
+
+setup_cargo_deny() { setup_conda cargo-deny cargo-deny "$CARGO_DENY_VERSION"; }
 
 # A real Milvus server, which takes 300 MB.
 setup_milvus() {
