@@ -113,25 +113,3 @@ sim_show() {
         note "streaming node $number (server id $id, $power): $channels physical channels"
     done < <(sim_nodes)
 }
-
-# Lets streaming nodes join, kills one, and restarts it.
-sim_demo() {
-    local channels
-    step "$SIM_NODES streaming nodes (simulated) join and receive the physical channels"
-    sim_join
-    sim_show
-    channels=$(sim_nodes | awk '{ sum += $4 } END { print sum }')
-    step "Streaming node 1 crashes; its channels move once its lease of $SIM_TTL s has expired"
-    sim_ctl switch 1 crash
-    sim_wait_served "$channels" "$((SIM_NODES - 1))"
-    sim_show
-    step 'The node of each channel, as reported by the cluster'
-    nodes_ctl channel list
-    step 'Streaming node 1 comes back, as a new node'
-    sim_ctl switch 1 run
-    sim_wait_registered 1
-    # By itself, the balancer does not move recently moved channels for some minutes.
-    nodes_ctl --yes channel balance >/dev/null
-    sim_wait_served "$channels" "$SIM_NODES"
-    sim_show
-}

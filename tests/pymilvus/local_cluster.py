@@ -32,12 +32,15 @@ class LocalCluster:
         self.failed = False  # whether a test did
         self._clients: dict[int, MilvusClient] = {}
 
-    def command(self, *arguments: str, check: bool = True) -> str:
+    def environment(self) -> dict[str, str]:
+        """Makes the scripts use this cluster."""
         own = {"ROOST_HOME": str(self.home), "ROOST_PORT_OFFSET": str(self.offset)}
-        environment = os.environ | own | self.settings
+        return os.environ | own | self.settings
+
+    def command(self, *arguments: str, check: bool = True) -> str:
         done = subprocess.run(
             [CHECKOUT / "scripts/cluster", *arguments],
-            env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180,
+            env=self.environment(), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180,
         )
         assert done.returncode == 0 or not check, f"scripts/cluster {arguments}: {done.stdout}{done.stderr}"
         return done.stdout

@@ -1,18 +1,96 @@
-"""The example in README.md runs as it is printed there."""
+"""A visitor's first steps: the quick start, the example in README.md as it is printed there, and Milvus' tutorial."""
 
+import json
 import re
+import subprocess
+import sys
 
 import pytest
-from local_cluster import CHECKOUT
+from local_cluster import CALL_SECONDS, CHECKOUT, LocalCluster
+from pymilvus import MilvusClient
+
+DIMENSION = 768
+SLOW_SYNCS = re.compile(r"node \d syncs its log [^;]*; [^;]*(; )?")
 
 
-def test_the_example_of_the_readme_runs(cluster, phase, capsys):
-    if phase == "leader_killed":
-        pytest.skip("the example uses more than one node")
+def run(cluster, *command, **variables):
+    done = subprocess.run(
+        command, cwd=CHECKOUT, env=cluster.environment() | variables,
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=600,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def quickstart(cluster):
+    # The programs under test, so that nothing is built.
+    programs = run(cluster, "bash", "-c", 'source scripts/lib/places.sh && echo "$BIN_DIR"').strip()
+    return run(cluster, "scripts/quickstart", ROOST_BIN_DIR=programs)
+
+
+@pytest.fixture(scope="module")
+def started(tmp_path_factory):
+    cluster = LocalCluster(tmp_path_factory.mktemp("quickstart"))
+    try:
+        # It fails if a search is wrong.
+        quickstart(cluster)
+        yield cluster
+    finally:
+        cluster.command("down", "--wipe")
+
+
+def test_the_quick_start_replaces_the_leader_and_leaves_a_healthy_cluster(started):
+    assert json.loads(started.command("ctl", "-o", "json", "leader", "show"))["term"] > 1
+    checks = json.loads(started.command("ctl", "-o", "json", "health", check=False))["checks"]
+    assert {"members", "nodes", "querycoord"} <= {check["name"] for check in checks}
+    # Only the machine decides how fast its disk is.
+    findings = [SLOW_SYNCS.sub("", check["message"]) for check in checks if check["state"] != "Healthy"]
+    assert not any(findings), checks
+
+
+def vector(row):
+    """The nearer two rows' ids are, the smaller is the angle between their vectors."""
+    return [1.0, row / 4] + [0.0] * (DIMENSION - 2)
+
+
+def test_the_steps_of_milvus_first_tutorial_work(started):
+    client = MilvusClient(started.uri(1), timeout=CALL_SECONDS)
+    name = "demo_collection"
+    fields = ["text", "subject"]
+    subjects = ["history"] * 3 + ["biology"] * 3
+    rows = [{"id": row, "vector": vector(row), "text": f"text {row}", "subject": subjects[row]} for row in range(6)]
+
+    def shown(row):
+        return {"text": f"text {row}", "subject": subjects[row]}
+
+    def search(**options):
+        [hits] = client.search(name, data=[vector(0)], limit=2, output_fields=fields, **options)
+        return [(hit["id"], hit["entity"]) for hit in hits]
+
+    assert not client.has_collection(name)
+    client.create_collection(name, dimension=DIMENSION)
+    assert client.insert(name, rows[:3])["insert_count"] == 3
+    assert search() == [(0, shown(0)), (1, shown(1))]
+
+    client.insert(name, rows[3:])
+    assert search(filter="subject == 'biology'") == [(3, shown(3)), (4, shown(4))]
+    history = client.query(name, filter="subject == 'history'", output_fields=fields)
+    assert [dict(row) for row in history] == [{"id": row, **shown(row)} for row in range(3)]
+    named = client.query(name, ids=[0, 2], output_fields=["vector", *fields])
+    assert [dict(row) for row in named] == [rows[0], rows[2]]
+
+    assert client.delete(name, ids=[0, 2])["delete_count"] == 2
+    assert client.delete(name, filter="subject == 'biology'")["delete_count"] == 3
+    assert search() == [(1, shown(1))]
+    client.drop_collection(name)
+    assert not client.has_collection(name)
+
+
+def test_the_example_of_the_readme_prints_what_it_says(started):
     readme = (CHECKOUT / "README.md").read_text()
     [example] = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
-    own = re.sub(r"(127\.0\.0\.1):(\d+)", lambda found: f"{found[1]}:{int(found[2]) + cluster.offset}", example)
-    names = {}
-    exec(own, names)
-    assert "'collection_name': 'books'" in capsys.readouterr().out
-    names["client"].drop_collection("books")
+    own = re.sub(r"(127\.0\.0\.1):(\d+)", lambda found: f"{found[1]}:{int(found[2]) + started.offset}", example)
+    promised = re.findall(r"# (\[.*\])", example)
+    assert len(promised) == 2
+    printed = run(started, sys.executable, "-c", own).splitlines()
+    assert [line for line in printed if line.startswith("[")] == promised
