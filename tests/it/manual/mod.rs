@@ -1,6 +1,7 @@
 //! Compares the manual with the program: scripts and their options, settings and their defaults, ports, links, files
 //! and figures. `src/ctl/tests.rs` parses the command lines, and `rows/manual.rs` runs those of roostctl's page.
 
+mod history;
 pub mod page;
 
 use std::collections::{BTreeMap, BTreeSet};
