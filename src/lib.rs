@@ -18,12 +18,14 @@
 //! | `roost::streamingcoord::policy` | `Policy`, `Plan`, `Move`, `Settings`, `Weights` |
 //! | `roost::streamingcoord::policy` | `ClusterView`, `NodeView`, `ChannelView` |
 //! | `roost::streamingcoord::balancer` | `Interceptor`, `Intended`, `Outcome` |
+//! | `roost::server` | `main_with`, `Extensions` |
 //! | `roost::nodes::streaming` | `NodeError` |
 //! | `roost::pb::streaming` | `StreamingCode` |
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub use roost_core::{
     MILVUS_VERSION, VERSION, access, admin, client, cluster, config, error, nodes, objects, pb, process, proxies,
-    quota, rpc, schema, state, vault,
+    quota, rpc, schema, services, state, vault,
 };
 pub use roost_datacoord as datacoord;
 pub use roost_querycoord as querycoord;

@@ -1,9 +1,15 @@
-//! The client for Rust programs. Timestamps are here, a worker node's session is in `worker`, and the operators' API
-//! for data is in `data`.
+//! The client for Rust programs: [`Timestamps`], a worker node's [`WorkerSession`], and the operators' API for
+//! [`data`].
 //!
 //! All callers share one stream of timestamps. Requests are merged while earlier ones are in flight. The client retries
 //! through the loss of a node and through a change of leader. Once the first node has named the leader, the stream goes
 //! directly to the leader.
+//!
+//! # Example
+//!
+//! ```no_run
+#![doc = include_str!("../../../tests/it/promised/client_example.rs")]
+//! ```
 
 mod coordinators;
 pub mod data;
