@@ -95,15 +95,15 @@
 //! | 0xd6 | segment sweep         | collection, partition i64   | `SegmentSweep`   |
 //! | 0xd7 | truncation            | vchannel                    | `Truncation`     |
 //! | 0xd8 | work                  | id i64                      | `Task`           |
-//! | 0xd9 | work queue            | place u8, work i64          | `Present`        |
+//! | 0xd9 | work queue            | place u8, task i64          | `Present`        |
 //! | 0xda | segment's work        | segment i64, kind u8, index i64 | `Reference`  |
 //! | 0xdb | segment's index       | segment, index i64          | `SegmentIndex`   |
 //! | 0xdc | index start           | collection, index i64       | `IndexStart`     |
 //! | 0xdd | index totals          | collection, index i64       | `IndexTotals`    |
 //! | 0xde | flushed totals        | collection i64              | `FlushedTotals`  |
-//! | 0xdf | vchannel's compaction | vchannel n, kind u8, work i64 | `Reference`    |
+//! | 0xdf | vchannel's compaction | vchannel n, kind u8, task i64 | `Reference`    |
 //! | 0xe0 | compaction            | id i64                      | `Compaction`     |
-//! | 0xe1 | task's failure        | collection, index, segment i64, kind u8 | `TaskFailure` |
+//! | 0xe1 | work's failure        | collection, index, segment i64, kind u8 | `TaskFailure` |
 //! | 0xe2 | clustering            | vchannel n, partition i64   | `Clustering`     |
 //! | 0xe3 | partition's statistics | vchannel n, partition i64  | `PartitionStats` |
 //! | 0xe4 | segment of storage V3 | segment i64                 | `Present`        |
@@ -172,6 +172,7 @@ pub mod name;
 pub mod param_key;
 mod partition;
 pub mod pchannel;
+mod properties;
 mod property;
 pub mod quarantine;
 mod reply;

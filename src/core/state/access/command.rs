@@ -76,18 +76,6 @@ impl AccessCommand {
         }
     }
 
-    /// Whether the command must succeed even while the disks are full.
-    pub fn frees_space(&self) -> bool {
-        matches!(
-            self,
-            AccessCommand::DropUser(_)
-                | AccessCommand::DropRole(_)
-                | AccessCommand::Revoke(_)
-                | AccessCommand::DropGroup(_)
-                | AccessCommand::Sweep
-        )
-    }
-
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         seed_built_in_roles(ctx)?;
         match self {

@@ -117,15 +117,6 @@ impl BroadcastCommand {
         }
     }
 
-    /// Returns the apply version that all members need before this command may be proposed.
-    pub fn min_apply_version(&self) -> u32 {
-        match self {
-            BroadcastCommand::Replicated(_) => 7,
-            BroadcastCommand::Announce { .. } => 9,
-            _ => 6,
-        }
-    }
-
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
             BroadcastCommand::Submit(command) => task::submit(ctx, command),
@@ -139,12 +130,6 @@ impl BroadcastCommand {
             BroadcastCommand::Announce { ids, is_all } => outbox::announce(ctx, ids, *is_all),
         }
         .map(Reply::Broadcast)
-    }
-
-    /// Whether the command must succeed even while the disks are full.
-    pub fn frees_space(&self) -> bool {
-        use BroadcastCommand::{Announce, Replicate, Replicated, Submit};
-        !matches!(self, Submit(_) | Replicate(_) | Replicated(_) | Announce { .. })
     }
 }
 

@@ -59,11 +59,6 @@ impl CollectionChange {
             CollectionChange::TendDropped(command) => command.apply(ctx),
         }
     }
-
-    /// Whether the command must succeed even while the disks are full.
-    pub fn frees_space(&self) -> bool {
-        matches!(self, CollectionChange::Erase(_) | CollectionChange::TendDropped(_))
-    }
 }
 
 /// Prints one human-readable line.

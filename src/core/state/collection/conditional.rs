@@ -71,11 +71,6 @@ impl ConditionalChange {
         }
     }
 
-    /// Whether the command must succeed even while the disks are full.
-    pub fn frees_space(&self) -> bool {
-        matches!(self, ConditionalChange::Drop(_))
-    }
-
     /// Returns the same change without the condition.
     pub fn unconditional(self) -> Command {
         match self {

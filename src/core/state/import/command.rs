@@ -105,14 +105,6 @@ impl ImportCommand {
         }
     }
 
-    /// Returns the apply version that all members need before this command may be proposed.
-    pub fn min_apply_version(&self) -> u32 {
-        match self {
-            ImportCommand::Size { .. } | ImportCommand::Retry { .. } => 10,
-            _ => 9,
-        }
-    }
-
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
             ImportCommand::Forget { job } => end::forget(ctx, *job),

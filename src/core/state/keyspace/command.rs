@@ -108,18 +108,18 @@ impl KeyspaceCommand {
         }
     }
 
-    /// Whether the command frees space, and so must succeed even while the disks are full.
-    pub fn frees_space(&self) -> bool {
-        !matches!(self, KeyspaceCommand::Put(_) | KeyspaceCommand::Txn(_) | KeyspaceCommand::GrantLease { .. })
-    }
-
     /// Whether the command may be a step of a registration: Milvus takes a server id, a lease and a session key.
     pub fn is_registration(&self) -> bool {
         match self {
             KeyspaceCommand::GrantLease { .. } => true,
             KeyspaceCommand::Put(request) => is_short(request) && decode(request).is_ok_and(|put| is_session(&put)),
             KeyspaceCommand::Txn(request) => is_short(request) && decode(request).is_ok_and(|txn| puts_sessions(&txn)),
-            _ => false,
+            KeyspaceCommand::DeleteRange(_)
+            | KeyspaceCommand::Compact { .. }
+            | KeyspaceCommand::RevokeLease { .. }
+            | KeyspaceCommand::ExpireLeases { .. }
+            | KeyspaceCommand::CheckpointLeases { .. }
+            | KeyspaceCommand::ReclaimHistory => false,
         }
     }
 

@@ -103,14 +103,6 @@ impl PChannelCommand {
         }
     }
 
-    /// Returns the apply version that all members need before this command may be proposed.
-    pub fn min_apply_version(&self) -> u32 {
-        match self {
-            PChannelCommand::SetPrefix { .. } => 9,
-            _ => 6,
-        }
-    }
-
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
             PChannelCommand::Add { names } => assign::add(ctx, names),

@@ -133,12 +133,6 @@ impl SegmentCommand {
         }
     }
 
-    /// Whether the command must succeed even while the disks are full. A streaming node that cannot save terminates,
-    /// and its log keeps growing.
-    pub fn frees_space(&self) -> bool {
-        !matches!(self, SegmentCommand::Alloc(_))
-    }
-
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
             SegmentCommand::Alloc(command) => command.apply(ctx),

@@ -1,4 +1,4 @@
-//! The leader's commands about the work of data nodes.
+//! The leader's commands about the tasks of data nodes.
 
 use std::fmt;
 
@@ -108,17 +108,9 @@ impl TaskCommand {
         }
     }
 
-    /// Returns the apply version that all members need before this command may be proposed.
-    pub fn min_apply_version(&self) -> u32 {
-        match self {
-            TaskCommand::FailAttempt(_) | TaskCommand::Statistics { .. } | TaskCommand::EndClustering(_) => 10,
-            _ => 9,
-        }
-    }
-
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
-            TaskCommand::Assign(command) => queue::give(ctx, command),
+            TaskCommand::Assign(command) => queue::assign(ctx, command),
             TaskCommand::Finish(FinishTask { id, attempt, made }) => outcome::finish(ctx, *id, *attempt, made),
             TaskCommand::Fail { id, attempt, reason } => outcome::fail(ctx, *id, *attempt, reason),
             TaskCommand::Start { collection_id, index_id } => starts::go_on(ctx, *collection_id, *index_id),

@@ -85,11 +85,6 @@ impl WorkerCommand {
         }
     }
 
-    /// Whether the command frees space, and so must succeed even while the disks are full.
-    pub fn frees_space(&self) -> bool {
-        matches!(self, WorkerCommand::Leave { .. })
-    }
-
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
             WorkerCommand::SetPrefix { root } => set_prefix(ctx, root),

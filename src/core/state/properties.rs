@@ -1,0 +1,253 @@
+//! The properties of each command, one row for each. No match here has a wildcard, so a new command does not compile
+//! without its row. `long` decides in the same way whether it leaves Raft's thread.
+
+use super::collection::ConditionalChange;
+use super::command::{
+    AccessCommand, AliasCommand, BackupCommand, BroadcastCommand, CollectionChange, Command, GarbageCommand,
+    ImportCommand, IndexCommand, KeyspaceCommand, LoadCommand, PChannelCommand, SegmentCommand, ServingCommand,
+    TaskCommand, WorkerCommand,
+};
+
+impl Command {
+    /// Returns the apply version that all members need before this command may be proposed.
+    pub fn min_apply_version(&self) -> u32 {
+        properties(self).min_apply_version
+    }
+
+    /// Whether the command states facts, so that executing it again changes nothing. Its reply is not stored for copies
+    /// of the request, and one request may propose several such commands.
+    pub fn is_repeatable(&self) -> bool {
+        properties(self).is_repeatable
+    }
+
+    /// Whether the command must succeed even while the disks are full, because they would stay full without it.
+    pub fn frees_space(&self) -> bool {
+        properties(self).frees_space
+    }
+
+    /// Whether the command changes data that replicas of this cluster also have: the catalogue and access.
+    pub fn is_sent_to_secondaries(&self) -> bool {
+        properties(self).is_sent_to_secondaries
+    }
+
+    /// Whether the command may be a step of a worker's registration, which must succeed even while the disks are full.
+    pub fn is_registration(&self) -> bool {
+        match self {
+            // A put is one only if it writes a session.
+            Command::Keyspace(command) => command.is_registration(),
+            other => properties(other).is_registration,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Properties {
+    min_apply_version: u32,
+    is_repeatable: bool,
+    frees_space: bool,
+    is_sent_to_secondaries: bool,
+    is_registration: bool,
+}
+
+/// Begins the row of a command that exists since this apply version.
+fn since(min_apply_version: u32) -> Properties {
+    Properties { min_apply_version, ..Properties::default() }
+}
+
+impl Properties {
+    fn repeatable(self) -> Self {
+        Properties { is_repeatable: true, ..self }
+    }
+
+    fn frees_space(self) -> Self {
+        Properties { frees_space: true, ..self }
+    }
+
+    fn sent_to_secondaries(self) -> Self {
+        Properties { is_sent_to_secondaries: true, ..self }
+    }
+
+    fn registration(self) -> Self {
+        Properties { is_registration: true, ..self }
+    }
+}
+
+fn properties(command: &Command) -> Properties {
+    match command {
+        Command::CreateDatabase(_)
+        | Command::CreateCollection(_)
+        | Command::CreatePartition(_)
+        | Command::AlterCollectionProperties(_) => since(1).sent_to_secondaries(),
+        Command::DropDatabase(_) | Command::DropCollection(_) | Command::DropPartition(_) => {
+            since(1).sent_to_secondaries().frees_space()
+        }
+        Command::AllocId(_) | Command::ExtendTso(_) => since(1),
+        Command::AlterDatabase(_) => since(4).sent_to_secondaries(),
+        Command::Disarm(_) => since(10).frees_space(),
+        Command::Keyspace(command) => keyspace(command),
+        Command::Collection(command) => collection(command),
+        Command::Conditional(command) => conditional(&command.change),
+        Command::Alias(command) => alias(command),
+        Command::Index(command) => index(command),
+        Command::Load(command) => load(command),
+        Command::Access(command) => access(command),
+        Command::Worker(command) => worker(command),
+        Command::PChannel(command) => pchannel(command),
+        Command::Broadcast(command) => broadcast(command),
+        Command::Segment(command) => segment(command),
+        Command::Task(command) => task(command),
+        Command::Serving(command) => serving(command),
+        Command::Import(command) => import(command),
+        Command::Garbage(command) => garbage(command),
+        Command::Backup(command) => backup(command),
+    }
+}
+
+fn keyspace(command: &KeyspaceCommand) -> Properties {
+    use KeyspaceCommand::*;
+    match command {
+        Put(_) | Txn(_) | GrantLease { .. } => since(2),
+        DeleteRange(_) | Compact { .. } | ReclaimHistory => since(2).frees_space(),
+        RevokeLease { .. } | ExpireLeases { .. } | CheckpointLeases { .. } => since(2).frees_space(),
+    }
+}
+
+fn collection(command: &CollectionChange) -> Properties {
+    use CollectionChange::*;
+    match command {
+        Rename(_) | Settings(_) | Truncate(_) => since(4).sent_to_secondaries(),
+        AddField(_) | EnableDynamicField(_) | AlterField(_) | Function(_) => since(4).sent_to_secondaries(),
+        Erase(_) => since(4).frees_space(),
+        Undrop(_) => since(10).sent_to_secondaries(),
+        TendDropped(_) => since(10).frees_space(),
+    }
+}
+
+fn conditional(command: &ConditionalChange) -> Properties {
+    use ConditionalChange::*;
+    match command {
+        Create(_) | Properties(_) | Settings(_) | EnableDynamicField(_) => since(6).sent_to_secondaries(),
+        Drop(_) => since(6).sent_to_secondaries().frees_space(),
+    }
+}
+
+fn alias(command: &AliasCommand) -> Properties {
+    use AliasCommand::*;
+    match command {
+        Create { .. } | Alter { .. } => since(4).sent_to_secondaries(),
+        Drop { .. } => since(4).sent_to_secondaries().frees_space(),
+    }
+}
+
+fn index(command: &IndexCommand) -> Properties {
+    use IndexCommand::*;
+    match command {
+        Create(_) | Alter(_) => since(4).sent_to_secondaries(),
+        Drop(_) => since(4).sent_to_secondaries().frees_space(),
+    }
+}
+
+fn load(command: &LoadCommand) -> Properties {
+    use LoadCommand::*;
+    match command {
+        Collection(_) | Partitions(_) => since(4).sent_to_secondaries(),
+        // A loaded partition, or the index of a loaded collection, cannot be dropped.
+        ReleaseCollection(_) | ReleasePartitions(_) => since(4).sent_to_secondaries().frees_space(),
+    }
+}
+
+fn access(command: &AccessCommand) -> Properties {
+    use AccessCommand::*;
+    match command {
+        CreateRoot(_) => since(4),
+        CreateUser(_) | UpdateUser(_) | CreateRole(_) | AlterRole(_) | BindRole(_) => since(4).sent_to_secondaries(),
+        Grant(_) | SetCondition(_) | CreateGroup(_) | ChangeGroup(_) | Restore(_) => since(4).sent_to_secondaries(),
+        DropUser(_) | DropRole(_) | Revoke(_) | DropGroup(_) => since(4).sent_to_secondaries().frees_space(),
+        Sweep => since(7).frees_space(),
+        LimitCollections { .. } => since(9).sent_to_secondaries(),
+    }
+}
+
+fn worker(command: &WorkerCommand) -> Properties {
+    use WorkerCommand::*;
+    match command {
+        SetPrefix { .. } | Drain { .. } | Freeze { .. } => since(6),
+        Register(_) => since(6).registration(),
+        Leave { .. } => since(6).frees_space(),
+        Configure { .. } => since(10),
+    }
+}
+
+fn pchannel(command: &PChannelCommand) -> Properties {
+    use PChannelCommand::*;
+    match command {
+        Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } | SetPolicy(_) | Pin { .. } => since(6),
+        SetPrefix { .. } => since(9),
+    }
+}
+
+fn broadcast(command: &BroadcastCommand) -> Properties {
+    use BroadcastCommand::*;
+    match command {
+        Submit(_) | Replicate(_) => since(6),
+        Begin { .. } | Acked(_) | Finish { .. } | Abandon { .. } | Sweep { .. } => since(6).frees_space(),
+        Replicated(_) => since(7),
+        Announce { .. } => since(9),
+    }
+}
+
+fn segment(command: &SegmentCommand) -> Properties {
+    use SegmentCommand::*;
+    match command {
+        Alloc(_) => since(9).repeatable(),
+        // A streaming node that cannot save terminates, and its log keeps growing.
+        Save(_) | Checkpoints(_) | DropChannel { .. } | SetState(_) => since(9).repeatable().frees_space(),
+        SweepPartition { .. } | SweepChannel { .. } => since(9).repeatable().frees_space(),
+    }
+}
+
+fn task(command: &TaskCommand) -> Properties {
+    use TaskCommand::*;
+    match command {
+        Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } => since(9),
+        Start { .. } | Compact(_) | BeginCompaction { .. } => since(9),
+        FailAttempt(_) | Statistics { .. } | EndClustering(_) => since(10),
+    }
+}
+
+fn serving(command: &ServingCommand) -> Properties {
+    use ServingCommand::*;
+    match command {
+        CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => since(9),
+        Record(_) | ChangeReplicas(_) | SetBalance { .. } => since(9),
+        ConfigureLoads { .. } => since(9).repeatable(),
+    }
+}
+
+fn import(command: &ImportCommand) -> Properties {
+    use ImportCommand::*;
+    match command {
+        Submit(_) | Assign(_) | Scan { .. } | Advance { .. } | Write(_) => since(9),
+        Release { .. } | Complete { .. } | Drop { .. } | Forget { .. } => since(9),
+        Fail { .. } => since(9).frees_space(),
+        Size { .. } | Retry { .. } => since(10),
+    }
+}
+
+fn garbage(command: &GarbageCommand) -> Properties {
+    use GarbageCommand::*;
+    match command {
+        // Garbage collection goes on while the disks are full, so operators must be able to control it.
+        Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release => since(9).frees_space(),
+        Begin(_) | Step(_) | End { .. } | Discard(_) | Forget(_) => since(9).frees_space(),
+        Found(_) | Adopt => since(10).frees_space(),
+    }
+}
+
+fn backup(command: &BackupCommand) -> Properties {
+    use BackupCommand::*;
+    match command {
+        // A backup at another place is wanted most when the disks are in trouble.
+        Ask | Begin { .. } | Keep(_) | Fail { .. } | Remove { .. } | Configure { .. } => since(10).frees_space(),
+    }
+}
