@@ -6,10 +6,12 @@
 //! - `index`: the definitions of indexes, and their progress;
 //! - `task`: the tasks of data nodes; `data_nodes`: the nodes that run tasks and imports;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
+//! - `loops`: the leader's tasks for all of these; `shared`: what they share during a term;
 //! - `restored`: prepares Milvus' logs after a restore;
 //! - `undrop`: dropped collections that can be brought back;
 //! - `backup`: backups of the whole state, whose files garbage collection keeps;
 //! - `operator`: the operators' API; `pages`: Milvus' web pages.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod backup;
 mod compaction;
@@ -19,12 +21,14 @@ mod gc;
 mod import;
 mod index;
 mod limits;
+mod loops;
 mod operator;
 mod pages;
 pub mod recovery;
 mod restored;
 pub mod segments;
 mod service;
+mod shared;
 pub mod statistics;
 mod task;
 mod undrop;
@@ -36,19 +40,20 @@ use roost_core::admin::operations::Operations;
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
-use roost_core::config::{Index, ObjectStorage};
-use roost_core::objects::{self, files};
+use roost_core::cluster::method_table::MethodTable;
+use roost_core::config::{Config, Index, ObjectStorage};
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::rpc::component::{Component, limited};
+use roost_core::services::Services;
 use roost_streamingcoord::broadcast::LogWriter;
 use tonic::service::Routes;
 
 use gc::StoreProbe;
 pub use gc::is_orphan;
 pub use index::{builds, definition, index_problems};
+use loops::Loops;
 use operator::OperatorService;
 use restored::QuarantineTask;
-pub use task::TaskScheduler;
 
 /// The DataCoord service. Cheap to clone.
 #[derive(Clone)]
@@ -62,44 +67,32 @@ pub struct DataCoord {
     quarantine: Arc<QuarantineTask>,
     index: Arc<Index>,
     tolerated_imports: Arc<import::Tolerated>,
-    tasks: Arc<TaskScheduler>,
+    loops: Arc<Loops>,
     rejected_saves: segments::RejectedSaves,
 }
 
 impl DataCoord {
-    pub fn new(
-        metastore: Metastore,
-        logs: LogWriter,
-        operations: Arc<Operations>,
-        storage: Arc<ObjectStorage>,
-        tasks: Arc<TaskScheduler>,
-    ) -> Self {
-        let probe = StoreProbe::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
-        let quarantine = QuarantineTask::new(logs.service.replica.clone(), logs.proposer.clone(), storage.clone());
+    pub fn new(services: &Services, config: &Config, logs: LogWriter) -> Self {
+        let storage = Arc::new(config.object_storage.clone());
+        let loops = Loops::new(config.names().cluster, storage.clone(), services.quota.clone(), config.compaction);
         DataCoord {
-            metastore,
+            metastore: services.metastore.clone(),
             logs,
-            operations,
+            operations: services.operations.clone(),
+            probe: StoreProbe::new(storage.clone()),
+            quarantine: QuarantineTask::new(storage.clone()),
             storage,
-            probe,
-            quarantine,
-            index: Arc::default(),
+            index: Arc::new(config.index.clone()),
             tolerated_imports: Arc::default(),
             rejected_saves: Default::default(),
-            tasks,
+            loops,
         }
-    }
-
-    /// Replaces Milvus' default settings of indexes.
-    #[must_use]
-    pub fn with_index_settings(self, settings: Index) -> Self {
-        DataCoord { index: Arc::new(settings), ..self }
     }
 }
 
 impl Component for DataCoord {
-    fn services(&self) -> &'static [&'static str] {
-        &["milvus.proto.data.DataCoord", "roost.data.v1.Data"]
+    fn methods(&self) -> &'static [MethodTable] {
+        &[DataCoord::METHODS, OperatorService::METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {
@@ -109,20 +102,18 @@ impl Component for DataCoord {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        let (replica, proposer) = (self.logs.service.replica.clone(), self.logs.proposer.clone());
-        let (drop_tolerance_ms, limits) = (self.storage.gc_drop_tolerance_ms, self.metastore.limits.as_ref().into());
-        let dropped = undrop::DroppedCollections {
-            replica: replica.clone(),
-            proposer: proposer.clone(),
-            drop_tolerance_ms,
-            limits,
-        };
-        let sweeper = Arc::new(segments::Sweeper { replica, proposer });
-        vec![self.tasks.clone(), self.probe.clone(), self.quarantine.clone(), sweeper, Arc::new(dropped)]
+        let limits = self.metastore.limits.as_ref().into();
+        let dropped = undrop::DroppedCollections { drop_tolerance_ms: self.storage.gc_drop_tolerance_ms, limits };
+        let mut tasks = self.loops.leader_tasks();
+        tasks.push(self.probe.clone());
+        tasks.push(self.quarantine.clone());
+        tasks.push(Arc::new(segments::Sweeper));
+        tasks.push(Arc::new(dropped));
+        tasks
     }
 
     fn register(&self, registry: &mut Registry) {
-        self.tasks.rounds.register(registry);
+        self.loops.rounds.register(registry);
         self.probe.register(registry);
         self.rejected_saves.register(registry);
     }

@@ -1,9 +1,71 @@
 //! The DataCoord service on the internal listener, for Milvus' own processes.
 
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::{common, data, index, internal, milvus};
 use roost_core::rpc::handler::{handlers, not_served};
 
 use super::DataCoord;
+
+impl DataCoord {
+    /// Even reads run on the leader, because they use more state than the log holds. The calls of streaming nodes are
+    /// repeatable: these nodes end their process on any answer that is neither a success nor a request to retry.
+    pub const METHODS: MethodTable = MethodTable {
+        service: "milvus.proto.data.DataCoord",
+        api: Api::Internal,
+        rows: &[
+            Row::log("Flush").unaudited().patient(),
+            Row::log("FlushAll").patient(),
+            Row::log("AllocSegment").unaudited().repeatable(),
+            Row::log("AssignSegmentID").unaudited(),
+            Row::log("GetSegmentInfo").unaudited().repeatable(),
+            Row::log("GetSegmentStates").unaudited(),
+            Row::log("GetInsertBinlogPaths").unaudited(),
+            Row::log("GetCollectionStatistics").unaudited(),
+            Row::log("GetPartitionStatistics").unaudited(),
+            Row::log("GetSegmentInfoChannel").unaudited(),
+            Row::log("SaveBinlogPaths").unaudited().repeatable(),
+            Row::log("GetRecoveryInfo").unaudited(),
+            Row::log("GetRecoveryInfoV2").unaudited(),
+            Row::log("GetChannelRecoveryInfo").unaudited().repeatable(),
+            Row::log("GetFlushedSegments").unaudited(),
+            Row::log("GetSegmentsByStates").unaudited(),
+            Row::log("GetFlushAllState").unaudited(),
+            Row::log("ShowConfigurations").unaudited(),
+            Row::log("GetMetrics").unaudited(),
+            Row::log("ManualCompaction"),
+            Row::log("GetCompactionState").unaudited(),
+            Row::log("GetCompactionStateWithPlans").unaudited(),
+            Row::log("WatchChannels").unaudited(),
+            Row::log("GetFlushState").unaudited(),
+            Row::log("DropVirtualChannel").unaudited().repeatable(),
+            Row::log("SetSegmentState"),
+            Row::log("UpdateSegmentStatistics").unaudited(),
+            Row::log("UpdateChannelCheckpoint").unaudited().repeatable(),
+            Row::log("MarkSegmentsDropped"),
+            Row::log("BroadcastAlteredCollection"),
+            Row::log("CheckHealth").unaudited(),
+            Row::log("CreateIndex"),
+            Row::log("AlterIndex"),
+            Row::log("GetIndexState").unaudited(),
+            Row::log("GetSegmentIndexState").unaudited(),
+            Row::log("GetIndexInfos").unaudited(),
+            Row::log("DropIndex"),
+            Row::log("DescribeIndex").unaudited(),
+            Row::log("GetIndexStatistics").unaudited(),
+            Row::log("GetIndexBuildProgress").unaudited(),
+            Row::log("ListIndexes").unaudited(),
+            Row::log("GcConfirm").unaudited(),
+            Row::log("ReportDataNodeTtMsgs").unaudited(),
+            Row::log("GcControl"),
+            Row::log("ImportV2"),
+            Row::log("GetImportProgress").unaudited(),
+            Row::log("ListImports").unaudited(),
+            Row::log("AddFileResource"),
+            Row::log("RemoveFileResource"),
+            Row::log("ListFileResources").unaudited(),
+        ],
+    };
+}
 
 #[tonic::async_trait]
 impl data::data_coord_server::DataCoord for DataCoord {

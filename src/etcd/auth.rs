@@ -1,6 +1,7 @@
 //! The Auth service: tokens for callers that have the cluster's secret, and the only account. Accounts are not stored
 //! in the key space, so every change of them is rejected.
 
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::etcd::api::auth_server::Auth;
 use roost_core::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
@@ -38,6 +39,32 @@ impl AuthService {
              (etcd.enabled, listen.client, cluster.secret)",
         ))
     }
+}
+
+impl AuthService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "etcdserverpb.Auth",
+        api: Api::Etcd,
+        rows: &[
+            Row::here("AuthEnable"),
+            Row::here("AuthDisable"),
+            Row::here("AuthStatus").unaudited(),
+            Row::here("Authenticate").unaudited(),
+            Row::here("UserAdd"),
+            Row::here("UserGet").unaudited(),
+            Row::here("UserList").unaudited(),
+            Row::here("UserDelete"),
+            Row::here("UserChangePassword"),
+            Row::here("UserGrantRole"),
+            Row::here("UserRevokeRole"),
+            Row::here("RoleAdd"),
+            Row::here("RoleGet").unaudited(),
+            Row::here("RoleList").unaudited(),
+            Row::here("RoleDelete"),
+            Row::here("RoleGrantPermission"),
+            Row::here("RoleRevokePermission"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use roost_core::admin::AskMember;
 use roost_core::cluster::call::Call;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::replica::{Peer, Replica};
 use roost_core::limits;
 use roost_core::pb::admin;
@@ -82,6 +83,20 @@ impl ClusterService {
             }
         }
     }
+}
+
+impl ClusterService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "etcdserverpb.Cluster",
+        api: Api::Etcd,
+        rows: &[
+            Row::here("MemberAdd"),
+            Row::here("MemberRemove"),
+            Row::here("MemberUpdate"),
+            Row::here("MemberList").unaudited(),
+            Row::here("MemberPromote"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -3,6 +3,7 @@
 
 use futures::stream::BoxStream;
 use roost_core::cluster::call::Call;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, ResponseHeader};
 use roost_core::pb::etcd::election::election_server::Election;
@@ -43,6 +44,20 @@ impl ElectionService {
         let response = self.locks.if_created(call, key, revision, put).await?;
         if response.succeeded { Ok(response.header) } else { Err(Status::unknown(NOT_LEADER)) }
     }
+}
+
+impl ElectionService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "v3electionpb.Election",
+        api: Api::Etcd,
+        rows: &[
+            Row::here("Campaign").unaudited().waits(),
+            Row::here("Proclaim").unaudited(),
+            Row::here("Leader").unaudited(),
+            Row::here("Observe").unaudited(),
+            Row::here("Resign").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use roost_core::cluster::call::Call;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::etcd::api::kv_server::Kv;
 use roost_core::pb::etcd::api::*;
 use roost_core::rpc::body::HeldRoom;
@@ -50,6 +51,20 @@ impl KvService {
         };
         Ok(response)
     }
+}
+
+impl KvService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "etcdserverpb.KV",
+        api: Api::Etcd,
+        rows: &[
+            Row::here("Range").unaudited(),
+            Row::here("Put").unaudited(),
+            Row::here("DeleteRange").unaudited(),
+            Row::here("Txn").unaudited(),
+            Row::here("Compact").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -8,6 +8,7 @@ use futures::stream::BoxStream;
 use prometheus_client::metrics::counter::Counter;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::lessor::all_leases;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::relay::{Relay, Renewal};
 use roost_core::limits;
 use roost_core::pb::etcd::api::lease_server::Lease as LeaseApi;
@@ -62,6 +63,20 @@ impl LeaseService {
         };
         Ok(LeaseKeepAliveResponse { header: Some(self.keyspace.header()?), id, ttl })
     }
+}
+
+impl LeaseService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "etcdserverpb.Lease",
+        api: Api::Etcd,
+        rows: &[
+            Row::here("LeaseGrant").unaudited(),
+            Row::here("LeaseRevoke").unaudited(),
+            Row::here("LeaseKeepAlive").unaudited(),
+            Row::here("LeaseTimeToLive").unaudited(),
+            Row::here("LeaseLeases").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

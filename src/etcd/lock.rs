@@ -1,6 +1,7 @@
 //! The Lock service. The oldest key under a lock's name holds the lock, as long as the key's lease lives.
 
 use roost_core::cluster::call::Call;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::etcd::api::DeleteRangeRequest;
 use roost_core::pb::etcd::lock::lock_server::Lock;
 use roost_core::pb::etcd::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -21,6 +22,14 @@ impl LockService {
     pub fn new(locks: LockQueue) -> Self {
         LockService { locks }
     }
+}
+
+impl LockService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "v3lockpb.Lock",
+        api: Api::Etcd,
+        rows: &[Row::here("Lock").unaudited().waits(), Row::here("Unlock").unaudited()],
+    };
 }
 
 #[tonic::async_trait]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use roost_core::admin::{self, Node};
 use roost_core::cluster::call::Call;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::limits;
 use roost_core::pb::admin::{AlarmDisarmRequest, LeaderTransferRequest, NodeState, NodeStatus, Role};
 use roost_core::pb::etcd::api::alarm_request::AlarmAction;
@@ -57,6 +58,23 @@ impl MaintenanceService {
         };
         Ok(alarms(&self.node_status()?).filter(chosen).collect())
     }
+}
+
+impl MaintenanceService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "etcdserverpb.Maintenance",
+        api: Api::Etcd,
+        rows: &[
+            Row::here("Alarm"),
+            Row::here("Status").unaudited(),
+            Row::here("Defragment"),
+            Row::here("Hash").unaudited(),
+            Row::here("HashKV").unaudited(),
+            Row::here("Snapshot").transfer(),
+            Row::here("MoveLeader"),
+            Row::here("Downgrade"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

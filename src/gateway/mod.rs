@@ -4,6 +4,7 @@
 mod data_plane;
 mod ddl;
 mod describe;
+mod methods;
 mod retired;
 mod service;
 

@@ -1,4 +1,4 @@
-//! One handler for each method.
+//! One handler for each method. Their routes are in `methods`.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ use roost_core::schema::Origin;
 use roost_core::{MILVUS_VERSION, VERSION};
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
-use roost_rootcoord::{Catalog, Listing};
+use roost_rootcoord::{Catalog, Lister, Listing, RootCoordService};
 use roost_streamingcoord::broadcast::Replication;
 use tonic::{Request, Response, Status};
 
@@ -77,6 +77,12 @@ pub struct Gateway {
 }
 
 impl Gateway {
+    pub fn new(rootcoord: &RootCoordService, replication: Replication, gate: Option<Arc<Gate>>) -> Self {
+        let RootCoordService { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, .. } =
+            rootcoord.clone();
+        Gateway { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, replication, gate }
+    }
+
     /// Must run on the leader, which counts all flushes.
     async fn counted_flush(&self, asked: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
         if let Some(gate) = &self.gate {
@@ -112,14 +118,6 @@ impl Gateway {
         Ok(list)
     }
 
-    /// Returns the encoded reply if it is in memory and the caller may see all of it.
-    pub async fn encoded_listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        match self.accounts.sight(&self.policy, &asked.call) {
-            Ok(Visibility::Everything) => self.catalog.encoded_listing(asked).await,
-            Ok(Visibility::Of(..)) | Err(_) => None,
-        }
-    }
-
     async fn list_databases_seen(
         &self,
         asked: &CallContext<ListDatabasesRequest>,
@@ -149,6 +147,17 @@ impl Gateway {
     async fn timestamp(&self, asked: &CallContext<AllocTimestampRequest>) -> Result<AllocTimestampResponse, CallError> {
         let timestamp = self.oracle.allocate(1, asked.call.deadline).await?;
         Ok(AllocTimestampResponse { status: Some(common::Status::default()), timestamp })
+    }
+}
+
+#[tonic::async_trait]
+impl Lister for Gateway {
+    /// Returns the encoded reply if it is in memory and the caller may see all of it.
+    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
+        match self.accounts.sight(&self.policy, &asked.call) {
+            Ok(Visibility::Everything) => self.catalog.encoded_listing(asked).await,
+            Ok(Visibility::Of(..)) | Err(_) => None,
+        }
     }
 }
 

@@ -88,8 +88,7 @@ impl Monitor {
     }
 
     async fn members(&self) -> Result<Finding, CallError> {
-        let Some(admin) = self.admin.get() else { return Ok((State::Degraded, "this node cannot ask them".into())) };
-        Ok(match admin.health(Request::new(HealthRequest::default())).await.map(tonic::Response::into_inner) {
+        Ok(match self.admin.health(Request::new(HealthRequest::default())).await.map(tonic::Response::into_inner) {
             Ok(found) => {
                 let state = if found.verdict() == Verdict::Unhealthy { State::Unhealthy } else { State::Degraded };
                 unless(&found.reasons, state, &format!("{} voters answer", found.voters_reachable))
@@ -112,7 +111,7 @@ impl Monitor {
         let has_failed = |name: &str| nodes.iter().any(|(state, node)| *state == State::Unhealthy && node.name == name);
         problems.extend(super::unfenced::waits(view.as_ref(), &self.root, has_failed)?);
         problems.extend(self.datacoord.restore_problem()?);
-        let replication = View::new(view.as_ref()).broadcasts().replication()?.map(|row| row.decoded()).transpose()?;
+        let replication = view.broadcasts().replication()?.map(|row| row.decoded()).transpose()?;
         if replication.is_some_and(|stored| !stored.cross_cluster_topology.is_empty()) {
             problems.push("replication between clusters is configured, but Roost replicates no data".to_owned());
         }
@@ -134,7 +133,7 @@ impl Monitor {
         let mut problems = self.datacoord.health(asked).await?.reasons;
         problems.extend(self.datacoord.store_problems().await?);
         problems.extend(self.datacoord.failing_tasks(&asked.call).await?);
-        let has_work = !View::new(self.metastore.now()?.as_ref()).tasks().queue(None, 1)?.is_empty();
+        let has_work = !self.metastore.now()?.tasks().queue(None, 1)?.is_empty();
         if has_work && workers.iter().all(|worker| worker.role() != WorkerRole::DataNode) {
             problems.push("tasks wait, and there is no data node".to_owned());
         }

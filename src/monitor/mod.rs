@@ -9,13 +9,15 @@ mod health;
 mod tables;
 mod unfenced;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use roost_core::access::Strictness;
 use roost_core::admin::AdminService;
 use roost_core::cluster::call_error::grpc;
 use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::replica::Replica;
+use roost_core::config::Config;
 use roost_core::nodes::VersionGate;
 use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
 use roost_core::pb::monitor::{
@@ -24,6 +26,7 @@ use roost_core::pb::monitor::{
 };
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
+use roost_core::services::Services;
 use roost_datacoord::DataCoord;
 use roost_datacoord::backup::Backups;
 use roost_querycoord::QueryCoord;
@@ -43,13 +46,13 @@ pub struct Monitor {
     rootcoord: RootCoordService,
     datacoord: DataCoord,
     querycoord: QueryCoord,
-    pub backups: Backups,
+    backups: Backups,
     versions: VersionGate,
     strictness: Arc<Strictness>,
     /// Milvus' etcd.rootPath.
     root: String,
-    /// Asks the members. It is set when the node's operator API exists.
-    pub admin: Arc<OnceLock<AdminService>>,
+    /// Asks the members.
+    admin: AdminService,
     waiting: Arc<Semaphore>,
     /// Only one call at a time reads all tables.
     checking: Arc<Semaphore>,
@@ -57,31 +60,39 @@ pub struct Monitor {
 
 impl Monitor {
     pub fn new(
-        replica: Arc<dyn Replica>,
-        metastore: Metastore,
+        services: &Services,
+        config: &Config,
         rootcoord: RootCoordService,
         backups: Backups,
-        versions: VersionGate,
-        strictness: Arc<Strictness>,
-        root: String,
+        admin: AdminService,
     ) -> Self {
-        let (datacoord, querycoord) = (rootcoord.datacoord.clone(), rootcoord.querycoord.clone());
-        let (waiting, checking) = (Arc::new(Semaphore::new(WAITING_MAX)), Arc::new(Semaphore::new(1)));
         Monitor {
-            replica,
-            metastore,
+            replica: services.replica.clone(),
+            metastore: services.metastore.clone(),
+            datacoord: rootcoord.datacoord.clone(),
+            querycoord: rootcoord.querycoord.clone(),
             rootcoord,
-            datacoord,
-            querycoord,
             backups,
-            versions,
-            strictness,
-            root,
-            admin: Arc::default(),
-            waiting,
-            checking,
+            versions: VersionGate::of(&config.milvus),
+            strictness: services.strictness.clone(),
+            root: config.etcd.root_path.clone(),
+            admin,
+            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            checking: Arc::new(Semaphore::new(1)),
         }
     }
+}
+
+impl Monitor {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.monitor.v1.Monitor",
+        api: Api::Internal,
+        rows: &[
+            Row::here("ReadEvents").unaudited(),
+            Row::leader("CheckHealth").unaudited(),
+            Row::here("CheckTables").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]
@@ -106,8 +117,8 @@ impl monitor_server::Monitor for Monitor {
 }
 
 impl Component for Monitor {
-    fn services(&self) -> &'static [&'static str] {
-        &["roost.monitor.v1.Monitor"]
+    fn methods(&self) -> &'static [MethodTable] {
+        &[Monitor::METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {

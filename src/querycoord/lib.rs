@@ -10,6 +10,7 @@
 //! - `service`: the calls of Milvus' own processes, by id. The clients' calls, by name, use the same functions.
 //!
 //! A cluster that has never had a streaming node has no data plane. There every load is complete at once.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod analyzer;
 mod balance;
@@ -49,12 +50,15 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lookup::named_collection;
 use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::method_table::MethodTable;
+use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::pb::query::query_coord_server::QueryCoordServer;
 use roost_core::pb::serving::serving_server::ServingServer;
 use roost_core::pb::store;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
+use roost_core::services::Services;
 use roost_core::state::View;
 use tonic::service::Routes;
 
@@ -67,8 +71,16 @@ pub struct QueryCoord {
 }
 
 impl QueryCoord {
-    pub fn new(metastore: Metastore, serving: Arc<ServingTask>, operations: Arc<Operations>) -> Self {
-        QueryCoord { metastore, serving, operations }
+    pub fn new(services: &Services, config: &Config) -> Self {
+        let serving = ServingTask::new(
+            services.replica.clone(),
+            &config.etcd.root_path,
+            &config.names().cluster,
+            config.object_storage.root(),
+            config.query.balancer,
+            config.compaction.json_shredding,
+        );
+        QueryCoord { metastore: services.metastore.clone(), serving, operations: services.operations.clone() }
     }
 
     /// Returns the segments that query nodes have loaded or will load. Their files must not be deleted. Must run on the
@@ -91,7 +103,6 @@ impl QueryCoord {
         read: impl FnOnce(&View<'_>, store::Collection) -> Result<R, CallError>,
     ) -> Result<R, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(database), collection)?;
         read(&view, row)
     }
@@ -104,7 +115,6 @@ impl QueryCoord {
         read: impl FnOnce(&View<'_>, store::Collection) -> Result<R, CallError>,
     ) -> Result<R, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = view.collection_by_id(id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
         read(&view, row)
     }
@@ -121,8 +131,8 @@ impl QueryCoord {
 }
 
 impl Component for QueryCoord {
-    fn services(&self) -> &'static [&'static str] {
-        &["milvus.proto.query.QueryCoord", "roost.serving.v1.Serving"]
+    fn methods(&self) -> &'static [MethodTable] {
+        &[QueryCoord::METHODS, QueryCoord::OPERATOR_METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {

@@ -1,6 +1,7 @@
 //! The operators' API for loaded collections (`proto/roost/serving.proto`), for `roostctl`.
 
 use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::config::SegmentPolicy;
 use roost_core::error::Rejection;
 use roost_core::pb::serving::serving_server::Serving;
@@ -60,9 +61,22 @@ impl QueryCoord {
             self.serving_command(asked, ServingCommand::SetBalance { policy, suspended: *suspended }).await?;
         }
         let view = self.metastore.view(&asked.call).await?;
-        let (policy, suspended) = self.serving.balance(&View::new(view.as_ref()))?;
+        let (policy, suspended) = self.serving.balance(&view)?;
         Ok(Balance { policy: policy.name().to_owned(), suspended })
     }
+}
+
+impl QueryCoord {
+    pub const OPERATOR_METHODS: MethodTable = MethodTable {
+        service: "roost.serving.v1.Serving",
+        api: Api::Internal,
+        rows: &[
+            Row::leader("ListLoads").unaudited(),
+            Row::leader("PlanLoad").unaudited(),
+            Row::log("SetBalance"),
+            Row::leader("ListRecoveries").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

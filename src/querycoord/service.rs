@@ -1,11 +1,61 @@
 //! The QueryCoord service on the internal listener, for Milvus' own processes.
 
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::error::Rejection;
 use roost_core::pb::{common, internal, milvus, query};
 use roost_core::rpc::handler::handlers;
 
 use super::QueryCoord;
+
+impl QueryCoord {
+    /// Even reads run on the leader, because they use more state than the log holds.
+    pub const METHODS: MethodTable = MethodTable {
+        service: "milvus.proto.query.QueryCoord",
+        api: Api::Internal,
+        rows: &[
+            Row::log("ShowLoadCollections").unaudited(),
+            Row::log("ShowLoadPartitions").unaudited(),
+            Row::log("LoadPartitions"),
+            Row::log("ReleasePartitions"),
+            Row::log("LoadCollection"),
+            Row::log("ReleaseCollection"),
+            Row::log("SyncNewCreatedPartition"),
+            Row::log("GetPartitionStates").unaudited(),
+            Row::log("GetLoadSegmentInfo").unaudited(),
+            Row::log("LoadBalance"),
+            Row::log("ShowConfigurations").unaudited(),
+            Row::log("GetMetrics").unaudited(),
+            Row::log("GetReplicas").unaudited(),
+            Row::log("GetShardLeaders").unaudited(),
+            Row::log("CheckHealth").unaudited(),
+            Row::log("CreateResourceGroup"),
+            Row::log("UpdateResourceGroups"),
+            Row::log("DropResourceGroup"),
+            Row::log("TransferNode"),
+            Row::log("TransferReplica"),
+            Row::log("ListResourceGroups").unaudited(),
+            Row::log("DescribeResourceGroup").unaudited(),
+            Row::log("ListLoadedSegments").unaudited(),
+            Row::log("ListCheckers").unaudited(),
+            Row::log("ActivateChecker"),
+            Row::log("DeactivateChecker"),
+            Row::log("ListQueryNode").unaudited(),
+            Row::log("GetQueryNodeDistribution").unaudited(),
+            Row::log("SuspendBalance"),
+            Row::log("ResumeBalance"),
+            Row::log("CheckBalanceStatus").unaudited(),
+            Row::log("SuspendNode"),
+            Row::log("ResumeNode"),
+            Row::log("TransferSegment"),
+            Row::log("TransferChannel"),
+            Row::log("CheckQueryNodeDistribution").unaudited(),
+            Row::log("UpdateLoadConfig"),
+            Row::log("RunAnalyzer").unaudited(),
+            Row::log("ValidateAnalyzer").unaudited(),
+        ],
+    };
+}
 
 #[tonic::async_trait]
 impl query::query_coord_server::QueryCoord for QueryCoord {

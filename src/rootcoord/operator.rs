@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::error::Rejection;
 use roost_core::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
@@ -14,7 +15,6 @@ use roost_core::pb::store::CollectionState;
 use roost_core::pb::{common, milvus};
 use roost_core::rpc::handler::{CallContext, handlers};
 use roost_core::schema;
-use roost_core::state::View;
 use roost_querycoord::collection_percent;
 
 use super::catalog::Catalog;
@@ -73,7 +73,6 @@ impl CatalogService {
             schema::collection_name(collection_name)?;
         }
         let view = self.catalog.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = match by_id {
             true => Lookup::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?,
             false => named_collection(&view, asked.database(db_name), collection_name)?,
@@ -98,6 +97,19 @@ impl CatalogService {
             indexes,
         })
     }
+}
+
+impl CatalogService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.catalog.v1.Catalog",
+        api: Api::Internal,
+        rows: &[
+            Row::log("CreateCollection"),
+            Row::log("AlterCollection"),
+            Row::log("DropCollection"),
+            Row::here("InspectCollection").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -10,6 +10,7 @@ use roost_core::admin::pages::PageRequest;
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::tso::Oracle;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,
@@ -46,9 +47,10 @@ use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::{Request, Response, Status};
 
-use super::{Catalog, Listing, Lookup, allocate_after};
+use super::{Catalog, DroppedCollectionGc, Lister, Listing, Lookup, MetadataCache, allocate_after};
 use crate::announced::Reader;
 
+/// RootCoord. Cheap to clone.
 #[derive(Clone)]
 pub struct RootCoordService {
     pub catalog: Arc<Catalog>,
@@ -61,6 +63,8 @@ pub struct RootCoordService {
     pub proxies: Arc<ProxyStatuses>,
     pub datacoord: DataCoord,
     pub querycoord: QueryCoord,
+    pub(crate) cache: Arc<MetadataCache>,
+    pub(crate) gc: Arc<DroppedCollectionGc>,
 }
 
 /// Deprecated: DataCoord manages segments, and Milvus also returns an empty list.
@@ -126,14 +130,6 @@ impl RootCoordService {
         self.catalog.announced(&asked.call, Reader::Proxy, || self.catalog.partitions_with_id(asked, which)).await
     }
 
-    /// Returns the encoded reply if the caller may see all collections.
-    pub async fn encoded_listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        match self.accounts.sight_of_process(&self.policy, &asked.call) {
-            Ok(Visibility::Everything) => self.catalog.encoded_listing(asked).await,
-            Ok(Visibility::Of(..)) | Err(_) => None,
-        }
-    }
-
     async fn databases(&self, asked: &CallContext<ListDatabasesRequest>) -> Result<ListDatabasesResponse, CallError> {
         let mut list = self.catalog.list_databases(asked).await?;
         self.accounts.sight_of_process(&self.policy, &asked.call)?.filter_databases(&mut list);
@@ -154,6 +150,92 @@ impl RootCoordService {
         let timestamp = allocate_after(&self.oracle, &asked.call, count, block_timestamp).await?;
         Ok(AllocTimestampResponse { status: Some(common::Status::default()), timestamp, count })
     }
+}
+
+#[tonic::async_trait]
+impl Lister for RootCoordService {
+    /// Returns the encoded reply if the caller may see all collections.
+    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
+        match self.accounts.sight_of_process(&self.policy, &asked.call) {
+            Ok(Visibility::Everything) => self.catalog.encoded_listing(asked).await,
+            Ok(Visibility::Of(..)) | Err(_) => None,
+        }
+    }
+}
+
+impl RootCoordService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "milvus.proto.rootcoord.RootCoord",
+        api: Api::Internal,
+        rows: &[
+            Row::here("GetComponentStates").unaudited(),
+            Row::log("CreateCollection"),
+            Row::log("DropCollection"),
+            Row::here("HasCollection").unaudited(),
+            Row::here("DescribeCollection").unaudited(),
+            Row::here("DescribeCollectionInternal").unaudited(),
+            Row::here("ShowCollections").unaudited().listing(),
+            Row::here("ShowCollectionIDs").unaudited().listing(),
+            Row::log("AlterCollection"),
+            Row::log("AlterCollectionField"),
+            Row::log("AddCollectionField"),
+            Row::log("AddCollectionFunction"),
+            Row::log("AlterCollectionFunction"),
+            Row::log("DropCollectionFunction"),
+            Row::log("TruncateCollection"),
+            Row::log("RenameCollection"),
+            Row::log("CreatePartition"),
+            Row::log("DropPartition"),
+            Row::here("HasPartition").unaudited(),
+            Row::here("ShowPartitions").unaudited().listing(),
+            Row::here("ShowPartitionsInternal").unaudited().listing(),
+            Row::log("CreateAlias"),
+            Row::log("DropAlias"),
+            Row::log("AlterAlias"),
+            Row::here("DescribeAlias").unaudited(),
+            Row::here("ListAliases").unaudited().listing(),
+            Row::log("CreateDatabase"),
+            Row::log("DropDatabase"),
+            Row::here("ListDatabases").unaudited().listing(),
+            Row::here("DescribeDatabase").unaudited(),
+            Row::log("AlterDatabase"),
+            Row::leader("AllocTimestamp").unaudited(),
+            Row::log("AllocID").unaudited(),
+            Row::here("CheckHealth").unaudited(),
+            Row::here("ShowConfigurations").unaudited(),
+            Row::here("GetMetrics").unaudited(),
+            Row::here("GetTimeTickChannel").unaudited(),
+            Row::here("GetStatisticsChannel").unaudited(),
+            Row::here("UpdateChannelTimeTick").unaudited(),
+            // Only the leader has the list of proxies.
+            Row::leader("InvalidateCollectionMetaCache").unaudited(),
+            Row::here("GetPChannelInfo").unaudited().listing(),
+            Row::here("ShowSegments").unaudited(),
+            Row::here("BackupEzk"),
+            Row::log("CreateCredential"),
+            Row::log("UpdateCredential"),
+            Row::log("DeleteCredential"),
+            Row::here("ListCredUsers").unaudited().listing(),
+            // The reply contains the hash of a password.
+            Row::here("GetCredential"),
+            Row::log("CreateRole"),
+            Row::log("AlterRole"),
+            Row::log("DropRole"),
+            Row::log("OperateUserRole"),
+            Row::here("SelectRole").unaudited().listing(),
+            Row::here("SelectUser").unaudited().listing(),
+            Row::log("OperatePrivilege"),
+            Row::here("SelectGrant").unaudited().listing(),
+            Row::here("ListPolicy").unaudited().listing(),
+            Row::here("BackupRBAC").listing(),
+            Row::log("RestoreRBAC"),
+            Row::log("CreatePrivilegeGroup"),
+            Row::log("DropPrivilegeGroup"),
+            Row::here("ListPrivilegeGroups").unaudited(),
+            Row::log("OperatePrivilegeGroup"),
+            Row::leader("GetQuotaMetrics").unaudited().listing(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

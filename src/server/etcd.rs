@@ -1,15 +1,15 @@
 //! The services of the etcd v3 API, for the client listener.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use roost_core::access::Strictness;
-use roost_core::admin::{AskMember, Node as OperatedNode};
+use futures::future::BoxFuture;
+use prometheus_client::registry::Registry;
+use roost_core::admin::{MemberCalls, Node as OperatedNode};
+use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lessor::Lessor;
-use roost_core::cluster::peers::Peers;
-use roost_core::cluster::relay::Relay;
+use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{Config, Names};
+use roost_core::config::Config;
 use roost_core::nodes::Publish;
 use roost_core::pb::etcd::api::auth_server::AuthServer;
 use roost_core::pb::etcd::api::cluster_server::ClusterServer;
@@ -18,7 +18,9 @@ use roost_core::pb::etcd::api::lease_server::LeaseServer;
 use roost_core::pb::etcd::api::maintenance_server::MaintenanceServer;
 use roost_core::pb::etcd::election::election_server::ElectionServer;
 use roost_core::pb::etcd::lock::lock_server::LockServer;
-use roost_core::process::metrics::Metrics;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::rpc::component::Component;
+use roost_core::services::Services;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
@@ -26,21 +28,21 @@ use crate::dataplane::ProxyAddresses;
 use crate::etcd::access::Guard;
 use crate::etcd::watch::{Hub, WatchService};
 use crate::etcd::{
-    AuthService, ClusterService, ElectionService, EtcdGauges, Headers, Keyspace, KvService, LeaseService, LockQueue,
-    LockService, MaintenanceService, Operator,
+    AuthService, ClusterService, ElectionService, EtcdGauges, Headers, HistoryTask, Keyspace, KvService, LeaseService,
+    LockQueue, LockService, MaintenanceService, Operator,
 };
 use crate::limits;
 
-/// The full names of the services on the client listener.
-pub(super) const NAMES: &[&str] = &[
-    "etcdserverpb.KV",
-    "etcdserverpb.Watch",
-    "etcdserverpb.Lease",
-    "etcdserverpb.Cluster",
-    "etcdserverpb.Maintenance",
-    "etcdserverpb.Auth",
-    "v3lockpb.Lock",
-    "v3electionpb.Election",
+/// The methods of the API.
+pub(super) const METHODS: &[MethodTable] = &[
+    KvService::METHODS,
+    WatchService::METHODS,
+    LeaseService::METHODS,
+    ClusterService::METHODS,
+    MaintenanceService::METHODS,
+    AuthService::METHODS,
+    LockService::METHODS,
+    ElectionService::METHODS,
 ];
 
 /// The settings of the etcd API.
@@ -50,36 +52,21 @@ pub struct EtcdSettings {
     pub guard: Option<Guard>,
     /// Number of newest revisions that automatic compaction keeps; 0 turns it off.
     pub auto_compaction_revisions: u64,
-    /// The prefix of the keys of Milvus' processes.
-    pub root_path: String,
-    /// Milvus' names of the cluster and of its channels.
-    pub names: Names,
-    /// Whether to publish the coordinator's address under `root_path`.
+    /// Whether to publish the coordinator's address under `etcd.root_path`.
     pub publish: Publish,
     /// The addresses at which clients reach the registered proxies.
     pub proxies: ProxyAddresses,
 }
 
 impl EtcdSettings {
-    /// On loopback, the guard depends on whether the cluster is strict.
-    pub(super) fn listening_at(mut self, address: SocketAddr, strictness: &Arc<Strictness>) -> Self {
-        if address.ip().is_loopback() {
-            self.guard = self.guard.map(|guard| guard.on_loopback(strictness.clone()));
-        }
-        self
-    }
-
     pub fn of(config: &Config) -> Self {
-        let secret = config.cluster.secret.as_ref().map(|secret| secret.expose()).unwrap_or_default();
         let guard = match config.etcd_needs_secret() {
-            true => Guard::with_secret(secret),
+            true => Guard::with_secret(config.cluster_secret()),
             false => Guard::open(),
         };
         EtcdSettings {
             guard: config.etcd.enabled.then_some(guard),
             auto_compaction_revisions: config.etcd.auto_compaction_revisions,
-            root_path: config.etcd.root_path.clone(),
-            names: config.names(),
             publish: match config.etcd.publish_coordinators {
                 None if config.etcd.enabled => Publish::UnlessTaken,
                 None | Some(false) => Publish::Never,
@@ -93,6 +80,62 @@ impl EtcdSettings {
     }
 }
 
+/// The key space of one node. Leases and history are kept even while the API is off.
+pub(super) struct Etcd {
+    /// `None` if the API is off.
+    pub(super) api: Option<EtcdServices>,
+    lessor: Arc<Lessor>,
+    history: Arc<HistoryTask>,
+}
+
+impl Etcd {
+    pub(super) fn new(
+        services: &Services,
+        config: &Config,
+        settings: EtcdSettings,
+        host: Arc<dyn OperatedNode>,
+    ) -> Self {
+        let mut guard = settings.guard;
+        if config.listen.client.ip().is_loopback() {
+            guard = guard.map(|guard| guard.on_loopback(services.strictness.clone()));
+        }
+        Etcd {
+            api: guard.map(|guard| EtcdServices::new(services, guard, host)),
+            lessor: services.lessor.clone(),
+            history: HistoryTask::new(settings.auto_compaction_revisions),
+        }
+    }
+}
+
+impl Component for Etcd {
+    fn methods(&self) -> &'static [MethodTable] {
+        METHODS
+    }
+
+    /// Only the client listener has these services.
+    fn add_to(&self, routes: Routes) -> Routes {
+        routes
+    }
+
+    fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
+        vec![self.lessor.clone(), self.history.clone()]
+    }
+
+    /// Passes applied changes to watches.
+    fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+        let Some(api) = &self.api else { return Box::pin(async {}) };
+        Box::pin(api.hub.clone().run(shutdown))
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        let Some(api) = &self.api else { return };
+        api.hub.counts().register(registry);
+        registry.register("lease_keep_alives", "Renewals of leases answered by this node", api.lease.renewed().clone());
+        let gauges = EtcdGauges { hub: api.hub.clone(), replica: api.replica.clone(), lessor: self.lessor.clone() };
+        registry.register_collector(Box::new(gauges));
+    }
+}
+
 /// The etcd services of one node.
 pub(super) struct EtcdServices {
     guard: Guard,
@@ -103,10 +146,9 @@ pub(super) struct EtcdServices {
     lock: LockService,
     election: ElectionService,
     auth: AuthService,
-    keyspace: Keyspace,
+    cluster: ClusterService,
+    maintenance: MaintenanceService,
     replica: Arc<dyn Replica>,
-    /// `None` in tests without a host.
-    operated: Option<(ClusterService, MaintenanceService)>,
 }
 
 /// Creates a server with the message limits of the API.
@@ -119,32 +161,27 @@ macro_rules! limited {
 }
 
 impl EtcdServices {
-    pub(super) fn new(replica: Arc<dyn Replica>, relay: Arc<Relay>, guard: Guard) -> Self {
+    fn new(services: &Services, guard: Guard, host: Arc<dyn OperatedNode>) -> Self {
+        let Services { replica, relay, peers, .. } = services;
         let headers = Headers::new(replica.clone());
         let hub = Hub::new(replica.clone());
         let keyspace = Keyspace::new(replica.clone(), relay.clone(), headers.clone());
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
+        let operator = Operator::new(replica.clone(), peers.clone());
+        let others = Arc::new(MemberCalls::new(peers.clone()));
         EtcdServices {
             kv: KvService::new(keyspace.clone()),
-            watch: WatchService::new(hub.clone(), headers),
+            watch: WatchService::new(hub.clone(), headers.clone()),
             hub,
-            lease: LeaseService::new(keyspace.clone(), relay),
+            lease: LeaseService::new(keyspace.clone(), relay.clone()),
             lock: LockService::new(locks.clone()),
             election: ElectionService::new(locks),
             auth: AuthService::new(keyspace.clone(), guard.clone()),
+            cluster: ClusterService::new(replica.clone(), headers, operator.clone(), others),
+            maintenance: MaintenanceService::new(host, keyspace, operator),
             guard,
-            keyspace,
-            replica,
-            operated: None,
+            replica: replica.clone(),
         }
-    }
-
-    /// Adds the services that describe this node and the membership.
-    pub(super) fn operate(&mut self, node: Arc<dyn OperatedNode>, others: Arc<dyn AskMember>, peers: Arc<Peers>) {
-        let operator = Operator::new(self.replica.clone(), peers);
-        let headers = self.keyspace.headers().clone();
-        let cluster = ClusterService::new(self.replica.clone(), headers, operator.clone(), others);
-        self.operated = Some((cluster, MaintenanceService::new(node, self.keyspace.clone(), operator)));
     }
 
     /// Returns the check that every call passes.
@@ -152,35 +189,17 @@ impl EtcdServices {
         &self.guard
     }
 
-    /// Registers the metrics of these services.
-    pub(super) fn register(&self, metrics: &Metrics, lessor: Arc<Lessor>) {
-        metrics.register(|registry| {
-            self.hub.counts().register(registry);
-            let renewed = self.lease.renewed().clone();
-            registry.register("lease_keep_alives", "Renewals of leases answered by this node", renewed);
-            let (hub, replica) = (self.hub.clone(), self.replica.clone());
-            registry.register_collector(Box::new(EtcdGauges { hub, replica, lessor }));
-        });
-    }
-
-    /// Returns the hub that passes applied changes to watches. It must run as long as calls are served.
-    pub(super) fn hub(&self) -> Arc<Hub> {
-        self.hub.clone()
-    }
-
     pub(super) fn add_to(&self, routes: Routes) -> Routes {
         let guard = || self.guard.clone();
-        let routes = routes
+        routes
             .add_service(InterceptedService::new(limited!(KvServer<_>, self.kv.clone()), guard()))
             .add_service(InterceptedService::new(self.watch.clone(), guard()))
             .add_service(InterceptedService::new(limited!(LeaseServer<_>, self.lease.clone()), guard()))
             .add_service(InterceptedService::new(limited!(LockServer<_>, self.lock.clone()), guard()))
             .add_service(InterceptedService::new(limited!(ElectionServer<_>, self.election.clone()), guard()))
             // This service checks tokens itself, because a caller that requests a token has none yet.
-            .add_service(limited!(AuthServer<_>, self.auth.clone()));
-        let Some((cluster, maintenance)) = &self.operated else { return routes };
-        routes
-            .add_service(InterceptedService::new(limited!(ClusterServer<_>, cluster.clone()), guard()))
-            .add_service(InterceptedService::new(limited!(MaintenanceServer<_>, maintenance.clone()), guard()))
+            .add_service(limited!(AuthServer<_>, self.auth.clone()))
+            .add_service(InterceptedService::new(limited!(ClusterServer<_>, self.cluster.clone()), guard()))
+            .add_service(InterceptedService::new(limited!(MaintenanceServer<_>, self.maintenance.clone()), guard()))
     }
 }

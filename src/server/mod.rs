@@ -15,16 +15,14 @@
 
 mod admission;
 mod authority;
-mod broadcast;
+mod components;
 mod etcd;
 pub mod http;
 pub mod ingress;
 mod listener;
-mod listings;
 mod node;
 mod process;
 mod services;
-mod streaming;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -38,21 +36,21 @@ use futures::TryStreamExt;
 use roost_core::cluster::leader;
 use roost_core::config::Listen;
 use roost_core::process::shutdown::{self, Shutdown};
-use roost_core::rpc::{ClusterSecretLayer, ForwardedCallLayer};
+use roost_core::rpc::ForwardedCallLayer;
 use roost_raft::network::{AppendService, demux};
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::ServiceBuilder;
 
-use admission::NoExemptions;
-use ingress::{Denials, IngressLayer, JsonGateway, JsonLayer, Side};
+use ingress::{IngressLayer, JsonGateway, JsonLayer, Side};
 
 pub use etcd::EtcdSettings;
 pub use listener::{Connection, Listener};
-pub use node::{Access, Node, OracleSettings};
-pub use process::main;
+pub use node::Node;
+pub use process::{main, main_with};
+pub use roost_streamingcoord::Extensions;
 pub use tls::{Certificate, TlsError};
 
 use std::time::Duration;
@@ -123,27 +121,20 @@ pub async fn run(
     raft_runtime: &Handle,
     shutdown: &Shutdown,
 ) -> Result<(), Error> {
-    let replica = node.replica.clone();
+    let replica = node.services.replica.clone();
     let (stop_calls, calls_stop) = (node.stop_calls.clone(), node.calls_stop.clone());
     let (stop_peers, peers_stop) = shutdown::channel();
     let ingress = |side| IngressLayer { ingress: node.ingress.clone(), side };
     let (health, health_task) = services::health(&node);
-    let hub = node.etcd.as_ref().map(|etcd| tokio::spawn(etcd.hub().run(calls_stop.clone())));
-    // Calls apply changes of the policy themselves. This task keeps the number of pending changes low.
-    let policy = node.access.security.authorization_enabled.then(|| node.policy.clone().follow(calls_stop.clone()));
-    let policy = policy.map(tokio::spawn);
-    let departed = node.departed.clone().follow(replica.clone(), calls_stop.clone());
-    let departed = node.etcd.is_some().then(|| tokio::spawn(departed));
-    let workers = tokio::spawn(node.workers.clone().follow(calls_stop.clone()));
-    let components = node.components.iter().map(|component| component.serve(calls_stop.clone()));
-    let components = tokio::spawn(futures::future::join_all(components));
-    let proxies = tokio::spawn(node.data_plane.proxies().clone().follow(calls_stop.clone()));
-    let cache = tokio::spawn(node.cache.clone().follow(calls_stop.clone()));
+    let mut components = JoinSet::new();
+    for component in &node.components {
+        components.spawn(component.serve(calls_stop.clone()));
+    }
 
     let client = services::client(&node, health.clone())?;
     // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.
     let json =
-        node.etcd.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
+        node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
     let client_layers = ServiceBuilder::new().layer(JsonLayer(json)).layer(ingress(Side::Client)).into_inner();
     let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true).layer(client_layers).add_routes(client);
     let connections = listeners.client.with_lobby(node.ingress.lobby(Side::Client).clone()).incoming();
@@ -151,30 +142,26 @@ pub async fn run(
     let client = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
     let internal = services::internal(&node, health)?;
-    let secret = ClusterSecretLayer::new(node.access.internal_secret.as_deref()).except(node.exemptions.clone());
-    let internal_layers =
-        ServiceBuilder::new().layer(secret).layer(node.addressee.clone()).layer(ingress(Side::Internal)).into_inner();
-    let serving = builder().layer(internal_layers).add_routes(internal);
+    let checks = ServiceBuilder::new().layer(node.internal_secret.clone()).layer(node.addressee.clone());
+    let serving = builder().layer(checks.layer(ingress(Side::Internal)).into_inner()).add_routes(internal);
     let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
     let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
-    let secret = ClusterSecretLayer::new(node.access.secret.as_deref());
-    let secret = secret.except(Arc::new(NoExemptions(Denials::default())));
     let forwarded = ForwardedCallLayer::new(replica.clone(), Handle::current());
     let serving = builder()
         .http2_keepalive_interval(Some(limits::PEER_KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(limits::PEER_KEEPALIVE_TIMEOUT))
-        .layer(ServiceBuilder::new().layer(secret).layer(forwarded).into_inner())
+        .layer(ServiceBuilder::new().layer(node.peer_secret.clone()).layer(forwarded).into_inner())
         .add_routes(services::peer(&node, raft.calls));
     let connections = listeners.peer.incoming().inspect_ok(Connection::break_when_dead);
     // When the peers must stop, this stream is dropped, and with it the service that appends entries.
     let calls = demux(connections, raft.appends);
     let peer = raft_runtime.spawn(serving.serve_with_incoming_shutdown(calls, stopped(&peers_stop)));
 
-    let router = http::router(node.health.clone(), node.metrics.clone());
+    let router = http::router(node.services.health.clone(), node.services.metrics.clone());
     let probes = axum::serve(listeners.http, router).with_graceful_shutdown(stopped(&peers_stop));
     let http = tokio::spawn(probes.into_future());
-    let tasks = tokio::spawn(leader::run(replica.clone(), node.leader_tasks()));
+    let tasks = tokio::spawn(leader::run(node.services.proposer.clone(), node.leader_tasks()));
 
     let outcome = tokio::select! {
         reason = shutdown.requested() => {
@@ -183,7 +170,7 @@ pub async fn run(
         }
         why = replica.failed() => Err(Error::Fatal(why)),
     };
-    node.health.stopping();
+    node.services.health.stopping();
     if outcome.is_ok() {
         // Leadership is transferred first, so that remaining callers are sent to the next leader.
         let _ = tokio::time::timeout(TRANSFER_WAIT, replica.hand_over()).await;
@@ -194,16 +181,8 @@ pub async fn run(
     // Peers keep their connections open forever, so waiting for them is useless.
     stop_calls.fire("stopped");
     stop_peers.fire("stopped");
-    for task in [hub, policy, departed, Some(workers), Some(proxies), Some(cache)].into_iter().flatten() {
-        task.abort();
-    }
-    for task in [
-        components.abort_handle(),
-        tasks.abort_handle(),
-        health_task.abort_handle(),
-        http.abort_handle(),
-        peer.abort_handle(),
-    ] {
+    components.abort_all();
+    for task in [tasks.abort_handle(), health_task.abort_handle(), http.abort_handle(), peer.abort_handle()] {
         task.abort();
     }
     outcome

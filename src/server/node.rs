@@ -1,394 +1,179 @@
-//! Assembles the services of one node over its replica.
+//! Assembles one node: its list of components, and the ingress in front of their services.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use roost_core::access::{Accounts, GrantService, GrantSweeper, Guard, Hasher, PolicyCache, RootTask, Strictness};
-use roost_core::admin::operations::Operations;
-use roost_core::admin::readiness::Health;
+use roost_core::access::{Guard, Hasher};
 use roost_core::admin::{self, AdminService, InvariantGauge, MemberCalls};
-use roost_core::cluster::call::Requests;
 use roost_core::cluster::leader::LeaderTask;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::leader::tso::{Oracle, PeerClocks, TimestampService, WindowExtender};
-use roost_core::cluster::lessor::Lessor;
-use roost_core::cluster::loads::Loads;
-use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::peers::Peers;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::relay::Relay;
-use roost_core::cluster::replica::Replica;
-use roost_core::config::{Config, Network, Quota, Security};
-use roost_core::nodes::proxy::SessionFolder;
-use roost_core::nodes::{AddresseeLayer, SessionService, SessionTask, VersionGate, WorkerGauges, WorkerHub};
-use roost_core::pb::admin::admin_server::AdminServer;
-use roost_core::process::metrics::Metrics;
+use roost_core::cluster::leader::clock::SystemClock;
+use roost_core::cluster::method_table::{Api, MethodTable};
+use roost_core::cluster::relay::RelayService;
+use roost_core::config::Config;
+use roost_core::nodes::AddresseeLayer;
 use roost_core::process::shutdown::{self, Shutdown, Trigger};
-use roost_core::proxies::{self, DroppedNames, ProxyStatuses, ProxyTask, QuotaReports};
-use roost_core::quota::load::{Collector, NodeLoads};
-use roost_core::quota::{Gate, IgnoredQuotas};
+use roost_core::quota::Gate;
+use roost_core::rpc::ClusterSecretLayer;
 use roost_core::rpc::component::Component;
+use roost_core::services::Services;
+use roost_datacoord::DataCoord;
 use roost_datacoord::backup::Backups;
-use roost_datacoord::{DataCoord, TaskScheduler};
-use roost_querycoord::{QueryCoord, ServingTask};
-use roost_rootcoord::{CacheGauges, Catalog, CatalogService, DroppedCollectionGc, MetadataCache, RootCoordService};
-use roost_streamingcoord::broadcast::{BroadcastProgress, CatalogBarrier};
+use roost_querycoord::QueryCoord;
+use roost_rootcoord::RootCoordService;
+use roost_streamingcoord::{Extensions, StreamingCoord};
 
-use crate::dataplane::{DataPlane, Proxies};
-use crate::etcd::HistoryTask;
+use super::admission::{InternalExemptions, Logins, NoExemptions};
+use super::components::{AccessControl, MilvusProxies, Timestamps, Workers};
+use super::etcd::{Etcd, EtcdSettings};
+use super::ingress::{Denials, ForClients, Ingress, Methods, MethodsError};
 use crate::gateway::Gateway;
 use crate::monitor::Monitor;
-use crate::server::ingress::{ForClients, Ingress};
-
-use super::admission::{InternalExemptions, Logins};
-use super::broadcast::BroadcastParts;
-use super::etcd::{EtcdServices, EtcdSettings};
-use super::streaming::StreamingParts;
-
-/// The secrets of the listeners (`None` leaves a listener open), the authentication of clients, and their quotas.
-#[derive(Clone, Default)]
-pub struct Access {
-    pub secret: Option<String>,
-    pub internal_secret: Option<String>,
-    /// Networks from which the coordinators can be called without the secret.
-    pub trusted_networks: Vec<Network>,
-    pub security: Arc<Security>,
-    /// The limits on clients' calls.
-    pub quota: Arc<Quota>,
-}
-
-impl Access {
-    pub fn of(config: &Config) -> Self {
-        // Without a secret (on loopback only), peers still send the proof of an empty one, so that other protocols'
-        // calls are rejected.
-        let secret = config.cluster.secret.as_ref().map(|secret| secret.expose().to_owned()).unwrap_or_default();
-        let internal_secret = config.internal_needs_secret().then(|| secret.clone());
-        let (security, quota) = (Arc::new(config.security.clone()), Arc::new(config.quota.clone()));
-        let trusted_networks = config.cluster.trusted_networks.clone();
-        Access { secret: Some(secret), internal_secret, trusted_networks, security, quota }
-    }
-}
-
-/// The settings of the timestamp oracle.
-#[derive(Clone, Copy, Debug)]
-pub struct OracleSettings {
-    pub window_ms: u64,
-    pub max_clock_ahead_ms: u64,
-}
 
 /// The parts of a node that serve calls and run tasks.
 pub struct Node {
-    pub access: Access,
-    pub replica: Arc<dyn Replica>,
-    pub peers: Arc<Peers>,
-    pub oracle: Arc<Oracle>,
-    pub health: Arc<Health>,
-    pub metrics: Arc<Metrics>,
-    pub relay: Arc<Relay>,
-    pub(super) ingress: Arc<Ingress>,
+    pub(super) services: Services,
+    pub(super) components: Vec<Arc<dyn Component>>,
+    /// This and `etcd` are the services of the client listener.
     pub(super) gateway: Gateway,
-    pub(super) data_plane: Arc<DataPlane>,
-    pub(super) rootcoord: RootCoordService,
-    pub(super) timestamps: TimestampService,
-    pub(super) grants: GrantService,
-    pub(super) sessions: SessionService,
-    /// The loads that workers reported. Only the leader has them.
-    pub loads: Arc<Loads>,
-    pub(super) changes: CatalogService,
-    pub(super) admin: Option<AdminServer<AdminService>>,
-    pub(super) etcd: Option<EtcdServices>,
+    pub(super) etcd: Arc<Etcd>,
+    pub(super) ingress: Arc<Ingress>,
+    pub(super) internal_secret: ClusterSecretLayer,
+    pub(super) peer_secret: ClusterSecretLayer,
     /// Rejects calls of Milvus' processes that are meant for another coordinator.
     pub(super) addressee: AddresseeLayer,
-    pub(super) exemptions: Arc<InternalExemptions>,
-    /// All coordinators except RootCoord, whose parts are named above.
-    pub(super) components: Vec<Arc<dyn Component>>,
     /// Ends the calls of clients: streams at once, and others once they are answered.
     pub(super) stop_calls: Trigger,
     pub(super) calls_stop: Shutdown,
-    monitor: Monitor,
-    pub(super) proposer: Arc<Proposer>,
-    lessor: Arc<Lessor>,
-    history: Arc<HistoryTask>,
-    root: Arc<RootTask>,
-    /// `None` if proxies cannot register.
-    proxies: Option<Arc<ProxyTask>>,
-    collector: Arc<Collector>,
-    pub(super) departed: Arc<DroppedNames>,
-    pub(super) workers: Arc<WorkerHub>,
-    session_task: Arc<SessionTask>,
-    pub(super) policy: Arc<PolicyCache>,
-    pub(super) cache: Arc<MetadataCache>,
 }
 
 impl Node {
-    /// `boot` is the number of this start.
+    /// `host` gives the operators' APIs what they need beyond the replica.
     pub fn new(
-        replica: Arc<dyn Replica>,
-        access: Access,
-        oracle: OracleSettings,
-        etcd: EtcdSettings,
+        services: Services,
         config: &Config,
-        boot: u64,
-        metrics: Arc<Metrics>,
-    ) -> Result<Self, prost::DecodeError> {
-        let peers = Arc::new(Peers::new(access.secret.as_deref()));
-        let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), oracle.max_clock_ahead_ms));
-        let oracle = Oracle::new(replica.clone(), clock.clone(), oracle.window_ms);
-        let proposer = Proposer::new(replica.clone(), clock);
-        let (departed, board) = (Arc::<DroppedNames>::default(), Arc::<ProxyStatuses>::default());
-        let broadcasts = Arc::<BroadcastProgress>::default();
-        let barrier = CatalogBarrier::new(replica.clone(), broadcasts.clone(), board.clone());
-        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), config.limits.clone())
-            .with_barrier(barrier);
-        let storage = Arc::new(config.object_storage.clone());
-        let (cluster, quota) = (etcd.names.cluster.clone(), access.quota.clone());
-        let works =
-            TaskScheduler::new(replica.clone(), proposer.clone(), cluster, storage.clone(), quota, config.compaction);
-        let serving = ServingTask::new(
-            replica.clone(),
-            proposer.clone(),
-            &etcd.root_path,
-            &etcd.names.cluster,
-            storage.root(),
-            config.query.balancer,
-            config.compaction.json_shredding,
-        );
-        let operations = Operations::new(replica.clone());
-        let querycoord = QueryCoord::new(metastore.clone(), serving, operations.clone());
-        let node_loads = Arc::<NodeLoads>::default();
-        let quota = access.quota.clone();
-        let quota_reports =
-            QuotaReports::new(metastore.clone(), replica.clone(), quota, board.clone(), node_loads.clone());
-        let cache = MetadataCache::new(replica.clone(), &config.cache);
-        metrics.register(|registry| registry.register_collector(Box::new(CacheGauges(cache.clone()))));
-        let catalog = Catalog::new(metastore.clone(), cache.clone(), &etcd.names.cluster);
-        let hasher = Hasher::new(access.security.bcrypt_cost);
-        let accounts = Accounts::new(metastore.clone(), hasher.clone(), access.security.clone());
-        let root = RootTask::new(replica.clone(), proposer.clone(), hasher.clone(), access.security.clone());
-        let policy = PolicyCache::new(replica.clone());
-        // Wrong passwords must not fill the queue in which new ones are hashed.
-        let hasher = Hasher::new(access.security.bcrypt_cost);
-        let guard = || Guard::new(replica.clone(), policy.clone(), hasher, access.security.clone());
-        let guard = access.security.authorization_enabled.then(guard);
-        let strictness = Strictness::new(replica.clone(), config);
-        let logins = Logins::new(replica.clone(), peers.clone(), access.trusted_networks.clone());
-        let etcd = etcd.listening_at(config.listen.client, &strictness);
-        let gate = match access.quota.is_on() {
-            true => Some(Gate::new(replica.clone(), Arc::new(SystemClock::default()), access.quota.clone(), &metrics)?),
-            false => None,
-        };
-        let health =
-            Health::new(replica.clone(), peers.clone(), access.quota.clone(), node_loads.clone(), &access.security);
-        let requests = Requests::new(replica.node_id(), boot);
-        let lessor = Lessor::new(replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
-        let history = HistoryTask::new(replica.clone(), proposer.clone(), etcd.auto_compaction_revisions);
-        let loads = Arc::<Loads>::default();
-        let relay = Relay::new(
-            replica.clone(),
-            proposer.clone(),
-            lessor.clone(),
-            loads.clone(),
-            peers.clone(),
-            requests.clone(),
-            metrics.clone(),
-        );
-        let broadcast = BroadcastParts::new(
-            replica.clone(),
-            proposer.clone(),
-            metastore.clone(),
-            broadcasts,
-            config.broadcast,
-            etcd.names.cluster.clone(),
-            &metrics,
-        );
-        let streaming = StreamingParts::new(
-            replica.clone(),
-            proposer.clone(),
-            relay.clone(),
-            metastore.clone(),
-            loads.clone(),
-            config.streaming.clone(),
-            etcd.names.channels.clone(),
-            etcd.root_path.clone(),
-            &broadcast,
-        );
+        etcd: EtcdSettings,
+        host: Arc<dyn admin::Node>,
+        extensions: &Extensions,
+    ) -> Result<Self, MethodsError> {
+        let Services { replica, peers, metrics, .. } = &services;
         let (stop_calls, calls_stop) = shutdown::channel();
-        let workers = WorkerHub::new(replica.clone());
-        let (under, publish) = (etcd.root_path.as_str(), etcd.publish);
-        let versions = VersionGate::of(&config.milvus);
-        let session_task = SessionTask::new(
-            replica.clone(),
-            proposer.clone(),
-            lessor.clone(),
-            loads.clone(),
-            under,
-            publish,
-            versions,
-        );
-        let sessions = SessionService::new(
-            metastore.clone(),
-            relay.clone(),
-            loads.clone(),
-            workers.clone(),
-            versions,
-            calls_stop.clone(),
-        );
+        let (mut components, gateway) = coordinators(&services, config, host.clone(), extensions)?;
+        let logins = Logins::new(replica.clone(), peers.clone(), config.cluster.trusted_networks.clone());
+        let proxies = Arc::new(MilvusProxies::new(&services, config, &etcd));
+        let workers = Workers::new(&services, config, etcd.publish, calls_stop.clone());
+        let etcd = Arc::new(Etcd::new(&services, config, etcd, host));
+        let others: [Arc<dyn Component>; 6] = [
+            Arc::new(Timestamps::new(&services)),
+            Arc::new(AccessControl::new(&services)),
+            Arc::new(workers),
+            Arc::new(logins.clone()),
+            proxies.clone(),
+            etcd.clone(),
+        ];
+        components.extend(others);
         metrics.register(|registry| {
-            sessions.counts().register(registry);
             registry.register_collector(Box::new(InvariantGauge(replica.clone())));
-            let (replica, hub) = (replica.clone(), workers.clone());
-            registry.register_collector(Box::new(WorkerGauges { replica, hub }));
+            components.iter().for_each(|component| component.register(registry));
         });
-        let gate = gate.map(Arc::new);
-        // Proxies register through the etcd API.
-        let place = etcd.guard.is_some().then(|| SessionFolder::under(&etcd.root_path));
-        let data_plane = DataPlane::new(Proxies::new(replica.clone(), place, etcd.proxies.clone()));
         let clients = ForClients {
-            guard,
-            gate: gate.clone(),
-            data_plane: Some(data_plane.clone()),
-            health: Some(health.clone()),
-            etcd: etcd.guard.clone(),
+            guard: guard(&services),
+            gate: gateway.gate.clone(),
+            data_plane: Some(proxies.data_plane.clone()),
+            health: Some(services.health.clone()),
+            etcd: etcd.api.as_ref().map(|api| api.guard().clone()),
             logins: Some(logins.clone()),
         };
-        let ingress =
-            Ingress::new(replica.clone(), peers.clone(), requests, metrics.clone(), calls_stop.clone(), clients)?;
-        let proxies = etcd.guard.is_some().then(|| {
-            let (root, cluster) = (etcd.root_path.clone(), etcd.names.cluster.clone());
-            let (replica, oracle, departed) = (replica.clone(), oracle.clone(), departed.clone());
-            let shared = proxies::Shared { replica, oracle, departed, cluster };
-            ProxyTask::new(shared, &root, access.quota.clone(), board.clone(), node_loads.clone())
-        });
-        let collector = {
-            let (clock, quota) = (Arc::new(SystemClock::default()), access.quota.clone());
-            Collector::new(replica.clone(), clock, quota, &etcd.root_path, &etcd.names.cluster, node_loads)
-        };
-        let addressee = AddresseeLayer::new(replica.clone(), etcd.names.cluster.clone(), &etcd.root_path);
-        let root_path = etcd.root_path.clone();
-        let etcd = etcd.guard.map(|guard| EtcdServices::new(replica.clone(), relay.clone(), guard));
-        if let Some(etcd) = &etcd {
-            etcd.register(&metrics, lessor.clone());
-        }
-        let replication = broadcast.replication.clone();
-        let datacoord = DataCoord::new(metastore.clone(), broadcast.writer(), operations.clone(), storage, works)
-            .with_index_settings(config.index.clone());
-        let rootcoord = RootCoordService {
-            catalog: catalog.clone(),
-            accounts: accounts.clone(),
-            policy: policy.clone(),
-            oracle: oracle.clone(),
-            health: health.clone(),
-            quota: quota_reports,
-            operations: operations.clone(),
-            proxies: board,
-            datacoord: datacoord.clone(),
-            querycoord: querycoord.clone(),
-        };
-        let backups = Backups::new(replica.clone(), proposer.clone(), metastore.clone(), config);
-        let monitor = Monitor::new(
+        let methods = Methods::new(&tables(&components))?;
+        let requests = services.requests.clone();
+        let ingress = Ingress::new(
             replica.clone(),
-            metastore,
-            rootcoord.clone(),
-            backups.clone(),
-            versions,
-            strictness.clone(),
-            root_path,
-        );
-        let components: Vec<Arc<dyn Component>> = vec![
-            Arc::new(streaming),
-            Arc::new(broadcast),
-            Arc::new(datacoord.clone()),
-            Arc::new(querycoord.clone()),
-            Arc::new(backups),
-            Arc::new(monitor.clone()),
-            Arc::new(logins.clone()),
-        ];
-        metrics.register(|registry| components.iter().for_each(|component| component.register(registry)));
+            peers.clone(),
+            methods,
+            requests,
+            metrics.clone(),
+            calls_stop.clone(),
+            clients,
+        )?;
+        let secret = Some(config.cluster_secret());
+        let exemptions = InternalExemptions::new(config.listen.internal, logins, services.strictness.clone());
         Ok(Node {
-            gateway: Gateway {
-                catalog: catalog.clone(),
-                datacoord,
-                querycoord,
-                accounts: accounts.clone(),
-                policy: policy.clone(),
-                oracle: oracle.clone(),
-                health: health.clone(),
-                operations,
-                replication,
-                gate,
-            },
-            changes: CatalogService { catalog },
-            rootcoord,
-            monitor,
-            timestamps: TimestampService::new(oracle.clone()),
-            grants: GrantService {
-                accounts,
-                policy: policy.clone(),
-                replica: replica.clone(),
-                security: access.security.clone(),
-            },
-            sessions,
-            loads,
-            workers,
-            session_task,
-            admin: None,
-            etcd,
-            addressee,
-            exemptions: InternalExemptions::new(config.listen.internal, logins, strictness),
+            internal_secret: ClusterSecretLayer::new(secret.filter(|_| config.internal_needs_secret()))
+                .except(exemptions),
+            peer_secret: ClusterSecretLayer::new(secret).except(Arc::new(NoExemptions(Denials::default()))),
+            addressee: AddresseeLayer::new(replica.clone(), config.names().cluster, &config.etcd.root_path),
+            services,
             components,
+            gateway,
+            etcd,
+            ingress,
             stop_calls,
             calls_stop,
-            ingress,
-            replica,
-            data_plane,
-            peers,
-            oracle,
-            health,
-            metrics,
-            relay,
-            proposer,
-            lessor,
-            history,
-            root,
-            proxies,
-            collector,
-            departed,
-            policy,
-            cache,
-            access,
         })
     }
 
-    /// Adds the operator's API, which needs more of the host than the other services do.
-    pub fn with_admin(mut self, node: Arc<dyn admin::Node>) -> Self {
-        let others = Arc::new(MemberCalls::new(self.peers.clone()));
-        if let Some(etcd) = &mut self.etcd {
-            etcd.operate(node.clone(), others.clone(), self.peers.clone());
-        }
-        self.monitor.backups.take_from(node.clone());
-        self.monitor.admin.get_or_init(|| AdminService::new(node.clone(), others.clone()));
-        self.admin = Some(AdminService::new(node, others).into_server());
-        self
-    }
-
-    /// Sets the configuration that the node shows, by name.
-    pub fn with_settings(self, settings: BTreeMap<String, String>) -> Self {
-        self.gateway.operations.know(settings);
-        self
+    /// Returns the full names of the services of these APIs. Those of etcd are left out while its API is off.
+    pub(super) fn service_names(&self, apis: &[Api]) -> Vec<&'static str> {
+        let mut tables = tables(&self.components);
+        tables.retain(|table| apis.contains(&table.api) && (table.api != Api::Etcd || self.etcd.api.is_some()));
+        tables.iter().map(|table| table.service).collect()
     }
 
     pub(super) fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        let clocks = Arc::new(PeerClocks::new(self.replica.clone(), self.peers.clone()));
-        let extender = WindowExtender::new(self.oracle.clone(), self.replica.clone(), self.proposer.clone(), clocks);
-        let gc = DroppedCollectionGc::new(self.replica.clone(), self.proposer.clone());
-        let sweeper = GrantSweeper::new(self.replica.clone(), self.proposer.clone());
-        let mut tasks: Vec<Arc<dyn LeaderTask>> =
-            vec![Arc::new(extender), self.lessor.clone(), self.history.clone(), gc, sweeper, self.root.clone()];
-        tasks.push(self.session_task.clone());
-        tasks.extend(self.components.iter().flat_map(|component| component.leader_tasks()));
-        tasks.extend(self.proxies.iter().map(|task| task.clone() as Arc<dyn LeaderTask>));
-        tasks.push(self.collector.clone());
-        tasks.push(Arc::new(IgnoredQuotas { replica: self.replica.clone(), quota: self.access.quota.clone() }));
-        tasks
+        self.components.iter().flat_map(|component| component.leader_tasks()).collect()
     }
+}
+
+/// Returns the coordinators with the operators' services, and the gateway through which clients reach them.
+fn coordinators(
+    services: &Services,
+    config: &Config,
+    host: Arc<dyn admin::Node>,
+    extensions: &Extensions,
+) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodsError> {
+    let streamingcoord = StreamingCoord::new(services, config, extensions);
+    let datacoord = DataCoord::new(services, config, streamingcoord.writer());
+    let querycoord = QueryCoord::new(services, config);
+    let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());
+    let backups = Backups::new(services, config);
+    backups.take_from(host.clone());
+    let admin = AdminService::new(host, Arc::new(MemberCalls::new(services.peers.clone())));
+    let monitor = Monitor::new(services, config, rootcoord.clone(), backups.clone(), admin.clone());
+    let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), gate(services)?);
+    let components: Vec<Arc<dyn Component>> = vec![
+        Arc::new(streamingcoord),
+        Arc::new(datacoord),
+        Arc::new(querycoord),
+        Arc::new(rootcoord),
+        Arc::new(backups),
+        Arc::new(admin),
+        Arc::new(monitor),
+    ];
+    Ok((components, gateway))
+}
+
+/// Returns the methods of all services of a node.
+pub(super) fn tables(components: &[Arc<dyn Component>]) -> Vec<MethodTable> {
+    let mut tables = vec![Gateway::METHODS, RelayService::METHODS];
+    tables.extend(components.iter().flat_map(|component| component.methods()));
+    tables
+}
+
+/// Returns `None` if quotas are off.
+fn gate(services: &Services) -> Result<Option<Arc<Gate>>, prost::DecodeError> {
+    let Services { replica, quota, metrics, .. } = services;
+    if !quota.is_on() {
+        return Ok(None);
+    }
+    let gate = Gate::new(replica.clone(), Arc::new(SystemClock::default()), quota.clone(), &Gateway::METHODS, metrics)?;
+    Ok(Some(Arc::new(gate)))
+}
+
+/// Returns `None` if every client may do everything.
+fn guard(services: &Services) -> Option<Arc<Guard>> {
+    let Services { replica, policy, security, .. } = services;
+    if !security.authorization_enabled {
+        return None;
+    }
+    // Wrong passwords must not fill the queue in which new ones are hashed.
+    let hasher = Hasher::new(security.bcrypt_cost);
+    Some(Guard::new(replica.clone(), policy.clone(), hasher, security.clone()))
 }

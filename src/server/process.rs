@@ -9,12 +9,11 @@ use clap::{CommandFactory, FromArgMatches};
 use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::data_dir;
-use roost_core::cluster::leader::tso::OracleGauges;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
 use roost_core::config::{Args, Config, ConfigError, Listen};
 use roost_core::pb::admin;
-use roost_core::process::metrics::Metrics;
 use roost_core::process::{boot_id, shutdown, telemetry};
+use roost_core::services::Services;
 use roost_core::state::{Roost, invariant};
 use roost_raft::Host;
 use roost_raft::error::StartError;
@@ -24,7 +23,8 @@ use roost_raft::types::Member;
 use tokio::task::JoinSet;
 use tonic::service::Routes;
 
-use super::{Access, Certificate, EtcdSettings, Listeners, Node, OracleSettings, RaftServices, TlsError};
+use super::ingress::MethodsError;
+use super::{Certificate, EtcdSettings, Extensions, Listeners, Node, RaftServices, TlsError};
 
 /// Exit code for a configuration that cannot be used.
 const EXIT_CONFIG: u8 = 2;
@@ -40,8 +40,8 @@ enum Error {
     Start(#[from] StartError),
     #[error(transparent)]
     Server(#[from] super::Error),
-    #[error("the compiled descriptors are damaged: {0}")]
-    Descriptors(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Methods(#[from] MethodsError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot listen for signals: {0}")]
@@ -50,11 +50,17 @@ enum Error {
 
 /// Runs `roostd`.
 pub fn main() -> ExitCode {
+    main_with(Extensions::default())
+}
+
+/// Runs `roostd`, with its flags and its configuration, and with a program's own balancer policies and interceptors.
+pub fn main_with(extensions: Extensions) -> ExitCode {
     let config = match Config::load(&arguments()) {
         Ok(config) => config,
         Err(error) => return complain(&error, EXIT_CONFIG),
     };
-    let problems = roost_datacoord::index_problems(&config.index);
+    let mut problems = roost_datacoord::index_problems(&config.index);
+    problems.extend(extensions.problem(&config.streaming));
     if !problems.is_empty() {
         return complain(&ConfigError::Invalid { problems }, EXIT_CONFIG);
     }
@@ -66,7 +72,7 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return complain(&error, 1),
     };
-    let outcome = runtime.block_on(serve(&config));
+    let outcome = runtime.block_on(serve(&config, &extensions));
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
     runtime.shutdown_timeout(END_TIMEOUT);
@@ -103,24 +109,19 @@ fn complain(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-async fn serve(config: &Config) -> Result<(), Error> {
+async fn serve(config: &Config, extensions: &Extensions) -> Result<(), Error> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
     let listeners = Listeners::bind(&config.listen).await?.offering(Certificate::of(&config.tls)?);
     let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
-    let access = Access::of(config);
-    let host = Host::start(host_config(config, access.secret.as_deref().unwrap_or_default()), Roost).await?;
-    let metrics = Arc::new(Metrics::new());
-    metrics.register(|registry| host.register_metrics(registry));
-    let settings =
-        OracleSettings { window_ms: config.tso.window_ms, max_clock_ahead_ms: config.tso.max_clock_ahead_ms };
-    let replica = Arc::new(HostReplica::new(host.clone()));
-    let node = Node::new(replica, access, settings, EtcdSettings::of(config), config, boot, metrics)?
-        .with_settings(config.shown());
-    node.metrics.register(|registry| registry.register_collector(Box::new(OracleGauges(node.oracle.clone()))));
+    let host = Host::start(host_config(config), Roost).await?;
+    let services = Services::new(Arc::new(HostReplica::new(host.clone())), config, boot);
+    services.metrics.register(|registry| host.register_metrics(registry));
+    services.operations.know(config.shown());
     let own = member(&config.this_member());
-    let operated = Arc::new(HostNode::new(host.clone(), node.oracle.clone(), node.proposer.clone(), own.clone()));
-    let node = node.with_admin(operated.clone());
+    let operated =
+        Arc::new(HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone()));
+    let node = Node::new(services, config, EtcdSettings::of(config), operated.clone(), extensions)?;
     tracing::info!(
         node = config.node.id,
         version = VERSION,
@@ -138,7 +139,7 @@ async fn serve(config: &Config) -> Result<(), Error> {
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
     about_membership.spawn(check_own_addresses(config.listen.clone(), address.clone()));
     let configured = config.cluster.initial_members.iter().map(|listed| member(listed).peer).collect();
-    about_membership.spawn(moved::tell_cluster(operated, node.peers.clone(), address, configured));
+    about_membership.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
     let raft = RaftServices { calls: Routes::new(host.peer_service()), appends: host.append_service() };
     let raft_runtime = host.runtime().clone();
     Ok(super::run(node, listeners, raft, &raft_runtime, &shutdown).await?)
@@ -158,7 +159,7 @@ fn member(configured: &roost_core::config::Member) -> Member {
     }
 }
 
-fn host_config(config: &Config, secret: &str) -> HostConfig {
+fn host_config(config: &Config) -> HostConfig {
     let initial: BTreeMap<u64, Member> =
         config.cluster.initial_members.iter().map(|listed| (listed.id, member(listed))).collect();
     let bytes = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
@@ -183,6 +184,6 @@ fn host_config(config: &Config, secret: &str) -> HostConfig {
             block_cache_bytes: bytes(storage.block_cache_bytes),
             write_buffer_bytes: bytes(storage.write_buffer_bytes),
         },
-        ..HostConfig::new(config.node.id, config.node.data_dir.clone(), initial, secret)
+        ..HostConfig::new(config.node.id, config.node.data_dir.clone(), initial, config.cluster_secret())
     }
 }

@@ -1,23 +1,17 @@
 //! The services of each listener, with their message limits.
 
+use roost_core::cluster::method_table::Api;
 use roost_core::limits;
 use roost_core::pb::FILE_DESCRIPTOR_SET;
-use roost_core::pb::access::access_server::AccessServer;
-use roost_core::pb::catalog::catalog_server::CatalogServer;
 use roost_core::pb::milvus::milvus_service_server::MilvusServiceServer;
 use roost_core::pb::relay::relay_server::RelayServer;
-use roost_core::pb::rootcoord::root_coord_server::RootCoordServer;
-use roost_core::pb::session::session_server::SessionServer;
-use roost_core::pb::tso::timestamp_server::TimestampServer;
 use roost_core::rpc::component::limited;
+use roost_rootcoord::WithListings;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health as HealthApi, HealthServer};
 use tonic_reflection::server::Error as ReflectionError;
 
-use super::etcd;
-use super::ingress::{ADMIN, MILVUS, ROOT_COORD, SESSION, TIMESTAMP};
-use super::listings::WithListings;
 use super::node::Node;
 use crate::server::http;
 use std::time::Duration;
@@ -25,57 +19,36 @@ use std::time::Duration;
 /// Interval at which gRPC health checks this node, in addition to elections.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 
-const ACCESS: &str = "roost.access.v1.Access";
-const CATALOG: &str = "roost.catalog.v1.Catalog";
 const HEALTH: &str = "grpc.health.v1.Health";
 
 pub(super) fn client(node: &Node, health: HealthServer<impl HealthApi>) -> Result<Routes, ReflectionError> {
     let milvus = limited!(MilvusServiceServer<_>, node.gateway.clone());
     let mut routes = Routes::new(WithListings::new(milvus, node.gateway.clone())).add_service(health);
-    let guard = node.etcd.as_ref().map(|etcd| etcd.guard().clone());
+    let guard = node.etcd.api.as_ref().map(|etcd| etcd.guard().clone());
     let router = routes.axum_router_mut();
-    *router = std::mem::take(router).merge(http::for_clients(node.health.clone(), node.metrics.clone(), guard));
-    match &node.etcd {
-        Some(etcd) => reflecting(etcd.add_to(routes), &[&[MILVUS, HEALTH], etcd::NAMES].concat()),
-        None => reflecting(routes, &[MILVUS, HEALTH]),
+    *router = std::mem::take(router).merge(http::for_clients(
+        node.services.health.clone(),
+        node.services.metrics.clone(),
+        guard,
+    ));
+    if let Some(etcd) = &node.etcd.api {
+        routes = etcd.add_to(routes);
     }
+    reflecting(routes, &node.service_names(&[Api::Milvus, Api::Etcd]))
 }
 
 pub(super) fn internal(node: &Node, health: HealthServer<impl HealthApi>) -> Result<Routes, ReflectionError> {
-    let rootcoord = limited!(RootCoordServer<_>, node.rootcoord.clone());
-    let routes = Routes::new(WithListings::new(rootcoord, node.rootcoord.clone()))
-        .add_service(limited!(TimestampServer<_>, node.timestamps.clone()))
-        .add_service(limited!(AccessServer<_>, node.grants.clone()))
-        .add_service(limited!(CatalogServer<_>, node.changes.clone()))
-        .add_service(limited!(SessionServer<_>, node.sessions.clone()))
-        .add_service(health);
-    let routes = match &node.admin {
-        Some(admin) => routes.add_service(admin.clone()),
-        None => routes,
-    };
-    let mut names = vec![ROOT_COORD, TIMESTAMP, ACCESS, CATALOG, SESSION, ADMIN, HEALTH];
-    names.extend(node.components.iter().flat_map(|component| component.services()));
-    reflecting(node.components.iter().fold(routes, |routes, component| component.add_to(routes)), &names)
+    let routes = node.components.iter().fold(Routes::new(health), |routes, component| component.add_to(routes));
+    reflecting(routes, &node.service_names(&[Api::Internal]))
 }
 
 /// Returns Raft's services and all services whose calls may be forwarded.
 pub(super) fn peer(node: &Node, raft: Routes) -> Routes {
-    let relay = RelayServer::new(node.relay.service())
+    let relay = RelayServer::new(node.services.relay.service())
         .max_decoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX);
-    let routes = raft
-        .add_service(relay)
-        .add_service(limited!(MilvusServiceServer<_>, node.gateway.clone()))
-        .add_service(limited!(RootCoordServer<_>, node.rootcoord.clone()))
-        .add_service(limited!(TimestampServer<_>, node.timestamps.clone()))
-        .add_service(limited!(AccessServer<_>, node.grants.clone()))
-        .add_service(limited!(CatalogServer<_>, node.changes.clone()))
-        .add_service(limited!(SessionServer<_>, node.sessions.clone()));
-    let routes = node.components.iter().fold(routes, |routes, component| component.add_to(routes));
-    match &node.admin {
-        Some(admin) => routes.add_service(admin.clone()),
-        None => routes,
-    }
+    let routes = raft.add_service(relay).add_service(limited!(MilvusServiceServer<_>, node.gateway.clone()));
+    node.components.iter().fold(routes, |routes, component| component.add_to(routes))
 }
 
 /// Adds reflection in two versions: the current one, and the older one that many tools still use.
@@ -83,7 +56,8 @@ fn reflecting(routes: Routes, names: &[&str]) -> Result<Routes, ReflectionError>
     let builder = || {
         let all = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .with_service_name(HEALTH);
         names.iter().fold(all, |builder, name| builder.with_service_name(*name))
     };
     Ok(routes.add_service(builder().build_v1()?).add_service(builder().build_v1alpha()?))
@@ -92,11 +66,10 @@ fn reflecting(routes: Routes, names: &[&str]) -> Result<Routes, ReflectionError>
 /// Returns the gRPC health service and the task that keeps it up to date.
 pub(super) fn health(node: &Node) -> (HealthServer<impl HealthApi + use<>>, JoinHandle<()>) {
     let (reporter, server) = tonic_health::server::health_reporter();
-    let (health, mut leadership) = (node.health.clone(), node.replica.leadership());
+    let (health, mut leadership) = (node.services.health.clone(), node.services.replica.leadership());
+    let mut names = node.service_names(&[Api::Milvus, Api::Etcd, Api::Internal]);
     // The empty name is the node as a whole.
-    let mut names = vec!["", MILVUS, ROOT_COORD, TIMESTAMP, ACCESS, CATALOG, SESSION, ADMIN];
-    names.extend(node.components.iter().flat_map(|component| component.services()));
-    names.extend(node.etcd.iter().flat_map(|_| etcd::NAMES));
+    names.push("");
     let task = tokio::spawn(async move {
         loop {
             let status = match health.not_ready().is_empty() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
 use roost_core::pb::roost_streaming::streaming_server::Streaming;
@@ -62,7 +63,6 @@ impl PolicyApi {
             self.metastore.propose(call, Command::PChannel(PChannelCommand::SetPolicy(change)), done).await?;
         }
         let view = self.metastore.view(call).await?;
-        let view = View::new(view.as_ref());
         let frozen = |worker: &store::Worker| worker.frozen && worker.role() == WorkerRole::StreamingNode;
         Ok(UpdateWalBalancePolicyResponse {
             config: Some(WalBalancePolicyConfig { allow_rebalance: !view.streaming()?.rebalance_off }),
@@ -99,7 +99,6 @@ impl StreamingService {
 
     async fn describe(&self, call: &Call, name: &str) -> Result<DescribeChannelResponse, CallError> {
         let view = self.metastore.view(call).await?;
-        let view = View::new(view.as_ref());
         let unknown = || Rejection::invalid(format!("there is no pchannel {}", shown(name)));
         let row = view.pchannel(name)?.ok_or_else(unknown)?;
         let terms = view.pchannel_terms(name)?.into_iter().map(term).collect();
@@ -154,6 +153,24 @@ fn term(row: store::PChannelTerm) -> Term {
         ordered_ms: row.ordered_ms,
         assigned_ms: row.assigned_ms,
     }
+}
+
+impl StreamingService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.streaming.v1.Streaming",
+        api: Api::Internal,
+        rows: &[
+            Row::here("ListChannels").unaudited(),
+            Row::here("DescribeChannel").unaudited(),
+            // These two use the leader's balancer.
+            Row::leader("Plan").unaudited(),
+            Row::leader("Balance"),
+            Row::log("MoveChannel"),
+            Row::here("ListBroadcasts").unaudited(),
+            Row::leader("DescribeBroadcast").unaudited(),
+            Row::log("AbandonBroadcast"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -14,6 +14,7 @@ use super::roles::all_roles;
 use super::{Accounts, PolicyCache};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::{self, CallError};
+use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::cluster::replica::Replica;
 use crate::config::Security;
 use crate::error::Rejection;
@@ -106,6 +107,20 @@ impl GrantService {
         let grants = found.grants.into_iter().map(relevant).collect();
         Ok(ExplainResponse { allowed: found.allowed, reason: found.reason, grants })
     }
+}
+
+impl GrantService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.access.v1.Access",
+        api: Api::Internal,
+        rows: &[
+            Row::here("ListGrants").unaudited(),
+            Row::log("SetCondition"),
+            Row::here("Explain").unaudited(),
+            Row::here("GetCollectionUse").unaudited(),
+            Row::log("LimitCollections"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

@@ -6,12 +6,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::{AskMember, Error, Node, health, leader, log, member, replace, snapshot, status};
+use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::limits;
 use crate::pb::admin::admin_server::{Admin, AdminServer};
 use crate::pb::admin::*;
+use crate::rpc::component::Component;
 
 /// Maximum number of concurrent log tails. A following tail lives as long as its caller.
 const LOG_TAILS_MAX: usize = 16;
@@ -77,6 +80,45 @@ fn permit(of: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePermit, Error
 fn deadline<T>(request: &Request<T>) -> Instant {
     let allowed: Duration = crate::cluster::call::time_allowed(request.metadata().as_ref());
     Instant::now() + allowed
+}
+
+impl Component for AdminService {
+    fn methods(&self) -> &'static [MethodTable] {
+        &[AdminService::METHODS]
+    }
+
+    fn add_to(&self, routes: Routes) -> Routes {
+        routes.add_service(self.clone().into_server())
+    }
+}
+
+impl AdminService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.admin.v1.Admin",
+        api: Api::Internal,
+        rows: &[
+            Row::here("Status").unaudited(),
+            Row::here("ClusterStatus").unaudited(),
+            Row::here("Health").unaudited(),
+            Row::here("Init"),
+            Row::here("MemberList").unaudited(),
+            Row::once("MemberAdd"),
+            Row::once("MemberPromote"),
+            Row::once("MemberMove"),
+            Row::once("MemberRemove"),
+            Row::once("MemberReplace"),
+            Row::here("LeaderShow").unaudited(),
+            Row::once("LeaderTransfer"),
+            Row::here("SnapshotSave"),
+            Row::here("SnapshotStatus").unaudited(),
+            Row::here("SnapshotTrigger"),
+            Row::leader("TsoNow").unaudited(),
+            Row::here("StateHash").unaudited(),
+            Row::here("LogTail"),
+            Row::here("AlarmList").unaudited(),
+            Row::once("AlarmDisarm"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

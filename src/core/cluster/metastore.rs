@@ -1,10 +1,8 @@
 //! Gives a coordinator's handlers access to the replicated state: they propose commands and read behind a barrier.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
-
-use roost_raft::kv::Read;
 
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
@@ -28,18 +26,27 @@ pub struct Metastore {
     replica: Arc<dyn Replica>,
     proposer: Arc<Proposer>,
     oracle: Arc<Oracle>,
-    change_barrier: Option<Arc<dyn ChangeBarrier>>,
+    change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
     pub limits: Arc<Limits>,
 }
 
 impl Metastore {
     pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, limits: Limits) -> Self {
-        Metastore { replica, proposer, oracle, change_barrier: None, limits: Arc::new(limits) }
+        Metastore { replica, proposer, oracle, change_barrier: Arc::default(), limits: Arc::new(limits) }
     }
 
-    /// Delays the answers to changes of the catalogue until the barrier lets them pass.
-    pub fn with_barrier(self, change_barrier: Arc<dyn ChangeBarrier>) -> Self {
-        Metastore { change_barrier: Some(change_barrier), ..self }
+    /// Delays the answers to changes of the catalogue until the barrier lets them pass. This holds for all clones, and
+    /// later calls have no effect.
+    pub fn set_barrier(&self, change_barrier: Arc<dyn ChangeBarrier>) {
+        self.change_barrier.get_or_init(|| change_barrier);
+    }
+
+    pub fn replica(&self) -> &Arc<dyn Replica> {
+        &self.replica
+    }
+
+    pub fn proposer(&self) -> &Arc<Proposer> {
+        &self.proposer
     }
 
     /// Proposes a command. Must run on the leader. `expected` picks the command's own reply; any other reply is an
@@ -50,9 +57,10 @@ impl Metastore {
         command: Command,
         expected: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let change = self.change_barrier.as_ref().and_then(|_| Change::by(&command));
+        let change_barrier = self.change_barrier.get();
+        let change = change_barrier.and_then(|_| Change::by(&command));
         let reply = self.execute(call, command).await?;
-        if let (Some(change_barrier), Some(change)) = (&self.change_barrier, &change) {
+        if let (Some(change_barrier), Some(change)) = (change_barrier, &change) {
             change_barrier.wait(change, &reply, call.deadline).await;
         }
         picked(reply, expected)
@@ -66,10 +74,7 @@ impl Metastore {
         why: Rejection,
         expected: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let answered = {
-            let view = self.view(call).await?;
-            View::new(view.as_ref()).answered(call.request)?
-        };
+        let answered = self.view(call).await?.answered(call.request)?;
         match answered {
             Some(reply) => picked(read_reply(&reply)?, expected),
             None => Err(why.into()),
@@ -106,12 +111,11 @@ impl Metastore {
             return Ok(moment);
         }
         let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
         Ok(tso::compose(view.clock_ms()?.min(view.tso_bound_ms()?)))
     }
 
     /// Returns a consistent view of everything that was acknowledged before the call. Use it for a few rows only.
-    pub async fn view(&self, call: &Call) -> Result<Box<dyn Read + '_>, CallError> {
+    pub async fn view(&self, call: &Call) -> Result<View<'_>, CallError> {
         self.barrier(call).await?;
         self.now()
     }
@@ -123,7 +127,7 @@ impl Metastore {
     }
 
     /// Returns this node's current view.
-    pub fn now(&self) -> Result<Box<dyn Read + '_>, CallError> {
+    pub fn now(&self) -> Result<View<'_>, CallError> {
         Ok(self.replica.view()?)
     }
 
@@ -137,7 +141,7 @@ impl Metastore {
         let replica = self.replica.clone();
         let reading = tokio::task::spawn_blocking(move || {
             let view = replica.view()?;
-            read(&View::new(view.as_ref()))
+            read(&view)
         });
         match reading.await {
             Ok(result) => result,

@@ -9,6 +9,7 @@ pub mod lessor;
 pub mod loads;
 pub mod lookup;
 pub mod metastore;
+pub mod method_table;
 pub mod peers;
 pub mod proposer;
 pub mod recover;

@@ -4,9 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The names of the built-in policies, sorted.
-pub const BALANCER_POLICIES: [&str; 2] = ["pchannelCountFair", "vchannelFair"];
-
 /// The settings of a policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {

@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 pub use address::HostPort;
 pub use args::Args;
 pub use backup::{Backup, BackupLocation, BackupSchedule};
-pub use balance::{BALANCER_POLICIES, Settings, Weights};
+pub use balance::{Settings, Weights};
 pub use broadcast::Broadcast;
 pub use cloud::CloudProvider;
 pub use compaction::Compaction;
@@ -183,6 +183,12 @@ impl Config {
             client: pick(&self.advertise.client, listed.map(|m| &m.client), self.listen.client),
             internal: pick(&self.advertise.internal, listed.map(|m| &m.internal), self.listen.internal),
         }
+    }
+
+    /// The cluster's secret. Without one (on loopback only), peers still send the proof of an empty one, so that other
+    /// protocols' calls are rejected.
+    pub fn cluster_secret(&self) -> &str {
+        self.cluster.secret.as_ref().map_or("", Secret::expose)
     }
 
     /// Whether callers of the internal listener must send the secret, as Milvus' services there have no authentication.

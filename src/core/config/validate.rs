@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use serde_yaml_ng::Value;
 use tracing_subscriber::EnvFilter;
 
-use super::balance::BALANCER_POLICIES;
 use super::{Config, HostPort, Member, Problem};
 use crate::limits::{BCRYPT_BYTES_MAX, BCRYPT_COST, MAX_NAME_BYTES};
 use crate::state::PCHANNELS;
@@ -301,10 +300,6 @@ impl Config {
         let most = u16::try_from(MAX_PCHANNELS).unwrap_or(u16::MAX);
         found.check((PCHANNELS..=most).contains(&streaming.pchannels), "streaming.pchannels", || {
             format!("{} must be from {PCHANNELS} to {most}", streaming.pchannels)
-        });
-        let known = BALANCER_POLICIES;
-        found.check(known.contains(&streaming.balancer_policy.as_str()), "streaming.balancer_policy", || {
-            format!("`{}` is not one of {}", streaming.balancer_policy, known.join(", "))
         });
         for (key, value, (min, max)) in [
             ("streaming.balancer_check_interval_ms", streaming.balancer_check_interval_ms, BALANCER_MS),

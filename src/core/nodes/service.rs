@@ -16,6 +16,7 @@ use crate::cluster::call::Call;
 use crate::cluster::call_error::{self, CallError};
 use crate::cluster::loads::Loads;
 use crate::cluster::metastore::{Metastore, reply};
+use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::cluster::relay::{Relay, Renewal};
 use crate::pb::relay::KeepAlive;
 use crate::pb::session::session_server::Session;
@@ -147,6 +148,23 @@ impl SessionService {
         };
         Ok(KeepAliveResponse { server_id, lease_id, alive, ttl_s })
     }
+}
+
+impl SessionService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.session.v1.Session",
+        api: Api::Internal,
+        rows: &[
+            Row::log("Register"),
+            Row::here("KeepAlive").unaudited(),
+            Row::log("Leave"),
+            Row::log("Drain"),
+            Row::log("Freeze"),
+            // Only the leader has the loads.
+            Row::leader("List").unaudited().listing(),
+            Row::here("Watch").unaudited(),
+        ],
+    };
 }
 
 #[tonic::async_trait]

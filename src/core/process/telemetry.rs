@@ -10,8 +10,10 @@ use crate::config::{Log, LogFormat};
 
 /// Log targets of released versions, and where their code is now.
 const MOVED: &[(&str, &str)] = &[
+    ("roost::server::streaming", "roost_streamingcoord::component"),
     ("roost_core::state::build", "roost_core::state::task"),
     ("roost_datacoord::work", "roost_datacoord::task"),
+    ("roost_datacoord::work::drive", "roost_datacoord::shared"),
     ("roost_datacoord::work::node", "roost_datacoord::data_nodes"),
     ("roost_datacoord::work::nodes", "roost_datacoord::data_nodes"),
     ("roost_datacoord::work::poll", "roost_datacoord::data_nodes::poll"),
@@ -90,6 +92,17 @@ mod tests {
             assert!(!enabled!(target: "roost_streamingcoord::balancer", Level::ERROR));
             assert!(enabled!(target: "roost_streamingcoord::broadcast", Level::INFO));
         });
+    }
+
+    #[test]
+    fn a_released_target_selects_its_code_in_another_crate() {
+        for directives in ["off,roost::server::streaming=info", "off,roost::server=info"] {
+            let subscriber = tracing_subscriber::fmt().with_env_filter(filter(directives).unwrap()).finish();
+            tracing::subscriber::with_default(subscriber, || {
+                assert!(enabled!(target: "roost_streamingcoord::component", Level::INFO));
+                assert!(!enabled!(target: "roost_streamingcoord::balancer", Level::INFO));
+            });
+        }
     }
 
     #[test]

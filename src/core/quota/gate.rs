@@ -13,11 +13,12 @@ use prometheus_client::metrics::family::Family;
 use prost::Message;
 
 use super::bucket::{Buckets, Claim, Key};
+use super::deny;
 use super::limits::{Level, is_counted_by_leader, limit, share};
-use super::{deny, kind};
 use crate::access::{AccessRequest, ObjectField, Rules};
 use crate::cluster::call::Call;
 use crate::cluster::leader::clock::Clock;
+use crate::cluster::method_table::{MethodTable, Row};
 use crate::cluster::replica::Replica;
 use crate::config::Quota;
 use crate::error::Rejection;
@@ -63,14 +64,18 @@ pub struct Gate {
 }
 
 impl Gate {
+    /// Counts the methods of `table` that have a rate.
     pub fn new(
         replica: Arc<dyn Replica>,
         clock: Arc<dyn Clock>,
         quota: Arc<Quota>,
+        table: &MethodTable,
         metrics: &Metrics,
     ) -> Result<Self, prost::DecodeError> {
         let rules = Rules::known()?;
-        let counted = |(path, kind): (String, RateType)| {
+        let counted = |row: &Row| {
+            let kind = row.rate?;
+            let path = table.path(row);
             let rule = rules.get(&path)?.clone();
             let collections = match (kind, rule.need.map(|need| need.object)) {
                 (RateType::DdlFlush, Some(ObjectField::Text { number, .. })) => Some(number),
@@ -78,7 +83,7 @@ impl Gate {
             };
             Some((path, Counted { kind, rule, collections }))
         };
-        let methods = kind::counted().filter_map(counted).collect();
+        let methods = table.rows.iter().filter_map(counted).collect();
         let outcomes = Family::<Outcome, Counter>::default();
         metrics.register(|registry| {
             registry.register(
@@ -104,7 +109,8 @@ impl Gate {
 
     /// Counts a client's flush. Must run on the leader.
     pub async fn admit_flush(&self, asked: &CallContext<FlushRequest>) -> Result<(), Rejection> {
-        let Some(counted) = self.counted(&kind::path("Flush")) else { return Ok(()) };
+        let flush = self.methods.values().find(|counted| counted.kind == RateType::DdlFlush);
+        let Some(counted) = flush else { return Ok(()) };
         self.catch_up(&asked.call).await?;
         let db_name = asked.database(&asked.message.db_name).to_owned();
         let request = FlushRequest { db_name, ..asked.message.clone() };
@@ -130,7 +136,6 @@ impl Gate {
     fn check(&self, counted: &Counted, message: &[u8], headers: &HeaderMap) -> Result<(), Rejection> {
         let kind = counted.kind;
         let view = self.replica.view().map_err(unreadable)?;
-        let view = View::new(view.as_ref());
         let quota = self.quota.in_force(&view).map_err(unreadable)?;
         if let Some(denial) = deny::by_settings(&quota).into_iter().find(|denial| denial.what.covers(kind)) {
             return Err(denial.rejection());

@@ -1,7 +1,7 @@
 //! Rate limits and denials for clients (Milvus' quotaAndLimits), for the cluster and for each database, collection and
 //! partition.
 //!
-//! - `kind`, `limits`: the kind of rate for each call, and the configured rates
+//! - `kind`, `limits`: the kinds of rates, and the configured rates
 //! - `bucket`, `gate`: the token buckets, and the check of clients' calls on the node that receives them
 //! - `deny`: requests that are denied completely
 //! - `disk`: quotas of disk space, and the sizes of segments
@@ -28,5 +28,4 @@ pub use deny::{DISK_QUOTA_USED, Denial, Denied, in_cluster};
 pub use disk::disk_left;
 pub use gate::{Counted, Gate};
 pub use ignored::IgnoredQuotas;
-pub use kind::{COLLECTION_WRITES, counted};
 pub use limits::Level;

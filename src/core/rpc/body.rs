@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use http::{Response, response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header, response};
 use http_body_util::{BodyExt, Collected, Full, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::body::Body;
@@ -15,6 +15,17 @@ use tonic::{Code, Status};
 use crate::cluster::retry;
 use crate::limits;
 use crate::rpc::fields::FRAME_HEADER;
+
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// Builds the reply of a unary call from one message, which already has its header of five bytes.
+pub fn grpc_reply(frame: Bytes) -> Response<Body> {
+    let trailers = HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]);
+    let body = Full::new(frame).with_trailers(std::future::ready(Some(Ok(trailers))));
+    let mut response = Response::new(Body::new(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
 
 /// A complete request and its share of the memory budget.
 pub struct BufferedBody<'a> {

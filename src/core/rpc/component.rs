@@ -1,5 +1,5 @@
-//! The interface between a node and a part with its own services and tasks, such as DataCoord. A new part is one line
-//! in the node's list.
+//! The interface between a node and a part with its own services and tasks, such as DataCoord. The node keeps a list of
+//! these parts, and knows nothing else about their methods and tasks.
 
 use std::sync::Arc;
 
@@ -8,14 +8,15 @@ use prometheus_client::registry::Registry;
 use tonic::service::Routes;
 
 use crate::cluster::leader::LeaderTask;
+use crate::cluster::method_table::MethodTable;
 use crate::process::shutdown::Shutdown;
 
 /// A coordinator's part of a node.
 pub trait Component: Send + Sync + 'static {
-    /// The full names of the services that it adds to the internal listener.
-    fn services(&self) -> &'static [&'static str];
+    /// The methods of its services.
+    fn methods(&self) -> &'static [MethodTable];
 
-    /// Adds the services to the listener.
+    /// Adds its services to the internal listener or the peer listener.
     fn add_to(&self, routes: Routes) -> Routes;
 
     /// The tasks that run on the leader.

@@ -22,12 +22,13 @@ use prometheus_client::registry::Registry;
 use roost_core::admin::Node;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::{BackupSchedule, Config};
 use roost_core::pb::backup::backups_server::BackupsServer;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
+use roost_core::services::Services;
 use roost_core::vault::{SCRATCH, Scratch};
 use tonic::service::Routes;
 
@@ -40,7 +41,6 @@ pub struct Backups {
 
 struct Shared {
     replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     config: Config,
     schedule: Option<BackupSchedule>,
     /// Takes the snapshots.
@@ -62,10 +62,9 @@ struct Findings {
 }
 
 impl Backups {
-    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, metastore: Metastore, config: &Config) -> Self {
+    pub fn new(services: &Services, config: &Config) -> Self {
         let shared = Shared {
-            replica,
-            proposer,
+            replica: services.replica.clone(),
             config: config.clone(),
             // The configuration was checked when it was loaded.
             schedule: config.backup.parsed_schedule().unwrap_or_default(),
@@ -74,7 +73,7 @@ impl Backups {
             findings: Mutex::default(),
             verifications: Mutex::default(),
         };
-        Backups { metastore, shared: Arc::new(shared) }
+        Backups { metastore: services.metastore.clone(), shared: Arc::new(shared) }
     }
 
     /// Names the node whose snapshots become the backups.
@@ -92,8 +91,8 @@ impl Shared {
 }
 
 impl Component for Backups {
-    fn services(&self) -> &'static [&'static str] {
-        &["roost.backup.v1.Backups"]
+    fn methods(&self) -> &'static [MethodTable] {
+        &[Backups::METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {

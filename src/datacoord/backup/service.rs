@@ -2,6 +2,7 @@
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::error::Rejection;
 use roost_core::pb::backup::*;
 use roost_core::state::backup::{self, BackupCommand, BackupReply};
@@ -69,6 +70,19 @@ impl Shared {
         }
         verify(&self.config, &vault, &vault.backup(&name).await?, scratch).await
     }
+}
+
+impl Backups {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.backup.v1.Backups",
+        api: Api::Internal,
+        rows: &[
+            Row::log("StartBackup"),
+            Row::leader("ListBackups").unaudited(),
+            Row::leader("VerifyBackup").unaudited(),
+            Row::log("RemoveBackup"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

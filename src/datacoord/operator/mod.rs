@@ -22,6 +22,7 @@ use roost_core::client::data::*;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::{CallError, grpc};
 use roost_core::cluster::metastore::reply;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::error::Rejection;
 use roost_core::pb::data::GcControlRequest;
 use roost_core::pb::internal::GetImportProgressRequest;
@@ -104,6 +105,36 @@ impl OperatorService {
     ) -> Answer<T> {
         grpc(self.0.metastore.propose(call, Command::Garbage(command), expected).await)
     }
+}
+
+impl OperatorService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.data.v1.Data",
+        api: Api::Internal,
+        rows: &[
+            Row::here("ListSegments").unaudited(),
+            Row::here("DescribeSegment").unaudited(),
+            Row::here("ListIndexes").unaudited(),
+            Row::here("DescribeIndex").unaudited(),
+            Row::here("ListCompactions").unaudited(),
+            Row::here("DescribeCompaction").unaudited(),
+            Row::log("RunCompaction"),
+            Row::here("ListTasks").unaudited(),
+            Row::log("CancelTask"),
+            Row::here("ListImportJobs").unaudited(),
+            Row::here("DescribeImportJob").unaudited(),
+            Row::log("AbortImportJob"),
+            Row::here("ListGarbageRuns").unaudited(),
+            Row::here("DescribeGarbageRun").unaudited(),
+            Row::log("StartGarbageRun"),
+            Row::log("PauseGarbageCollection"),
+            Row::log("ResumeGarbageCollection"),
+            Row::log("ReleaseGarbageCollection"),
+            Row::log("AdoptForeignFiles"),
+            Row::here("ListDroppedCollections").unaudited(),
+            Row::log("UndropCollection"),
+        ],
+    };
 }
 
 #[tonic::async_trait]

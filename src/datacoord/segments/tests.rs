@@ -6,31 +6,28 @@ mod answers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use roost_core::admin::operations::Operations;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
-use roost_core::cluster::metastore::Metastore;
+use roost_core::cluster::leader::tso::{PeerClocks, WindowExtender};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::ObjectStorage;
-use roost_core::limits::Limits;
+use roost_core::config::Config;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::common::{MsgBase, SegmentLevel, SegmentState, WalName};
 use roost_core::pb::data::data_coord_server::DataCoord as DataCoordServer;
 use roost_core::pb::data::{self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::services::Services;
 use roost_core::state::testing::{create_collection, drop_collection};
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
-    AssignOrder, Command, CreateCollection, PChannelCommand, Reply, View, WorkerCommand, WorkerReply, pchannel_name,
+    AssignOrder, Command, CreateCollection, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
 };
 use roost_core::testing::{SoloReplica, call};
 use roost_streamingcoord::broadcast::{BroadcastProgress, BroadcastService, LogWriter};
 use tonic::Request;
 
-use crate::{DataCoord, TaskScheduler};
+use crate::DataCoord;
 
 const SEGMENT: i64 = 471_220_446_053_994_946;
 const DELETES: i64 = 471_220_446_053_994_974;
@@ -49,30 +46,20 @@ struct Cluster {
 impl Cluster {
     async fn new() -> Self {
         let replica = SoloReplica::new();
-        let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        let proposer = Proposer::new(replica.clone(), clock.clone());
-        let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
-        clock.settled_for(1);
+        let config = Config::default();
+        let services = Services::new(replica.clone(), &config, 1);
+        let proposer = services.proposer.clone();
+        services.clock.settled_for(1);
         replica.lead(1);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
-        let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
-        tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
-        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Limits::default());
+        let keeper = WindowExtender::new(services.oracle.clone(), clocks);
+        tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
+        let metastore = services.metastore.clone();
         let (board, cluster) = (Arc::<BroadcastProgress>::default(), "by-dev".to_owned());
-        let service = BroadcastService { metastore: metastore.clone(), replica: replica.clone(), board, cluster };
+        let service = BroadcastService { metastore, replica: replica.clone(), board, cluster };
         let nodes = Arc::new(Nodes::new("by-dev".into()));
-        let logs = LogWriter { service, proposer: proposer.clone(), nodes };
-        let operations = Operations::new(replica.clone());
-        let storage = Arc::new(ObjectStorage::default());
-        let tasks = TaskScheduler::new(
-            replica.clone(),
-            proposer.clone(),
-            "by-dev".into(),
-            storage.clone(),
-            Arc::default(),
-            Default::default(),
-        );
-        let datacoord = DataCoord::new(metastore, logs, operations, storage, tasks);
+        let logs = LogWriter { service, nodes };
+        let datacoord = DataCoord::new(&services, &config, logs);
         let propose = async |command| proposer.propose_internal(1, command).await.unwrap();
         propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
         let register = RegisterWorker {
@@ -96,7 +83,6 @@ impl Cluster {
         propose(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") })).await;
         let (collection, partition) = {
             let view = replica.view().unwrap();
-            let view = View::new(view.as_ref());
             let collection = view.collection(view.database("").unwrap().unwrap().id, "c").unwrap().unwrap();
             let partition = view.partitions(collection.id).unwrap()[0].id;
             (collection, partition)

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::pb::etcd::api::WatchRequest;
 use roost_core::rpc::encoded::EncodedCodec;
 use tonic::body::Body;
@@ -62,6 +63,11 @@ impl StreamingService<WatchRequest> for WatchService {
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
         std::future::ready(self.open(request.into_inner()))
     }
+}
+
+impl WatchService {
+    pub const METHODS: MethodTable =
+        MethodTable { service: "etcdserverpb.Watch", api: Api::Etcd, rows: &[Row::here("Watch").unaudited()] };
 }
 
 impl NamedService for WatchService {

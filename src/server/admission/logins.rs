@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::Network;
@@ -156,6 +157,14 @@ impl Logins {
     }
 }
 
+impl Logins {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.access.v1.Logins",
+        api: Api::Peers,
+        rows: &[Row::here("ListAddresses").unaudited()],
+    };
+}
+
 #[tonic::async_trait]
 impl logins_server::Logins for Logins {
     /// Names only this node's own logins. Otherwise the nodes would keep an address alive among themselves.
@@ -170,8 +179,8 @@ impl logins_server::Logins for Logins {
 }
 
 impl Component for Logins {
-    fn services(&self) -> &'static [&'static str] {
-        &[]
+    fn methods(&self) -> &'static [MethodTable] {
+        &[Logins::METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {

@@ -51,7 +51,7 @@ pub struct Ingress {
     methods: Methods,
     requests: Arc<Requests>,
     calls: Semaphore,
-    /// Limits calls of services that are not in the descriptors: health and reflection.
+    /// Limits calls of services without a table of methods: health and reflection.
     pub(super) others: Arc<Lobby>,
     pub(super) logins_arriving: Arc<Lobby>,
     pub(super) unverified: rest::Unverified,
@@ -104,6 +104,7 @@ impl Ingress {
     pub fn new(
         replica: Arc<dyn Replica>,
         peers: Arc<Peers>,
+        methods: Methods,
         requests: Arc<Requests>,
         metrics: Arc<Metrics>,
         stop: Shutdown,
@@ -112,7 +113,7 @@ impl Ingress {
         Ok(Arc::new(Ingress {
             replica,
             peers,
-            methods: Methods::known()?,
+            methods,
             requests,
             calls: Semaphore::new(CALLS_IN_FLIGHT_MAX),
             others: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),

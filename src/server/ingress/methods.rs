@@ -1,38 +1,35 @@
-//! The properties of each method: where it must run, whether it streams, and where its reply has Milvus' status. So the
-//! ingress can answer any method in Milvus' own form. The message types come from the compiled descriptors.
+//! The properties of each method: its row, which its service declares, and what the compiled descriptors say about its
+//! messages. So the ingress can route any method, and answer it in Milvus' own form.
 
 use std::collections::HashMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
-use http_body_util::{BodyExt, Full};
+use bytes::{BufMut, BytesMut};
+use http::Response;
 use prost::Message;
-use prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto};
+use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
+pub use roost_core::cluster::method_table::Route;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::error::Rejection;
 use roost_core::pb;
+use roost_core::rpc::body::grpc_reply;
 use roost_core::rpc::fields::FRAME_HEADER;
 use tonic::body::Body;
 
-use super::audit::is_audited;
-use super::routes::{
-    DATA_COORD, ETCD, ETCD_TRANSFERS, ETCD_WAITS, LISTINGS, MILVUS, ON_THE_LEADER, PATIENT, PROXIED, REPEATABLE, ROUTES,
-};
+const STATUS_TYPE: &str = ".milvus.proto.common.Status";
 
-/// Which node executes a method.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
-    /// The node that was called.
-    Here,
-    /// The leader.
-    Leader,
-    /// The leader, which writes to the log under the call's request id.
-    Log,
-    /// The leader. The call is never repeated once it may have arrived, because two leader transfers do not have the
-    /// effect of one.
-    Once,
+/// The tables of methods do not match the protocol files.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum MethodsError {
+    #[error("the compiled descriptors are damaged: {0}")]
+    Descriptors(#[from] prost::DecodeError),
+    #[error("{0} has no row in the METHODS of its service")]
+    NoRow(String),
+    #[error("{0} has a row, but is in no protocol file")]
+    NoMethod(String),
+    #[error("{0} has two rows")]
+    TwoRows(String),
 }
 
-const STATUS_TYPE: &str = ".milvus.proto.common.Status";
 /// How long a call of an etcd client may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EtcdCall {
@@ -78,15 +75,15 @@ pub struct Method {
     status: Option<StatusAt>,
 }
 
-/// All methods that this binary has, by path `/package.Service/Method`.
+/// All methods that a node serves, by path `/package.Service/Method`.
 #[derive(Debug)]
 pub struct Methods {
     by_path: HashMap<String, Method>,
 }
 
 impl Methods {
-    /// Reads the compiled descriptors.
-    pub fn known() -> Result<Self, prost::DecodeError> {
+    /// Fails unless each method of these services has exactly one row, and each row a method.
+    pub fn new(tables: &[MethodTable]) -> Result<Self, MethodsError> {
         let set = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?;
         let mut messages = HashMap::new();
         for file in &set.file {
@@ -94,8 +91,22 @@ impl Methods {
                 messages.insert(format!(".{}.{}", file.package(), message.name()), message);
             }
         }
-        let by_path = set.file.iter().flat_map(|file| methods_of(file, &messages)).collect();
-        Ok(Methods { by_path })
+        let mut declared = declared_methods(&set, tables);
+        let mut by_path = HashMap::new();
+        for table in tables {
+            for row in table.rows {
+                let path = table.path(row);
+                if by_path.contains_key(&path) {
+                    return Err(MethodsError::TwoRows(path));
+                }
+                let Some(method) = declared.remove(&path) else { return Err(MethodsError::NoMethod(path)) };
+                by_path.insert(path, Method::new(table.api, row, method, &messages));
+            }
+        }
+        match declared.into_keys().min() {
+            Some(path) => Err(MethodsError::NoRow(path)),
+            None => Ok(Methods { by_path }),
+        }
     }
 
     pub fn get(&self, path: &str) -> Option<Method> {
@@ -108,48 +119,32 @@ impl Methods {
     }
 }
 
-fn methods_of(file: &FileDescriptorProto, messages: &HashMap<String, &DescriptorProto>) -> Vec<(String, Method)> {
-    let mut methods = Vec::new();
-    for service in &file.service {
-        let full_name = format!("{}.{}", file.package(), service.name());
-        for method in &service.method {
-            let proxied = PROXIED.iter().find(|(name, _)| full_name == MILVUS && *name == method.name());
-            let writes = matches!(listed_route(&full_name, method.name()), Some(Route::Log | Route::Once));
-            let found = Method {
-                route: route(&full_name, method.name()),
-                client_streaming: method.client_streaming(),
-                server_streaming: method.server_streaming(),
-                listing: LISTINGS.iter().any(|(name, names)| *name == full_name && names.contains(&method.name())),
-                patient: PATIENT.contains(&method.name()),
-                proxied: proxied.is_some(),
-                repeatable: proxied.is_some_and(|(_, repeatable)| *repeatable)
-                    || full_name == DATA_COORD && REPEATABLE.contains(&method.name()),
-                for_clients: full_name == MILVUS || ETCD.contains(&file.package()),
-                etcd: ETCD.contains(&file.package()).then(|| etcd_call(&full_name, method)),
-                audited: proxied.is_none() && is_audited(&full_name, method.name(), writes),
-                status: status_at(method.output_type(), messages),
-            };
-            methods.push((format!("/{full_name}/{}", method.name()), found));
+/// Returns the methods that the protocol files declare for the services of these tables, by path.
+fn declared_methods<'s>(
+    set: &'s FileDescriptorSet,
+    tables: &[MethodTable],
+) -> HashMap<String, &'s MethodDescriptorProto> {
+    let mut declared = HashMap::new();
+    for file in &set.file {
+        for service in &file.service {
+            let name = format!("{}.{}", file.package(), service.name());
+            if tables.iter().any(|table| table.service == name) {
+                declared.extend(service.method.iter().map(|method| (format!("/{name}/{}", method.name()), method)));
+            }
         }
     }
-    methods
+    declared
 }
 
-fn route(service: &str, method: &str) -> Route {
-    listed_route(service, method).unwrap_or(if ON_THE_LEADER.contains(&service) { Route::Log } else { Route::Here })
-}
-
-fn listed_route(service: &str, method: &str) -> Option<Route> {
-    ROUTES.iter().find(|(name, _, methods)| *name == service && methods.contains(&method)).map(|(_, route, _)| *route)
-}
-
-fn etcd_call(service: &str, method: &MethodDescriptorProto) -> EtcdCall {
-    let named = (service, method.name());
-    match method.client_streaming() || method.server_streaming() {
-        true if ETCD_TRANSFERS.contains(&named) => EtcdCall::Transfer,
-        true => EtcdCall::Stream,
-        false if ETCD_WAITS.contains(&named) => EtcdCall::Waits,
-        false => EtcdCall::Unary,
+fn etcd_call(row: &Row, method: &MethodDescriptorProto) -> EtcdCall {
+    if row.transfer {
+        EtcdCall::Transfer
+    } else if method.client_streaming() || method.server_streaming() {
+        EtcdCall::Stream
+    } else if row.waits {
+        EtcdCall::Waits
+    } else {
+        EtcdCall::Unary
     }
 }
 
@@ -162,6 +157,22 @@ fn status_at(reply: &str, messages: &HashMap<String, &DescriptorProto>) -> Optio
 }
 
 impl Method {
+    fn new(api: Api, row: &Row, method: &MethodDescriptorProto, messages: &HashMap<String, &DescriptorProto>) -> Self {
+        Method {
+            route: row.route,
+            client_streaming: method.client_streaming(),
+            server_streaming: method.server_streaming(),
+            listing: row.listing,
+            patient: row.patient,
+            proxied: row.proxied,
+            repeatable: row.repeatable,
+            for_clients: matches!(api, Api::Milvus | Api::Etcd),
+            etcd: (api == Api::Etcd).then(|| etcd_call(row, method)),
+            audited: row.audited,
+            status: status_at(method.output_type(), messages),
+        }
+    }
+
     /// Returns the encoded `common.Status` in the body of a reply.
     pub fn status_in<'b>(&self, body: &'b [u8]) -> Option<&'b [u8]> {
         let reply = roost_core::rpc::fields::message(body)?;
@@ -190,8 +201,6 @@ impl Method {
     }
 }
 
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-
 /// Encodes a message with one length-delimited field.
 fn nested(number: u32, value: &[u8]) -> Vec<u8> {
     const LENGTH_DELIMITED: u64 = 2;
@@ -202,41 +211,67 @@ fn nested(number: u32, value: &[u8]) -> Vec<u8> {
     message
 }
 
-/// Builds the reply of a unary call from one message, which already has its header of five bytes.
-pub fn grpc_reply(frame: Bytes) -> Response<Body> {
-    let trailers = HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]);
-    let body = Full::new(frame).with_trailers(std::future::ready(Some(Ok(trailers))));
-    let mut response = Response::new(Body::new(body));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
-}
-
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt;
+    use roost_core::cluster::leader::tso::TimestampService;
+    use roost_core::quota::deny::is_ddl;
+    use roost_core::quota::limits::KINDS;
+
     use super::*;
+    use crate::gateway::Gateway;
+    use crate::server::tests::tables;
+
+    const MILVUS: &str = Gateway::METHODS.service;
 
     #[test]
-    fn every_method_that_is_counted_is_served() {
-        let methods = Methods::known().unwrap();
-        for (path, _) in roost_core::quota::counted() {
-            assert!(methods.get(&path).is_some_and(|method| method.for_clients), "{path}");
+    fn every_service_has_a_table_unless_others_serve_it() {
+        let tables = tables();
+        let pool = prost_reflect::DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
+        for service in pool.services() {
+            // Milvus' nodes and proxies serve these, and the simulator.
+            let is_foreign = service.name().contains("Node") || ["Proxy", "Sim"].contains(&service.name());
+            let count = tables.iter().filter(|table| table.service == service.full_name()).count();
+            assert_eq!(count, usize::from(!is_foreign), "tables of {}", service.full_name());
         }
     }
 
     #[test]
-    fn every_route_names_a_method_and_every_milvus_reply_has_a_status() {
+    fn rows_and_methods_must_match() {
+        const ALLOCATE: Row = Row::leader("Allocate");
+        const CLOCK: Row = Row::here("Clock");
+        const RESET: Row = Row::log("Reset");
+        let error = |rows: &'static [Row]| Methods::new(&[MethodTable { rows, ..TimestampService::METHODS }]).err();
+        let path = |name: &str| format!("/roost.tso.v1.Timestamp/{name}");
+        assert_eq!(error(TimestampService::METHODS.rows), None);
+        assert_eq!(error(&[CLOCK]), Some(MethodsError::NoRow(path("Allocate"))));
+        assert_eq!(error(&[ALLOCATE, CLOCK, RESET]), Some(MethodsError::NoMethod(path("Reset"))));
+        assert_eq!(error(&[ALLOCATE, CLOCK, CLOCK]), Some(MethodsError::TwoRows(path("Clock"))));
+    }
+
+    /// The ingress would ignore the mark.
+    #[test]
+    fn no_row_has_a_mark_of_another_api() {
+        for table in tables() {
+            for row in table.rows {
+                let path = table.path(row);
+                assert!(table.api == Api::Milvus || !(row.proxied || row.rate.is_some()), "{path}");
+                assert!(table.api == Api::Etcd || !(row.waits || row.transfer), "{path}");
+                assert!(table.api != Api::Etcd || row.route == Route::Here, "{path}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_rate_of_metadata_counts_some_method() {
+        for kind in KINDS.into_iter().filter(|kind| is_ddl(*kind)) {
+            assert!(Gateway::METHODS.rows.iter().any(|row| row.rate == Some(kind)), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn every_milvus_reply_has_a_status_and_clients_reach_only_their_methods() {
         let methods = Methods::known().unwrap();
-        for (service, route, names) in ROUTES {
-            for name in *names {
-                let method = methods.get(&format!("/{service}/{name}"));
-                assert_eq!(method.map(|m| m.route), Some(*route), "{service}/{name}");
-            }
-        }
-        for (service, names) in LISTINGS {
-            for name in *names {
-                assert!(methods.get(&format!("/{service}/{name}")).unwrap().listing, "{service}/{name}");
-            }
-        }
         // Milvus' streaming services reject calls with gRPC's status.
         let with_status = |path: &str| path.starts_with("/milvus.") && !path.starts_with("/milvus.proto.streaming.");
         let bare = methods.iter().filter(|(path, method)| with_status(path) && method.status.is_none());
@@ -248,11 +283,9 @@ mod tests {
         for path in ["/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe"] {
             assert_eq!(etcd(path), Some(EtcdCall::Stream), "{path}");
         }
-        for (service, method) in ETCD_TRANSFERS {
-            assert_eq!(etcd(&format!("/{service}/{method}")), Some(EtcdCall::Transfer), "{service}");
-        }
-        for (service, method) in ETCD_WAITS {
-            assert_eq!(etcd(&format!("/{service}/{method}")), Some(EtcdCall::Waits), "{service}");
+        assert_eq!(etcd("/etcdserverpb.Maintenance/Snapshot"), Some(EtcdCall::Transfer));
+        for path in ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"] {
+            assert_eq!(etcd(path), Some(EtcdCall::Waits), "{path}");
         }
         assert_eq!(etcd("/roost.admin.v1.Admin/Status"), None);
         let for_clients = |path: &str| methods.get(path).unwrap().for_clients;
@@ -308,7 +341,7 @@ mod tests {
         let reply = async |name: &str| {
             let response = methods.get(&format!("/{MILVUS}/{name}")).unwrap().refuse(&no);
             let collected = response.into_body().collect().await.unwrap();
-            assert_eq!(collected.trailers().unwrap().get(GRPC_STATUS).unwrap(), "0");
+            assert_eq!(collected.trailers().unwrap().get("grpc-status").unwrap(), "0");
             collected.to_bytes().slice(FRAME_HEADER..)
         };
         let bare = pb::common::Status::decode(reply("CreateCollection").await).unwrap();

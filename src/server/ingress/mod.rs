@@ -25,7 +25,6 @@ mod metered;
 mod methods;
 mod proxied;
 mod rest;
-mod routes;
 #[cfg(test)]
 mod tests;
 mod unary;
@@ -35,5 +34,4 @@ pub use audit::Denials;
 pub use dispatch::{ForClients, Ingress, Side};
 pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;
-pub use methods::{EtcdCall, Method, Methods, Route, grpc_reply};
-pub use routes::{ADMIN, MILVUS, ROOT_COORD, SESSION, TIMESTAMP};
+pub use methods::{EtcdCall, Method, Methods, MethodsError, Route};

@@ -40,7 +40,9 @@ fn ingress() -> Arc<Ingress> {
     let (trigger, stop) = roost_core::process::shutdown::channel();
     // No stop is requested while the tests run.
     std::mem::forget(trigger);
-    Ingress::new(replica, peers, Requests::new(1, 1), Arc::new(Metrics::new()), stop, ForClients::default()).unwrap()
+    let methods = Methods::known().unwrap();
+    Ingress::new(replica, peers, methods, Requests::new(1, 1), Arc::new(Metrics::new()), stop, ForClients::default())
+        .unwrap()
 }
 
 async fn call<S>(ingress: &Arc<Ingress>, inner: S, path: &str, body: Body) -> Response<Body>

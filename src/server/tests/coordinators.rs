@@ -8,7 +8,6 @@ use prost_types::FileDescriptorSet;
 
 use super::fuzz::Raw;
 use super::*;
-use crate::server::ingress::Methods;
 
 /// Milvus' code for a call that a service does not support.
 const UNIMPLEMENTED: i32 = 10;

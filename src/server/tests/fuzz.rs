@@ -319,7 +319,8 @@ async fn arbitrary_requests_are_answered_or_refused() {
     let nodes = cluster().await;
     let open = async |address: &str| Port { channel: dial(address).await, shown: Vec::new() };
     let each = (1..).zip(&nodes).map(async |(seed, node)| {
-        let client = [super::super::etcd::NAMES, &["milvus.proto.milvus.MilvusService"]].concat();
+        let mut client: Vec<&str> = super::super::etcd::METHODS.iter().map(|table| table.service).collect();
+        client.push("milvus.proto.milvus.MilvusService");
         attack(&shapes, &open(&node.client).await, &client, seed).await;
         let internal = [
             "milvus.proto.rootcoord.RootCoord",

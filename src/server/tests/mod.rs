@@ -23,15 +23,16 @@ mod sessions;
 mod streaming;
 mod timestamps;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use prost::Message;
 use roost_core::admin::testing::MemoryNode;
+use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::peers::secret_proof;
 use roost_core::cluster::replica::Peer;
-use roost_core::config::{Quota, Security};
+use roost_core::config::{Config, Quota, Secret, Security};
 use roost_core::nodes::Publish;
 use roost_core::pb::admin::admin_client::AdminClient;
 use roost_core::pb::common::{self, KeyValuePair};
@@ -41,7 +42,7 @@ use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost_core::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
 use roost_core::pb::schema::{self, CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::tso;
-use roost_core::process::metrics::Metrics;
+use roost_core::services::Services;
 use roost_core::testing::SoloReplica;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -53,6 +54,7 @@ use tonic::{Code, Request};
 use super::*;
 use crate::dataplane::ProxyAddresses;
 use crate::etcd::access::Guard;
+use crate::server::ingress::{Methods, MethodsError};
 
 const SECRET: &str = "one for all";
 
@@ -120,7 +122,9 @@ async fn cluster_before(
     streaming: roost_core::config::Streaming,
     proxies: ProxyAddresses,
 ) -> Vec<Running> {
-    let (security, quota) = (Arc::new(security), Arc::new(quota));
+    // A random secret is not required on loopback, so the tests call the internal listener without one.
+    let mut config = Config { security, quota, streaming, random_secret: true, ..Config::default() };
+    config.cluster.secret = Some(Secret::new(SECRET));
     let tables = Arc::default();
     let admin = MemoryNode::leading();
     let mut nodes = Vec::new();
@@ -131,28 +135,16 @@ async fn cluster_before(
         let name = |listener: &Listener| listener.address().unwrap().to_string();
         let (client, internal) = (name(&listeners.client), name(&listeners.internal));
         let (peer, http) = (name(&listeners.peer), name(&listeners.http));
-        let access = Access {
-            secret: Some(SECRET.into()),
-            internal_secret: None,
-            trusted_networks: Vec::new(),
-            security: security.clone(),
-            quota: quota.clone(),
-        };
-        let settings = OracleSettings { window_ms: 3000, max_clock_ahead_ms: 60_000 };
         let etcd = EtcdSettings {
             guard: guard.clone(),
             auto_compaction_revisions: 0,
-            root_path: "by-dev".into(),
-            names: roost_core::config::Names::default(),
             publish: Publish::Never,
             proxies: proxies.clone(),
         };
-        let metrics = Arc::new(Metrics::new());
-        let config = roost_core::config::Config { streaming: streaming.clone(), ..Default::default() };
-        let node = Node::new(replica.clone(), access, settings, etcd, &config, id, metrics).unwrap();
+        let services = Services::new(replica.clone(), &config, id);
         let shown = [("raft.heartbeat_ms", "100"), ("rootCoord.maxPartitionNum", "1024")];
-        let shown = shown.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let node = node.with_admin(admin.clone()).with_settings(shown.into());
+        services.operations.know(shown.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
+        let node = Node::new(services, &config, etcd, admin.clone(), &Extensions::default()).unwrap();
         let (trigger, shutdown) = shutdown::channel();
         let raft = RaftServices { calls: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
         let serving = tokio::spawn(async move { run(node, listeners, raft, &Handle::current(), &shutdown).await });
@@ -174,6 +166,24 @@ async fn cluster_before(
     }
     elect(&nodes, 1, 1);
     nodes
+}
+
+/// Returns the tables of methods that a node has.
+pub(super) fn tables() -> Vec<MethodTable> {
+    // Some callers have no runtime, and the others must not drop one.
+    static RUNTIME: LazyLock<tokio::runtime::Runtime> =
+        LazyLock::new(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
+    let _entered = RUNTIME.enter();
+    let config = Config::default();
+    let services = Services::new(SoloReplica::new(), &config, 1);
+    let built = Node::new(services, &config, EtcdSettings::default(), MemoryNode::leading(), &Extensions::default());
+    super::node::tables(&built.unwrap().components)
+}
+
+impl Methods {
+    pub(super) fn known() -> Result<Self, MethodsError> {
+        Methods::new(&tables())
+    }
 }
 
 fn elect(nodes: &[Running], term: u64, leader: u64) {

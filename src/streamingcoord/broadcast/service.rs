@@ -8,6 +8,7 @@ use prost::Message as _;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::replica::{self, Replica};
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
@@ -19,7 +20,7 @@ use roost_core::pb::streaming::{
     ProduceMessageResponseResult, StreamingCode,
 };
 use roost_core::state::broadcast::Acked;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 use tonic::{Request, Response, Status};
 
 use super::progress::{BroadcastProgress, Results, Visibility};
@@ -79,7 +80,7 @@ impl BroadcastService {
                 }
             };
             if std::mem::take(&mut look_at_facts) && !is_deleted {
-                match View::new(self.replica.view()?.as_ref()).broadcasts().task(id)? {
+                match self.replica.view()?.broadcasts().task(id)? {
                     Some(task) if task.left() == 0 => return Ok(stored(&task)),
                     Some(_) => {}
                     // The reason may have been recorded since the look above.
@@ -129,7 +130,7 @@ impl BroadcastService {
     async fn is_known(&self, call: &Call, acked: &Acked) -> Result<bool, CallError> {
         let task = {
             let view = self.metastore.view(call).await?;
-            View::new(view.as_ref()).broadcasts().task(acked.id)?
+            view.broadcasts().task(acked.id)?
         };
         let Some(task) = task.filter(store::BroadcastTask::is_pending) else { return Ok(true) };
         let is_news =
@@ -152,6 +153,14 @@ fn stored(task: &store::BroadcastTask) -> Results {
         (channel.vchannel.clone(), result)
     };
     task.channels.iter().map(one).collect()
+}
+
+impl BroadcastService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "milvus.proto.streaming.StreamingCoordBroadcastService",
+        api: Api::Internal,
+        rows: &[Row::log("Broadcast").unaudited(), Row::log("Ack").unaudited()],
+    };
 }
 
 #[tonic::async_trait]

@@ -11,6 +11,7 @@ use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
 use roost_core::cluster::call::Call;
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::replica::Replica;
 use roost_core::cluster::retry;
 use roost_core::limits;
@@ -86,6 +87,18 @@ impl StreamingService<AssignmentDiscoverRequest> for DiscoveryService {
         let service = self.clone();
         Box::pin(async move { service.open(request).await })
     }
+}
+
+impl DiscoveryService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "milvus.proto.streaming.StreamingCoordAssignmentService",
+        api: Api::Internal,
+        rows: &[
+            Row::log("UpdateReplicateConfiguration"),
+            Row::log("UpdateWALBalancePolicy"),
+            Row::here("AssignmentDiscover").unaudited(),
+        ],
+    };
 }
 
 impl NamedService for DiscoveryService {

@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 pub fn program(name: &str) -> PathBuf {
     let tests = env::current_exe().unwrap();
     let program = tests.parent().and_then(Path::parent).unwrap().join(name);
-    assert!(program.exists(), "{} is not built: cargo build --workspace --bins, or scripts/test", program.display());
+    assert!(
+        program.exists(),
+        "{} is not built: cargo build --workspace --all-targets, or scripts/test",
+        program.display()
+    );
     program
 }

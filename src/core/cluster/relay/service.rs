@@ -15,6 +15,7 @@ use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::lessor::Lessor;
 use crate::cluster::loads::Loads;
+use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::cluster::peers::CLUSTER;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::{self, Replica};
@@ -94,6 +95,11 @@ pub(super) async fn within(
 #[derive(Clone)]
 pub struct RelayService {
     handler: LeaderHandler,
+}
+
+impl RelayService {
+    pub const METHODS: MethodTable =
+        MethodTable { service: "roost.relay.v1.Relay", api: Api::Peers, rows: &[Row::here("Submit")] };
 }
 
 #[tonic::async_trait]

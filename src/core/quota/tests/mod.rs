@@ -14,6 +14,7 @@ use super::limits::{KINDS, limit};
 use super::*;
 use crate::cluster::leader::clock::GuardedClock;
 use crate::cluster::leader::clock::fake::FakeClock;
+use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::{Peer, Replica};
 use crate::config::{Quota, Rate};
@@ -28,7 +29,7 @@ use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 use crate::process::metrics::Metrics;
 use crate::state::testing::create_collection;
-use crate::state::{AlterDatabase, Command, CreateCollection, CreateDatabase, Limits, View};
+use crate::state::{AlterDatabase, Command, CreateCollection, CreateDatabase, Limits};
 use crate::testing::SoloReplica;
 
 fn settings(yaml: &str) -> Quota {
@@ -95,6 +96,20 @@ fn denials_cover_their_kinds() {
     assert!(deny::in_cluster(&off, false).is_empty());
 }
 
+const COUNTED: MethodTable = MethodTable {
+    service: "milvus.proto.milvus.MilvusService",
+    api: Api::Milvus,
+    rows: &[
+        Row::log("CreateCollection").rate(RateType::DdlCollection),
+        Row::log("DropCollection").rate(RateType::DdlCollection),
+        Row::log("CreateIndex").rate(RateType::DdlIndex),
+        Row::leader("Flush").rate(RateType::DdlFlush),
+        Row::log("ManualCompaction").rate(RateType::DdlCompaction),
+        Row::log("CreateDatabase").rate(RateType::Ddldb),
+        Row::log("AlterDatabase").rate(RateType::Ddldb),
+    ],
+};
+
 /// The gate of one of three nodes. The tables contain the databases `default` and `shelf`.
 struct Site {
     gate: Gate,
@@ -108,7 +123,8 @@ impl Site {
         replica.lead(1);
         *replica.members.lock() = (1..=3).map(|id| Peer { id, ..Peer::default() }).collect();
         let clock = FakeClock::at(1);
-        let gate = Gate::new(replica.clone(), clock.clone(), Arc::new(settings(yaml)), &Metrics::new()).unwrap();
+        let gate =
+            Gate::new(replica.clone(), clock.clone(), Arc::new(settings(yaml)), &COUNTED, &Metrics::new()).unwrap();
         let site = Site { gate, clock, replica };
         let shelf = CreateDatabase { name: "shelf".into(), properties: vec![], ts: 1, limits: Limits::default() };
         site.propose(Command::CreateDatabase(shelf)).await;
@@ -194,13 +210,6 @@ async fn each_node_admits_its_share_for_the_cluster_and_for_each_database() {
     assert_eq!(site.creating("default", 20), 12);
 }
 
-#[test]
-fn every_rate_of_metadata_counts_some_method() {
-    for kind in KINDS.into_iter().filter(|kind| deny::is_ddl(*kind)) {
-        assert!(counted().any(|(_, counted)| counted == kind), "{kind:?}");
-    }
-}
-
 #[tokio::test]
 async fn compactions_are_counted_by_database() {
     let site = Site::new("{enabled: true, compaction: {enabled: true, database: 3}}").await;
@@ -218,7 +227,6 @@ async fn a_compaction_by_id_is_denied_by_the_database_of_its_collection() {
     site.deny("compaction", "true").await;
     let compact = |database: &str, name: &str, connection: &str| {
         let view = site.replica.view().unwrap();
-        let view = View::new(view.as_ref());
         let collection_id = view.collection(view.database(database).unwrap().unwrap().id, name).unwrap().unwrap().id;
         site.call_on("ManualCompaction", &ManualCompactionRequest { collection_id, ..Default::default() }, connection).0
     };
@@ -240,7 +248,6 @@ async fn an_upgraded_cluster_gets_the_denials_but_no_rate_until_its_operator_swi
 
         site.propose(crate::state::testing::alter("a", &[("collection.insertRate.max.mb", "1")], &[])).await;
         let view = site.replica.view().unwrap();
-        let view = View::new(view.as_ref());
         let set = settings(yaml);
         let quota = &set.in_force(&view).unwrap();
         let catalogue = tree::read(&view, quota).unwrap();
@@ -255,7 +262,7 @@ async fn an_upgraded_cluster_gets_the_denials_but_no_rate_until_its_operator_swi
 #[test]
 fn by_default_proxies_get_limits_only_when_no_older_node_can_lead() {
     let replica = SoloReplica::new();
-    let reaches = |yaml: &str| settings(yaml).reaches_proxies(&View::new(replica.view().unwrap().as_ref())).unwrap();
+    let reaches = |yaml: &str| settings(yaml).reaches_proxies(&replica.view().unwrap()).unwrap();
     assert!(reaches("{}") && !reaches("{enabled: false}"));
     replica.raise_apply_version(9);
     assert!(!reaches("{}") && reaches("{enabled: true}"));
@@ -362,7 +369,7 @@ async fn every_database_is_in_the_tree_even_if_not_every_collection_fits() {
     }
     let (view, quota) = (site.replica.view().unwrap(), Quota::default());
     let read = |most| {
-        let found = tree::read_up_to(most, &View::new(view.as_ref()), &quota).unwrap();
+        let found = tree::read_up_to(most, &view, &quota).unwrap();
         found.values().map(|database| database.collections.len()).collect::<Vec<_>>()
     };
     assert_eq!((read(0), read(2), read(3)), (vec![0, 0], vec![2, 0], vec![3, 0]));

@@ -74,17 +74,16 @@ impl Bench {
         let proposer = Proposer::new(replica.clone(), clock.clone());
         clock.settled_for(1);
         replica.lead(1);
-        let mut task =
-            ServingTask::new(replica.clone(), proposer.clone(), ROOT, ROOT, "files", Default::default(), true);
+        let mut task = ServingTask::new(replica.clone(), ROOT, ROOT, "files", Default::default(), true);
         let waits = Arc::get_mut(&mut task).unwrap();
         (waits.stalled_wait, waits.late_loads_wait) = (stalled_wait, late_loads_wait);
         let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
-        let extender = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
+        let extender = WindowExtender::new(oracle.clone(), clocks);
         let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Default::default());
-        let querycoord = QueryCoord::new(metastore, task.clone(), Operations::new(replica.clone()));
+        let querycoord = QueryCoord { metastore, serving: task.clone(), operations: Operations::new(replica.clone()) };
         let tasks: Vec<Arc<dyn LeaderTask>> = vec![task, Arc::new(extender)];
-        let leading = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), tasks));
+        let leading = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), tasks));
         let (nodes, running, collection) = (Arc::default(), BTreeMap::new(), store::Collection::default());
         let mut bench = Bench { replica, clock, term: 1, proposer, nodes, running, collection, querycoord, leading };
         bench.run(Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() })).await;
@@ -128,7 +127,7 @@ impl Bench {
 
     pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         let view = self.replica.view().unwrap();
-        read(&View::new(view.as_ref()))
+        read(&view)
     }
 
     pub async fn session(&self, id: i64, role: WorkerRole, address: &str, is_embedded: bool) {
@@ -228,7 +227,7 @@ impl Bench {
 
     pub fn is_loaded(&self) -> bool {
         let view = self.replica.view().unwrap();
-        let progress = crate::Progress::read(&View::new(view.as_ref()), self.collection.id).unwrap();
+        let progress = crate::Progress::read(&view, self.collection.id).unwrap();
         progress.is_some_and(|progress| progress.collection() == 100)
     }
 

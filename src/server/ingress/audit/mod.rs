@@ -1,6 +1,6 @@
 //! The audit log: tracing events of the target `audit`, written by the node at which a call enters the cluster.
 //!
-//! - `scope`: the calls that are audited
+//! - `scope`: the calls of the REST API that are audited
 //! - `arguments`, `secrets`: a request as JSON, and what is removed from it
 //! - `outcome`: how a call ended
 //!
@@ -34,7 +34,7 @@ use outcome::{Outcome, Pending};
 use secrets::{Secrets, printable};
 
 pub(super) use outcome::observed;
-pub(super) use scope::{is_audited, is_rest_audited};
+pub(super) use scope::is_rest_audited;
 
 const NAME_BYTES_MAX: usize = 256;
 const REASON_BYTES_MAX: usize = 1024;

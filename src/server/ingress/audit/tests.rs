@@ -10,11 +10,14 @@ use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescrip
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::*;
+use roost_core::rpc::body::grpc_reply;
 
-use super::super::methods::{Methods, Route, grpc_reply};
-use super::super::routes::{MILVUS, ROUTES};
+use super::super::methods::{Methods, Route};
 use super::*;
+use crate::gateway::Gateway;
+use crate::server::tests::tables;
 
+const MILVUS: &str = Gateway::METHODS.service;
 const SECRET: &str = "hunter2";
 
 #[derive(Clone, Default)]
@@ -104,15 +107,11 @@ fn filled(descriptor: &MessageDescriptor, marks: &mut Vec<String>, depth: usize)
 #[test]
 fn every_audited_method_leaves_one_line_with_its_arguments_and_no_secret() {
     let (fixture, pool) = (Fixture::new(), DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
-    // The other services are those of Milvus' nodes and of the simulator.
-    let is_served = |name: &str| {
-        name.contains("Coord") || name == MILVUS || !name.starts_with("milvus.") && !name.starts_with("roost.sim")
-    };
     let mut count = 0;
-    for service in pool.services().filter(|service| is_served(service.full_name())) {
+    for service in pool.services() {
         for method in service.methods() {
             let path = format!("/{}/{}", service.full_name(), method.name());
-            if !fixture.methods.get(&path).unwrap().audited {
+            if !fixture.methods.get(&path).is_some_and(|method| method.audited) {
                 continue;
             }
             let mut marks = Vec::new();
@@ -127,12 +126,14 @@ fn every_audited_method_leaves_one_line_with_its_arguments_and_no_secret() {
 }
 
 #[test]
-fn writes_and_unknown_methods_are_audited_and_routine_calls_are_not() {
+fn writes_are_audited_and_routine_calls_are_not() {
     let methods = Methods::known().unwrap();
     let is_listed = |path: &str| methods.get(path).unwrap().audited;
-    for (service, _, names) in ROUTES.iter().filter(|(_, route, _)| matches!(route, Route::Log | Route::Once)) {
-        for name in names.iter().filter(|name| !["AllocID", "Broadcast", "Ack"].contains(name)) {
-            assert!(is_listed(&format!("/{service}/{name}")), "{service}/{name}");
+    // In these two services, reads have the route of writes.
+    let mixed = ["milvus.proto.data.DataCoord", "milvus.proto.query.QueryCoord"];
+    for table in tables().iter().filter(|table| !mixed.contains(&table.service)) {
+        for row in table.rows.iter().filter(|row| matches!(row.route, Route::Log | Route::Once)) {
+            assert!(row.audited || ["AllocID", "Broadcast", "Ack"].contains(&row.name), "{}", table.path(row));
         }
     }
     for (path, expected) in [
@@ -152,7 +153,6 @@ fn writes_and_unknown_methods_are_audited_and_routine_calls_are_not() {
     ] {
         assert_eq!(is_listed(path), expected, "{path}");
     }
-    assert!(is_audited("roost.new.v1.New", "Checkpoint", false) && is_audited("roost.new.v1.New", "PlanMove", true));
     assert!(is_rest_audited("/v2/vectordb/roles/grant_privilege_v2") && is_rest_audited("/v2/vectordb/users/drop"));
     assert!(!is_rest_audited("/v2/vectordb/entities/hybrid_search") && !is_rest_audited("/v1/vector/insert"));
 }

@@ -26,7 +26,6 @@ use tower::{Layer, Service, ServiceExt};
 use super::anonymous::{LOGINS, read_login};
 use super::dispatch::Ingress;
 use super::metered::Share;
-use super::routes::ETCD;
 use crate::etcd::access::Guard;
 use paths::PATHS;
 use request::Converter;
@@ -34,6 +33,8 @@ use request::Converter;
 const PREFIX: &str = "/v3/";
 /// The prefix before etcd 3.4. etcd still accepts it.
 const OLD_PREFIX: &str = "/v3beta/";
+/// Packages of the etcd v3 API.
+const ETCD: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
 /// Packages with messages that the API's services use.
 const ETCD_MESSAGES: [&str; 2] = ["mvccpb", "authpb"];
 /// The prefix of HTTP headers that are metadata of the call.

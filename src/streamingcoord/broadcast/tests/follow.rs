@@ -15,13 +15,14 @@ async fn created_objects_are_confirmed_once_all_logs_have_them() {
     let node = world.node().await;
     world.assign(&node, &(0..16).collect::<Vec<u16>>()).await;
     let barrier = CatalogBarrier::new(world.replica.clone(), world.service.board.clone(), Arc::default());
-    let metastore = world.service.metastore.clone().with_barrier(barrier);
+    let metastore = world.service.metastore.clone();
+    metastore.set_barrier(barrier);
     let create = CreateCollection { shards: 2, ..create_collection("", "c") };
     let created = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
     let id = metastore.propose(&world.call(), Command::CreateCollection(create), created).await.unwrap();
     let row = {
         let view = world.replica.view().unwrap();
-        View::new(view.as_ref()).collection_by_id(id).unwrap().unwrap()
+        view.collection_by_id(id).unwrap().unwrap()
     };
     assert!(row.vchannels.iter().all(|vchannel| world.logs.of(vchannel).len() == 1), "{:?}", world.logs.records());
     assert_eq!(row.start_positions.len(), 2);

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use roost_core::config::BALANCER_POLICIES;
-
 use super::super::{Move, PChannelCountFair, Registry};
 use super::*;
 
@@ -194,7 +192,7 @@ impl Policy for Lazy {
 #[test]
 fn policies_are_found_by_name_and_others_can_be_added() {
     let mut registry = Registry::default();
-    assert_eq!(registry.names().collect::<Vec<_>>(), BALANCER_POLICIES, "the names that the configuration accepts");
+    assert_eq!(registry.names().collect::<Vec<_>>(), ["pchannelCountFair", "vchannelFair"]);
     assert!(registry.get("lazy").is_none());
     assert!(registry.register(Arc::new(Lazy)).is_none());
     let view = laid_out(&[9, 1]);

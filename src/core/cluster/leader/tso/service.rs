@@ -8,6 +8,7 @@ use futures::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::oracle::{Error, Oracle};
+use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::cluster::{replica, retry};
 use crate::limits;
 use crate::pb::tso::timestamp_server::Timestamp;
@@ -65,6 +66,14 @@ impl TimestampService {
 /// Ends the stream. The caller opens another one, which goes to the new leader.
 fn moved() -> Status {
     retry::status(&replica::Error::NotLeader)
+}
+
+impl TimestampService {
+    pub const METHODS: MethodTable = MethodTable {
+        service: "roost.tso.v1.Timestamp",
+        api: Api::Internal,
+        rows: &[Row::leader("Allocate").unaudited(), Row::here("Clock").unaudited()],
+    };
 }
 
 #[tonic::async_trait]

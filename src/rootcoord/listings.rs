@@ -12,15 +12,14 @@ use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use prost::Message;
 use roost_core::limits;
 use roost_core::pb::milvus::ShowCollectionsRequest;
+use roost_core::rpc::body::grpc_reply;
 use roost_core::rpc::handler::CallContext;
-use roost_rootcoord::{Listing, RootCoordService};
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tower::Service;
 
-use crate::gateway::Gateway;
-use crate::server::ingress::grpc_reply;
+use crate::Listing;
 
 const METHOD: &str = "ShowCollections";
 
@@ -29,20 +28,6 @@ const METHOD: &str = "ShowCollections";
 pub trait Lister: Send + Sync + 'static {
     /// Returns the listing after a read barrier, or `None` if the server must answer.
     async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing>;
-}
-
-#[tonic::async_trait]
-impl Lister for RootCoordService {
-    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        self.encoded_listing(asked).await
-    }
-}
-
-#[tonic::async_trait]
-impl Lister for Gateway {
-    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        self.encoded_listing(asked).await
-    }
 }
 
 /// A generated server, and the lister that answers in its place.

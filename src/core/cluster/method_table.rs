@@ -1,0 +1,140 @@
+//! The facts about each gRPC method: which node executes it, and how the ingress treats its calls. Every service
+//! declares them beside its handlers, one row for each method. A node does not start if rows and methods differ.
+
+use crate::pb::internal::RateType;
+
+/// The methods of one service.
+#[derive(Clone, Copy, Debug)]
+pub struct MethodTable {
+    /// The full name, such as `roost.data.v1.Data`.
+    pub service: &'static str,
+    pub api: Api,
+    pub rows: &'static [Row],
+}
+
+/// Who calls a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {
+    /// Milvus' clients, on the client listener.
+    Milvus,
+    /// etcd's clients, on the client listener. These services send the leader's work to the leader themselves.
+    Etcd,
+    /// Milvus' processes and operators, on the internal listener.
+    Internal,
+    /// The other nodes. Reflection and gRPC health do not name these services.
+    Peers,
+}
+
+/// Which node executes a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// The node that was called.
+    Here,
+    /// The leader.
+    Leader,
+    /// The leader, which writes to the log under the call's request id.
+    Log,
+    /// The leader. The call is never repeated once it may have arrived, because two leader transfers do not have the
+    /// effect of one.
+    Once,
+}
+
+/// One method. Its constructor names the route.
+#[derive(Clone, Copy, Debug)]
+pub struct Row {
+    /// The name in the protocol file.
+    pub name: &'static str,
+    pub route: Route,
+    pub audited: bool,
+    pub listing: bool,
+    pub patient: bool,
+    pub proxied: bool,
+    pub repeatable: bool,
+    pub waits: bool,
+    pub transfer: bool,
+    pub rate: Option<RateType>,
+}
+
+impl Row {
+    /// A method with [`Route::Here`].
+    pub const fn here(name: &'static str) -> Row {
+        Row::new(name, Route::Here)
+    }
+
+    /// A method with [`Route::Leader`]. It has no request id, and so cannot propose for its caller.
+    pub const fn leader(name: &'static str) -> Row {
+        Row::new(name, Route::Leader)
+    }
+
+    /// A method with [`Route::Log`].
+    pub const fn log(name: &'static str) -> Row {
+        Row::new(name, Route::Log)
+    }
+
+    /// A method with [`Route::Once`].
+    pub const fn once(name: &'static str) -> Row {
+        Row::new(name, Route::Once)
+    }
+
+    const fn new(name: &'static str, route: Route) -> Row {
+        Row {
+            name,
+            route,
+            audited: true,
+            listing: false,
+            patient: false,
+            proxied: false,
+            repeatable: false,
+            waits: false,
+            transfer: false,
+            rate: None,
+        }
+    }
+
+    /// Calls leave no line in the audit log. This is for reads without secrets, and for the steady traffic of programs.
+    pub const fn unaudited(self) -> Row {
+        Row { audited: false, ..self }
+    }
+
+    /// The reply grows with the contents of the cluster. Few such calls run at once.
+    pub const fn listing(self) -> Row {
+        Row { listing: true, ..self }
+    }
+
+    /// The method waits while a channel changes its node. Without a deadline it gets the longest time.
+    pub const fn patient(self) -> Row {
+        Row { patient: true, ..self }
+    }
+
+    /// One of Milvus' proxies answers, if there is one.
+    pub const fn proxied(self) -> Row {
+        Row { proxied: true, ..self }
+    }
+
+    /// A call may be repeated, whatever the outcome of the first attempt.
+    pub const fn repeatable(self) -> Row {
+        Row { repeatable: true, ..self }
+    }
+
+    /// A method of the etcd API that waits for other clients. Only the caller's own deadline limits its time.
+    pub const fn waits(self) -> Row {
+        Row { waits: true, ..self }
+    }
+
+    /// A stream of the etcd API that has an end of its own. A stopping node waits for it.
+    pub const fn transfer(self) -> Row {
+        Row { transfer: true, ..self }
+    }
+
+    /// Clients' calls count against the quota of this kind.
+    pub const fn rate(self, kind: RateType) -> Row {
+        Row { rate: Some(kind), ..self }
+    }
+}
+
+impl MethodTable {
+    /// Returns the path of a method's calls.
+    pub fn path(&self, row: &Row) -> String {
+        format!("/{}/{}", self.service, row.name)
+    }
+}

@@ -1,0 +1,99 @@
+//! The parts of a node that several components use. Each component builds itself from them and the configuration.
+
+use std::sync::Arc;
+
+use crate::access::{Accounts, Hasher, PolicyCache, Strictness};
+use crate::admin::operations::Operations;
+use crate::admin::readiness::Health;
+use crate::cluster::call::Requests;
+use crate::cluster::leader::clock::{GuardedClock, SystemClock};
+use crate::cluster::leader::tso::Oracle;
+use crate::cluster::lessor::Lessor;
+use crate::cluster::loads::Loads;
+use crate::cluster::metastore::Metastore;
+use crate::cluster::peers::Peers;
+use crate::cluster::proposer::Proposer;
+use crate::cluster::relay::Relay;
+use crate::cluster::replica::Replica;
+use crate::config::{Config, Quota, Security};
+use crate::process::metrics::Metrics;
+use crate::proxies::ProxyStatuses;
+use crate::quota::load::NodeLoads;
+
+/// What the components of one node share.
+pub struct Services {
+    pub replica: Arc<dyn Replica>,
+    pub peers: Arc<Peers>,
+    pub clock: Arc<GuardedClock>,
+    pub oracle: Arc<Oracle>,
+    pub proposer: Arc<Proposer>,
+    pub metastore: Metastore,
+    pub requests: Arc<Requests>,
+    pub lessor: Arc<Lessor>,
+    pub relay: Arc<Relay>,
+    /// The loads that workers report with their keep-alives. Only the leader has them.
+    pub loads: Arc<Loads>,
+    /// The loads that the leader collects for quotas.
+    pub node_loads: Arc<NodeLoads>,
+    pub proxies: Arc<ProxyStatuses>,
+    pub quota: Arc<Quota>,
+    pub security: Arc<Security>,
+    pub strictness: Arc<Strictness>,
+    /// Hashes new passwords.
+    pub hasher: Hasher,
+    pub accounts: Arc<Accounts>,
+    pub policy: Arc<PolicyCache>,
+    pub health: Arc<Health>,
+    pub operations: Arc<Operations>,
+    pub metrics: Arc<Metrics>,
+}
+
+impl Services {
+    /// `boot` is the number of this start.
+    pub fn new(replica: Arc<dyn Replica>, config: &Config, boot: u64) -> Self {
+        let metrics = Arc::new(Metrics::new());
+        let peers = Arc::new(Peers::new(Some(config.cluster_secret())));
+        let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
+        let oracle = Oracle::new(replica.clone(), clock.clone(), config.tso.window_ms);
+        let proposer = Proposer::new(replica.clone(), clock.clone());
+        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), config.limits.clone());
+        let requests = Requests::new(replica.node_id(), boot);
+        let lessor = Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
+        let loads = Arc::<Loads>::default();
+        let node_loads = Arc::<NodeLoads>::default();
+        let quota = Arc::new(config.quota.clone());
+        let security = Arc::new(config.security.clone());
+        let hasher = Hasher::new(security.bcrypt_cost);
+        Services {
+            relay: Relay::new(
+                replica.clone(),
+                proposer.clone(),
+                lessor.clone(),
+                loads.clone(),
+                peers.clone(),
+                requests.clone(),
+                metrics.clone(),
+            ),
+            proxies: Arc::default(),
+            strictness: Strictness::new(replica.clone(), config),
+            accounts: Accounts::new(metastore.clone(), hasher.clone(), security.clone()),
+            policy: PolicyCache::new(replica.clone()),
+            health: Health::new(replica.clone(), peers.clone(), quota.clone(), node_loads.clone(), &security),
+            operations: Operations::new(replica.clone()),
+            replica,
+            peers,
+            clock,
+            oracle,
+            proposer,
+            metastore,
+            requests,
+            lessor,
+            loads,
+            node_loads,
+            quota,
+            security,
+            hasher,
+            metrics,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! RootCoord's part of a node: its services, its cache, and the leader's task that erases dropped collections.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use prometheus_client::registry::Registry;
+use roost_core::cluster::leader::LeaderTask;
+use roost_core::cluster::method_table::MethodTable;
+use roost_core::config::Config;
+use roost_core::pb::catalog::catalog_server::CatalogServer;
+use roost_core::pb::rootcoord::root_coord_server::RootCoordServer;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::proxies::QuotaReports;
+use roost_core::rpc::component::{Component, limited};
+use roost_core::services::Services;
+use roost_datacoord::DataCoord;
+use roost_querycoord::QueryCoord;
+use tonic::service::Routes;
+
+use crate::{CacheGauges, Catalog, CatalogService, DroppedCollectionGc, MetadataCache, RootCoordService, WithListings};
+
+impl RootCoordService {
+    pub fn new(services: &Services, config: &Config, datacoord: DataCoord, querycoord: QueryCoord) -> Self {
+        let cache = MetadataCache::new(services.replica.clone(), &config.cache);
+        let quota = QuotaReports::new(
+            services.metastore.clone(),
+            services.replica.clone(),
+            services.quota.clone(),
+            services.proxies.clone(),
+            services.node_loads.clone(),
+        );
+        RootCoordService {
+            catalog: Catalog::new(services.metastore.clone(), cache.clone(), &config.names().cluster),
+            accounts: services.accounts.clone(),
+            policy: services.policy.clone(),
+            oracle: services.oracle.clone(),
+            health: services.health.clone(),
+            quota,
+            operations: services.operations.clone(),
+            proxies: services.proxies.clone(),
+            datacoord,
+            querycoord,
+            cache,
+            gc: DroppedCollectionGc::new(),
+        }
+    }
+}
+
+impl Component for RootCoordService {
+    fn methods(&self) -> &'static [MethodTable] {
+        &[RootCoordService::METHODS, CatalogService::METHODS]
+    }
+
+    fn add_to(&self, routes: Routes) -> Routes {
+        routes
+            .add_service(WithListings::new(limited!(RootCoordServer<_>, self.clone()), self.clone()))
+            .add_service(limited!(CatalogServer<_>, CatalogService { catalog: self.catalog.clone() }))
+    }
+
+    fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
+        vec![self.gc.clone()]
+    }
+
+    fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+        Box::pin(self.cache.clone().follow(shutdown))
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        registry.register_collector(Box::new(CacheGauges(self.cache.clone())));
+    }
+}
