@@ -6,15 +6,19 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, Visit};
+use roost_raft::apply::AppliedEvents;
+use roost_raft::kv::{MemTables, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
 use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::Leadership;
 use tokio::sync::{broadcast, watch};
 
 use crate::cluster::call::Call;
-use crate::cluster::replica::{Applied, AppliedEvents, Error, Events, Peer, Proposal, Replica};
-use crate::state::{Event, Roost};
+use crate::cluster::leader::Leader;
+use crate::cluster::leader::clock::{GuardedClock, SystemClock};
+use crate::cluster::proposer::Proposer;
+use crate::cluster::replica::{Applied, ChangeFeed, Error, Peer, Proposal, Replica};
+use crate::state::{Event, Roost, View};
 
 /// Event batches that a subscriber may fall behind. The number is small so that tests reach it.
 const EVENTS_MAX: usize = 64;
@@ -50,18 +54,6 @@ pub struct Tables {
     term: u64,
     events: broadcast::Sender<Arc<AppliedEvents<Event>>>,
     all_events: broadcast::Sender<Arc<AppliedEvents<Event>>>,
-}
-
-struct SharedRows(Arc<MemTables>);
-
-impl Read for SharedRows {
-    fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.0.get(space, key)
-    }
-
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        self.0.scan(space, range, reverse, visit)
-    }
 }
 
 impl Default for Tables {
@@ -107,6 +99,14 @@ impl SoloReplica {
     pub fn lead(&self, term: u64) {
         self.tables.lock().term = term;
         self.leadership.send_replace(Leadership { term, leader: Some(self.id), is_self: true });
+    }
+
+    /// Begins to lead with a clock that has settled, and returns what a task of that term gets.
+    pub fn leader(self: &Arc<Self>, term: u64) -> Leader {
+        let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
+        clock.settled_for(term);
+        self.lead(term);
+        Leader::new(Proposer::new(self.clone(), clock), term)
     }
 
     pub fn follow(&self, term: u64, leader: Option<u64>) {
@@ -196,16 +196,16 @@ impl Replica for SoloReplica {
         Ok(self.tables.lock().index)
     }
 
-    fn view(&self) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(SharedRows(self.tables.lock().rows.clone())))
+    fn view(&self) -> io::Result<View<'_>> {
+        Ok(View::pinned(self.tables.lock().rows.clone()))
     }
 
-    fn events(&self) -> Events {
-        self.tables.lock().events.subscribe()
+    fn changes(&self) -> ChangeFeed {
+        ChangeFeed::new(self.tables.lock().events.subscribe())
     }
 
-    fn all_events(&self) -> Events {
-        self.tables.lock().all_events.subscribe()
+    fn all_changes(&self) -> ChangeFeed {
+        ChangeFeed::new(self.tables.lock().all_events.subscribe())
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

@@ -37,7 +37,7 @@ impl DataCoord {
         asked: &CallContext<GetCollectionStatisticsRequest>,
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        let rows = View::new(view.as_ref()).segments().rows(asked.message.collection_id, &[])?;
+        let rows = view.segments().rows(asked.message.collection_id, &[])?;
         Ok(GetCollectionStatisticsResponse { stats: row_count(rows), status: ok() })
     }
 
@@ -48,7 +48,7 @@ impl DataCoord {
     ) -> Result<GetPartitionStatisticsResponse, CallError> {
         let GetPartitionStatisticsRequest { collection_id, partition_i_ds, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let rows = View::new(view.as_ref()).segments().rows(*collection_id, partition_i_ds)?;
+        let rows = view.segments().rows(*collection_id, partition_i_ds)?;
         Ok(GetPartitionStatisticsResponse { stats: row_count(rows), status: ok() })
     }
 

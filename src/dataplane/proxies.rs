@@ -10,7 +10,7 @@ use roost_core::limits;
 use roost_core::nodes::proxy::SessionFolder;
 use roost_core::process::backoff::Backoff;
 use roost_core::process::shutdown::Shutdown;
-use tokio::sync::broadcast::error::RecvError;
+use roost_core::state::Event;
 use tokio::sync::{Notify, watch};
 
 use super::relay::{Client, client, probe};
@@ -152,7 +152,7 @@ impl Proxies {
     /// Keeps the list up to date with the registered proxies until `shutdown` is requested.
     pub async fn follow(self: Arc<Self>, shutdown: Shutdown) {
         // The subscription precedes the read of the tables, so that no change is missed.
-        let mut events = self.replica.events();
+        let mut changes = self.replica.changes();
         loop {
             if let Err(error) = self.refresh() {
                 tracing::error!(%error, "cannot read the sessions of proxies");
@@ -160,23 +160,19 @@ impl Proxies {
                 continue;
             }
             loop {
-                let batch = tokio::select! {
+                let change = tokio::select! {
                     _ = shutdown.requested() => return,
-                    batch = events.recv() => batch,
+                    change = changes.next() => change,
                 };
-                match batch {
-                    // An empty batch means that a snapshot replaced the rows.
-                    Ok(batch) if batch.events.is_empty() || self.concerned(&batch.events) => break,
-                    Ok(_) => {}
-                    Err(RecvError::Lagged(_)) => break,
-                    Err(RecvError::Closed) => return,
+                if change.may_include(|event| self.is_concerned(event)) {
+                    break;
                 }
             }
         }
     }
 
-    fn concerned(&self, events: &[roost_core::state::Event]) -> bool {
-        self.place.as_ref().is_some_and(|place| events.iter().any(|event| place.changes_with(event)))
+    fn is_concerned(&self, event: &Event) -> bool {
+        self.place.as_ref().is_some_and(|place| place.changes_with(event))
     }
 
     fn refresh(&self) -> io::Result<()> {

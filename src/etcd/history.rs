@@ -6,10 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
 use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
 use roost_core::state::{Command, Reply};
 
@@ -22,8 +20,6 @@ const COMPACT_EVERY: Duration = Duration::from_secs(60);
 
 /// Reclaims and compacts the history while this node leads.
 pub struct HistoryTask {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     /// Number of revisions that automatic compaction keeps; 0 turns it off.
     keep_revisions: u64,
     check_every: Duration,
@@ -48,81 +44,56 @@ impl Cleanup for HistoryTask {
         "history"
     }
 
-    fn proposer(&self) -> &Proposer {
-        &self.proposer
-    }
-
     fn interval(&self) -> Duration {
         self.check_every
     }
 
-    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         // It is unknown what an earlier leader reclaimed. So the first check finds work, unless nothing was ever
         // compacted.
-        let first = Progress { term: leading.term, reclaimed: 0, compacted_at: Instant::now(), current_then: 0 };
-        let mut progress = self.progress.lock().filter(|known| known.term == leading.term).unwrap_or(first);
-        let checked = self.check(leading, &mut progress).await;
+        let first = Progress { term: leader.term(), reclaimed: 0, compacted_at: Instant::now(), current_then: 0 };
+        let mut progress = self.progress.lock().filter(|known| known.term == leader.term()).unwrap_or(first);
+        let checked = self.check(leader, &mut progress).await;
         *self.progress.lock() = Some(progress);
         checked
     }
 }
 
 impl HistoryTask {
-    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, keep_revisions: u64) -> Arc<Self> {
-        Self::with_intervals(replica, proposer, keep_revisions, CHECK_EVERY, COMPACT_EVERY)
+    pub fn new(keep_revisions: u64) -> Arc<Self> {
+        Self::with_intervals(keep_revisions, CHECK_EVERY, COMPACT_EVERY)
     }
 
-    fn with_intervals(
-        replica: Arc<dyn Replica>,
-        proposer: Arc<Proposer>,
-        keep_revisions: u64,
-        check_every: Duration,
-        compact_every: Duration,
-    ) -> Arc<Self> {
-        Arc::new(HistoryTask {
-            replica,
-            proposer,
-            keep_revisions,
-            check_every,
-            compact_every,
-            progress: Mutex::default(),
-        })
+    fn with_intervals(keep_revisions: u64, check_every: Duration, compact_every: Duration) -> Arc<Self> {
+        Arc::new(HistoryTask { keep_revisions, check_every, compact_every, progress: Mutex::default() })
     }
 
-    async fn check(&self, leading: LeaderTerm, progress: &mut Progress) -> Result<(), CallError> {
+    async fn check(&self, leader: &Leader, progress: &mut Progress) -> Result<(), CallError> {
         if self.keep_revisions > 0 && progress.compacted_at.elapsed() >= self.compact_every {
             progress.compacted_at = Instant::now();
-            self.compact(leading, &mut progress.current_then).await?;
+            self.compact(leader, &mut progress.current_then).await?;
         }
-        let compacted = self.revisions()?.compacted;
+        let compacted = keyspace::revisions(leader.view()?.as_ref())?.compacted;
         if progress.reclaimed == compacted {
             return Ok(());
         }
-        while self.propose(leading, KeyspaceCommand::ReclaimHistory).await?
+        while leader.propose(Command::Keyspace(KeyspaceCommand::ReclaimHistory)).await?
             == Reply::Keyspace(KeyspaceReply::HistoryReclaimed { more: true })
         {}
         progress.reclaimed = compacted;
         Ok(())
     }
 
-    async fn compact(&self, leading: LeaderTerm, current_then: &mut i64) -> Result<(), CallError> {
-        let Revisions { current, compacted } = self.revisions()?;
+    async fn compact(&self, leader: &Leader, current_then: &mut i64) -> Result<(), CallError> {
+        let Revisions { current, compacted } = keyspace::revisions(leader.view()?.as_ref())?;
         let beyond_kept = current.saturating_sub(i64::try_from(self.keep_revisions).unwrap_or(i64::MAX));
         let revision = beyond_kept.min(std::mem::replace(current_then, current));
         if revision > compacted {
             // The command is rejected if a client has compacted further in the meantime.
-            self.propose(leading, KeyspaceCommand::Compact { revision }).await?;
+            leader.propose(Command::Keyspace(KeyspaceCommand::Compact { revision })).await?;
             tracing::debug!(revision, "compacted automatically");
         }
         Ok(())
-    }
-
-    fn revisions(&self) -> Result<Revisions, CallError> {
-        Ok(keyspace::revisions(self.replica.view()?.as_ref())?)
-    }
-
-    async fn propose(&self, leading: LeaderTerm, command: KeyspaceCommand) -> Result<Reply, CallError> {
-        self.proposer.propose_internal(leading.term, Command::Keyspace(command)).await
     }
 }
 
@@ -130,6 +101,8 @@ impl HistoryTask {
 mod tests {
     use prost::Message;
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::cluster::proposer::Proposer;
+    use roost_core::cluster::replica::Replica;
     use roost_core::pb::etcd::api::PutRequest;
     use roost_core::state::tables::KEY_SPACE;
     use roost_core::testing::SoloReplica;
@@ -158,8 +131,8 @@ mod tests {
             clock.settled_for(1);
             let proposer = Proposer::new(replica.clone(), clock);
             replica.lead(1);
-            let task = HistoryTask::with_intervals(replica.clone(), proposer.clone(), revisions, SOON, SOON);
-            let tasks = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![task]));
+            let task = HistoryTask::with_intervals(revisions, SOON, SOON);
+            let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![task]));
             Bench { replica, proposer, tasks }
         }
 
@@ -217,13 +190,14 @@ mod tests {
     async fn recently_current_revisions_are_kept_despite_later_writes() {
         let mut bench = Bench::keeping(10);
         bench.tasks.abort();
-        let task = HistoryTask::new(bench.replica.clone(), bench.proposer.clone(), 10);
-        let (leading, mut current_then) = (LeaderTerm { term: 1 }, 0);
+        let task = HistoryTask::new(10);
+        let leader = Leader::new(bench.proposer.clone(), 1);
+        let mut current_then = 0;
         let mut compacted = Vec::new();
         for puts in [30, 200, 0] {
             bench.put(puts).await;
-            task.compact(leading, &mut current_then).await.unwrap();
-            compacted.push(task.revisions().unwrap().compacted);
+            task.compact(&leader, &mut current_then).await.unwrap();
+            compacted.push(keyspace::revisions(leader.view().unwrap().as_ref()).unwrap().compacted);
         }
         assert_eq!(compacted, [0, 31, 221]);
         bench.tasks = tokio::spawn(async {});

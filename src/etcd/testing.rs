@@ -18,12 +18,12 @@ pub fn keyspace() -> (Keyspace, Arc<Relay>) {
     let replica = SoloReplica::new();
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
     let proposer = Proposer::new(replica.clone(), clock.clone());
-    let lessor = Lessor::new(replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
+    let lessor = Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
     let (peers, requests) = (Arc::new(Peers::new(None)), Requests::new(1, 1));
     let (loads, metrics) = (Arc::default(), Arc::new(Metrics::new()));
-    let relay = Relay::new(replica.clone(), proposer, lessor.clone(), loads, peers, requests, metrics);
+    let relay = Relay::new(replica.clone(), proposer.clone(), lessor.clone(), loads, peers, requests, metrics);
     clock.settled_for(1);
     replica.lead(1);
-    tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![lessor]));
+    tokio::spawn(roost_core::cluster::leader::run(proposer, vec![lessor]));
     (Keyspace::new(replica.clone(), relay.clone(), Headers::new(replica)), relay)
 }

@@ -32,7 +32,7 @@ impl Monitor {
         let until = Instant::now() + WAIT.min(asked.call.deadline.saturating_duration_since(Instant::now()) / 2);
         self.metastore.barrier(&asked.call).await?;
         loop {
-            let mut changes = self.replica.events();
+            let mut changes = self.replica.changes();
             let (replica, wanted) = (self.replica.clone(), request.clone());
             let reading = tokio::task::spawn_blocking(move || read(replica.view()?.as_ref(), &wanted));
             let found = reading.await.map_err(|error| Rejection::Internal { detail: error.to_string() })??;
@@ -42,7 +42,7 @@ impl Monitor {
             }
             request.after = Some(found.revision);
             // After the timeout there is one last look.
-            let _ = tokio::time::timeout_at(until.into(), changes.recv()).await;
+            let _ = tokio::time::timeout_at(until.into(), changes.next()).await;
             tokio::time::sleep(GATHER).await;
         }
     }

@@ -14,7 +14,6 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 use tokio::task::JoinSet;
 use tonic::Request;
 
@@ -122,7 +121,7 @@ fn unchecked(why: &str) -> Rejection {
 
 async fn streaming_nodes(metastore: &Metastore, call: &Call) -> Result<Vec<Worker>, CallError> {
     let view = metastore.view(call).await?;
-    let workers = live(View::new(view.as_ref()).workers()?);
+    let workers = live(view.workers()?);
     Ok(workers.into_values().filter(Worker::is_embedded).collect())
 }
 

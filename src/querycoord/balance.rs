@@ -5,7 +5,6 @@ use roost_core::cluster::replica;
 use roost_core::error::Rejection;
 use roost_core::pb::{milvus, query};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 
 use super::release::until;
 use super::serving::Transfer;
@@ -38,7 +37,7 @@ impl QueryCoord {
             let actual = format!("{count} source nodes");
             return Err(Rejection::ParameterUnexpected { expected, actual, detail: String::new() }.into());
         };
-        let progress = Progress::read(&View::new(self.metastore.view(&asked.call).await?.as_ref()), collection)?;
+        let progress = Progress::read(&self.metastore.view(&asked.call).await?, collection)?;
         if progress.is_none_or(|progress| progress.collection() < 100) {
             return Err(Rejection::CollectionNotFullyLoaded { collection }.into());
         }

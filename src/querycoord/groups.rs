@@ -51,7 +51,7 @@ impl QueryCoord {
 
     async fn groups<T>(&self, asked: &CallContext<T>) -> Result<BTreeMap<String, store::ResourceGroup>, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        Ok(View::new(view.as_ref()).resource_groups()?)
+        Ok(view.resource_groups()?)
     }
 
     /// Changes groups for a client, after the checks of a proxy.

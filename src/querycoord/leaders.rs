@@ -6,7 +6,6 @@ use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::query::{GetShardLeadersRequest, GetShardLeadersResponse, ShardLeadersList};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 
 use super::{Progress, QueryCoord};
 
@@ -19,7 +18,6 @@ impl QueryCoord {
     ) -> Result<GetShardLeadersResponse, CallError> {
         let GetShardLeadersRequest { collection_id: collection, with_unserviceable_shards, .. } = asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let Some(progress) = Progress::read(&view, collection)? else {
             let (collection, detail) = (collection.to_string(), String::new());
             return Err(Rejection::CollectionNotLoaded { collection, detail }.into());

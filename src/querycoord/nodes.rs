@@ -15,7 +15,7 @@ use roost_core::pb::query::{
 use roost_core::pb::serving::SetBalanceRequest;
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::{Command, Reply, View, WorkerCommand, WorkerReply};
+use roost_core::state::{Command, Reply, WorkerCommand, WorkerReply};
 
 use super::serving::live;
 use super::{Progress, QueryCoord};
@@ -26,7 +26,7 @@ const REASONS_MAX: usize = 100;
 impl QueryCoord {
     pub(super) async fn live_nodes<T>(&self, asked: &CallContext<T>) -> Result<Vec<Worker>, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        Ok(live(View::new(view.as_ref()).workers()?).into_values().collect())
+        Ok(live(view.workers()?).into_values().collect())
     }
 
     pub(super) async fn live_node<T>(&self, asked: &CallContext<T>, id: i64) -> Result<Worker, CallError> {

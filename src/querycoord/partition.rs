@@ -25,7 +25,7 @@ impl QueryCoord {
         asked: &CallContext<SyncNewCreatedPartitionRequest>,
     ) -> Result<(), CallError> {
         let SyncNewCreatedPartitionRequest { collection_id, partition_id, .. } = asked.message;
-        let load = View::new(self.metastore.view(&asked.call).await?.as_ref()).load(collection_id)?;
+        let load = self.metastore.view(&asked.call).await?.load(collection_id)?;
         // The partition existed and was not loaded, or it was created under an older apply version.
         if let Some(load) = load.filter(|load| !load.holds(partition_id)) {
             let command = LoadPartitions {
@@ -44,9 +44,8 @@ impl QueryCoord {
     /// Waits until no search is answered without this partition. Returns at once if it is not to be loaded. Must run on
     /// the leader, after it has applied the creation.
     pub async fn wait_for_partition(&self, call: &Call, collection: i64, partition: i64) -> Result<(), CallError> {
-        let is_missed = || -> Result<bool, CallError> {
-            Ok(searches_miss(&View::new(self.metastore.now()?.as_ref()), collection, partition)?)
-        };
+        let is_missed =
+            || -> Result<bool, CallError> { Ok(searches_miss(&self.metastore.now()?, collection, partition)?) };
         let is_over = || !self.serving.leads() || !is_missed().unwrap_or(false);
         let last = call.deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN).unwrap_or(call.deadline);
         self.serving.board.wait(last.min(Instant::now() + limits::SERVING_CHANGE_WAIT), is_over).await;

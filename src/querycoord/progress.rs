@@ -100,7 +100,6 @@ impl QueryCoord {
         let GetLoadingProgressRequest { db_name, collection_name, partition_names, .. } = &asked.message;
         schema::collection_name(collection_name)?;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
         let progress = self.percent(&view, row.id, partition_names)?;
         let (status, refresh_progress) = (Some(common::Status::default()), self.refresh_percent(row.id));
@@ -135,7 +134,6 @@ impl QueryCoord {
         let GetLoadStateRequest { db_name, collection_name, partition_names, .. } = &asked.message;
         schema::collection_name(collection_name)?;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let state = match named_collection(&view, asked.database(db_name), collection_name) {
             Err(CallError::Rejected(_)) => LoadState::NotExist,
             Err(failure) => return Err(failure),

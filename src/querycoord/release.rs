@@ -11,7 +11,7 @@ use roost_core::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest}
 use roost_core::pb::query;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
-use roost_core::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply, View};
+use roost_core::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply};
 
 use super::QueryCoord;
 use super::progress::partition_ids;
@@ -97,7 +97,7 @@ impl QueryCoord {
         let board = &self.serving.board;
         let is_over = || {
             let read = self.metastore.now().and_then(|view| {
-                let served = View::new(view.as_ref()).serving(collection_id)?.partitions;
+                let served = view.serving(collection_id)?.partitions;
                 Ok(partitions.iter().any(|id| served.binary_search(id).is_ok()))
             });
             !read.unwrap_or(false) && board.is_settled(collection_id)

@@ -13,7 +13,6 @@ use roost_core::pb::milvus::{
 use roost_core::pb::query;
 use roost_core::pb::store::{self, Worker};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 
 use super::QueryCoord;
 use super::serving::{live, sources};
@@ -39,7 +38,6 @@ impl QueryCoord {
         let GetReplicasRequest { collection_id, with_shard_nodes, .. } = asked.message;
         self.wait_for_first_round(&asked.call).await?;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let mut list = GetReplicasResponse { status: Some(common::Status::default()), replicas: Vec::new() };
         let Some(load) = view.load(collection_id)? else { return Ok(list) };
         let (served, nodes, groups) = (view.serving(collection_id)?, live(view.workers()?), view.resource_groups()?);
@@ -128,7 +126,6 @@ impl QueryCoord {
         }
         let ids: Vec<i64> = holders.keys().copied().collect();
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let built = sources::built(&view, &ids, "")?;
         let info = |info: roost_core::pb::data::SegmentInfo| {
             let indexes = built.get(&info.id).map(Vec::as_slice).unwrap_or_default();

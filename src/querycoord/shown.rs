@@ -10,7 +10,6 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::schema::LongArray;
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 
 use super::{Progress, QueryCoord};
 
@@ -24,7 +23,6 @@ impl QueryCoord {
     ) -> Result<ShowCollectionsResponse, CallError> {
         let named = &asked.message.collection_i_ds;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let mut list = ShowCollectionsResponse { status: Some(common::Status::default()), ..Default::default() };
         for id in named {
             let progress = Progress::read(&view, *id)?.ok_or_else(|| self.not_loaded(*id))?;
@@ -106,7 +104,6 @@ impl QueryCoord {
         named: &[i64],
     ) -> Result<Vec<(i64, i64)>, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let progress = Progress::read(&view, collection)?;
         if named.is_empty() {
             let Some(progress) = progress else { return Ok(Vec::new()) };

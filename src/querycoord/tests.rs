@@ -4,7 +4,6 @@ use roost_core::cluster::replica::Replica;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
 use roost_core::pb::store;
-use roost_core::state::View;
 
 use super::fields::to_load;
 use super::load::replicas;
@@ -39,7 +38,7 @@ fn the_number_of_partitions_in_a_request_is_limited() {
     let replica = roost_core::testing::SoloReplica::new();
     let view = replica.view().unwrap();
     let names = |count| vec!["p".to_owned(); count];
-    let refused = |count| partition_ids(&View::new(view.as_ref()), 1, &names(count)).unwrap_err().to_string();
+    let refused = |count| partition_ids(&view, 1, &names(count)).unwrap_err().to_string();
     assert!(refused(65_536).starts_with("partition not found[partition=p]"), "{}", refused(65_536));
     assert!(refused(65_537).starts_with("65537 names in one request"), "{}", refused(65_537));
 }

@@ -56,7 +56,6 @@ impl Catalog {
     ) -> Result<DescribeAliasResponse, CallError> {
         let DescribeAliasRequest { db_name, alias, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let database = existing(&view, asked.database(db_name))?;
         let target = match view.alias(database.id, alias)? {
             Some(id) => view.collection_by_id(id)?,

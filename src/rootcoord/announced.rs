@@ -72,14 +72,14 @@ impl Catalog {
 
     /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.
     async fn wait_for_logs(&self, collection_id: i64, reader: Reader, until: Instant) -> Result<bool, CallError> {
-        let mut open = awaited(&View::new(self.metastore.now()?.as_ref()), collection_id, reader)?;
+        let mut open = awaited(&self.metastore.now()?, collection_id, reader)?;
         if open.is_empty() {
             return Ok(false);
         }
         let mut backoff = Backoff::new(LOOK_MIN, LOOK_MAX);
         while !open.is_empty() && Instant::now() < until {
             tokio::time::sleep(backoff.pause()).await;
-            let pending = awaited(&View::new(self.metastore.now()?.as_ref()), collection_id, reader)?;
+            let pending = awaited(&self.metastore.now()?, collection_id, reader)?;
             open.retain(|broadcast| pending.iter().any(|still| still.id == broadcast.id));
         }
         if open.iter().any(|broadcast| broadcast.is_required) {

@@ -13,7 +13,7 @@ use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::analyzers_of;
-use roost_core::state::{AllocId, Command, Reply, View};
+use roost_core::state::{AllocId, Command, Reply};
 use roost_querycoord::validate_analyzers;
 
 use super::cache::MetadataCache;
@@ -49,7 +49,7 @@ impl Catalog {
     /// Returns the collection with this name or alias, or an error if it does not exist.
     pub async fn find(&self, call: &Call, database: &str, collection: &str) -> Result<store::Collection, CallError> {
         let view = self.metastore.view(call).await?;
-        named_collection(&View::new(view.as_ref()), database, collection)
+        named_collection(&view, database, collection)
     }
 
     /// Handles the result of a check that precedes a change. Its error does not count if an earlier copy of the same
@@ -69,7 +69,7 @@ impl Catalog {
     /// Returns an error with code 800 if the database does not exist.
     pub async fn require_database(&self, call: &Call, database: &str) -> Result<(), CallError> {
         let view = self.metastore.view(call).await?;
-        existing(&View::new(view.as_ref()), database)?;
+        existing(&view, database)?;
         Ok(())
     }
 }

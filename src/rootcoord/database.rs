@@ -11,7 +11,7 @@ use roost_core::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDat
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
-use roost_core::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply, View};
+use roost_core::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply};
 use roost_querycoord::configure_loads;
 
 use super::catalog::Catalog;
@@ -104,6 +104,6 @@ impl Catalog {
     /// Returns a database, which must exist.
     pub async fn describe_database(&self, call: &Call, name: &str) -> Result<store::Database, CallError> {
         let view = self.metastore.view(call).await?;
-        existing(&View::new(view.as_ref()), name)
+        existing(&view, name)
     }
 }

@@ -50,7 +50,6 @@ impl Catalog {
     pub async fn has_partition(&self, asked: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {
         let HasPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
         Ok(view.partition(row.id, partition_name)?.is_some())
     }
@@ -101,7 +100,6 @@ impl Catalog {
     ) -> Result<GetPartitionStatisticsResponse, CallError> {
         let GetPartitionStatisticsRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
         let wanted = if partition_name.is_empty() { DEFAULT_PARTITION } else { partition_name };
         let missing = || Rejection::PartitionNotFound { partition: partition_name.clone() };

@@ -85,6 +85,10 @@ impl StateView {
         Position::read(self)
     }
 
+    pub fn into_rows(self) -> Arc<dyn Read> {
+        self.rows
+    }
+
     pub(crate) fn rows(&self) -> Arc<dyn Read> {
         self.rows.clone()
     }

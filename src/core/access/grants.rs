@@ -21,9 +21,9 @@ use crate::pb::milvus::{
 };
 use crate::pb::{common, store};
 use crate::rpc::handler::CallContext;
+use crate::state::DEFAULT_DATABASE;
 use crate::state::access::{ANY, AccessView, Grant, GrantKey, ObjectType, PrivilegeLevel};
 use crate::state::name::database_name;
-use crate::state::{DEFAULT_DATABASE, View};
 
 /// The version that marks grants by name and level.
 const V2: &str = "v2";
@@ -98,7 +98,6 @@ impl Accounts {
             return Ok(name.to_owned());
         }
         let view = self.metastore.view(call).await?;
-        let view = View::new(view.as_ref());
         let own = match view.alias(existing(&view, database)?.id, name)? {
             Some(id) => view.collection_by_id(id)?.map(|row| row.name),
             None => None,

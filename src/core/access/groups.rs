@@ -81,7 +81,7 @@ impl Accounts {
         adds: bool,
     ) -> Result<(), CallError> {
         let view = self.metastore.view(call).await?;
-        let view = AccessView::new(view.as_ref());
+        let view = view.access();
         let missing =
             || Rejection::invalid(format!("there is no privilege group name [{name}] defined in system to operate"));
         let own = view.group(name)?.ok_or_else(missing)?.privileges;

@@ -28,9 +28,9 @@ use crate::error::Rejection;
 use crate::limits;
 use crate::rpc::fields::{self, Malformed};
 use crate::rpc::handler::connection_database;
+use crate::state::DEFAULT_DATABASE;
 use crate::state::access::{ANY, ObjectType, PUBLIC, ROOT};
 use crate::state::name::shown;
-use crate::state::{DEFAULT_DATABASE, View};
 
 /// Fields of `GrantEntity` and `RoleEntity` that lead from SelectGrant's request to the role's name.
 const ROLE_OF_GRANT: u32 = 1;
@@ -228,7 +228,6 @@ impl Guard {
         let Some(id) = id else { return Ok(None) };
         let found = || {
             let view = self.replica.view()?;
-            let view = View::new(view.as_ref());
             let Some(row) = view.collection_by_id(id)? else { return Ok(None) };
             let database = view.database_by_id(row.database_id)?;
             Ok(database.map(|database| Named { database: database.name, collection: row.name }))

@@ -29,7 +29,7 @@ impl Accounts {
     pub(super) async fn judge(&self, call: &Call, operation: Operation<'_>) -> Result<AccessCommand, CallError> {
         let Operation { entity, operation, grantor, is_v2 } = operation;
         let view = self.metastore.view(call).await?;
-        let view = AccessView::new(view.as_ref());
+        let view = view.access();
         let (grants, object_type) = check_common(view, entity, operation, &grantor)
             .map_err(|error| error.map(|refusal| refusal.within(COMMON_CHECK)))?;
         let name = privilege_of(entity);

@@ -10,16 +10,15 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use super::aliases::Aliases;
 use super::condition::Condition;
 use super::policy::{Groups, RolePolicy, UserPolicy};
-use crate::cluster::replica::{Events, Replica};
+use crate::cluster::replica::{Change, ChangeFeed, Replica};
 use crate::pb::store;
 use crate::process::shutdown::Shutdown;
+use crate::state::Event;
 use crate::state::access::{AccessEvent, AccessView, GrantKey, PUBLIC};
-use crate::state::{Event, View};
 
 #[derive(Debug)]
 pub struct Policy {
@@ -53,7 +52,7 @@ pub struct PolicyCache {
 }
 
 struct Feed {
-    events: Events,
+    changes: ChangeFeed,
     /// Set until the tables have been read, and after events were missed.
     stale: bool,
 }
@@ -89,7 +88,7 @@ impl Changes {
 impl PolicyCache {
     /// Creates an empty cache; the first [`PolicyCache::current`] reads the tables.
     pub fn new(replica: Arc<dyn Replica>) -> Arc<Self> {
-        let feed = Mutex::new(Feed { events: replica.events(), stale: true });
+        let feed = Mutex::new(Feed { changes: replica.changes(), stale: true });
         let nothing = Policy {
             users: HashMap::new(),
             roles: HashMap::new(),
@@ -103,15 +102,10 @@ impl PolicyCache {
     pub fn current(&self) -> io::Result<Arc<Policy>> {
         let mut feed = self.feed.lock();
         let mut changes = Changes { everything: feed.stale, ..Changes::default() };
-        loop {
-            match feed.events.try_recv() {
-                Ok(batch) => {
-                    // An empty batch means that a snapshot replaced the tables.
-                    changes.everything |= batch.events.is_empty();
-                    batch.events.iter().for_each(|event| changes.record(event));
-                }
-                Err(TryRecvError::Lagged(_)) => changes.everything = true,
-                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+        while let Some(change) = feed.changes.try_next() {
+            match change {
+                Change::Events(events) => events.iter().for_each(|event| changes.record(event)),
+                Change::Reset => changes.everything = true,
             }
         }
         if changes.is_empty() {
@@ -120,7 +114,6 @@ impl PolicyCache {
         // Stays set if one of the reads below fails.
         feed.stale = true;
         let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
         if changes.everything {
             *self.aliases.write() = Aliases::read(&view)?;
         } else if !changes.aliases.is_empty() {
@@ -144,18 +137,14 @@ impl PolicyCache {
 
     /// Keeps the policy up to date between calls, so that each call has little to apply.
     pub async fn follow(self: Arc<Self>, shutdown: Shutdown) {
-        let mut events = self.replica.events();
+        let mut changes = self.replica.changes();
         loop {
             if let Err(error) = self.current() {
                 tracing::error!(%error, "cannot read the policy");
             }
             tokio::select! {
                 _ = shutdown.requested() => return,
-                event = events.recv() => {
-                    if matches!(event, Err(RecvError::Closed)) {
-                        return;
-                    }
-                }
+                _ = changes.next() => {}
             }
         }
     }

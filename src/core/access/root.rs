@@ -7,20 +7,16 @@ use tokio::sync::OnceCell;
 
 use super::Hasher;
 use crate::cluster::call_error::CallError;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
+use crate::cluster::leader::{Leader, LeaderTask};
 use crate::config::Security;
 use crate::state::Command;
-use crate::state::access::{ANY, AccessCommand, AccessView, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT};
+use crate::state::access::{ANY, AccessCommand, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT};
 
 /// Pause after a failed attempt. During a rolling upgrade, attempts fail until the last member is upgraded.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Creates the user `root` if it does not exist.
 pub struct RootTask {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     hasher: Hasher,
     /// Computed once, because attempts may fail for minutes during an upgrade.
     password_hash: OnceCell<String>,
@@ -28,24 +24,19 @@ pub struct RootTask {
 }
 
 impl RootTask {
-    pub fn new(
-        replica: Arc<dyn Replica>,
-        proposer: Arc<Proposer>,
-        hasher: Hasher,
-        security: Arc<Security>,
-    ) -> Arc<Self> {
-        Arc::new(RootTask { replica, proposer, hasher, password_hash: OnceCell::new(), security })
+    pub fn new(hasher: Hasher, security: Arc<Security>) -> Arc<Self> {
+        Arc::new(RootTask { hasher, password_hash: OnceCell::new(), security })
     }
 
-    pub(super) async fn make(&self, leading: LeaderTerm) -> Result<(), CallError> {
-        if AccessView::new(self.replica.view()?.as_ref()).user(ROOT)?.is_some() {
+    pub(super) async fn make(&self, leader: &Leader) -> Result<(), CallError> {
+        if leader.view()?.access().user(ROOT)?.is_some() {
             return Ok(());
         }
         let password = || self.security.default_root_password.expose().as_bytes().to_vec();
         let password_hash = self.password_hash.get_or_try_init(|| self.hasher.hash(password())).await?.clone();
         let grants = if self.security.public_privileges_enabled { public_grants() } else { Vec::new() };
         let command = Command::Access(AccessCommand::CreateRoot(CreateRoot { password_hash, grants }));
-        self.proposer.propose_internal(leading.term, command).await?;
+        leader.propose(command).await?;
         Ok(())
     }
 }
@@ -56,10 +47,9 @@ impl LeaderTask for RootTask {
         "root user"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
-        self.proposer.clock_settled(leading.term).await;
-        while let Err(error) = self.make(leading).await {
-            tracing::debug!(term = leading.term, %error, "cannot create the user root yet; retrying");
+    async fn run(&self, leader: &Leader) {
+        while let Err(error) = self.make(leader).await {
+            tracing::debug!(term = leader.term(), %error, "cannot create the user root yet; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
         // Returning would restart the task.

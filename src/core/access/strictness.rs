@@ -11,7 +11,6 @@ use roost_raft::system::{FIRST_APPLY_VERSION, apply_version};
 use crate::cluster::replica::Replica;
 use crate::config::Config;
 use crate::process::throttle::Throttle;
-use crate::state::View;
 
 /// Each caller is named once in this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(60);
@@ -54,7 +53,7 @@ impl Strictness {
         let read = || -> std::io::Result<Option<bool>> {
             let view = self.replica.view()?;
             let has_begun = apply_version(view.as_ref())? > FIRST_APPLY_VERSION;
-            has_begun.then(|| View::new(view.as_ref()).has_old_defaults()).transpose()
+            has_begun.then(|| view.has_old_defaults()).transpose()
         };
         read().ok().flatten().is_some_and(|found| *self.is_upgraded.get_or_init(|| found))
     }

@@ -125,7 +125,7 @@ impl Accounts {
     ) -> Result<Option<u64>, CallError> {
         let found = {
             let view = self.metastore.view(&asked.call).await?;
-            AccessView::new(view.as_ref()).user(user)?
+            view.access().user(user)?
         };
         let hash = found.as_ref().map(|row| row.password_hash.as_str().into());
         let knows = self.hasher.verify(old, hash).await?;
@@ -165,7 +165,7 @@ impl Accounts {
         let username = asked.message.username.clone();
         let view = self.metastore.view(&asked.call).await?;
         let missing = || Rejection::invalid("user not found");
-        let password = AccessView::new(view.as_ref()).user(&username)?.ok_or_else(missing)?.password_hash;
+        let password = view.access().user(&username)?.ok_or_else(missing)?.password_hash;
         Ok(GetCredentialResponse { status: Some(common::Status::default()), username, password })
     }
 

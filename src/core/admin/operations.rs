@@ -21,7 +21,6 @@ use crate::pb::store::{Worker, WorkerRole};
 use crate::process::host_stats::Machine;
 use crate::quota::load;
 use crate::rpc::handler::CallContext;
-use crate::state::View;
 use crate::state::worker::role_name;
 use crate::{VERSION, limits};
 
@@ -84,7 +83,7 @@ impl Operations {
 
     /// Returns this node as Milvus' three coordinators, and all workers with their own reports.
     async fn topology(&self) -> Result<Vec<Value>, CallError> {
-        let mut workers = View::new(self.replica.view()?.as_ref()).workers()?;
+        let mut workers = self.replica.view()?.workers()?;
         let reads: BTreeSet<i64> =
             workers.iter().filter(|worker| worker.role() == WorkerRole::QueryNode).map(|worker| worker.id).collect();
         // Proxies report themselves. A streaming node answers at the address of its query node.
@@ -133,7 +132,7 @@ impl Operations {
     }
 
     fn workers(&self, role: WorkerRole) -> Result<Vec<Worker>, CallError> {
-        Ok(View::new(self.replica.view()?.as_ref()).workers()?.into_iter().filter(|one| one.role() == role).collect())
+        Ok(self.replica.view()?.workers()?.into_iter().filter(|one| one.role() == role).collect())
     }
 
     async fn infos_of(&self, workers: &[Worker]) -> Vec<Value> {

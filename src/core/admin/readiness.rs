@@ -16,8 +16,7 @@ use crate::pb::common::{self, StateCode};
 use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, ComponentInfo, ComponentStates};
 use crate::pb::rootcoord::root_coord_client::RootCoordClient;
 use crate::quota::{self, load::NodeLoads};
-use crate::state::View;
-use crate::state::access::{AccessView, ROOT};
+use crate::state::access::ROOT;
 use std::time::Duration;
 
 /// A node that cannot confirm a read for this long is not ready. An election with default settings takes less.
@@ -61,7 +60,7 @@ impl Health {
         if !self.lacks_root.load(Ordering::Relaxed) {
             return false;
         }
-        let known = self.replica.view().map(|view| matches!(AccessView::new(view.as_ref()).user(ROOT), Ok(Some(_))));
+        let known = self.replica.view().map(|view| matches!(view.access().user(ROOT), Ok(Some(_))));
         let lacks = !known.unwrap_or(false);
         // `root` cannot be dropped.
         self.lacks_root.store(lacks, Ordering::Relaxed);
@@ -165,7 +164,7 @@ impl Health {
         let is_healthy = reasons.is_empty();
         // As in Milvus, a cluster that denies some requests on purpose is healthy.
         // A node that cannot read its tables stops.
-        let in_force = self.replica.view().and_then(|view| self.quota.in_force(&View::new(view.as_ref())));
+        let in_force = self.replica.view().and_then(|view| self.quota.in_force(&view));
         let mut denials = quota::in_cluster(in_force.as_deref().unwrap_or(&self.quota), self.replica.disk_full());
         denials.extend(self.loads.denials());
         reasons.extend(denials.iter().map(|denial| denial.reason().to_owned()));

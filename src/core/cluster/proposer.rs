@@ -30,6 +30,10 @@ impl Proposer {
         Arc::new(Proposer { replica, clock })
     }
 
+    pub(super) fn replica(&self) -> &Arc<dyn Replica> {
+        &self.replica
+    }
+
     /// Executes `command` on behalf of `call`. The request id of the call makes a repeat harmless.
     pub async fn propose(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         let reply = decode(&self.execute(call, command).await?)?;
@@ -77,17 +81,18 @@ impl Proposer {
     }
 
     /// Returns the time that an entry would get now.
-    pub fn now_ms(&self) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         self.clock.now_ms()
     }
 
-    /// Waits until this node's clock is trusted in `term`. A leader task waits for this once, before it proposes.
-    pub async fn clock_settled(&self, term: u64) {
-        self.clock.settling(term).await;
+    /// Waits until this node's clock is trusted in `term`. An earlier term needs no wait, as the log rejects it.
+    pub(crate) async fn clock_settled(&self, term: u64) {
+        if self.clock.settled_term() < term {
+            self.clock.settling(term).await;
+        }
     }
 
-    /// Executes an idempotent command of a leader task. The command is fenced by the task's term. The task is
-    /// responsible for waiting until the clock is trusted.
+    /// Executes an idempotent command, fenced by `term`. The clock must have settled; `Leader::propose` sees to that.
     pub async fn propose_internal(&self, term: u64, command: Command) -> Result<Reply, CallError> {
         let applied = in_time(self.replica.propose(self.internal(term, command)?)).await?;
         let reply = decode(&applied.reply)?;
@@ -97,7 +102,7 @@ impl Proposer {
 
     /// Commits a command that cannot be rejected. Returns once the command is certain to be executed, whichever node
     /// leads then.
-    pub async fn commit_internal(&self, term: u64, command: Command) -> Result<(), CallError> {
+    pub(super) async fn commit_internal(&self, term: u64, command: Command) -> Result<(), CallError> {
         in_time(self.replica.commit(self.internal(term, command)?)).await
     }
 

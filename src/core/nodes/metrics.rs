@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 
 use super::watch::WorkerHub;
 use crate::cluster::replica::Replica;
-use crate::state::{View, worker};
+use crate::state::worker;
 
 /// Counts what this node did for worker nodes.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +53,7 @@ impl fmt::Debug for WorkerGauges {
 impl Collector for WorkerGauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         // If the tables cannot be read, the node stops, so these gauges are left out.
-        if let Ok(workers) = self.replica.view().and_then(|view| View::new(view.as_ref()).workers()) {
+        if let Ok(workers) = self.replica.view().and_then(|view| view.workers()) {
             let family = Family::<WorkerLabels, Gauge>::default();
             for worker in workers {
                 let standing = match (worker.draining, worker.frozen) {

@@ -9,17 +9,16 @@ use prost::Message;
 
 use crate::MILVUS_VERSION;
 use crate::cluster::call_error::CallError;
-use crate::cluster::leader::LeaderTerm;
+use crate::cluster::leader::Leader;
 use crate::cluster::lessor::Lessor;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{Peer, Replica};
+use crate::cluster::replica::Peer;
 use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcd::api::request_op::Request as Op;
 use crate::pb::etcd::api::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use crate::pb::etcd::kv::KeyValue;
 use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply};
 use crate::state::worker::{SessionValue, counted, counter_key, folder, parse_version};
-use crate::state::{Command, Reply, View};
+use crate::state::{Command, Reply};
 
 /// How long the published sessions outlive their leader, in seconds. Milvus' own sessions use 30.
 const PUBLISHED_TTL_S: i64 = 30;
@@ -74,8 +73,6 @@ impl From<io::Error> for Error {
 
 /// Publishes and renews the coordinator's sessions.
 pub(super) struct Publisher {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     lessor: Arc<Lessor>,
     folder: String,
     /// The folder of another Milvus' catalogue, which must be empty if it is set.
@@ -83,21 +80,15 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub fn new(
-        replica: Arc<dyn Replica>,
-        proposer: Arc<Proposer>,
-        lessor: Arc<Lessor>,
-        root: &str,
-        publish: Publish,
-    ) -> Self {
+    pub fn new(lessor: Arc<Lessor>, root: &str, publish: Publish) -> Self {
         let foreign = (publish == Publish::UnlessTaken).then(|| format!("{root}/{FOREIGN_CATALOGUE}"));
-        Publisher { replica, proposer, lessor, folder: folder(root), foreign }
+        Publisher { lessor, folder: folder(root), foreign }
     }
 
     /// Fails if another Milvus keeps its catalogue under the root.
-    fn check_free(&self) -> Result<(), Error> {
+    fn check_free(&self, leader: &Leader) -> Result<(), Error> {
         let Some(folder) = &self.foreign else { return Ok(()) };
-        match keyspace::has_below(self.replica.view()?.as_ref(), folder.as_bytes())? {
+        match keyspace::has_below(leader.view()?.as_ref(), folder.as_bytes())? {
             true => Err(Error::Taken(folder.clone())),
             false => Ok(()),
         }
@@ -105,58 +96,58 @@ impl Publisher {
 
     /// Deletes the sessions that were published before the other Milvus arrived, because its coordinators wait for
     /// these keys.
-    async fn withdraw(&self, leading: LeaderTerm, lease: &mut Option<i64>) {
+    async fn withdraw(&self, leader: &Leader, lease: &mut Option<i64>) {
         let Some(id) = lease.take() else { return };
-        if let Err(error) = self.propose(leading, KeyspaceCommand::RevokeLease { id }).await {
-            tracing::warn!(term = leading.term, %error, "cannot delete the coordinator's sessions; they will expire");
+        if let Err(error) = self.propose(leader, KeyspaceCommand::RevokeLease { id }).await {
+            tracing::warn!(term = leader.term(), %error, "cannot delete the coordinator's sessions; they will expire");
         }
     }
 
     /// Returns whether any node needs a coordinator. Nodes register before they need one.
-    fn is_awaited(&self) -> io::Result<bool> {
+    fn is_awaited(&self, leader: &Leader) -> io::Result<bool> {
         if self.foreign.is_none() {
             return Ok(true);
         }
-        let workers = View::new(self.replica.view()?.as_ref()).workers()?;
+        let workers = leader.view()?.workers()?;
         Ok(workers.iter().any(|worker| is_coordinated(&worker.version)))
     }
 
     /// Publishes the sessions, or renews them. `lease` is the lease under which they were published in this term.
-    pub async fn keep(&self, leading: LeaderTerm, lease: &mut Option<i64>) {
-        match self.is_awaited() {
+    pub async fn keep(&self, leader: &Leader, lease: &mut Option<i64>) {
+        match self.is_awaited(leader) {
             Ok(false) if lease.is_none() => return,
             Ok(_) => {}
-            Err(error) => return tracing::error!(term = leading.term, %error, "cannot read worker nodes"),
+            Err(error) => return tracing::error!(term = leader.term(), %error, "cannot read worker nodes"),
         }
-        if let Err(error) = self.check_free() {
-            tracing::warn!(term = leading.term, %error, "coordinator's sessions not published");
-            return self.withdraw(leading, lease).await;
+        if let Err(error) = self.check_free(leader) {
+            tracing::warn!(term = leader.term(), %error, "coordinator's sessions not published");
+            return self.withdraw(leader, lease).await;
         }
         let kept = match *lease {
-            Some(lease) => self.stands(lease).await,
+            Some(lease) => self.stands(leader, lease).await,
             None => Ok(false),
         };
         let outcome = match kept {
             Ok(true) => return,
-            Ok(false) => self.publish(leading).await,
+            Ok(false) => self.publish(leader).await,
             Err(error) => Err(error),
         };
         match outcome {
             Ok(granted) => {
-                tracing::info!(term = leading.term, "coordinator's sessions published");
+                tracing::info!(term = leader.term(), "coordinator's sessions published");
                 *lease = Some(granted);
             }
-            Err(error) => tracing::warn!(term = leading.term, %error, "coordinator's sessions not published"),
+            Err(error) => tracing::warn!(term = leader.term(), %error, "coordinator's sessions not published"),
         }
     }
 
     /// Renews the published sessions and returns whether all of them still exist and name this node's address.
-    async fn stands(&self, lease: i64) -> Result<bool, Error> {
+    async fn stands(&self, leader: &Leader, lease: i64) -> Result<bool, Error> {
         if self.lessor.renew(lease).await?.is_none() {
             return Ok(false);
         }
-        let address = self.own_address()?;
-        let view = self.replica.view()?;
+        let address = self.own_address(leader)?;
+        let view = leader.view()?;
         for role in COORDINATORS {
             let row = keyspace::get(view.as_ref(), &self.key(role))?;
             if row.is_none_or(|row| row.lease != lease || session_in(&row).address != address) {
@@ -166,8 +157,8 @@ impl Publisher {
         Ok(true)
     }
 
-    fn own_address(&self) -> Result<String, Error> {
-        let own = self.replica.members().into_iter().find(|member| member.id == self.replica.node_id());
+    fn own_address(&self, leader: &Leader) -> Result<String, Error> {
+        let own = leader.replica().members().into_iter().find(|member| member.id == leader.replica().node_id());
         own.map(|own| own.internal).filter(|address| !address.is_empty()).ok_or(Error::NoAddress)
     }
 
@@ -176,13 +167,13 @@ impl Publisher {
     }
 
     /// Writes all sessions in one transaction, which does nothing if any of them changed since it was read.
-    async fn publish(&self, leading: LeaderTerm) -> Result<i64, Error> {
-        let members = self.replica.members();
-        let address = self.own_address()?;
+    async fn publish(&self, leader: &Leader) -> Result<i64, Error> {
+        let members = leader.replica().members();
+        let address = self.own_address(leader)?;
         let (mut compare, mut known_id) = (Vec::new(), None);
         let counter = counter_key(&self.folder);
         let next = {
-            let view = self.replica.view()?;
+            let view = leader.view()?;
             for role in COORDINATORS {
                 let row = keyspace::get(view.as_ref(), &self.key(role))?;
                 if let Some(row) = &row {
@@ -203,7 +194,7 @@ impl Publisher {
         };
         let lease = rand::random_range(1..=i64::MAX);
         let grant = KeyspaceCommand::GrantLease { id: lease, ttl_s: PUBLISHED_TTL_S };
-        self.propose(leading, grant).await?;
+        self.propose(leader, grant).await?;
         let mut success = Vec::new();
         let server_id = known_id.unwrap_or(next);
         if known_id.is_none() {
@@ -211,11 +202,11 @@ impl Publisher {
             success.push(put(PutRequest { key: counter, value, ..PutRequest::default() }));
         }
         for role in COORDINATORS {
-            let value = self.value(role, server_id, lease, &address).encode();
+            let value = self.value(leader, role, server_id, lease, &address).encode();
             success.push(put(PutRequest { key: self.key(role), value, lease, ..PutRequest::default() }));
         }
         let txn = TxnRequest { compare, success, failure: Vec::new() };
-        match self.propose(leading, KeyspaceCommand::Txn(txn.encode_to_vec())).await? {
+        match self.propose(leader, KeyspaceCommand::Txn(txn.encode_to_vec())).await? {
             KeyspaceReply::Done(answer) if TxnResponse::decode(answer.as_slice()).is_ok_and(|done| done.succeeded) => {
                 Ok(lease)
             }
@@ -224,7 +215,7 @@ impl Publisher {
         }
     }
 
-    fn value(&self, role: &str, server_id: i64, lease_id: i64, address: &str) -> SessionValue {
+    fn value(&self, leader: &Leader, role: &str, server_id: i64, lease_id: i64, address: &str) -> SessionValue {
         SessionValue {
             server_id,
             server_name: role.to_owned(),
@@ -234,13 +225,13 @@ impl Publisher {
             version: MILVUS_VERSION.to_owned(),
             lease_id,
             host_name: address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned(),
-            server_labels: [(PUBLISHED_BY.to_owned(), self.replica.cluster_id().to_string())].into(),
+            server_labels: [(PUBLISHED_BY.to_owned(), leader.replica().cluster_id().to_string())].into(),
             ..SessionValue::default()
         }
     }
 
-    async fn propose(&self, leading: LeaderTerm, command: KeyspaceCommand) -> Result<KeyspaceReply, Error> {
-        match self.proposer.propose_internal(leading.term, Command::Keyspace(command)).await? {
+    async fn propose(&self, leader: &Leader, command: KeyspaceCommand) -> Result<KeyspaceReply, Error> {
+        match leader.propose(Command::Keyspace(command)).await? {
             Reply::Keyspace(KeyspaceReply::Refused(_)) => Err(Error::Outrun),
             Reply::Keyspace(reply) => Ok(reply),
             _ => Err(Error::Outrun),

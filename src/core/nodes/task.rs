@@ -6,19 +6,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::proxy::SessionFolder;
 use super::publish::{Publish, Publisher};
 use super::{VersionGate, wal_kind};
 use crate::cluster::call_error::CallError;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
+use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::lessor::Lessor;
 use crate::cluster::loads::Loads;
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::Replica;
-use crate::state::{Command, Event, View, WorkerCommand, worker};
+use crate::cluster::replica::Change;
+use crate::state::{Command, Event, WorkerCommand, worker};
 
 /// Interval at which the leader renews its published sessions and cleans up the loads of workers.
 const SESSIONS_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,8 +25,6 @@ const SESSION_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs the leader's work for worker nodes.
 pub struct SessionTask {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     loads: Arc<Loads>,
     /// Milvus' etcd.rootPath.
     root: String,
@@ -47,8 +43,6 @@ impl Drop for CloseOnDrop<'_> {
 
 impl SessionTask {
     pub fn new(
-        replica: Arc<dyn Replica>,
-        proposer: Arc<Proposer>,
         lessor: Arc<Lessor>,
         loads: Arc<Loads>,
         root: &str,
@@ -57,52 +51,49 @@ impl SessionTask {
     ) -> Arc<Self> {
         let publisher = match publish {
             Publish::Never => None,
-            Publish::UnlessTaken | Publish::Always => {
-                Some(Publisher::new(replica.clone(), proposer.clone(), lessor, root, publish))
-            }
+            Publish::UnlessTaken | Publish::Always => Some(Publisher::new(lessor, root, publish)),
         };
-        Arc::new(SessionTask { replica, proposer, loads, root: root.to_owned(), versions, publisher })
+        Arc::new(SessionTask { loads, root: root.to_owned(), versions, publisher })
     }
 
     /// Commits the session prefix and the served versions, unless the tables already hold them.
-    async fn configure(&self, leading: LeaderTerm) -> Result<(), CallError> {
+    async fn configure(&self, leader: &Leader) -> Result<(), CallError> {
         let (book, served, is_upgraded) = {
-            let view = self.replica.view()?;
-            let view = View::new(view.as_ref());
+            let view = leader.view()?;
             (view.worker_book()?, self.versions.served(&view)?, view.has_old_defaults()?)
         };
         let root = self.root.clone();
         if book.served() != served {
             let command = Command::Worker(WorkerCommand::Configure { root: root.clone(), served });
-            match self.proposer.propose_internal(leading.term, command).await {
+            match leader.propose(command).await {
                 // Workers must go on registering while the cluster has not reached this command's version.
                 Err(_) if is_upgraded => {}
                 outcome => return outcome.map(drop),
             }
         }
         if book.session_prefix != worker::folder(&root) {
-            self.proposer.propose_internal(leading.term, Command::Worker(WorkerCommand::SetPrefix { root })).await?;
+            leader.propose(Command::Worker(WorkerCommand::SetPrefix { root })).await?;
         }
         Ok(())
     }
 
     /// Makes the processes that start from now on use the log that the streaming nodes use.
-    async fn pin_wal_kind(&self, leading: LeaderTerm) -> Result<(), CallError> {
-        let command = wal_kind::pin(self.replica.view()?.as_ref(), &self.root)?;
+    async fn pin_wal_kind(&self, leader: &Leader) -> Result<(), CallError> {
+        let command = wal_kind::pin(leader.view()?.as_ref(), &self.root)?;
         if let Some(command) = command {
-            self.proposer.propose_internal(leading.term, command).await?;
+            leader.propose(command).await?;
         }
         Ok(())
     }
 
     /// Logs each node of an unsupported version once. `named` holds those that were logged and still exist.
-    fn name_unsupported(&self, named: &mut BTreeSet<i64>) -> io::Result<()> {
-        let view = self.replica.view()?;
-        if SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &self.replica.members())? {
+    fn name_unsupported(&self, leader: &Leader, named: &mut BTreeSet<i64>) -> io::Result<()> {
+        let view = leader.view()?;
+        if SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &leader.replica().members())? {
             return Ok(());
         }
         let before = std::mem::take(named);
-        for worker in View::new(view.as_ref()).workers()? {
+        for worker in view.workers()? {
             let Some(complaint) = self.versions.complaint(&worker) else { continue };
             if named.insert(worker.id) && !before.contains(&worker.id) {
                 let role = worker::role_name(worker.role());
@@ -113,27 +104,27 @@ impl SessionTask {
     }
 
     /// Compares everything that this task has committed with what is true now. The next round repeats what fails.
-    async fn keep_up(&self, leading: LeaderTerm, published: &mut Option<i64>) {
-        self.sweep();
-        if let Err(error) = self.configure(leading).await {
-            tracing::debug!(term = leading.term, %error, "settings of workers not committed");
+    async fn keep_up(&self, leader: &Leader, published: &mut Option<i64>) {
+        self.sweep(leader);
+        if let Err(error) = self.configure(leader).await {
+            tracing::debug!(term = leader.term(), %error, "settings of workers not committed");
         }
         if let Some(publisher) = &self.publisher {
-            publisher.keep(leading, published).await;
+            publisher.keep(leader, published).await;
         }
         if published.is_some()
-            && let Err(error) = self.pin_wal_kind(leading).await
+            && let Err(error) = self.pin_wal_kind(leader).await
         {
-            tracing::debug!(term = leading.term, %error, "mq.type not stored");
+            tracing::debug!(term = leader.term(), %error, "mq.type not stored");
         }
     }
 
     /// Removes the loads of workers whose end was missed, or that reported once more after their end.
-    fn sweep(&self) {
+    fn sweep(&self, leader: &Leader) {
         if self.loads.is_empty() {
             return;
         }
-        let found = self.replica.view().and_then(|view| View::new(view.as_ref()).workers());
+        let found = leader.view().and_then(|view| view.workers());
         // If the tables cannot be read, the node stops.
         if let Ok(workers) = found {
             let ids: BTreeSet<i64> = workers.into_iter().map(|worker| worker.id).collect();
@@ -142,9 +133,9 @@ impl SessionTask {
     }
 
     /// Removes the load of a worker that no longer exists.
-    fn handle(&self, event: &Event) {
+    fn handle(&self, leader: &Leader, event: &Event) {
         let Event::WorkerChanged { id } = event else { return };
-        let found = self.replica.view().and_then(|view| View::new(view.as_ref()).worker(*id));
+        let found = leader.view().and_then(|view| view.worker(*id));
         if matches!(found, Ok(None)) {
             self.loads.forget(*id);
         }
@@ -157,14 +148,13 @@ impl LeaderTask for SessionTask {
         "sessions"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         let _closing = CloseOnDrop(&self.loads);
         self.loads.clear();
-        let mut events = self.replica.events();
-        self.proposer.clock_settled(leading.term).await;
-        while let Err(error) = self.configure(leading).await {
+        let mut changes = leader.changes();
+        while let Err(error) = self.configure(leader).await {
             // A cluster that is being upgraded rejects the command until its last member is replaced.
-            tracing::debug!(term = leading.term, %error, "session prefix not committed yet; retrying");
+            tracing::debug!(term = leader.term(), %error, "session prefix not committed yet; retrying");
             tokio::time::sleep(SESSION_RETRY_DELAY).await;
         }
         let mut published = None;
@@ -173,22 +163,21 @@ impl LeaderTask for SessionTask {
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                batch = events.recv() => match batch {
-                    Ok(batch) => {
-                        batch.events.iter().for_each(|event| self.handle(event));
+                change = changes.next() => match change {
+                    Change::Events(events) => {
+                        events.iter().for_each(|event| self.handle(leader, event));
                         // A new node waits for a coordinator.
-                        let came = batch.events.iter().any(|event| matches!(event, Event::WorkerChanged { .. }));
+                        let came = events.iter().any(|event| matches!(event, Event::WorkerChanged { .. }));
                         if let Some(publisher) = self.publisher.as_ref().filter(|_| came && published.is_none()) {
-                            publisher.keep(leading, &mut published).await;
+                            publisher.keep(leader, &mut published).await;
                         }
                     }
-                    Err(RecvError::Lagged(_)) => self.sweep(),
-                    Err(RecvError::Closed) => return std::future::pending().await,
+                    Change::Reset => self.sweep(leader),
                 },
                 _ = due.tick() => {
                     // If the tables cannot be read, the node stops.
-                    let _ = self.name_unsupported(&mut named);
-                    self.keep_up(leading, &mut published).await;
+                    let _ = self.name_unsupported(leader, &mut named);
+                    self.keep_up(leader, &mut published).await;
                 }
             }
         }

@@ -8,14 +8,14 @@ use prost::Message;
 
 use super::*;
 use crate::cluster::call::Requests;
-use crate::cluster::leader;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
+use crate::cluster::leader::{self, Leader};
 use crate::cluster::lessor::Lessor;
 use crate::cluster::loads::Loads;
 use crate::cluster::peers::Peers;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::{Relay, Renewal};
-use crate::cluster::replica::{Peer, Replica};
+use crate::cluster::replica::{Change, Peer, Replica};
 use crate::config::Milvus;
 use crate::pb::common::{MessageId, WalName};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
@@ -47,16 +47,16 @@ async fn solo_on(replica: Arc<SoloReplica>, publish: Publish, settings: Milvus) 
     *replica.members.lock() = vec![own, other];
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
     let proposer = Proposer::new(replica.clone(), clock.clone());
-    let lessor = Lessor::new(replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
+    let lessor = Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
     let loads = Arc::<Loads>::default();
     let (peers, requests) = (Arc::new(Peers::new(None)), Requests::new(1, 1));
     let metrics = Arc::new(Metrics::new());
     let relay = Relay::new(replica.clone(), proposer.clone(), lessor.clone(), loads.clone(), peers, requests, metrics);
     let versions = VersionGate::of(&settings);
-    let task = SessionTask::new(replica.clone(), proposer, lessor.clone(), loads.clone(), "by-dev", publish, versions);
+    let task = SessionTask::new(lessor.clone(), loads.clone(), "by-dev", publish, versions);
     clock.settled_for(1);
     replica.lead(1);
-    tokio::spawn(leader::run(replica.clone(), vec![lessor, task]));
+    tokio::spawn(leader::run(proposer, vec![lessor, task]));
     let solo = Solo { replica, clock, relay, loads };
     solo.until("sessions have a place", |view| !view.worker_book().unwrap().session_prefix.is_empty()).await;
     solo
@@ -65,7 +65,7 @@ async fn solo_on(replica: Arc<SoloReplica>, publish: Publish, settings: Milvus) 
 impl Solo {
     async fn until(&self, what: &str, holds: impl Fn(&View<'_>) -> bool) {
         let waiting = async {
-            while !holds(&View::new(self.replica.view().unwrap().as_ref())) {
+            while !holds(&self.replica.view().unwrap()) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
@@ -214,22 +214,22 @@ async fn the_leader_publishes_where_the_coordinator_is() {
 async fn nothing_is_published_before_a_node_needs_it_or_where_another_milvus_keeps_its_catalogue() {
     let solo = solo(Publish::UnlessTaken).await;
     let publisher = |publish| {
-        let proposer = Proposer::new(solo.replica.clone(), solo.clock.clone());
-        let lessor = Lessor::new(solo.replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
-        super::publish::Publisher::new(solo.replica.clone(), proposer, lessor, "by-dev", publish)
+        let lessor = Lessor::new(solo.replica.clone(), Arc::new(SystemClock::default()));
+        super::publish::Publisher::new(lessor, "by-dev", publish)
     };
     let (wary, bold) = (publisher(Publish::UnlessTaken), publisher(Publish::Always));
-    let (leading, mut lease) = (leader::LeaderTerm { term: 1 }, None);
-    wary.keep(leading, &mut lease).await;
+    let leader = Leader::new(Proposer::new(solo.replica.clone(), solo.clock.clone()), 1);
+    let mut lease = None;
+    wary.keep(&leader, &mut lease).await;
     solo.register_version("old", 60, "2.3.5").await;
-    wary.keep(leading, &mut lease).await;
+    wary.keep(&leader, &mut lease).await;
     assert_eq!((lease, solo.session("mixcoord")), (None, None), "nobody needs a coordinator of ours");
     let catalogue = "by-dev/meta/root-coord/database/db-info/1";
     solo.put(catalogue, "x").await;
     solo.register_version("new", 60, "2.6.20").await;
-    wary.keep(leading, &mut lease).await;
+    wary.keep(&leader, &mut lease).await;
     assert_eq!((lease, solo.session("mixcoord")), (None, None), "another Milvus lives here");
-    bold.keep(leading, &mut lease).await;
+    bold.keep(&leader, &mut lease).await;
     assert!(lease.is_some() && solo.session("mixcoord").is_some(), "an operator knows better");
 }
 
@@ -244,21 +244,21 @@ async fn a_node_that_registers_finds_the_coordinator_soon() {
 async fn another_coordinators_sessions_are_left_alone() {
     let solo = solo(Publish::Never).await;
     solo.put("by-dev/meta/session/rootcoord", "{\"ServerID\":9,\"Address\":\"10.9.9.9:53100\"}").await;
-    let proposer = Proposer::new(solo.replica.clone(), solo.clock.clone());
-    let lessor = Lessor::new(solo.replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
-    let publisher = super::publish::Publisher::new(solo.replica.clone(), proposer, lessor, "by-dev", Publish::Always);
+    let leader = Leader::new(Proposer::new(solo.replica.clone(), solo.clock.clone()), 1);
+    let lessor = Lessor::new(solo.replica.clone(), Arc::new(SystemClock::default()));
+    let publisher = super::publish::Publisher::new(lessor, "by-dev", Publish::Always);
     let mut lease = None;
     let before = solo.applied().await;
-    publisher.keep(leader::LeaderTerm { term: 1 }, &mut lease).await;
+    publisher.keep(&leader, &mut lease).await;
     assert_eq!((lease, solo.applied().await), (None, before), "nothing is written");
     assert_eq!(solo.session("mixcoord"), None);
     // An unreadable session is not ours just because a member has no address.
     solo.put("by-dev/meta/session/rootcoord", "x").await;
     solo.replica.members.lock().push(Peer { id: 3, ..Peer::default() });
-    publisher.keep(leader::LeaderTerm { term: 1 }, &mut lease).await;
+    publisher.keep(&leader, &mut lease).await;
     assert_eq!((lease, solo.key("by-dev/meta/session/rootcoord").unwrap().value.as_slice()), (None, b"x".as_slice()));
     solo.put("by-dev/meta/session/rootcoord", "{\"ServerID\":9,\"Address\":\"10.0.0.8:22125\"}").await;
-    publisher.keep(leader::LeaderTerm { term: 1 }, &mut lease).await;
+    publisher.keep(&leader, &mut lease).await;
     let session = solo.session("mixcoord").unwrap();
     assert_eq!((Some(session.lease_id), session.server_id), (lease, 9), "that was one of our own nodes");
 }
@@ -312,7 +312,7 @@ async fn nodes_of_unsupported_versions_are_named_and_drained_unless_the_cluster_
             let (id, _) = solo.register_version(version, 60, version).await;
             // An operator cannot undo it by mistake.
             solo.submit(Command::Worker(WorkerCommand::Drain { id, draining: false })).await;
-            let worker = View::new(solo.replica.view().unwrap().as_ref()).worker(id).unwrap().unwrap();
+            let worker = solo.replica.view().unwrap().worker(id).unwrap().unwrap();
             assert_eq!(worker.draining, is_named && drained, "{yaml}, {version}");
             let complaint = gate.complaint(&worker);
             assert_eq!(complaint.is_some(), is_named, "{yaml}, {version}");
@@ -326,9 +326,10 @@ async fn the_served_versions_apply_to_nodes_that_are_already_there() {
     let solo = solo_on(SoloReplica::new(), Publish::Never, Milvus::default()).await;
     let (id, _) = solo.register_version("new", 60, "3.0.0").await;
     let is_draining = |view: &View<'_>| view.worker(id).unwrap().unwrap().draining;
-    let mut events = solo.replica.events();
+    let mut changes = solo.replica.changes();
     solo.submit(Command::Worker(WorkerCommand::Configure { root: "by-dev".into(), served: None })).await;
-    assert!(events.recv().await.unwrap().events.contains(&crate::state::Event::WorkerChanged { id }));
+    let Change::Events(events) = changes.next().await else { panic!("events were missed") };
+    assert!(events.contains(&crate::state::Event::WorkerChanged { id }));
     solo.until("the leader's settings count again", is_draining).await;
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures::Stream;
 use futures::stream::try_unfold;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
@@ -14,7 +13,7 @@ use super::wire;
 use crate::cluster::replica::Replica;
 use crate::pb::session::{Gone, WatchResponse};
 use crate::process::shutdown::Shutdown;
-use crate::state::{Event, View};
+use crate::state::Event;
 
 /// Maximum number of worker watches at one node. Each watch reads the tables itself, and at worst all workers.
 const WORKER_WATCHES_MAX: usize = 1024;
@@ -45,23 +44,17 @@ impl WorkerHub {
         Arc::new(WorkerHub { replica, changed: watch::Sender::new(0), watchers })
     }
 
-    /// Follows changes from this call on, until `shutdown` is requested or the replica is closed.
+    /// Follows changes from this call on, until `shutdown` is requested.
     pub fn follow(self: Arc<Self>, shutdown: Shutdown) -> impl Future<Output = ()> + Send {
         // The subscription must precede any watch, so it does not wait for the first poll of the future.
-        let mut events = self.replica.events();
+        let mut changes = self.replica.changes();
         async move {
             loop {
-                let batch = tokio::select! {
+                let change = tokio::select! {
                     _ = shutdown.requested() => return,
-                    batch = events.recv() => batch,
+                    change = changes.next() => change,
                 };
-                let changed = match batch {
-                    // An empty batch means that a snapshot replaced the rows.
-                    Ok(batch) => batch.events.is_empty() || batch.events.iter().any(is_of_workers),
-                    Err(RecvError::Lagged(_)) => true,
-                    Err(RecvError::Closed) => return,
-                };
-                if changed {
+                if change.may_include(is_of_workers) {
                     self.changed.send_modify(|times| *times += 1);
                 }
             }
@@ -105,7 +98,7 @@ impl Watcher {
             // The result may contain all workers, which are thousands of rows.
             let reading = tokio::task::spawn_blocking(move || {
                 let view = replica.view()?;
-                View::new(view.as_ref()).worker_changes(after)
+                view.worker_changes(after)
             });
             let changes = reading.await.map_err(|error| unread(io::Error::other(error)))?.map_err(unread)?;
             if !self.begun || changes.revision != self.after {

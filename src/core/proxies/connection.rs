@@ -15,8 +15,8 @@ use super::changes::of_database;
 use super::dropped_names::DroppedNames;
 use super::invalidation::{Invalidation, Pending, StaleMeta};
 use super::statuses::ProxyLine;
+use crate::cluster::leader::Leader;
 use crate::cluster::leader::tso::Oracle;
-use crate::cluster::replica::Replica;
 use crate::limits;
 use crate::nodes::milvus_channel::{NodeChannel, dial};
 use crate::nodes::proxy::Session;
@@ -27,14 +27,12 @@ use crate::pb::proxy::{
     RefreshPolicyInfoCacheRequest, SetRatesRequest,
 };
 use crate::process::backoff::Backoff;
-use crate::state::View;
 
 /// Milvus' code for reading all grants again.
 const CACHE_REFRESH: i32 = 7;
 
 /// The resources that all connections use.
 pub struct Shared {
-    pub replica: Arc<dyn Replica>,
     pub oracle: Arc<Oracle>,
     pub departed: Arc<DroppedNames>,
     /// Milvus' name of the cluster, which its processes send with each call.
@@ -157,7 +155,7 @@ impl ProxyConnection {
     }
 
     /// Sends invalidations and rates until the task is aborted.
-    pub async fn serve(self: Arc<Self>, shared: Arc<Shared>) {
+    pub async fn serve(self: Arc<Self>, leader: Leader, shared: Arc<Shared>) {
         let client = match self.client(&shared.cluster) {
             Ok(client) => client,
             Err(error) => {
@@ -170,7 +168,7 @@ impl ProxyConnection {
         };
         let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
         loop {
-            let outcome = match self.send_invalidations(&client, &shared).await {
+            let outcome = match self.send_invalidations(&client, &leader, &shared).await {
                 Err(error @ Error::Unreachable(_)) => Err(error),
                 // A proxy that rejects an invalidation still needs its rates.
                 sent => self.send_rates(&client).await.and(sent),
@@ -196,7 +194,7 @@ impl ProxyConnection {
     }
 
     /// Sends the pending invalidations. Those that fail become pending again.
-    async fn send_invalidations(&self, client: &Client, shared: &Shared) -> Result<(), Error> {
+    async fn send_invalidations(&self, client: &Client, leader: &Leader, shared: &Shared) -> Result<(), Error> {
         let (taken, latest) = {
             let mut pending = self.pending.lock();
             (pending.take(), self.latest.load(Ordering::Relaxed))
@@ -212,7 +210,7 @@ impl ProxyConnection {
             Err(error)
         };
         let folded: Vec<Invalidation> = taken.iter().cloned().collect();
-        let things = match expanded(taken, shared) {
+        let things = match expanded(taken, leader, shared) {
             Ok(things) => things,
             Err(error) => return put_back(&folded, Error::Here(format!("cannot read the tables: {error}"))),
         };
@@ -270,12 +268,11 @@ impl ProxyConnection {
 }
 
 /// Expands `Everything` to all names in the tables and the latest dropped ones.
-fn expanded(things: BTreeSet<Invalidation>, shared: &Shared) -> io::Result<Vec<Invalidation>> {
+fn expanded(things: BTreeSet<Invalidation>, leader: &Leader, shared: &Shared) -> io::Result<Vec<Invalidation>> {
     if !things.contains(&Invalidation::Everything) {
         return Ok(things.into_iter().collect());
     }
-    let view = shared.replica.view()?;
-    let view = View::new(view.as_ref());
+    let view = leader.view()?;
     let mut databases: BTreeSet<String> = shared.departed.databases().into_iter().collect();
     let mut users: BTreeSet<String> = shared.departed.users().into_iter().collect();
     databases.extend(view.databases(None, usize::MAX)?.into_iter().map(|row| row.name));

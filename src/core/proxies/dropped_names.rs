@@ -7,13 +7,12 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::broadcast::error::RecvError;
 
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{Change, Replica};
 use crate::limits::LIST_PAGE;
 use crate::process::shutdown::Shutdown;
+use crate::state::Event;
 use crate::state::access::AccessEvent;
-use crate::state::{Event, View};
 
 /// Maximum number of names of dropped databases that are kept, and of deleted users.
 const DEPARTED_NAMES_MAX: usize = 1024;
@@ -33,22 +32,19 @@ struct Names {
 }
 
 impl DroppedNames {
-    /// Records names from this call on, until `shutdown` is requested or the replica closes.
+    /// Records names from this call on, until `shutdown` is requested.
     pub fn follow(self: Arc<Self>, replica: Arc<dyn Replica>, shutdown: Shutdown) -> impl Future<Output = ()> + Send {
-        let mut events = replica.events();
+        let mut changes = replica.changes();
         async move {
             self.compare(replica.as_ref());
             loop {
-                let batch = tokio::select! {
+                let change = tokio::select! {
                     _ = shutdown.requested() => return,
-                    batch = events.recv() => batch,
+                    change = changes.next() => change,
                 };
-                match batch {
-                    // An empty batch means that a snapshot replaced the tables.
-                    Ok(batch) if batch.events.is_empty() => self.compare(replica.as_ref()),
-                    Ok(batch) => batch.events.iter().for_each(|event| self.record(replica.as_ref(), event)),
-                    Err(RecvError::Lagged(_)) => self.compare(replica.as_ref()),
-                    Err(RecvError::Closed) => return,
+                match change {
+                    Change::Events(events) => events.iter().for_each(|event| self.record(replica.as_ref(), event)),
+                    Change::Reset => self.compare(replica.as_ref()),
                 }
             }
         }
@@ -108,7 +104,6 @@ impl Names {
 /// Returns the names of all databases and of all users.
 fn names_in(replica: &dyn Replica) -> io::Result<(BTreeSet<String>, BTreeSet<String>)> {
     let view = replica.view()?;
-    let view = View::new(view.as_ref());
     let (mut databases, mut users) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let page = view.databases(databases.last().map(String::as_str), LIST_PAGE)?;
@@ -129,7 +124,7 @@ fn names_in(replica: &dyn Replica) -> io::Result<(BTreeSet<String>, BTreeSet<Str
 }
 
 fn is_gone(replica: &dyn Replica, user: &str) -> bool {
-    let found = replica.view().and_then(|view| View::new(view.as_ref()).access().user(user));
+    let found = replica.view().and_then(|view| view.access().user(user));
     matches!(found, Ok(None))
 }
 

@@ -120,7 +120,7 @@ impl QuotaReports {
     ) -> Result<GetQuotaMetricsResponse, CallError> {
         let limits = state::Limits::from(self.metastore.limits.as_ref());
         let (most_users, most_roles) = (self.metastore.limits.max_users, self.metastore.limits.max_roles);
-        let mut report = self.without_tables(&*self.quota.in_force(&View::new(self.metastore.now()?.as_ref()))?);
+        let mut report = self.without_tables(&*self.quota.in_force(&self.metastore.now()?)?);
         let full = self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
         let tables = self.metastore.list(&asked.call, move |view| {
             let mut counts = counts_of_cluster(view, &limits, most_users, most_roles)?;

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -13,15 +12,15 @@ use super::changes::{changes_limits, is_irrelevant, stale_after};
 use super::connection::{ProxyConnection, Shared};
 use super::invalidation::Invalidation;
 use super::statuses::ProxyStatuses;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::replica::AppliedEvents;
+use crate::cluster::leader::{Leader, LeaderTask};
+use crate::cluster::replica::Change;
 use crate::config::Quota;
 use crate::limits;
 use crate::nodes::proxy::{Session, SessionFolder};
 use crate::pb::proxy::SetRatesRequest;
 use crate::quota::load::NodeLoads;
 use crate::quota::tree::{self, Catalogue, TreeInput};
-use crate::state::{Event, View};
+use crate::state::Event;
 
 /// Keeps the proxies' caches and rates up to date.
 pub struct ProxyTask {
@@ -52,11 +51,16 @@ impl LeaderTask for ProxyTask {
         "proxies"
     }
 
-    async fn run(&self, _term: LeaderTerm) {
+    /// The answer to the first change of a term must already wait for the proxies.
+    fn starts_at_election(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, leader: &Leader) {
         // Subscribes before reading the tables, so that no event is missed.
-        let mut events = self.shared.replica.events();
+        let mut changes = leader.changes();
         let mut questions = self.statuses.open();
-        let mut state = LeaderState::new(self);
+        let mut state = LeaderState::new(self, leader);
         let mut due = interval(Duration::from_millis(self.quota.collect_interval_ms));
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -67,19 +71,11 @@ impl LeaderTask for ProxyTask {
             }
             let has_proxies = !state.links.is_empty();
             tokio::select! {
-                batch = events.recv() => match batch {
-                    Ok(batch) => state.record(&batch),
-                    Err(RecvError::Lagged(_)) => state.reset(),
-                    Err(RecvError::Closed) => return std::future::pending().await,
-                },
+                change = changes.next() => state.handle(change),
                 Some(question) = questions.recv() => {
                     // Events of entries that were applied before the request are already in the channel.
-                    loop {
-                        match events.try_recv() {
-                            Ok(batch) => state.record(&batch),
-                            Err(TryRecvError::Lagged(_)) => state.reset(),
-                            Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-                        }
+                    while let Some(change) = changes.try_next() {
+                        state.handle(change);
                     }
                     // The caller may have stopped waiting.
                     let _ = question.send(state.links.values().map(|(link, _)| link.awaited()).collect());
@@ -93,6 +89,7 @@ impl LeaderTask for ProxyTask {
 /// The state of one term. Dropping it ends all connections.
 struct LeaderState<'t> {
     task: &'t ProxyTask,
+    leader: &'t Leader,
     links: BTreeMap<i64, (Arc<ProxyConnection>, AbortHandle)>,
     tasks: JoinSet<()>,
     /// Whether the registered sessions may differ from the connections.
@@ -102,9 +99,9 @@ struct LeaderState<'t> {
 }
 
 impl<'t> LeaderState<'t> {
-    fn new(task: &'t ProxyTask) -> Self {
+    fn new(task: &'t ProxyTask, leader: &'t Leader) -> Self {
         let (links, tasks) = (BTreeMap::new(), JoinSet::new());
-        LeaderState { task, links, tasks, sessions_changed: true, catalogue: None }
+        LeaderState { task, leader, links, tasks, sessions_changed: true, catalogue: None }
     }
 
     /// Updates the connections to match the registered proxies, if these may have changed.
@@ -112,7 +109,7 @@ impl<'t> LeaderState<'t> {
         if !self.sessions_changed {
             return Ok(());
         }
-        let replica = &self.task.shared.replica;
+        let replica = self.leader.replica();
         let view = replica.view()?;
         let found = self.task.place.sessions(view.as_ref(), &replica.members())?;
         let found: BTreeMap<i64, Session> = found.into_iter().map(|session| (session.id, session)).collect();
@@ -135,7 +132,7 @@ impl<'t> LeaderState<'t> {
         for link in new {
             let Session { id, address, version, .. } = &link.session;
             tracing::info!(proxy = id, address, version, "proxy registered");
-            let task = self.tasks.spawn(link.clone().serve(self.task.shared.clone()));
+            let task = self.tasks.spawn(link.clone().serve(self.leader.clone(), self.task.shared.clone()));
             self.links.insert(*id, (link.clone(), task));
         }
         // Removes aborted tasks.
@@ -144,20 +141,23 @@ impl<'t> LeaderState<'t> {
         Ok(())
     }
 
-    fn record(&mut self, batch: &AppliedEvents<Event>) {
-        if batch.events.is_empty() {
-            // An empty batch means that a snapshot replaced the tables.
-            return self.reset();
+    fn handle(&mut self, change: Change) {
+        match change {
+            Change::Events(events) => self.record(&events),
+            Change::Reset => self.reset(),
         }
-        self.sessions_changed |= batch.events.iter().any(|event| self.task.place.changes_with(event));
+    }
+
+    fn record(&mut self, events: &[Event]) {
+        self.sessions_changed |= events.iter().any(|event| self.task.place.changes_with(event));
         if self.links.is_empty() {
             self.catalogue = None;
             return;
         }
-        if batch.events.iter().any(changes_limits) {
+        if events.iter().any(changes_limits) {
             self.catalogue = None;
         }
-        match self.stale_after(batch) {
+        match self.stale_after(events) {
             Ok(things) if things.is_empty() => {}
             Ok(things) => self.invalidate(&things),
             Err(error) => {
@@ -167,14 +167,13 @@ impl<'t> LeaderState<'t> {
         }
     }
 
-    fn stale_after(&self, batch: &AppliedEvents<Event>) -> io::Result<Vec<Invalidation>> {
+    fn stale_after(&self, events: &[Event]) -> io::Result<Vec<Invalidation>> {
         let mut things = Vec::new();
-        if batch.events.iter().all(is_irrelevant) {
+        if events.iter().all(is_irrelevant) {
             return Ok(things);
         }
-        let view = self.task.shared.replica.view()?;
-        let view = View::new(view.as_ref());
-        for event in &batch.events {
+        let view = self.leader.view()?;
+        for event in events {
             things.extend(stale_after(&view, event)?);
         }
         Ok(things)
@@ -206,17 +205,15 @@ impl<'t> LeaderState<'t> {
     }
 
     fn sends_rates(&self) -> io::Result<bool> {
-        self.task.quota.reaches_proxies(&View::new(self.task.shared.replica.view()?.as_ref()))
+        self.task.quota.reaches_proxies(&self.leader.view()?)
     }
 
     /// Computes each proxy's share of the rates.
     async fn rates(&mut self) -> io::Result<Arc<SetRatesRequest>> {
-        let (replica, quota, known) =
-            (self.task.shared.replica.clone(), self.task.quota.clone(), self.catalogue.clone());
+        let (replica, quota, known) = (self.leader.replica().clone(), self.task.quota.clone(), self.catalogue.clone());
         let (proxies, loads) = (self.links.len(), self.task.loads.latest());
         let building = tokio::task::spawn_blocking(move || {
             let view = replica.view()?;
-            let view = View::new(view.as_ref());
             let quota = quota.in_force(&view)?;
             let catalogue = match known {
                 Some(known) => known,

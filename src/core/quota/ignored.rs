@@ -3,44 +3,41 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::sync::broadcast::error::RecvError;
-
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::replica::Replica;
+use crate::cluster::leader::{Leader, LeaderTask};
+use crate::cluster::replica::Change;
 use crate::config::Quota;
-use crate::state::{Event, View};
+use crate::state::Event;
 
 const WARNING: &str = "a quota has no effect until quota.enabled is true";
 
 /// The leader's task that logs the warnings.
 pub struct IgnoredQuotas {
-    pub replica: Arc<dyn Replica>,
     pub quota: Arc<Quota>,
 }
 
 impl IgnoredQuotas {
-    fn check_settings(&self) -> io::Result<()> {
-        let in_force = self.quota.in_force(&View::new(self.replica.view()?.as_ref()))?;
+    fn check_settings(&self, leader: &Leader) -> io::Result<()> {
+        let in_force = self.quota.in_force(&leader.view()?)?;
         if has_ignored_settings(&self.quota, &in_force) {
             tracing::warn!(section = "quota", "{WARNING}");
         }
         Ok(())
     }
 
-    fn check_properties(&self, event: &Event) -> io::Result<()> {
+    fn check_properties(&self, leader: &Leader, event: &Event) -> io::Result<()> {
         let (name, properties) = match event {
             Event::DatabaseCreated { database_id, name } | Event::DatabaseAltered { database_id, name } => {
-                let row = View::new(self.replica.view()?.as_ref()).database_by_id(*database_id)?;
+                let row = leader.view()?.database_by_id(*database_id)?;
                 (name, row.map(|row| row.properties))
             }
             Event::CollectionCreated { collection_id, name, .. }
             | Event::CollectionAltered { collection_id, name, .. } => {
-                let row = View::new(self.replica.view()?.as_ref()).collection_by_id(*collection_id)?;
+                let row = leader.view()?.collection_by_id(*collection_id)?;
                 (name, row.map(|row| row.properties))
             }
             _ => return Ok(()),
         };
-        let in_force = self.quota.in_force(&View::new(self.replica.view()?.as_ref()))?;
+        let in_force = self.quota.in_force(&leader.view()?)?;
         for property in properties.iter().flatten().filter(|property| is_ignored(&property.key, &in_force)) {
             tracing::warn!(of = name, property = property.key, "{WARNING}");
         }
@@ -54,20 +51,18 @@ impl LeaderTask for IgnoredQuotas {
         "ignored quotas"
     }
 
-    async fn run(&self, _term: LeaderTerm) {
-        let mut events = self.replica.events();
+    async fn run(&self, leader: &Leader) {
+        let mut changes = leader.changes();
         // A node that cannot read its tables stops, and a missed event costs only a warning.
-        let _ = self.check_settings();
-        let has_old_defaults = self.replica.view().and_then(|view| View::new(view.as_ref()).has_old_defaults());
+        let _ = self.check_settings(leader);
+        let has_old_defaults = leader.view().and_then(|view| view.has_old_defaults());
         if self.quota.enabled.unwrap_or_else(|| has_old_defaults.is_ok_and(|old| !old)) {
-            drop(events);
+            drop(changes);
             return std::future::pending().await;
         }
         loop {
-            match events.recv().await {
-                Ok(batch) => _ = batch.events.iter().try_for_each(|event| self.check_properties(event)),
-                Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => return std::future::pending().await,
+            if let Change::Events(events) = changes.next().await {
+                _ = events.iter().try_for_each(|event| self.check_properties(leader, event));
             }
         }
     }
@@ -98,6 +93,7 @@ fn is_ignored(key: &str, in_force: &Quota) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::replica::Replica;
     use crate::testing::SoloReplica;
 
     #[test]
@@ -121,7 +117,7 @@ mod tests {
                 replica.upgrade_from(9);
             }
             let set: Quota = serde_yaml_ng::from_str(yaml).unwrap();
-            let in_force = set.in_force(&View::new(replica.view().unwrap().as_ref())).unwrap();
+            let in_force = set.in_force(&replica.view().unwrap()).unwrap();
             assert_eq!(has_ignored_settings(&set, &in_force), settings, "{yaml}");
             let ignored: Vec<&str> = KEYS.into_iter().filter(|key| is_ignored(key, &in_force)).collect();
             assert_eq!(ignored, KEYS[..keys], "{yaml}");

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
 use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::state::backup::{self, BackupCommand, parse_name};
 use roost_core::state::garbage::GarbageView;
@@ -87,7 +88,7 @@ impl Catalog {
 
 impl Shared {
     /// Records the backups that the old cluster made after the restored one, so that their files are kept too.
-    pub(super) async fn adopt(&self, term: u64, vault: &Vault) -> Result<(), Halt> {
+    pub(super) async fn adopt(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
         let catalog = self.read(Catalog::read)?;
         if catalog.book.ancestors.is_empty() || catalog.book.success_ms != 0 {
             return Ok(());
@@ -96,19 +97,19 @@ impl Shared {
         // The oldest first, because a newer row would hide them from the next leader.
         for backup in found.into_iter().rev() {
             if let Some(row) = catalog.adopted(backup) {
-                self.propose(term, BackupCommand::Keep(row.encode_to_vec())).await?;
+                self.propose(leader, BackupCommand::Keep(row.encode_to_vec())).await?;
             }
         }
         Ok(())
     }
 
     /// Removes the backups beyond `backup.keep`.
-    pub(super) async fn remove_surplus(&self, term: u64, vault: &Vault) -> Result<(), Halt> {
+    pub(super) async fn remove_surplus(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
         let catalog = self.read(Catalog::read)?;
         for name in catalog.surplus(self.config.backup.keep as usize) {
             // A backup must not be found once garbage collection may delete its files.
             vault.delete(&manifest_file(name)).await?;
-            self.propose(term, BackupCommand::Remove { name: name.to_owned() }).await?;
+            self.propose(leader, BackupCommand::Remove { name: name.to_owned() }).await?;
             tracing::info!(name, "a backup is removed");
         }
         Ok(())

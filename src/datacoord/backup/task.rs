@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::data_dir;
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::{BackupLocation, BackupSchedule, ObjectStorage};
 use roost_core::error::Rejection;
 use roost_core::pb::store::BackupBook;
@@ -74,12 +74,11 @@ impl LeaderTask for Shared {
         "backups"
     }
 
-    async fn run(&self, LeaderTerm { term }: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         *self.findings.lock() = Findings::default();
-        self.proposer.clock_settled(term).await;
         let mut swept = Swept::default();
         loop {
-            let outcome = self.lead(term, &mut swept).await;
+            let outcome = self.lead(leader, &mut swept).await;
             let is_too_old = matches!(outcome, Err(Halt::Log(CallError::Rejected(Rejection::NotSupported { .. }))));
             self.findings.lock().waits_for_upgrade = is_too_old;
             match outcome {
@@ -94,31 +93,31 @@ impl LeaderTask for Shared {
 }
 
 impl Shared {
-    async fn lead(&self, term: u64, swept: &mut Swept) -> Result<(), Halt> {
+    async fn lead(&self, leader: &Leader, swept: &mut Swept) -> Result<(), Halt> {
         let (book, now_ms) = self.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
         let drop_tolerance_ms = self.config.object_storage.gc_drop_tolerance_ms;
         if drop_tolerance_ms != book.drop_tolerance_ms.unwrap_or(ObjectStorage::default().gc_drop_tolerance_ms) {
-            self.propose(term, BackupCommand::Configure { drop_tolerance_ms }).await?;
+            self.propose(leader, BackupCommand::Configure { drop_tolerance_ms }).await?;
         }
         // The replicated clock stands still between entries.
-        let now_ms = now_ms.max(self.proposer.now_ms());
+        let now_ms = now_ms.max(leader.now_ms());
         if book.attempts >= ATTEMPTS_MAX {
-            self.fail(term, format!("it was interrupted {ATTEMPTS_MAX} times, as by changes of leader")).await?;
+            self.fail(leader, format!("it was interrupted {ATTEMPTS_MAX} times, as by changes of leader")).await?;
         } else if is_due(&book, self.schedule.as_ref(), now_ms) {
-            self.back_up(term).await?;
+            self.back_up(leader).await?;
         }
         if self.config.backup.url().is_some() && swept.take(self)? {
-            self.tidy(term).await.inspect_err(|_| *swept = Swept::default())?;
+            self.tidy(leader).await.inspect_err(|_| *swept = Swept::default())?;
         }
         Ok(())
     }
 
     /// Brings the kept backups and the files into agreement, and remembers for `health` what it finds.
-    async fn tidy(&self, term: u64) -> Result<(), Halt> {
+    async fn tidy(&self, leader: &Leader) -> Result<(), Halt> {
         let tidying = async {
             let vault = Vault::open(&self.config).await?;
-            self.adopt(term, &vault).await?;
-            self.remove_surplus(term, &vault).await?;
+            self.adopt(leader, &vault).await?;
+            self.remove_surplus(leader, &vault).await?;
             self.sweep(&vault).await
         };
         let (missing, trouble) = match tidying.await {
@@ -159,8 +158,8 @@ impl Shared {
         }
     }
 
-    pub(super) async fn propose(&self, term: u64, command: BackupCommand) -> Result<BackupReply, Halt> {
-        match self.proposer.propose_internal(term, Command::Backup(command)).await {
+    pub(super) async fn propose(&self, leader: &Leader, command: BackupCommand) -> Result<BackupReply, Halt> {
+        match leader.propose(Command::Backup(command)).await {
             Ok(Reply::Backup(reply)) => Ok(reply),
             Ok(other) => Err(Halt::Failed(format!("unexpected reply of the state machine: {other:?}"))),
             Err(CallError::Rejected(full @ Rejection::QuotaExceeded { .. })) => Err(Halt::Failed(full.to_string())),

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use prost::Message;
 use roost_core::admin::SnapshotSource;
+use roost_core::cluster::leader::Leader;
 use roost_core::pb::store::Backup;
 use roost_core::state::View;
 use roost_core::state::backup::{self, BACKUPS, BackupCommand, BackupReply};
@@ -18,28 +19,28 @@ const PIECE_BYTES: usize = 4 << 20;
 
 impl Shared {
     /// Writes a backup, and records that it is kept or has failed.
-    pub(super) async fn back_up(&self, term: u64) -> Result<(), Halt> {
-        match self.write(term).await {
+    pub(super) async fn back_up(&self, leader: &Leader) -> Result<(), Halt> {
+        match self.write(leader).await {
             Ok(backup) => {
-                self.propose(term, BackupCommand::Keep(backup.encode_to_vec())).await?;
+                self.propose(leader, BackupCommand::Keep(backup.encode_to_vec())).await?;
                 tracing::info!(name = backup.name, bytes = backup.bytes, index = backup.index, "a backup is kept");
                 Ok(())
             }
-            Err(Halt::Failed(reason)) => self.fail(term, reason).await,
+            Err(Halt::Failed(reason)) => self.fail(leader, reason).await,
             Err(halt) => Err(halt),
         }
     }
 
-    pub(super) async fn fail(&self, term: u64, reason: String) -> Result<(), Halt> {
+    pub(super) async fn fail(&self, leader: &Leader, reason: String) -> Result<(), Halt> {
         tracing::warn!(reason, "a backup has failed");
-        self.propose(term, BackupCommand::Fail { reason }).await.map(drop)
+        self.propose(leader, BackupCommand::Fail { reason }).await.map(drop)
     }
 
-    async fn write(&self, term: u64) -> Result<Backup, Halt> {
+    async fn write(&self, leader: &Leader) -> Result<Backup, Halt> {
         let vault = Vault::open(&self.config).await?;
         // An inherited backup that is still unknown when this one counts would stay so.
-        self.adopt(term, &vault).await?;
-        let row = self.begin(term).await?;
+        self.adopt(leader, &vault).await?;
+        let row = self.begin(leader).await?;
         let node = self.node.get().ok_or_else(|| "this node cannot take snapshots".to_owned())?;
         let source = node.pin_snapshot().await.map_err(|error| error.to_string())?;
         if source.begin.may_be_stale {
@@ -59,8 +60,8 @@ impl Shared {
         Ok(Backup { lists_open_ids: open_ids.is_some(), open_ids: open_ids.unwrap_or_default(), ..row })
     }
 
-    async fn begin(&self, term: u64) -> Result<Backup, Halt> {
-        let row = match self.propose(term, BackupCommand::Begin { series: rand::random() }).await? {
+    async fn begin(&self, leader: &Leader) -> Result<Backup, Halt> {
+        let row = match self.propose(leader, BackupCommand::Begin { series: rand::random() }).await? {
             BackupReply::Begun { name } => self.read(|read| BACKUPS.get(read, &name))?,
             _ => None,
         };

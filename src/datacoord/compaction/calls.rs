@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
 use roost_core::cluster::proposer::read_reply;
-use roost_core::cluster::replica;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, CompactionState};
 use roost_core::pb::milvus::{
@@ -105,12 +105,9 @@ impl DataCoord {
             let mine = |order: OrderCompaction| OrderCompaction { request: wanted.below, ..order };
             let mut fits = false;
             for portion in portions(orders.into_iter().map(mine).collect()) {
-                let leading = *self.logs.service.replica.leadership().borrow();
-                if !leading.is_self {
-                    return Err(CallError::Retry(replica::Error::NotLeader));
-                }
+                let leader = Leader::current(self.metastore.proposer())?;
                 let command = Command::Task(TaskCommand::Compact(portion));
-                let reply = self.logs.proposer.propose_internal(leading.term, command).await?;
+                let reply = leader.propose(command).await?;
                 fits |= matches!(reply, Reply::Task(TaskReply::Ordered { tasks }) if tasks.iter().any(|id| *id != 0));
             }
             if !fits {
@@ -128,7 +125,7 @@ impl DataCoord {
         may_be_answered: bool,
     ) -> Result<Next, CallError> {
         let (request, wanted) = (call.request, wanted.clone());
-        let settings = self.tasks.compaction;
+        let settings = self.loops.compaction;
         let read = move |view: &View<'_>| {
             if may_be_answered && let Some(reply) = view.answered(request)? {
                 return Ok(Next::Answered(reply));

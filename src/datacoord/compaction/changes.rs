@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::Events;
+use roost_core::cluster::replica::{Change, ChangeFeed};
 use roost_core::state::Event;
-use tokio::sync::broadcast::error::RecvError;
 
 /// The changes since they were last taken.
 #[derive(Default)]
@@ -37,16 +36,15 @@ impl Changed {
 }
 
 impl Changes {
-    /// Records events until the node stops. The queue of events is short, so this does nothing else.
-    pub(crate) async fn listen(&self, mut events: Events) {
+    /// Records events until it is cancelled. The queue of events is short, so this does nothing else.
+    pub(crate) async fn listen(&self, mut feed: ChangeFeed) {
         loop {
-            match events.recv().await {
-                Ok(batch) if !batch.events.is_empty() => {
+            match feed.next().await {
+                Change::Events(events) => {
                     let mut changed = self.0.lock();
-                    batch.events.iter().for_each(|event| changed.record(event));
+                    events.iter().for_each(|event| changed.record(event));
                 }
-                Ok(_) | Err(RecvError::Lagged(_)) => self.0.lock().everything = true,
-                Err(RecvError::Closed) => return,
+                Change::Reset => self.0.lock().everything = true,
             }
         }
     }

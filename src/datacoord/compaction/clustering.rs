@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use roost_core::objects::Store;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store;
 use roost_core::state::task::EndClustering;
 use roost_core::state::{TaskCommand, View};
 
-use crate::objects::Store;
-use crate::task::drive::Shared;
+use crate::shared::Shared;
 
 /// The folder of the statistics, below the root path of the object store.
 pub(crate) const FOLDER: &str = "part_stats";
@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 const KEY_END: &str = "\":";
 
 /// Runs until it is cancelled.
-pub(crate) async fn run(shared: &Shared) {
+pub(super) async fn run(shared: &Shared) {
     loop {
         if let Err(why) = look(shared).await {
             tracing::warn!(why, "could not write the statistics of a clustered partition; retrying");
@@ -35,7 +35,7 @@ pub(crate) async fn run(shared: &Shared) {
 /// Ends the clusterings that are ready. An error of one does not stop the others.
 async fn look(shared: &Shared) -> Result<(), String> {
     let mut result = Ok(());
-    for (clustering, sorted) in shared.read(ready).await.map_err(|error| error.to_string())? {
+    for (clustering, sorted) in shared.leader.read(ready).await.map_err(|error| error.to_string())? {
         result = result.and(end(shared, clustering, &sorted).await);
     }
     result

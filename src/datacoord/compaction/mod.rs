@@ -20,11 +20,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use roost_core::config::Compaction;
 use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
-use super::task::drive::Shared;
+use crate::shared::Shared;
 use changes::Changes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
@@ -38,12 +37,17 @@ const INPUTS_AT_ONCE: usize = 512;
 /// vchannel.
 const DELETES_COUNT_MIN: usize = 64;
 
-/// Plans compactions while this node leads.
-pub(super) async fn plan(shared: &Arc<Shared>, settings: Compaction, metrics: RoundMetrics) {
-    let (changes, events) = (Changes::default(), shared.replica.events());
+/// Plans compactions and ends clusterings while this node leads.
+pub(crate) async fn run(shared: &Arc<Shared>, metrics: RoundMetrics) {
+    tokio::join!(plan(shared, metrics), clustering::run(shared));
+}
+
+async fn plan(shared: &Arc<Shared>, metrics: RoundMetrics) {
+    let changes = Changes::default();
+    let feed = shared.leader.changes();
     tokio::select! {
-        () = changes.listen(events) => {}
-        () = Planner::new(shared.clone(), settings, metrics).run(&changes) => {}
+        () = changes.listen(feed) => {}
+        () = Planner::new(shared.clone(), shared.settings, metrics).run(&changes) => {}
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::changes::{Changed, Changes};
 use super::picture::Collection;
 use super::{RoundMetrics, policy, portions, read};
-use crate::task::drive::Shared;
+use crate::shared::Shared;
 
 /// Changes within this time are handled together.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl Planner {
     pub(super) async fn run(mut self, changes: &Changes) {
         loop {
             if let Err(error) = self.look(changes.take()).await {
-                tracing::warn!(term = self.shared.term, %error, "could not plan compactions; retrying");
+                tracing::warn!(term = self.shared.leader.term(), %error, "could not plan compactions; retrying");
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -134,7 +134,7 @@ impl Planner {
 
     /// Returns all collections with segments.
     async fn all(&self) -> io::Result<BTreeSet<i64>> {
-        let totals = self.shared.read(|view| view.segments().all_totals()).await?;
+        let totals = self.shared.leader.read(|view| view.segments().all_totals()).await?;
         Ok(totals.into_iter().map(|((collection_id, _), _)| collection_id).collect())
     }
 
@@ -153,7 +153,7 @@ impl Planner {
                 let found = read_some(view, &mut left, settings)?;
                 Ok((found, left))
             };
-            let (found, rest) = self.shared.read(reading).await?;
+            let (found, rest) = self.shared.leader.read(reading).await?;
             left = rest;
             for (id, collection, took) in found {
                 spent += took;
@@ -180,7 +180,7 @@ impl Planner {
 
     /// Orders what is due in the remembered collections, and returns the number of their segments.
     async fn round(&mut self, is_meant: impl Fn(&Known) -> bool) -> Result<usize, CallError> {
-        let now_ms = View::new(self.shared.replica.view()?.as_ref()).clock_ms()?;
+        let now_ms = self.shared.leader.view()?.clock_ms()?;
         let meant = self.known.iter().filter(|(_, known)| !known.is_outdated && is_meant(known));
         let ids: Vec<i64> = meant.map(|(id, _)| *id).collect();
         let (mut orders, mut turn) = (Vec::new(), time::Instant::now());
@@ -224,7 +224,7 @@ impl Planner {
             let inputs = portion.iter().flat_map(|order| order.inputs.iter().map(|id| (*id, order.collection_id)));
             let inputs: Vec<(i64, i64)> = inputs.collect();
             let command = Command::Task(TaskCommand::Compact(portion));
-            self.shared.proposer.propose_internal(self.shared.term, command).await?;
+            self.shared.leader.propose(command).await?;
             // An order that was rejected waits as well.
             self.ordered.extend(inputs.into_iter().map(|(id, collection_id)| (id, (until, collection_id))));
         }

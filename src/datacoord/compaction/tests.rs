@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::ObjectStorage;
+use roost_core::config::{Compaction, ObjectStorage};
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_of};
-use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply, View};
+use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply};
 use roost_core::testing::SoloReplica;
 
 use super::picture::{ClusteringKey, Collection, NEVER};
@@ -43,7 +44,7 @@ async fn solo() -> Solo {
     };
     solo.run(Command::Index(IndexCommand::Create(index_of(collection_id, 101, "v")))).await;
     let view = solo.replica.view().unwrap();
-    solo.collection = View::new(view.as_ref()).collection_by_id(collection_id).unwrap().unwrap();
+    solo.collection = view.collection_by_id(collection_id).unwrap().unwrap();
     drop(view);
     solo
 }
@@ -75,12 +76,12 @@ impl Solo {
 
     fn read(&self) -> Collection {
         let view = self.replica.view().unwrap();
-        read::collection(&View::new(view.as_ref()), self.collection.id, self.settings).unwrap().unwrap()
+        read::collection(&view, self.collection.id, self.settings).unwrap().unwrap()
     }
 
     fn compactions(&self) -> Vec<(TaskKind, Vec<i64>)> {
         let view = self.replica.view().unwrap();
-        let tasks = View::new(view.as_ref()).tasks().compactions_of_channel(&self.collection.vchannels[0]).unwrap();
+        let tasks = view.tasks().compactions_of_channel(&self.collection.vchannels[0]).unwrap();
         let sorted = |mut ids: Vec<i64>| {
             ids.sort_unstable();
             ids
@@ -100,17 +101,14 @@ impl Solo {
     /// Plans as the leader does. Without data nodes, all compactions wait.
     fn lead(&self) -> tokio::task::JoinHandle<()> {
         let shared = Arc::new(Shared {
-            replica: self.replica.clone(),
-            proposer: self.proposer.clone(),
+            leader: Leader::new(self.proposer.clone(), 1),
             nodes: DataNodes::new(self.replica.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
             storage: Arc::new(ObjectStorage::default()),
             quota: Arc::default(),
             settings: self.settings,
-            term: 1,
         });
-        let settings = self.settings;
-        tokio::spawn(async move { plan(&shared, settings, RoundMetrics::default()).await })
+        tokio::spawn(async move { plan(&shared, RoundMetrics::default()).await })
     }
 }
 

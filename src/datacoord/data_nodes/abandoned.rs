@@ -41,7 +41,7 @@ impl DataNodes {
     }
 
     /// Runs while this node leads.
-    pub(crate) async fn drop_abandoned(&self) {
+    pub(super) async fn drop_abandoned(&self) {
         loop {
             self.abandoned.added.notified().await;
             let all = std::mem::take(&mut *self.abandoned.by_node.lock());

@@ -8,6 +8,8 @@
 mod abandoned;
 pub(crate) mod node;
 pub(crate) mod poll;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +20,6 @@ use parking_lot::Mutex;
 use roost_core::cluster::replica::Replica;
 use roost_core::nodes::milvus_channel::dial_for_term;
 use roost_core::pb::store::{self, WorkerRole};
-use roost_core::state::View;
 use tokio::sync::{Notify, oneshot};
 
 use abandoned::Abandoned;
@@ -104,12 +105,18 @@ impl DataNodes {
 
     /// Returns the node with this id, if it is still the same process.
     pub(crate) fn find(&self, id: i64, revision: i64) -> io::Result<Option<DataNode>> {
-        let worker = View::new(self.replica.view()?.as_ref()).worker_as(id, WorkerRole::DataNode)?;
+        let worker = self.replica.view()?.worker_as(id, WorkerRole::DataNode)?;
         Ok(worker.filter(|worker| worker.created_revision == revision).and_then(|worker| self.connected(&worker)))
     }
 
-    /// Assigns nodes to waiting tasks while this node leads.
-    pub(crate) async fn hand_out(&self) {
+    /// Assigns nodes to waiting tasks, and deletes abandoned attempts, while this node leads.
+    pub(crate) async fn run(&self) {
+        tokio::join!(self.hand_out(), self.drop_abandoned());
+    }
+
+    async fn hand_out(&self) {
+        // After a panic, tasks may be waiting already.
+        self.asked.notify_one();
         loop {
             self.asked.notified().await;
             // Tasks that start to wait at the same time are assigned together.
@@ -158,7 +165,7 @@ impl DataNodes {
 
     /// Returns the nodes that accept new tasks.
     fn open(&self) -> io::Result<Vec<DataNode>> {
-        let mut workers = View::new(self.replica.view()?.as_ref()).workers()?;
+        let mut workers = self.replica.view()?.workers()?;
         workers.retain(|worker| worker.role() == WorkerRole::DataNode);
         self.known.lock().retain(|id, _| workers.iter().any(|worker| worker.id == *id));
         let open = workers.iter().filter(|worker| !worker.draining && !worker.frozen && !worker.stopping);

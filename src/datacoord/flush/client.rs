@@ -103,7 +103,6 @@ impl DataCoord {
             }
         };
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let flushed = !view.streaming()?.ever_enabled || is_flushed(&view, row.as_ref(), segment_i_ds, *flush_ts)?;
         Ok(GetFlushStateResponse { status: Some(common::Status::default()), flushed })
     }
@@ -134,7 +133,7 @@ impl DataCoord {
 
     async fn has_logs<T>(&self, asked: &CallContext<T>) -> Result<bool, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        Ok(View::new(view.as_ref()).streaming()?.ever_enabled)
+        Ok(view.streaming()?.ever_enabled)
     }
 
     /// Returns the saved segments of a collection, which must exist.

@@ -40,7 +40,6 @@ impl DataCoord {
     ) -> Result<GetFlushStateResponse, CallError> {
         let GetFlushStateRequest { segment_i_ds, flush_ts, collection_id, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let collection = view.collection_by_id(*collection_id)?;
         let flushed = is_flushed(&view, collection.as_ref(), segment_i_ds, *flush_ts)?;
         Ok(GetFlushStateResponse { status: Some(common::Status::default()), flushed })

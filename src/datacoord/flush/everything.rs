@@ -58,7 +58,6 @@ impl DataCoord {
     pub(super) async fn write_flush_all<T>(&self, asked: &CallContext<T>) -> Result<Written, CallError> {
         let (pchannels, control) = {
             let view = self.metastore.view(&asked.call).await?;
-            let view = View::new(view.as_ref());
             let names: Vec<String> = view.pchannels()?.into_iter().map(|row| row.name).collect();
             (names, view.streaming()?.control_channel)
         };

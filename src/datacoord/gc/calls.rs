@@ -6,15 +6,14 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
+use roost_core::objects::Store;
 use roost_core::pb::common;
 use roost_core::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::garbage::GarbageView;
-use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply, View};
+use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 
 use super::marker::Markers;
 use crate::DataCoord;
-use crate::objects::Store;
 
 /// Interval between checks whether the running step is over.
 const STEP_LOOK: Duration = Duration::from_millis(20);
@@ -30,7 +29,7 @@ impl DataCoord {
         let GcConfirmRequest { collection_id, partition_id, .. } = asked.message;
         let partition = (partition_id >= 0).then_some(partition_id);
         let view = self.metastore.view(&asked.call).await?;
-        let gc_finished = GarbageView::new(view.as_ref()).is_clean(collection_id, partition)?;
+        let gc_finished = view.garbage().is_clean(collection_id, partition)?;
         Ok(GcConfirmResponse { status: Some(common::Status::default()), gc_finished })
     }
 
@@ -50,12 +49,12 @@ impl DataCoord {
                 let duration = duration.ok_or_else(|| Rejection::invalid("pause duration param not found"))?;
                 let seconds = u64::try_from(number("pause duration", duration)?).unwrap_or(0);
                 let pause = GarbageCommand::Pause { collection_id, ticket, for_ms: seconds.saturating_mul(1000) };
-                self.logs.proposer.propose(&asked.call, Command::Garbage(pause)).await?;
+                self.metastore.proposer().propose(&asked.call, Command::Garbage(pause)).await?;
                 self.step_is_over(asked).await
             }
             Ok(GcCommand::Resume) => {
                 let resume = GarbageCommand::Resume { collection_id, ticket };
-                self.logs.proposer.propose(&asked.call, Command::Garbage(resume)).await?;
+                self.metastore.proposer().propose(&asked.call, Command::Garbage(resume)).await?;
                 Ok(())
             }
             _ => Err(Rejection::invalid(format!("unknown gc command: {command}")).into()),
@@ -67,7 +66,7 @@ impl DataCoord {
         let done = reply!(Reply::Garbage(GarbageReply::Done) => ());
         let may_succeed = {
             let view = self.metastore.view(call).await?;
-            let garbage = GarbageView::new(view.as_ref());
+            let garbage = view.garbage();
             let status = garbage.status()?;
             (status.reviewed || (adopts && status.held.is_empty())) && garbage.objection()?.is_none()
         };
@@ -82,7 +81,7 @@ impl DataCoord {
     /// Deletes the stale markers of other clusters. Fails if one of them is fresh.
     async fn dismiss_markers(&self) -> Result<(), String> {
         let store = Store::connect(&self.storage).await?;
-        let markers = Markers::new(&store, self.logs.service.replica.as_ref(), &self.storage);
+        let markers = Markers::new(&store, self.metastore.replica().as_ref(), &self.storage);
         markers.map_err(|error| error.to_string())?.dismiss().await
     }
 
@@ -102,7 +101,7 @@ impl DataCoord {
 
     fn running_step(&self) -> Result<Option<u64>, CallError> {
         let view = self.metastore.now()?;
-        let (status, now_ms) = (GarbageView::new(view.as_ref()).status()?, View::new(view.as_ref()).clock_ms()?);
+        let (status, now_ms) = (view.garbage().status()?, view.clock_ms()?);
         Ok((status.step_until_ms > now_ms).then_some(status.step))
     }
 }

@@ -8,17 +8,16 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::leader::Leader;
 use roost_core::config::ObjectStorage;
 use roost_core::error::Rejection;
+use roost_core::objects::Store;
 use roost_core::pb::store;
 use roost_core::state::garbage::{Progress, Step};
 use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 use roost_raft::kv::Read;
 
 use super::loaded::Loaded;
-use crate::objects::Store;
 
 /// Maximum number of files of one step.
 pub(super) const FILES_AT_ONCE: usize = 1000;
@@ -54,9 +53,7 @@ impl From<io::Error> for Halt {
 
 /// Everything that a run needs.
 pub(super) struct Collector {
-    pub replica: Arc<dyn Replica>,
-    pub proposer: Arc<Proposer>,
-    pub term: u64,
+    pub leader: Leader,
     pub settings: Arc<ObjectStorage>,
     pub store: Store,
     pub loaded: Arc<dyn Loaded>,
@@ -67,12 +64,8 @@ pub(super) struct Collector {
 }
 
 /// Executes a command of garbage collection.
-pub(super) async fn propose(
-    proposer: &Proposer,
-    term: u64,
-    command: GarbageCommand,
-) -> Result<GarbageReply, CallError> {
-    match proposer.propose_internal(term, Command::Garbage(command)).await? {
+pub(super) async fn propose(leader: &Leader, command: GarbageCommand) -> Result<GarbageReply, CallError> {
+    match leader.propose(Command::Garbage(command)).await? {
         Reply::Garbage(reply) => Ok(reply),
         other => {
             tracing::error!(?other, "unexpected reply to a command of garbage collection");
@@ -107,7 +100,7 @@ impl Collector {
     }
 
     pub(super) async fn propose(&self, command: GarbageCommand) -> Result<GarbageReply, CallError> {
-        propose(&self.proposer, self.term, command).await
+        propose(&self.leader, command).await
     }
 
     /// Reads the state on a thread that may block, because there can be many records.
@@ -115,9 +108,7 @@ impl Collector {
         &self,
         read: impl FnOnce(&dyn Read) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Halt> {
-        let replica = self.replica.clone();
-        let done = tokio::task::spawn_blocking(move || read(replica.view()?.as_ref())).await;
-        Ok(done.map_err(io::Error::other)??)
+        Ok(self.leader.read(move |view| read(view.as_ref())).await?)
     }
 
     /// Deletes files and returns those that are left. A dry run only counts them.

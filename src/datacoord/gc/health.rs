@@ -15,9 +15,9 @@ impl DataCoord {
     /// Returns why files are not deleted. Must run on the leader.
     pub async fn store_problems(&self) -> Result<Vec<String>, CallError> {
         let mut problems = Vec::from_iter(self.probe.fault().await.map(|fault| fault.to_string()));
-        if collects(self.logs.service.replica.as_ref(), &self.storage)? {
+        if collects(self.metastore.replica().as_ref(), &self.storage)? {
             let view = self.metastore.now()?;
-            let garbage = GarbageView::new(view.as_ref());
+            let garbage = view.garbage();
             // During a hold only dry runs begin, so the failure of another run cannot be repaired.
             let (hold, mut runs) = (hold(garbage)?, garbage.runs()?);
             runs.retain(|run| run.dry || hold.is_none());
@@ -29,7 +29,7 @@ impl DataCoord {
 
 /// Whether the cluster has files to delete. One that is only a catalogue, or the etcd of a Milvus, has none.
 pub(super) fn collects(replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<bool> {
-    let has_store = settings.is_configured() || GarbageView::new(replica.view()?.as_ref()).has_segments()?;
+    let has_store = settings.is_configured() || replica.view()?.garbage().has_segments()?;
     Ok(has_store && !has_another_coordinator(replica)?)
 }
 

@@ -11,7 +11,6 @@ use roost_core::pb::common::MsgBase;
 use roost_core::pb::query::GetDataDistributionRequest;
 use roost_core::pb::query::query_node_client::QueryNodeClient;
 use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::View;
 use tonic::{Request, async_trait};
 
 /// How long a node may take to report its segments. Reports of large nodes take long.
@@ -60,7 +59,7 @@ impl QueryNodes {
     /// Returns the nodes. Of two sessions with one address, the older one belongs to a dead process.
     fn nodes(&self) -> std::io::Result<Vec<Worker>> {
         let mut newest = BTreeMap::<String, Worker>::new();
-        for worker in View::new(self.replica.view()?.as_ref()).workers()? {
+        for worker in self.replica.view()?.workers()? {
             let known = newest.get(&worker.address).map_or(i64::MIN, |known| known.created_revision);
             if worker.role() == WorkerRole::QueryNode && worker.created_revision > known {
                 newest.insert(worker.address.clone(), worker);

@@ -10,10 +10,9 @@ use futures::TryStreamExt;
 use object_store::ObjectMeta;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::ObjectStorage;
-use roost_core::state::{DEFAULT_DATABASE_ID, View};
+use roost_core::objects::Store;
+use roost_core::state::DEFAULT_DATABASE_ID;
 use serde::{Deserialize, Serialize};
-
-use crate::objects::Store;
 
 /// Below the root path. Milvus and Woodpecker list and delete only in their own folders.
 pub(super) const FOLDER: &str = "roost_clusters";
@@ -53,7 +52,7 @@ pub(crate) struct Markers<'s> {
 
 impl<'s> Markers<'s> {
     pub(crate) fn new(store: &'s Store, replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<Self> {
-        let database = View::new(replica.view()?.as_ref()).database_by_id(DEFAULT_DATABASE_ID)?;
+        let database = replica.view()?.database_by_id(DEFAULT_DATABASE_ID)?;
         let (cluster_id, created_ms) = (replica.cluster_id(), database.map_or(0, |row| row.created_utc_ms()));
         // Clusters with the same configuration have the same id.
         let own = format!("{FOLDER}/{cluster_id}-{created_ms}");

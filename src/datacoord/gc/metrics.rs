@@ -101,7 +101,7 @@ impl Metrics {
     async fn count_dropped(&self, replica: &Arc<dyn Replica>) {
         loop {
             let (began, replica) = (Instant::now(), replica.clone());
-            let count = move || GarbageView::new(replica.view()?.as_ref()).dropped_segments();
+            let count = move || replica.view()?.garbage().dropped_segments();
             if let Ok(Ok(count)) = tokio::task::spawn_blocking(count).await {
                 set(&self.dropped_segments, count);
             }

@@ -34,14 +34,14 @@ use roost_core::cluster::replica::Replica;
 use roost_core::config::ObjectStorage;
 use roost_core::error::Rejection;
 use roost_core::nodes::proxy::SessionFolder;
-use roost_core::state::garbage::{GarbageView, Progress, Schedule};
+use roost_core::objects::Store;
+use roost_core::state::garbage::{Progress, Schedule};
 use roost_core::state::worker::folder;
-use roost_core::state::{GarbageCommand, GarbageReply, View};
+use roost_core::state::{GarbageCommand, GarbageReply};
 
 use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
-use super::task::drive::Shared;
-use crate::objects::Store;
+use crate::shared::Shared;
 
 pub(crate) use marker::Markers;
 pub use matcher::is_orphan;
@@ -73,9 +73,7 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
     if !is_due(shared, schedule)? {
         return Ok(());
     }
-    let GarbageReply::Begun { run: Some(id) } =
-        propose(&shared.proposer, shared.term, GarbageCommand::Begin(schedule)).await?
-    else {
+    let GarbageReply::Begun { run: Some(id) } = propose(&shared.leader, GarbageCommand::Begin(schedule)).await? else {
         return Ok(());
     };
     let store = match Store::connect(&shared.storage).await {
@@ -84,18 +82,16 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
             tracing::warn!(why, "garbage collection cannot use the object store");
             let mut progress = Progress::default();
             progress.fail(why);
-            propose(&shared.proposer, shared.term, GarbageCommand::End { run: id, progress }).await?;
+            propose(&shared.leader, GarbageCommand::End { run: id, progress }).await?;
             return Ok(());
         }
     };
-    let Some(run) = GarbageView::new(shared.replica.view()?.as_ref()).run(id)? else { return Ok(()) };
+    let Some(run) = shared.leader.view()?.garbage().run(id)? else { return Ok(()) };
     let collector = Collector {
-        replica: shared.replica.clone(),
-        proposer: shared.proposer.clone(),
-        term: shared.term,
+        leader: shared.leader.clone(),
         settings: shared.storage.clone(),
         store,
-        loaded: Arc::new(QueryNodes { replica: shared.replica.clone(), cluster: shared.cluster.clone() }),
+        loaded: Arc::new(QueryNodes { replica: shared.leader.replica().clone(), cluster: shared.cluster.clone() }),
         run,
         progress: Progress::default(),
         failed_steps: 0,
@@ -104,14 +100,14 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
 }
 
 fn is_due(shared: &Shared, schedule: Schedule) -> io::Result<bool> {
-    let is_due = GarbageView::new(shared.replica.view()?.as_ref()).is_due(schedule)?;
-    Ok(is_due && !has_another_coordinator(shared.replica.as_ref())?)
+    let is_due = shared.leader.view()?.garbage().is_due(schedule)?;
+    Ok(is_due && !has_another_coordinator(shared.leader.replica().as_ref())?)
 }
 
 /// Whether another coordinator uses this cluster as its etcd. The files are recorded there, so Roost leaves them alone.
 fn has_another_coordinator(replica: &dyn Replica) -> io::Result<bool> {
     let view = replica.view()?;
-    let prefix = View::new(view.as_ref()).worker_book()?.session_prefix;
+    let prefix = view.worker_book()?.session_prefix;
     let place = SessionFolder::under(prefix.strip_suffix(&folder("")).unwrap_or_default());
     place.has_another_coordinator(view.as_ref(), &replica.members())
 }

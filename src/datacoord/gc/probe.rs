@@ -5,20 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::registry::Registry;
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::ObjectStorage;
+use roost_core::objects::Store;
 use roost_core::pb::store::{GarbageRun, GarbageRunState};
-use roost_core::state::garbage::GarbageView;
-use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand, View};
+use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand};
 use tokio::sync::watch;
 
 use super::collector::propose;
 use super::has_another_coordinator;
 use super::marker::Markers;
 use super::metrics::Metrics;
-use crate::objects::Store;
 
 /// A store may start after Roost, and Milvus' nodes create the bucket. The pause doubles up to the heartbeat's.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -44,8 +41,6 @@ impl From<io::Error> for Fault {
 
 /// The leader task that visits the store.
 pub(crate) struct StoreProbe {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     settings: Arc<ObjectStorage>,
     /// The result of this term's last visit.
     visited: watch::Sender<Option<Result<(), Fault>>>,
@@ -53,14 +48,8 @@ pub(crate) struct StoreProbe {
 }
 
 impl StoreProbe {
-    pub(crate) fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, settings: Arc<ObjectStorage>) -> Arc<Self> {
-        Arc::new(StoreProbe {
-            replica,
-            proposer,
-            settings,
-            visited: watch::Sender::new(None),
-            metrics: Metrics::default(),
-        })
+    pub(crate) fn new(settings: Arc<ObjectStorage>) -> Arc<Self> {
+        Arc::new(StoreProbe { settings, visited: watch::Sender::new(None), metrics: Metrics::default() })
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
@@ -79,14 +68,14 @@ impl StoreProbe {
         visited.borrow().clone()?.err()
     }
 
-    async fn keep_visiting(&self, term: u64) {
+    async fn keep_visiting(&self, leader: &Leader) {
         let interval = Duration::from_millis(self.settings.gc_heartbeat_ms);
         let (mut store, mut retry) = (None, RETRY_MIN);
-        while !self.is_founded().unwrap_or(false) {
+        while !self.is_founded(leader).unwrap_or(false) {
             tokio::time::sleep(FOUNDING_LOOK).await;
         }
         loop {
-            let visited = self.visit(term, &mut store).await;
+            let visited = self.visit(leader, &mut store).await;
             if let (Err(fault), RETRY_MIN) = (&visited, retry) {
                 tracing::warn!("{fault}");
             }
@@ -99,45 +88,43 @@ impl StoreProbe {
     }
 
     /// Whether the cluster has the time of its creation, which is part of the marker's name.
-    fn is_founded(&self) -> io::Result<bool> {
-        Ok(View::new(self.replica.view()?.as_ref()).database_by_id(DEFAULT_DATABASE_ID)?.is_some())
+    fn is_founded(&self, leader: &Leader) -> io::Result<bool> {
+        Ok(leader.view()?.database_by_id(DEFAULT_DATABASE_ID)?.is_some())
     }
 
     /// The default address may belong to any other program, until a run has found the cluster's files there.
-    fn has_store(&self) -> io::Result<bool> {
+    fn has_store(&self, leader: &Leader) -> io::Result<bool> {
         let is_proof = |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
-        Ok(self.settings.is_configured()
-            || GarbageView::new(self.replica.view()?.as_ref()).runs()?.iter().any(is_proof))
+        Ok(self.settings.is_configured() || leader.view()?.garbage().runs()?.iter().any(is_proof))
     }
 
     /// `kept` is the client of the last visit, if that has succeeded.
-    async fn visit(&self, term: u64, kept: &mut Option<Store>) -> Result<(), Fault> {
-        if kept.is_none() && !self.has_store()? {
+    async fn visit(&self, leader: &Leader, kept: &mut Option<Store>) -> Result<(), Fault> {
+        if kept.is_none() && !self.has_store(leader)? {
             return Ok(());
         }
         let store = match kept.take() {
             Some(store) => store,
             None => Store::connect(&self.settings).await.map_err(Fault::Unreachable)?,
         };
-        self.exchange_markers(term, &store).await?;
+        self.exchange_markers(leader, &store).await?;
         *kept = Some(store);
         Ok(())
     }
 
-    async fn exchange_markers(&self, term: u64, store: &Store) -> Result<(), Fault> {
-        let markers = Markers::new(store, self.replica.as_ref(), &self.settings)?;
+    async fn exchange_markers(&self, leader: &Leader, store: &Store) -> Result<(), Fault> {
+        let markers = Markers::new(store, leader.replica().as_ref(), &self.settings)?;
         // Read before the listing, so that the markers that a release deletes do not undo it.
-        let is_held = !GarbageView::new(self.replica.view()?.as_ref()).status()?.held.is_empty();
+        let is_held = !leader.view()?.garbage().status()?.held.is_empty();
         let neighbour = markers.neighbour().await.map_err(Fault::Unreachable)?;
-        if has_another_coordinator(self.replica.as_ref())? {
+        if has_another_coordinator(leader.replica().as_ref())? {
             return Ok(());
         }
         let renewed = markers.renew().await.map_err(Fault::ReadOnly);
         if let Some(reason) = neighbour.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
-            self.proposer.clock_settled(term).await;
             // The next visit tries again, and every step of a run looks for markers itself.
-            if let Err(error) = propose(&self.proposer, term, GarbageCommand::Hold { reason }).await {
+            if let Err(error) = propose(leader, GarbageCommand::Hold { reason }).await {
                 tracing::debug!(%error, "could not hold garbage collection back");
             }
         }
@@ -151,8 +138,8 @@ impl LeaderTask for StoreProbe {
         "object store"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         self.visited.send_replace(None);
-        tokio::join!(self.keep_visiting(leading.term), self.metrics.follow(&self.replica, &self.settings));
+        tokio::join!(self.keep_visiting(leader), self.metrics.follow(leader.replica(), &self.settings));
     }
 }

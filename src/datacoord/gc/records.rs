@@ -78,8 +78,7 @@ impl Collector {
         for segment in unused.segments {
             let (id, collection_id) = (segment.id, segment.collection_id);
             let discarded = {
-                let view = self.replica.view()?;
-                let view = View::new(view.as_ref());
+                let view = self.leader.view()?;
                 let (files, indexes) = (Some(view.segments().files(id)?), view.tasks().indexes(id)?);
                 store::DiscardedSegment { segment: Some(segment), files, indexes, at_ms: 0 }
             };
@@ -97,21 +96,21 @@ impl Collector {
 
     /// Returns the backups whose files stay. They must be read after the records.
     fn pins(&self) -> Result<Pins, Halt> {
-        Ok(Pins::read(self.replica.view()?.as_ref())?)
+        Ok(Pins::read(self.leader.view()?.as_ref())?)
     }
 
     /// Whether the files of a discarded record may be deleted now. Its age counts until the query nodes were asked,
     /// because orders that they finished later are not in their answers.
     fn is_ripe(&self, asked_ms: u64, at_ms: u64, collection_id: i64) -> Result<bool, Halt> {
         let age_ms = asked_ms.saturating_sub(at_ms);
-        let is_paused = GarbageView::new(self.replica.view()?.as_ref()).is_paused(collection_id)?;
+        let is_paused = self.leader.view()?.garbage().is_paused(collection_id)?;
         Ok(self.run.dry || (age_ms >= ORDERS_MS.min(self.settings.gc_drop_tolerance_ms) && !is_paused))
     }
 
     async fn delete_segments(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
         let mut after = None;
         loop {
-            let page = GarbageView::new(self.replica.view()?.as_ref()).discarded_segments(after, SEGMENTS_AT_ONCE)?;
+            let page = self.leader.view()?.garbage().discarded_segments(after, SEGMENTS_AT_ONCE)?;
             let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(segment) = &row.segment else { continue };
@@ -135,7 +134,7 @@ impl Collector {
     async fn delete_indexes(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
         let mut after = None;
         loop {
-            let page = GarbageView::new(self.replica.view()?.as_ref()).discarded_indexes(after, INDEXES_AT_ONCE)?;
+            let page = self.leader.view()?.garbage().discarded_indexes(after, INDEXES_AT_ONCE)?;
             let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(index) = &row.index else { continue };

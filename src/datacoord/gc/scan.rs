@@ -42,7 +42,7 @@ impl Collector {
     /// Returns the files that no record names. The records are read after the listing, so they include every file that
     /// was reported before it.
     pub(super) async fn orphans(&self, files: Vec<ObjectMeta>) -> Result<Orphans, Halt> {
-        self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
+        self.leader.replica().read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
         let named = |file: ObjectMeta| Some((self.store.name(&file.location)?.to_owned(), file));
         let files: Vec<_> = files.into_iter().filter_map(named).collect();
         let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);

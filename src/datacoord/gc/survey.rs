@@ -58,7 +58,7 @@ impl Collector {
 
     /// Ends the run and holds deletions back if another cluster has a marker.
     pub(super) async fn check_markers(&self) -> Result<(), Halt> {
-        let markers = Markers::new(&self.store, self.replica.as_ref(), &self.settings)?;
+        let markers = Markers::new(&self.store, self.leader.replica().as_ref(), &self.settings)?;
         match markers.neighbour().await {
             Ok(None) => Ok(()),
             Ok(Some(reason)) => Err(self.hold(reason).await),

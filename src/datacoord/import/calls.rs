@@ -4,7 +4,6 @@ use prost::Message as _;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
-use roost_core::cluster::replica;
 use roost_core::error::Rejection;
 use roost_core::limits::LIST_PAGE;
 use roost_core::pb::common;
@@ -15,9 +14,7 @@ use roost_core::pb::internal::{
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::import::{ImportView, SubmitImport};
-use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, View};
-use roost_raft::kv::Read;
-use tokio::sync::broadcast::error::RecvError;
+use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply};
 
 use super::folders::Folders;
 use super::{backup, options, progress};
@@ -32,7 +29,7 @@ impl DataCoord {
         options::check(&request.options, &self.storage.bucket)?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
-            let is_upgraded = View::new(self.metastore.now()?.as_ref()).has_old_defaults()?;
+            let is_upgraded = self.metastore.now()?.has_old_defaults()?;
             let folders = Folders::of(&self.storage, is_upgraded, &self.tolerated_imports).await;
             files = backup::segments(&self.storage, &folders, &files).await?;
         }
@@ -54,30 +51,18 @@ impl DataCoord {
 
     /// Waits until all logs contain the import.
     async fn announced(&self, call: &Call, id: i64) -> Result<(), CallError> {
-        let mut events = self.logs.service.replica.events();
+        let mut changes = self.metastore.replica().changes();
         loop {
-            let job = ImportView::new(self.metastore.now()?.as_ref()).job(id)?;
+            let job = self.metastore.now()?.imports().job(id)?;
             if job.is_none_or(|job| job.stage() != ImportStage::Announced) {
                 return Ok(());
             }
             let changed = async {
-                loop {
-                    match events.recv().await {
-                        Ok(batch) if batch.events.is_empty() => return true,
-                        Ok(batch) if batch.events.contains(&Event::ImportsChanged { job: id }) => return true,
-                        Ok(_) => {}
-                        Err(RecvError::Lagged(_)) => return true,
-                        Err(RecvError::Closed) => return false,
-                    }
-                }
+                while !changes.next().await.may_include(|event| *event == Event::ImportsChanged { job: id }) {}
             };
-            match tokio::time::timeout_at(call.deadline.into(), changed).await {
-                Ok(true) => {}
-                Ok(false) => return Err(replica::Error::Stopped("while an import was starting".to_owned()).into()),
-                Err(_) => {
-                    let detail = format!("import job {id} waits for streaming nodes, and starts when they have it");
-                    return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
-                }
+            if tokio::time::timeout_at(call.deadline.into(), changed).await.is_err() {
+                let detail = format!("import job {id} waits for streaming nodes, and starts when they have it");
+                return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
             }
         }
     }
@@ -140,16 +125,7 @@ impl DataCoord {
         call: &Call,
         read: impl FnOnce(&ImportView<'_>) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
-        self.metastore.barrier(call).await?;
-        let replica = self.logs.service.replica.clone();
-        let reading = tokio::task::spawn_blocking(move || {
-            let view: Box<dyn Read + '_> = replica.view()?;
-            read(&ImportView::new(view.as_ref()))
-        });
-        match reading.await {
-            Ok(result) => result,
-            Err(error) => Err(Rejection::Internal { detail: format!("a listing was cut off: {error}") }.into()),
-        }
+        self.metastore.list(call, move |view| read(&view.imports())).await
     }
 }
 

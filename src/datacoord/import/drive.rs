@@ -13,13 +13,12 @@ use roost_core::error::Rejection;
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::process::backoff::Backoff;
 use roost_core::quota::DISK_QUOTA_USED;
-use roost_core::state::import::ImportView;
-use roost_core::state::{ImportCommand, ImportReply, View};
+use roost_core::state::{ImportCommand, ImportReply};
 use tokio::sync::Notify;
 
 use super::task::{Task, propose};
 use super::{order, space};
-use crate::task::drive::Shared;
+use crate::shared::Shared;
 
 /// Tasks of one job that wait for a node or run at the same time.
 const IMPORT_TASKS_AT_ONCE: usize = 64;
@@ -104,14 +103,14 @@ impl Job {
 
     /// Returns the job, and why it cannot succeed.
     fn read(&self) -> io::Result<Option<(store::ImportJob, Option<String>)>> {
-        let view = self.shared.replica.view()?;
-        let imports = ImportView::new(view.as_ref());
+        let view = self.shared.leader.view()?;
+        let imports = view.imports();
         let Some(row) = imports.job(self.id)? else { return Ok(None) };
         if row.has_ended() {
             return Ok(Some((row, None)));
         }
         // The replicated clock stands still while nothing is written, so it is read only once.
-        let now_ms = View::new(view.as_ref()).clock_ms()?;
+        let now_ms = view.clock_ms()?;
         let limit = || match row.deadline_ms {
             0 => None,
             deadline_ms => Instant::now().checked_add(Duration::from_millis(deadline_ms.saturating_sub(now_ms))),
@@ -132,7 +131,7 @@ impl Job {
     /// Executes the tasks of the present stage on data nodes. Returns early if the job cannot succeed any more.
     async fn execute_tasks(&self, row: &store::ImportJob) -> Result<(), CallError> {
         let writes = row.stage() == ImportStage::Writing;
-        let mut tasks = ImportView::new(self.shared.replica.view()?.as_ref()).tasks(self.id)?;
+        let mut tasks = self.shared.leader.view()?.imports().tasks(self.id)?;
         tasks.retain(|task| task.writes == writes);
         let execute = |task: store::ImportTask| {
             let task = Task { shared: &self.shared, job: self.id, id: task.id };
@@ -155,8 +154,8 @@ impl Job {
     async fn complete(&self) -> Result<(), CallError> {
         let started = Instant::now();
         let is_ready = {
-            let view = self.shared.replica.view()?;
-            let imports = ImportView::new(view.as_ref());
+            let view = self.shared.leader.view()?;
+            let imports = view.imports();
             let Some(row) = imports.job(self.id)? else { return Ok(()) };
             let standing = imports.standing(&row)?;
             // The state machine also decides what to do if segments are lost.
@@ -183,7 +182,7 @@ impl Job {
 
     /// Deletes tasks on their nodes.
     async fn drop_tasks(&self, is_meant: impl Fn(&store::ImportTask) -> bool) -> io::Result<()> {
-        let tasks = ImportView::new(self.shared.replica.view()?.as_ref()).tasks(self.id)?;
+        let tasks = self.shared.leader.view()?.imports().tasks(self.id)?;
         let mut drops = Vec::new();
         for task in tasks.iter().filter(|task| task.node != 0 && is_meant(task)) {
             if let Some(node) = self.shared.nodes.find(task.node, task.node_revision)? {

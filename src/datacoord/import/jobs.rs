@@ -7,15 +7,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::state::import::ImportView;
-use roost_core::state::{Event, ImportCommand, View};
+use roost_core::cluster::replica::Change;
+use roost_core::state::{Event, ImportCommand};
 use tokio::sync::Notify;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
 use super::drive::{Job, drive};
 use crate::limits;
-use crate::task::drive::Shared;
+use crate::shared::Shared;
 
 /// How long users can ask for an ended job (Milvus: dataCoord.import.taskRetention).
 const IMPORT_KEPT_MS: u64 = 10_800_000;
@@ -34,7 +33,7 @@ struct Running {
 
 /// Executes imports while this node leads.
 pub(crate) async fn run(shared: &Arc<Shared>) {
-    let mut events = shared.replica.events();
+    let mut changes = shared.leader.changes();
     let (mut running, mut is_stale) = (Running::default(), true);
     let mut old = tokio::time::interval(OLD_IMPORTS_INTERVAL);
     loop {
@@ -49,21 +48,15 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
             }
         }
         tokio::select! {
-            batch = events.recv() => match batch {
-                // An empty batch means that a snapshot has replaced the state.
-                Ok(batch) if batch.events.is_empty() => {
-                    is_stale = true;
-                    running.wake(|_, _| true);
-                }
-                Ok(batch) => for event in &batch.events {
+            change = changes.next() => match change {
+                Change::Events(events) => for event in events.iter() {
                     is_stale |= matches!(event, Event::ImportsChanged { .. });
                     running.wake(|job, collection_id| concerns(event, job, collection_id));
                 },
-                Err(RecvError::Lagged(_)) => {
+                Change::Reset => {
                     is_stale = true;
                     running.wake(|_, _| true);
                 }
-                Err(RecvError::Closed) => return,
             },
             Some(ended) = running.set.join_next() => match ended {
                 Ok(id) => _ = running.jobs.remove(&id),
@@ -97,9 +90,8 @@ fn concerns(event: &Event, id: i64, of: i64) -> bool {
 impl Running {
     /// Starts the open jobs that are not running.
     fn begin(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
-        let replica = shared.replica.clone();
-        let view = replica.view()?;
-        let imports = ImportView::new(view.as_ref());
+        let view = shared.leader.view()?;
+        let imports = view.imports();
         for id in imports.open()? {
             if self.jobs.contains_key(&id) {
                 continue;
@@ -129,9 +121,9 @@ async fn forget_old(shared: &Shared) -> Result<(), CallError> {
     let mut after = None;
     loop {
         let page = {
-            let view = shared.replica.view()?;
-            let before = View::new(view.as_ref()).clock_ms()?.saturating_sub(IMPORT_KEPT_MS);
-            let mut page = ImportView::new(view.as_ref()).jobs(after, PAGE)?;
+            let view = shared.leader.view()?;
+            let before = view.clock_ms()?.saturating_sub(IMPORT_KEPT_MS);
+            let mut page = view.imports().jobs(after, PAGE)?;
             // Jobs are listed by age.
             page.retain(|job| job.created_ms < before);
             page.into_iter().map(|job| (job.id, job.has_ended() && job.ended_ms < before)).collect::<Vec<_>>()

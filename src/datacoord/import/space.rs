@@ -5,11 +5,11 @@ use std::io;
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::quota::disk_left;
 use roost_core::state::import::ImportView;
-use roost_core::state::{View, pairs};
+use roost_core::state::pairs;
 
 use super::options;
 use crate::compaction::full_bytes;
-use crate::task::drive::Shared;
+use crate::shared::Shared;
 
 /// The size of a segment with deletes (Milvus: dataNode.segment.deleteBufBytes).
 const DELETES_BYTES: i64 = 16 << 20;
@@ -18,8 +18,7 @@ pub(super) fn segment_bytes(shared: &Shared, job: &store::ImportJob) -> io::Resu
     if job.is_l0 {
         return Ok(DELETES_BYTES);
     }
-    let read = shared.replica.view()?;
-    let view = View::new(read.as_ref());
+    let view = shared.leader.view()?;
     let schema = view.collection_by_id(job.collection_id)?.unwrap_or_default().decoded_schema()?;
     let bytes = full_bytes(&schema, &view.indexes(job.collection_id)?, shared.settings);
     Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
@@ -28,13 +27,13 @@ pub(super) fn segment_bytes(shared: &Shared, job: &store::ImportJob) -> io::Resu
 /// Whether the rows need more disk space than the quotas leave, after the rows that other jobs are about to write.
 /// Counts only before the first task has begun.
 pub(super) fn exceeds_quota(shared: &Shared, job: &store::ImportJob) -> io::Result<bool> {
-    let read = shared.replica.view()?;
-    let imports = ImportView::new(read.as_ref());
+    let view = shared.leader.view()?;
+    let imports = view.imports();
     let own = Unwritten::of(&imports, job)?;
     if own.has_begun || options::skips_disk_quota(&pairs(&imports.input(job.id)?.options)) {
         return Ok(false);
     }
-    let Some(left) = disk_left(read.as_ref(), &shared.quota, job.collection_id, &job.partitions)? else {
+    let Some(left) = disk_left(view.as_ref(), &shared.quota, job.collection_id, &job.partitions)? else {
         return Ok(false);
     };
     let mut in_collection = own.bytes;
@@ -49,7 +48,7 @@ pub(super) fn exceeds_quota(shared: &Shared, job: &store::ImportJob) -> io::Resu
             in_collection = in_collection.saturating_add(bytes);
         }
     }
-    let totals = View::new(read.as_ref()).segments().all_totals()?;
+    let totals = view.segments().all_totals()?;
     let used: f64 = totals.iter().map(|(_, totals)| totals.disk_bytes as f64).sum();
     Ok(in_collection > left || used + in_cluster as f64 > shared.quota.protections.disk.cluster.bytes())
 }

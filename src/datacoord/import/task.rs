@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::process::backoff::Backoff;
-use roost_core::state::import::{AssignImport, IMPORT_SEGMENTS_AT_ONCE, ImportView, WriteImport, WrittenSegment};
+use roost_core::state::import::{AssignImport, IMPORT_SEGMENTS_AT_ONCE, WriteImport, WrittenSegment};
 use roost_core::state::task::place_of;
 use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
 
@@ -17,7 +17,7 @@ use super::order;
 use crate::data_nodes::Turn;
 use crate::data_nodes::node::DataNode;
 use crate::data_nodes::poll::{Poll, Stopped};
-use crate::task::drive::Shared;
+use crate::shared::Shared;
 use crate::task::time_limit::TimeLimit;
 
 /// How often the progress of a task is committed, for users.
@@ -44,7 +44,7 @@ pub(super) struct Subject {
 
 /// Proposes a command of the leader.
 pub(super) async fn propose(shared: &Shared, command: ImportCommand) -> Result<ImportReply, CallError> {
-    match shared.proposer.propose_internal(shared.term, Command::Import(command)).await? {
+    match shared.leader.propose(Command::Import(command)).await? {
         Reply::Import(reply) => Ok(reply),
         other => {
             tracing::error!(?other, "unexpected reply to an import command");
@@ -71,8 +71,8 @@ impl Task<'_> {
     }
 
     fn read(&self) -> io::Result<Option<Subject>> {
-        let view = self.shared.replica.view()?;
-        let imports = ImportView::new(view.as_ref());
+        let view = self.shared.leader.view()?;
+        let imports = view.imports();
         let Some(job) = imports.job(self.job)?.filter(|job| !job.has_ended()) else { return Ok(None) };
         let Some(task) = imports.task(self.job, self.id)? else { return Ok(None) };
         Ok(Some(Subject { job, input: imports.input(self.job)?, task }))
@@ -91,8 +91,8 @@ impl Task<'_> {
         let slots = order::slots(&subject);
         let turn = Turn { place: place_of(TaskKind::Index), collection_id: subject.job.collection_id, id: self.id };
         let node = self.shared.nodes.take(turn, slots).await;
-        let give = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
-        if !matches!(self.propose(ImportCommand::Assign(give)).await?, ImportReply::Assigned { .. }) {
+        let assign = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
+        if !matches!(self.propose(ImportCommand::Assign(assign)).await?, ImportReply::Assigned { .. }) {
             return Ok(());
         }
         let earlier = subject.task;

@@ -217,7 +217,7 @@ impl DataCoord {
     /// Returns the collection, or an error if it is missing.
     async fn collection_by_id<T>(&self, asked: &CallContext<T>, id: i64) -> Result<store::Collection, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        let row = View::new(view.as_ref()).collection_by_id(id)?;
+        let row = view.collection_by_id(id)?;
         Ok(row.ok_or(Rejection::CollectionIdNotFound { id })?)
     }
 

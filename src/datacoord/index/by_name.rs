@@ -15,7 +15,7 @@ use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
-use roost_core::state::{JSON_PATH, Properties, View};
+use roost_core::state::{JSON_PATH, Properties};
 
 use super::by_id::named;
 use super::progress::Counting;
@@ -60,7 +60,7 @@ impl DataCoord {
         if request.index_name.is_empty() {
             return Err(Rejection::invalid("index name is empty").into());
         }
-        if View::new(self.metastore.view(&asked.call).await?.as_ref()).load(row.id)?.is_some() {
+        if self.metastore.view(&asked.call).await?.load(row.id)?.is_some() {
             let detail = "can't alter index on loaded collection, please release the collection first".to_owned();
             return Err(Rejection::CollectionLoaded { collection: request.collection_name.clone(), detail }.into());
         }
@@ -168,7 +168,7 @@ impl DataCoord {
         collection: &str,
     ) -> Result<store::Collection, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        named_collection(&View::new(view.as_ref()), asked.database(database), collection)
+        named_collection(&view, asked.database(database), collection)
     }
 
     /// Returns the indexes with this name, or all if the name is empty.
@@ -179,7 +179,7 @@ impl DataCoord {
         name: &str,
     ) -> Result<Vec<store::Index>, CallError> {
         let view = self.metastore.view(&asked.call).await?;
-        Ok(named(View::new(view.as_ref()).indexes(collection)?, name))
+        Ok(named(view.indexes(collection)?, name))
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Explainer<'a> {
 impl<'a> Explainer<'a> {
     pub(super) fn new(read: &'a dyn Read) -> io::Result<Self> {
         let view = View::new(read);
-        Ok(Explainer { read, view, nodes: DataNodes::read(&view)? })
+        Ok(Explainer { nodes: DataNodes::read(&view)?, read, view })
     }
 
     /// Returns all causes for one segment.

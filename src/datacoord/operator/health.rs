@@ -28,9 +28,8 @@ impl DataCoord {
         self.metastore.barrier(call).await?;
         let metastore = self.metastore.clone();
         let reading = tokio::task::spawn_blocking(move || -> Result<Vec<String>, CallError> {
-            let read = metastore.now()?;
-            let view = View::new(read.as_ref());
-            Ok([of_segments(&view)?, of_indexes(&view)?, of_imports(read.as_ref())?].concat())
+            let view = metastore.now()?;
+            Ok([of_segments(&view)?, of_indexes(&view)?, of_imports(view.as_ref())?].concat())
         });
         let mut problems = reading.await.map_err(io::Error::other)??;
         problems.extend(self.tolerated_imports.problem());

@@ -55,7 +55,7 @@ impl DataCoord {
     pub(super) async fn cancel_task(&self, call: &Call, id: i64) -> Result<bool, CallError> {
         let command = {
             let view = self.metastore.view(call).await?;
-            cancellation(&View::new(view.as_ref()), id)?
+            cancellation(&view, id)?
         };
         let reply = self.metastore.propose(call, command, reply!(Reply::Task(reply) => reply)).await?;
         Ok(reply == TaskReply::Done)

@@ -9,7 +9,7 @@ use std::io;
 use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::store::Collection;
 use roost_core::state::keyspace::{self, KeyspaceCommand};
@@ -41,8 +41,7 @@ impl DataCoord {
             let put = PutRequest { key: format!("{CLOSED}{vchannel}").into_bytes(), ..PutRequest::default() };
             let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));
             // The call has no request id, and a repetition does no harm.
-            let term = self.quarantine.replica.leadership().borrow().term;
-            self.quarantine.propose(LeaderTerm { term }, command).await?;
+            self.quarantine.propose(&Leader::current(self.metastore.proposer())?, command).await?;
         }
         Ok(is_replayed)
     }

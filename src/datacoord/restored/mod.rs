@@ -12,12 +12,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
 use roost_core::config::{ObjectStorage, StorageKind};
 use roost_core::error::Rejection;
+use roost_core::objects::Store;
 use roost_core::pb::etcd::api::request_op::Request;
 use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
@@ -26,7 +25,6 @@ use roost_core::state::{Command, Reply, quarantine};
 use self::woodpecker::Log;
 use crate::DataCoord;
 use crate::gc::Markers;
-use crate::objects::Store;
 
 /// etcd's limit on the operations of a transaction is 128.
 const PUTS_AT_ONCE: usize = 100;
@@ -36,22 +34,20 @@ type Segments = BTreeMap<i64, BTreeSet<i64>>;
 
 /// Waits until the old cluster's streaming nodes have ended, and prepares Milvus' logs for new ones.
 pub(crate) struct QuarantineTask {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     storage: Arc<ObjectStorage>,
     /// The term that has waited long enough. A new leader does not know for how long its predecessor has waited.
-    waited_in: Mutex<Option<LeaderTerm>>,
+    waited_in: Mutex<Option<u64>>,
     /// Why the last attempt to prepare the logs has failed.
     failure: Mutex<Option<String>>,
 }
 
 impl QuarantineTask {
-    pub(crate) fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, storage: Arc<ObjectStorage>) -> Arc<Self> {
-        Arc::new(QuarantineTask { replica, proposer, storage, waited_in: Mutex::default(), failure: Mutex::default() })
+    pub(crate) fn new(storage: Arc<ObjectStorage>) -> Arc<Self> {
+        Arc::new(QuarantineTask { storage, waited_in: Mutex::default(), failure: Mutex::default() })
     }
 
-    async fn prepare_logs(&self, leading: LeaderTerm) -> Result<(), CallError> {
-        let logs = woodpecker::logs(self.replica.view()?.as_ref())?;
+    async fn prepare_logs(&self, leader: &Leader) -> Result<(), CallError> {
+        let logs = woodpecker::logs(leader.view()?.as_ref())?;
         let (store, stored) = match self.stored_segments(&logs).await {
             Ok(found) => found.unzip(),
             Err(why) if self.storage.is_configured() => {
@@ -63,13 +59,13 @@ impl QuarantineTask {
         let stored = stored.unwrap_or_default();
         // An original that still runs appends to the same logs.
         if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
-            Markers::new(&store, self.replica.as_ref(), &self.storage)?.check_alone().await.map_err(unavailable)?;
+            Markers::new(&store, leader.replica().as_ref(), &self.storage)?.check_alone().await.map_err(unavailable)?;
         }
         for log in &logs {
-            self.put_all(leading, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()))).await?;
+            self.put_all(leader, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()))).await?;
         }
-        let skip = woodpecker::skip_log_ids(self.replica.view()?.as_ref())?;
-        self.put_all(leading, Vec::from_iter(skip)).await
+        let skip = woodpecker::skip_log_ids(leader.view()?.as_ref())?;
+        self.put_all(leader, Vec::from_iter(skip)).await
     }
 
     /// Returns the store and the logs' segments in it, or `None` if Woodpecker's files cannot be there.
@@ -86,17 +82,17 @@ impl QuarantineTask {
         Ok(Some((store, stored)))
     }
 
-    async fn put_all(&self, leading: LeaderTerm, puts: Vec<PutRequest>) -> Result<(), CallError> {
+    async fn put_all(&self, leader: &Leader, puts: Vec<PutRequest>) -> Result<(), CallError> {
         for some in puts.chunks(PUTS_AT_ONCE) {
             let success = some.iter().map(|put| RequestOp { request: Some(Request::RequestPut(put.clone())) });
             let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
-            self.propose(leading, Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))).await?;
+            self.propose(leader, Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))).await?;
         }
         Ok(())
     }
 
-    async fn propose(&self, leading: LeaderTerm, command: Command) -> Result<(), CallError> {
-        match self.proposer.propose_internal(leading.term, command).await? {
+    async fn propose(&self, leader: &Leader, command: Command) -> Result<(), CallError> {
+        match leader.propose(command).await? {
             Reply::Keyspace(KeyspaceReply::Done(_)) => Ok(()),
             other => Err(Rejection::Internal { detail: format!("keys were not written: {other:?}") }.into()),
         }
@@ -113,24 +109,20 @@ impl Cleanup for QuarantineTask {
         "quarantine"
     }
 
-    fn proposer(&self) -> &Proposer {
-        &self.proposer
-    }
-
-    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
-        let length = quarantine::length(self.replica.view()?.as_ref())?;
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
+        let length = quarantine::length(leader.view()?.as_ref())?;
         // A quarantine never begins later.
         let Some(length) = length else { return std::future::pending().await };
-        if *self.waited_in.lock() != Some(leading) {
+        if *self.waited_in.lock() != Some(leader.term()) {
             let seconds = length.as_secs();
             tracing::info!(seconds, "restored cluster: waiting until the old streaming nodes have ended");
             tokio::time::sleep(length).await;
-            *self.waited_in.lock() = Some(leading);
+            *self.waited_in.lock() = Some(leader.term());
         }
-        let prepared = self.prepare_logs(leading).await;
+        let prepared = self.prepare_logs(leader).await;
         *self.failure.lock() = prepared.as_ref().err().map(ToString::to_string);
         prepared?;
-        self.propose(leading, quarantine::end()).await?;
+        self.propose(leader, quarantine::end()).await?;
         tracing::info!("restored cluster: streaming nodes may take channels");
         Ok(())
     }

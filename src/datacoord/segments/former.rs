@@ -5,7 +5,6 @@ use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::data::{AssignSegmentIdResponse, WatchChannelsRequest, WatchChannelsResponse};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 
 use crate::DataCoord;
 
@@ -18,7 +17,7 @@ impl DataCoord {
     ) -> Result<WatchChannelsResponse, CallError> {
         let id = asked.message.collection_id;
         let view = self.metastore.view(&asked.call).await?;
-        let row = View::new(view.as_ref()).collection_by_id(id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
+        let row = view.collection_by_id(id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
         if let Some(strange) = asked.message.channel_names.iter().find(|name| !row.vchannels.contains(name)) {
             return Err(Rejection::ChannelNotFound { channel: strange.clone() }.into());
         }

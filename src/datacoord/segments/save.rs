@@ -4,14 +4,15 @@
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
+use roost_core::objects::files;
 use roost_core::pb::data::{AllocSegmentRequest, AllocSegmentResponse, FieldBinlog, SaveBinlogPathsRequest};
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::segment::{AllocSegment, FilesChange, Position, SaveSegment};
-use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply, View};
+use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply};
 
 use super::{ATTEMPTS, done, info, overtaken};
-use crate::{DataCoord, files};
+use crate::DataCoord;
 
 impl DataCoord {
     /// Creates a segment with the id that the node has chosen. The node repeats the call whenever it reads the log
@@ -31,7 +32,7 @@ impl DataCoord {
         };
         done(&self.submit(asked, SegmentCommand::Alloc(command)).await?)?;
         let view = self.metastore.now()?;
-        let segments = View::new(view.as_ref()).segments();
+        let segments = view.segments();
         let row = segments.get(request.segment_id)?;
         let row = row.ok_or(Rejection::SegmentNotFound { segment: request.segment_id })?;
         let segment = info(row, segments.files(request.segment_id)?);
@@ -51,7 +52,7 @@ impl DataCoord {
         for _ in 0..ATTEMPTS {
             let change = {
                 let view = self.metastore.now()?;
-                let segments = View::new(view.as_ref()).segments();
+                let segments = view.segments();
                 let base = segments.get(request.segment_id)?.map_or(0, |row| row.files_revision);
                 let old = segments.files(request.segment_id)?;
                 match request.with_full_binlogs {

@@ -1,23 +1,16 @@
 //! The leader task that drops the remaining segments of a partition or vchannel if there were too many for one command.
-//! The state lists them, so a new leader continues the task.
-
-use std::sync::Arc;
+//! The state lists them, so a new leader continues the work.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
-use roost_core::state::{Command, SegmentCommand, View};
+use roost_core::state::{Command, SegmentCommand};
 
 /// Partitions and vchannels that are read at once.
 const PAGE: usize = 64;
 
 /// Drops remaining segments while this node leads.
-pub struct Sweeper {
-    pub replica: Arc<dyn Replica>,
-    pub proposer: Arc<Proposer>,
-}
+pub struct Sweeper;
 
 #[tonic::async_trait]
 impl Cleanup for Sweeper {
@@ -25,27 +18,23 @@ impl Cleanup for Sweeper {
         "segment sweeper"
     }
 
-    fn proposer(&self) -> &Proposer {
-        &self.proposer
-    }
-
-    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         loop {
-            let commands = self.commands()?;
+            let commands = self.commands(leader)?;
             if commands.is_empty() {
                 return Ok(());
             }
             for command in commands {
-                self.proposer.propose_internal(leading.term, Command::Segment(command)).await?;
+                leader.propose(Command::Segment(command)).await?;
             }
         }
     }
 }
 
 impl Sweeper {
-    fn commands(&self) -> Result<Vec<SegmentCommand>, CallError> {
-        let view = self.replica.view()?;
-        let segments = View::new(view.as_ref()).segments();
+    fn commands(&self, leader: &Leader) -> Result<Vec<SegmentCommand>, CallError> {
+        let view = leader.view()?;
+        let segments = view.segments();
         let of_partition =
             |(collection_id, partition_id)| SegmentCommand::SweepPartition { collection_id, partition_id };
         let of_channel = |vchannel| SegmentCommand::SweepChannel { vchannel };

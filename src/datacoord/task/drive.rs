@@ -2,42 +2,26 @@
 //! result or the failure. Each attempt has new files.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
-use roost_core::config::{Compaction, ObjectStorage, Quota};
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{AssignTask, FailAttempt, FinishTask, is_compaction};
-use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
+use roost_core::state::{TaskCommand, TaskReply};
 
 use super::answer::{Answer, answer};
 use super::queue::{Ended, Ticket};
 use super::subject::Subject;
 use super::time_limit::TimeLimit;
+use crate::data_nodes::Turn;
 use crate::data_nodes::node::{DataNode, Error, TaskName};
 use crate::data_nodes::poll::{NOT_READY, Poll, Stopped};
-use crate::data_nodes::{DataNodes, Turn};
+use crate::shared::Shared;
 
 /// Number of attempts to execute a compaction. Its segments are then free for another one.
 const COMPACTION_TRIES: u32 = 3;
 const NOT_NEEDED: &str = "it is no longer needed";
-
-/// Resources that all tasks of one leader term share.
-pub(crate) struct Shared {
-    pub(crate) replica: Arc<dyn Replica>,
-    pub(crate) proposer: Arc<Proposer>,
-    pub(crate) nodes: Arc<DataNodes>,
-    /// The cluster's name in Milvus.
-    pub(crate) cluster: String,
-    pub(crate) storage: Arc<ObjectStorage>,
-    pub(crate) quota: Arc<Quota>,
-    pub(crate) settings: Compaction,
-    pub(crate) term: u64,
-}
 
 /// Makes one attempt, or follows that of a previous leader.
 pub(super) async fn drive(shared: &Shared, ticket: Ticket) -> Ended {
@@ -72,8 +56,8 @@ impl Shared {
         };
         let slots = subject.slots(&task);
         let node = self.nodes.take(Turn { place: ticket.place(), collection_id: task.collection_id, id }, slots).await;
-        let give = AssignTask { id, node: node.id, node_revision: node.revision, logs: subject.logs(&task) };
-        let given = self.propose(TaskCommand::Assign(give)).await?;
+        let assign = AssignTask { id, node: node.id, node_revision: node.revision, logs: subject.logs(&task) };
+        let given = self.propose(TaskCommand::Assign(assign)).await?;
         self.abandon(&task);
         let TaskReply::Assigned { attempt } = given else { return Ok(()) };
         // Read again, because the segment may have changed while the task waited for a node. A later attempt is that of
@@ -134,7 +118,7 @@ impl Shared {
     }
 
     fn time_limit(&self, task: &store::Task) -> io::Result<TimeLimit> {
-        let used_ms = View::new(self.replica.view()?.as_ref()).clock_ms()?.saturating_sub(task.given_ms);
+        let used_ms = self.leader.view()?.clock_ms()?.saturating_sub(task.given_ms);
         Ok(TimeLimit::new(&self.settings, task.attempt, Duration::from_millis(used_ms)))
     }
 
@@ -149,7 +133,7 @@ impl Shared {
     }
 
     fn task(&self, id: i64) -> io::Result<Option<store::Task>> {
-        View::new(self.replica.view()?.as_ref()).tasks().task(id)
+        self.leader.view()?.tasks().task(id)
     }
 
     /// Returns `None` if the task is not needed.
@@ -158,11 +142,11 @@ impl Shared {
         if task.kind() == TaskKind::Json && !self.settings.json_shredding {
             return Ok(None);
         }
-        Subject::read(self.replica.view()?.as_ref(), task)
+        Subject::read(self.leader.view()?.as_ref(), task)
     }
 
     fn is_wanted(&self, task: &store::Task) -> io::Result<bool> {
-        Ok(View::new(self.replica.view()?.as_ref()).tasks().wanted(task)?.is_some())
+        Ok(self.leader.view()?.tasks().wanted(task)?.is_some())
     }
 
     /// Commits a failure, so that operators see it and the task holds back no other one during its pause.
@@ -196,29 +180,6 @@ impl Shared {
         let (id, attempt, reason) = (task.id, task.attempt, reason.to_owned());
         self.propose(TaskCommand::Fail { id, attempt, reason }).await?;
         Ok(())
-    }
-
-    /// Reads on a thread that may block.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let replica = self.replica.clone();
-        let reading = tokio::task::spawn_blocking(move || {
-            let view = replica.view()?;
-            read(&View::new(view.as_ref()))
-        });
-        reading.await.map_err(io::Error::other)?
-    }
-
-    pub(crate) async fn propose(&self, command: TaskCommand) -> Result<TaskReply, CallError> {
-        match self.proposer.propose_internal(self.term, Command::Task(command)).await? {
-            Reply::Task(reply) => Ok(reply),
-            other => {
-                tracing::error!(?other, "unexpected reply to a build command");
-                Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
-            }
-        }
     }
 }
 

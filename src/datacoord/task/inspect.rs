@@ -10,8 +10,8 @@ use roost_core::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
 use super::backlog::Backlog;
-use super::drive::Shared;
 use crate::compaction::changes::Changes;
+use crate::shared::Shared;
 
 /// The pause between two looks is this multiple of the time that the last one took, within these bounds.
 const REST_FACTOR: u32 = 10;
@@ -22,13 +22,14 @@ const SEGMENTS_PER_LOOK: usize = 2048;
 /// Time between two repetitions of failed tasks (Milvus: dataCoord.gc.interval).
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Runs until the node stops.
+/// Runs until it is cancelled.
 pub(super) async fn run(shared: &Shared) {
     let changes = Changes::default();
+    let feed = shared.leader.changes();
     let inspector =
         Inspector { shared, backlog: None, lacking: Vec::new(), retry_after: Instant::now() + RETRY_INTERVAL };
     tokio::select! {
-        () = changes.listen(shared.replica.events()) => {}
+        () = changes.listen(feed) => {}
         () = inspector.run(&changes) => {}
     }
 }
@@ -55,7 +56,7 @@ impl Inspector<'_> {
 
     async fn look(&mut self, changes: &Changes) -> Result<(), CallError> {
         let needed = Command::Task(TaskCommand::Statistics { segments: Vec::new() }).min_apply_version();
-        if View::new(self.shared.replica.view()?.as_ref()).apply_version()? < needed {
+        if self.shared.leader.view()?.apply_version()? < needed {
             // The first look after the upgrade reads all collections.
             changes.take();
             return Ok(());
@@ -92,7 +93,7 @@ impl Inspector<'_> {
             let lacking = backlog.check(view, SEGMENTS_PER_LOOK)?;
             Ok((backlog, lacking))
         };
-        let (backlog, lacking) = self.shared.read(read).await?;
+        let (backlog, lacking) = self.shared.leader.read(read).await?;
         self.backlog = Some(backlog);
         self.lacking = lacking;
         Ok(())

@@ -4,15 +4,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::replica::Events;
-use roost_core::state::View;
+use roost_core::cluster::replica::ChangeFeed;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use super::changed;
-use super::drive::{Shared, drive};
+use super::drive::drive;
 use super::queue::{Ended, Queue, Ticket};
 use crate::limits;
+use crate::shared::Shared;
 
 /// New tasks that are read at once.
 const PAGE: usize = 4096;
@@ -32,8 +32,9 @@ struct Schedule {
     last_read: i64,
 }
 
-/// Runs until the node stops.
-pub(super) async fn run(shared: &Arc<Shared>, mut events: Events) {
+/// Runs until it is cancelled.
+pub(super) async fn run(shared: &Arc<Shared>) {
+    let mut changes = shared.leader.changes();
     let mut schedule = Schedule::default();
     loop {
         let started = Instant::now();
@@ -46,11 +47,11 @@ pub(super) async fn run(shared: &Arc<Shared>, mut events: Events) {
             }
         };
         let rests_until = Instant::now() + started.elapsed().saturating_mul(REST_FACTOR).min(REST_MAX);
-        if !has_more && !schedule.wait(&mut events).await {
-            return;
+        if !has_more {
+            schedule.wait(&mut changes).await;
         }
         tokio::time::sleep_until(rests_until.max(Instant::now() + GATHER)).await;
-        while events.try_recv().is_ok() {}
+        while changes.try_next().is_some() {}
         while let Some(ended) = schedule.running.try_join_next() {
             schedule.ended(ended);
         }
@@ -60,9 +61,9 @@ pub(super) async fn run(shared: &Arc<Shared>, mut events: Events) {
 impl Schedule {
     /// Reads new tasks, and starts as many as have a place. Returns true if some are still unread.
     fn step(&mut self, shared: &Arc<Shared>) -> io::Result<bool> {
-        let view = shared.replica.view()?;
-        let builds = View::new(view.as_ref()).tasks();
-        let new = builds.tasks(self.last_read, PAGE)?;
+        let view = shared.leader.view()?;
+        let tasks = view.tasks();
+        let new = tasks.tasks(self.last_read, PAGE)?;
         for task in &new {
             self.queue.add(Ticket::of(task));
             self.last_read = task.id;
@@ -70,7 +71,7 @@ impl Schedule {
         let now = Instant::now();
         while let Some(ticket) = self.queue.next(now) {
             // Checked here and not in the task, so that the end of the other task is seen afterwards.
-            let is_held = builds.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| builds.is_held(&task)));
+            let is_held = tasks.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| tasks.is_held(&task)));
             if is_held.inspect_err(|_| self.queue.end(ticket, Ended::Again, now))? {
                 self.queue.hold(ticket);
                 continue;
@@ -81,15 +82,14 @@ impl Schedule {
         Ok(new.len() == PAGE)
     }
 
-    /// Waits until another task may start. Returns false when the node stops.
-    async fn wait(&mut self, events: &mut Events) -> bool {
+    /// Waits until another task may start.
+    async fn wait(&mut self, changes: &mut ChangeFeed) {
         let pause_ends = self.queue.pause_ends();
         tokio::select! {
-            is_running = changed(events) => return is_running,
+            () = changed(changes) => {}
             Some(ended) = self.running.join_next() => self.ended(ended),
             () = tokio::time::sleep_until(pause_ends.unwrap_or_else(Instant::now)), if pause_ends.is_some() => {}
         }
-        true
     }
 
     fn ended(&mut self, ended: Result<(Ticket, Ended), JoinError>) {

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
+use roost_core::objects::Store;
+use roost_core::objects::files::{Kind, Place, path};
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::undrop::UndropView;
 use roost_raft::kv::Read;
 
 use crate::DataCoord;
-use crate::files::{Kind, Place, path};
 use crate::index::builds::folder;
-use crate::objects::Store;
 
 /// Segments that are read at once.
 const PAGE: usize = 256;
@@ -63,7 +63,9 @@ async fn check(store: &Store, expected: &Expected) -> Result<(), Rejection> {
 
 /// Returns the files of the segments after the id `after`, and the last of these segments.
 fn next_page(read: &dyn Read, id: i64, after: Option<i64>) -> Result<(Vec<Expected>, Option<i64>), CallError> {
-    let (segments, dropped) = (View::new(read).segments(), UndropView::new(read));
+    let view = View::new(read);
+    let segments = view.segments();
+    let dropped = UndropView::new(read);
     let (ids, mut expected) = (dropped.segments(id, after, PAGE)?, Vec::new());
     for id in &ids {
         // Garbage collection has taken a missing segment, so the command is refused.

@@ -11,12 +11,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::{AppliedEvents, Events, Replica};
+use roost_core::cluster::replica::{self, Replica};
 use roost_core::pb::etcd::kv;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
 use roost_core::state::keyspace::{self, KeysChanged, Revisions};
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::change::Change;
@@ -133,7 +132,7 @@ impl Hub {
         self.queued.load(Ordering::Relaxed)
     }
 
-    /// Follows the replica until `shutdown` is requested or the replica is closed. Every stream ends then.
+    /// Follows the replica until `shutdown` is requested. Every stream ends then.
     pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         tokio::select! {
             _ = shutdown.requested() => {}
@@ -149,32 +148,21 @@ impl Hub {
     }
 
     async fn follow(&self) -> io::Result<()> {
-        let mut events = self.replica.all_events();
+        let mut feed = self.replica.all_changes();
         let mut position = self.revisions()?.current;
         self.position.send_replace(position);
         // Watchers that were added before the events were followed have missed some.
         self.lose_all(0);
         loop {
-            if events.is_empty() {
+            if feed.backlog() == 0 {
                 self.pause().await;
             }
-            let batch = match events.recv().await {
-                Ok(batch) => Some(batch),
-                Err(RecvError::Lagged(_)) => None,
-                Err(RecvError::Closed) => return Ok(()),
-            };
-            let Some(batch) = batch else {
-                position = self.resync(position).await?;
-                continue;
-            };
+            let first = feed.next().await;
             let mut changed = Vec::new();
-            let mut whole = gather(&batch.events, &mut changed);
+            let mut whole = gather(first, &mut changed);
             for _ in 0..WATCH_BATCHES_PER_TURN {
-                match next_of(&mut events) {
-                    Some(Ok(batch)) => whole &= gather(&batch.events, &mut changed),
-                    Some(Err(())) => whole = false,
-                    None => break,
-                }
+                let Some(next) = feed.try_next() else { break };
+                whole &= gather(next, &mut changed);
             }
             changed.retain(|changes: &Arc<KeysChanged>| changes.revision > position);
             let follows = |(place, changes): (usize, &Arc<KeysChanged>)| {
@@ -326,23 +314,15 @@ impl Drop for Registration {
     }
 }
 
-/// Returns the next batch if it has already arrived, or an error if some batches were missed.
-fn next_of(events: &mut Events) -> Option<Result<Arc<AppliedEvents<Event>>, ()>> {
-    match events.try_recv() {
-        Ok(batch) => Some(Ok(batch)),
-        Err(TryRecvError::Lagged(_)) => Some(Err(())),
-        Err(TryRecvError::Empty | TryRecvError::Closed) => None,
-    }
-}
-
-/// Collects the changes of keys. Returns false if a snapshot replaced the rows.
-fn gather(events: &[Event], changed: &mut Vec<Arc<KeysChanged>>) -> bool {
+/// Collects the changes of keys. Returns false if some may be missing.
+fn gather(change: replica::Change, changed: &mut Vec<Arc<KeysChanged>>) -> bool {
+    let replica::Change::Events(events) = change else { return false };
     let keys = |event: &Event| match event {
         Event::KeysChanged(keys) => Some(keys.clone()),
         _ => None,
     };
     changed.extend(events.iter().filter_map(keys));
-    !events.is_empty()
+    true
 }
 
 fn key_of(event: &kv::Event) -> &[u8] {

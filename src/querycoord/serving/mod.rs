@@ -40,8 +40,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::{Clock, SystemClock};
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
-use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::replica::{self, Replica};
 use roost_core::config::SegmentPolicy;
 use roost_core::nodes::proxy;
@@ -65,7 +64,6 @@ const LATE_LOADS_WAIT: Duration = Duration::from_secs(300);
 /// The leader task that controls the query nodes, with the state that other calls read.
 pub struct ServingTask {
     replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     clock: Arc<dyn Clock>,
     pub board: Arc<ServingStatus>,
     place: proxy::SessionFolder,
@@ -88,7 +86,6 @@ impl ServingTask {
     /// `root` is Milvus' etcd.rootPath, `cluster` is the cluster's name in Milvus, and `files` is minio.rootPath.
     pub fn new(
         replica: Arc<dyn Replica>,
-        proposer: Arc<Proposer>,
         root: &str,
         cluster: &str,
         files: &str,
@@ -97,7 +94,6 @@ impl ServingTask {
     ) -> Arc<Self> {
         Arc::new(ServingTask {
             replica,
-            proposer,
             clock: Arc::new(SystemClock::default()),
             board: Arc::default(),
             place: proxy::SessionFolder::under(root),
@@ -141,7 +137,12 @@ impl LeaderTask for ServingTask {
         "serving"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
-        control_loop::run(self, leading).await;
+    /// Calls wait for the new loop from the election on, instead of being rejected and retried.
+    fn starts_at_election(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, leader: &Leader) {
+        control_loop::run(self, leader).await;
     }
 }

@@ -13,13 +13,12 @@ use std::time::Duration;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::cluster::replica::{Events, Replica};
+use roost_core::cluster::replica::{Change, ChangeFeed, Replica};
 use roost_core::pb::milvus::DescribeCollectionResponse;
 use roost_core::pb::store;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::{Event, View};
 use roost_core::{config, schema};
-use tokio::sync::broadcast::error::TryRecvError;
 
 use super::describe;
 
@@ -65,7 +64,7 @@ pub struct MetadataCache {
 }
 
 struct Feed {
-    events: Events,
+    changes: ChangeFeed,
     seen: Seen,
     listings: Listings,
 }
@@ -106,7 +105,7 @@ impl MetadataCache {
             .time_to_live(live);
         Arc::new(MetadataCache {
             feed: Mutex::new(Feed {
-                events: replica.events(),
+                changes: replica.changes(),
                 seen: Seen::default(),
                 listings: Listings::new(settings.capacity_bytes / LISTINGS_PART, time_to_live),
             }),
@@ -190,13 +189,10 @@ impl MetadataCache {
 
     /// Applies the pending events and evicts the entries that they make stale.
     fn apply_events(&self, feed: &mut Feed) {
-        loop {
-            match feed.events.try_recv() {
-                // An empty batch means that a snapshot replaced the tables.
-                Ok(batch) if batch.events.is_empty() => self.evict_all(feed),
-                Ok(batch) => batch.events.iter().for_each(|event| self.evict(feed, &Invalidation::by(event))),
-                Err(TryRecvError::Lagged(_)) => self.evict_all(feed),
-                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
+        while let Some(change) = feed.changes.try_next() {
+            match change {
+                Change::Events(events) => events.iter().for_each(|event| self.evict(feed, &Invalidation::by(event))),
+                Change::Reset => self.evict_all(feed),
             }
         }
     }

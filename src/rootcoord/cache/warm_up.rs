@@ -103,7 +103,6 @@ impl Cursor {
 
 fn databases(cache: &MetadataCache) -> io::Result<Vec<store::Database>> {
     let view = cache.replica.view()?;
-    let view = View::new(view.as_ref());
     let mut all: Vec<store::Database> = Vec::new();
     loop {
         let after = all.last().map(|database| database.name.clone());
@@ -120,7 +119,6 @@ pub(super) fn read(cache: &MetadataCache, cursor: &Cursor) -> io::Result<()> {
     loop {
         let reading = cache.reading();
         let view = cache.replica.view()?;
-        let view = View::new(view.as_ref());
         let Some((database, rows)) = cursor.next_page(&view)? else { return Ok(()) };
         for row in rows {
             let name = row.name.clone();

@@ -17,7 +17,7 @@ use roost_core::schema::{self, Alteration, Altered, Origin};
 use roost_core::state::vector::is_vector;
 use roost_core::state::{
     self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, Conditional, ConditionalChange,
-    CreateCollection, DropCollection, EnableDynamicField, RenameCollection, Reply, View, pairs,
+    CreateCollection, DropCollection, EnableDynamicField, RenameCollection, Reply, pairs,
 };
 
 use crate::catalog::Catalog;
@@ -150,7 +150,6 @@ impl Catalog {
         let request = &asked.message;
         schema::sets_or_deletes(request)?;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(&request.db_name), &request.collection_name)?;
         let declared = row.decoded_schema()?;
         let indexes = view.indexes(row.id)?;
@@ -173,7 +172,7 @@ impl Catalog {
         collection: &str,
     ) -> Result<(store::Collection, CollectionSchema), CallError> {
         let view = self.metastore.view(call).await?;
-        let row = named_collection(&View::new(view.as_ref()), database, collection)?;
+        let row = named_collection(&view, database, collection)?;
         let schema = row.decoded_schema()?;
         Ok((row, schema))
     }

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
-use roost_core::state::{CollectionChange, Command, EraseCollection, Reply, View};
+use roost_core::state::{CollectionChange, Command, EraseCollection, Reply};
 
 /// Interval between checks for dropped collections. Callers do not depend on it, as the name is free at once.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -18,8 +16,6 @@ const PAGE: usize = 64;
 
 /// Deletes the rows of dropped collections.
 pub struct DroppedCollectionGc {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     look_every: Duration,
 }
 
@@ -29,27 +25,23 @@ impl Cleanup for DroppedCollectionGc {
         "eraser"
     }
 
-    fn proposer(&self) -> &Proposer {
-        &self.proposer
-    }
-
     fn interval(&self) -> Duration {
         self.look_every
     }
 
     /// Executes one step for each collection in turn until none is left, so that a large collection does not delay
     /// others.
-    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let mut after = None;
         loop {
-            let page = self.page(after)?;
+            let page = leader.view()?.dropping(after, PAGE)?;
             after = page.last().copied();
             if page.is_empty() {
                 return Ok(());
             }
             let mut more = false;
             for (_, collection_id) in page {
-                more |= self.step(leading, collection_id).await?;
+                more |= self.step(leader, collection_id).await?;
             }
             if more {
                 after = None;
@@ -59,22 +51,18 @@ impl Cleanup for DroppedCollectionGc {
 }
 
 impl DroppedCollectionGc {
-    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>) -> Arc<Self> {
-        Self::looking_every(replica, proposer, LOOK_EVERY)
+    pub fn new() -> Arc<Self> {
+        Self::looking_every(LOOK_EVERY)
     }
 
-    fn looking_every(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, look_every: Duration) -> Arc<Self> {
-        Arc::new(DroppedCollectionGc { replica, proposer, look_every })
-    }
-
-    fn page(&self, after: Option<(i64, i64)>) -> Result<Vec<(i64, i64)>, CallError> {
-        Ok(View::new(self.replica.view()?.as_ref()).dropping(after, PAGE)?)
+    fn looking_every(look_every: Duration) -> Arc<Self> {
+        Arc::new(DroppedCollectionGc { look_every })
     }
 
     /// Deletes some rows. Returns whether any are left.
-    async fn step(&self, leading: LeaderTerm, collection_id: i64) -> Result<bool, CallError> {
+    async fn step(&self, leader: &Leader, collection_id: i64) -> Result<bool, CallError> {
         let step = CollectionChange::Erase(EraseCollection { collection_id });
-        let reply = self.proposer.propose_internal(leading.term, Command::Collection(step)).await?;
+        let reply = leader.propose(Command::Collection(step)).await?;
         Ok(reply == Reply::CollectionErased { more: true })
     }
 }
@@ -83,6 +71,8 @@ impl DroppedCollectionGc {
 mod tests {
     use prost::Message;
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::cluster::proposer::Proposer;
+    use roost_core::cluster::replica::Replica;
     use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
     use roost_core::state::limits::ERASED_ROWS;
     use roost_core::state::{CreateCollection, DropCollection, Limits};
@@ -126,7 +116,7 @@ mod tests {
     }
 
     fn left(replica: &SoloReplica) -> usize {
-        View::new(replica.view().unwrap().as_ref()).dropping(None, 10).unwrap().len()
+        replica.view().unwrap().dropping(None, 10).unwrap().len()
     }
 
     async fn erased(replica: &SoloReplica) {
@@ -142,8 +132,8 @@ mod tests {
     async fn dropped_data_is_deleted_and_then_nothing_is_proposed() {
         let (replica, proposer, _) = dropped().await;
         assert_eq!(left(&replica), 2);
-        let task = DroppedCollectionGc::looking_every(replica.clone(), proposer, SOON);
-        let tasks = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![task]));
+        let task = DroppedCollectionGc::looking_every(SOON);
+        let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer, vec![task]));
         erased(&replica).await;
         let now = std::time::Instant::now();
         let before = replica.read_barrier(now).await.unwrap();
@@ -155,14 +145,16 @@ mod tests {
     #[tokio::test]
     async fn a_new_leader_completes_deletions() {
         let (replica, proposer, clock) = dropped().await;
-        let first = DroppedCollectionGc::looking_every(replica.clone(), proposer.clone(), SOON);
-        assert!(first.step(LeaderTerm { term: 1 }, first.page(None).unwrap()[0].1).await.unwrap());
+        let first = DroppedCollectionGc::looking_every(SOON);
+        let previous = Leader::new(proposer.clone(), 1);
+        let (_, collection_id) = previous.view().unwrap().dropping(None, 1).unwrap()[0];
+        assert!(first.step(&previous, collection_id).await.unwrap());
         clock.settled_for(2);
         replica.lead(2);
         // Commands of the previous leader are rejected.
-        assert!(first.clean(LeaderTerm { term: 1 }).await.is_err());
+        assert!(first.clean(&previous).await.is_err());
         assert_eq!(left(&replica), 2);
-        let tasks = tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![first]));
+        let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer, vec![first]));
         erased(&replica).await;
         tasks.abort();
     }

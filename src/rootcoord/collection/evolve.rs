@@ -165,8 +165,8 @@ mod tests {
         let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
         let proposer = Proposer::new(replica.clone(), clock);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
-        let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
-        tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
+        let keeper = WindowExtender::new(oracle.clone(), clocks);
+        tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
         let cache = MetadataCache::new(replica.clone(), &roost_core::config::Cache::default());
         Catalog::new(Metastore::new(replica, proposer, oracle, Limits::default()), cache, "by-dev")
     }

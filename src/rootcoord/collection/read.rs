@@ -86,7 +86,7 @@ impl Catalog {
         }
         let reading = self.cache.reading();
         let view = self.metastore.now()?;
-        let read = Arc::new(described(&View::new(view.as_ref()), database, name)?);
+        let read = Arc::new(described(&view, database, name)?);
         self.cache.keep(&reading, name, &read);
         Ok(read)
     }
@@ -97,7 +97,6 @@ impl Catalog {
             return Ok(known);
         }
         let view = self.metastore.now()?;
-        let view = View::new(view.as_ref());
         let row = which.by_id(&view, id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
         // A database can be dropped while data of its last collections is left.
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
@@ -111,7 +110,6 @@ impl Catalog {
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
         let GetCollectionStatisticsRequest { db_name, collection_name, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
-        let view = View::new(view.as_ref());
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
         let stats = row_count(view.segments().rows(row.id, &[])?);
         Ok(GetCollectionStatisticsResponse { status: Some(common::Status::default()), stats })

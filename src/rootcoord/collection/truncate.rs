@@ -52,7 +52,6 @@ impl Catalog {
         loop {
             {
                 let view = self.metastore.view(call).await?;
-                let view = View::new(view.as_ref());
                 let row = match view.database(database)? {
                     Some(found) => view.collection(found.id, collection)?,
                     None => None,

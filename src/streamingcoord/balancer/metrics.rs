@@ -14,7 +14,6 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use roost_core::cluster::replica::Replica;
 use roost_core::pb::store::PChannelState;
-use roost_core::state::View;
 
 /// Why the balancer plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,7 +160,7 @@ impl Collector for ChannelGauges {
             (PChannelState::Assigned, "assigned"),
             (PChannelState::Unavailable, "unavailable"),
         ];
-        let rows = self.0.view().and_then(|view| View::new(view.as_ref()).pchannels());
+        let rows = self.0.view().and_then(|view| view.pchannels());
         let Ok(rows) = rows else { return Ok(()) };
         let (name, help) = ("streaming_channels", "Physical channels by state");
         let counted = |state| rows.iter().filter(|row| row.state() == state).count();

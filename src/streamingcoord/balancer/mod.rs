@@ -39,9 +39,8 @@ pub use operation::Outcome;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::Clock;
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
+use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::loads::Loads;
-use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::{self, Replica};
 use roost_core::config;
@@ -51,7 +50,7 @@ use roost_core::nodes::wal_kind;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::PChannelState;
 use roost_core::pb::streaming::PChannelInfo;
-use roost_core::state::{Command, PChannelCommand, View};
+use roost_core::state::{Command, PChannelCommand};
 
 use super::discovery::{Assignments, Published};
 use super::policy::Registry;
@@ -63,7 +62,6 @@ const BALANCER_QUESTIONS_MAX: usize = 64;
 /// The components that the balancer uses.
 pub struct Parts {
     pub replica: Arc<dyn Replica>,
-    pub proposer: Arc<Proposer>,
     pub relay: Arc<Relay>,
     pub clock: Arc<dyn Clock>,
     pub nodes: Arc<Nodes>,
@@ -81,7 +79,6 @@ pub struct Parts {
 /// The balancer's interface on every node, and its leader task.
 pub struct Balancer {
     replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     relay: Arc<Relay>,
     clock: Arc<dyn Clock>,
     nodes: Arc<Nodes>,
@@ -101,19 +98,7 @@ pub struct Balancer {
 
 impl Balancer {
     pub fn new(parts: Parts) -> Arc<Self> {
-        let Parts {
-            replica,
-            proposer,
-            relay,
-            clock,
-            nodes,
-            loads,
-            assignments,
-            config,
-            channel_prefix,
-            root,
-            policies,
-        } = parts;
+        let Parts { replica, relay, clock, nodes, loads, assignments, config, channel_prefix, root, policies } = parts;
         let mut built_in: Vec<Arc<dyn Interceptor>> = Vec::new();
         if config.balancer_moves_per_s > 0.0 {
             built_in.push(Arc::new(RateLimit::new(config.balancer_moves_per_s, clock.clone())));
@@ -122,7 +107,6 @@ impl Balancer {
         let interceptors = Interceptors::new(built_in);
         Arc::new(Balancer {
             replica,
-            proposer,
             relay,
             clock,
             nodes,
@@ -162,7 +146,7 @@ impl Balancer {
 
     /// Returns the node that has the channel, and its term, from this node's replicated state.
     pub fn latest_wal_located(&self, pchannel: &str) -> io::Result<Option<(i64, i64)>> {
-        let row = View::new(self.replica.view()?.as_ref()).pchannel(pchannel)?;
+        let row = self.replica.view()?.pchannel(pchannel)?;
         let row = row.filter(|row| row.state() == PChannelState::Assigned);
         Ok(row.and_then(|row| Some((row.node?.server_id, row.term))))
     }
@@ -245,28 +229,27 @@ impl LeaderTask for Balancer {
         "balancer"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         let mut closed = self.closed.subscribe();
-        tokio::select! {
-            () = is_closed(&mut closed) => return std::future::pending().await,
-            () = self.proposer.clock_settled(leading.term) => {}
+        if *closed.borrow() {
+            return std::future::pending().await;
         }
         let closing = CloseOnDrop(self);
         loop {
             let (sender, asks) = mpsc::channel(BALANCER_QUESTIONS_MAX);
             // Subscribe before the tables are read, so that no change is missed.
-            let events = self.replica.events();
+            let changes = leader.changes();
             let running = async {
-                let mut state = LeaderState::begin(self, leading).await?;
+                let mut state = LeaderState::begin(self, leader).await?;
                 *self.asks.lock() = Some(sender);
-                state.run(events, asks).await
+                state.run(changes, asks).await
             };
             let ended = tokio::select! {
                 () = is_closed(&mut closed) => break,
                 ended = running => ended,
             };
             if let Err(error) = ended {
-                tracing::warn!(%error, term = leading.term, "balancer failed; restarting");
+                tracing::warn!(%error, term = leader.term(), "balancer failed; restarting");
             }
             tokio::time::sleep(limits::BALANCER_RETRY).await;
         }

@@ -2,13 +2,10 @@
 //! first streaming node have no creation message, so readers would not find where to begin. Nodes that already have the
 //! collection ignore the message.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::error::Rejection;
 use roost_core::pb::schema::DataType;
 use roost_core::pb::store;
@@ -23,10 +20,7 @@ const COLLECTIONS_ANNOUNCED_AT_ONCE: usize = 64;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Announces old collections while this node leads.
-pub struct Announcer {
-    pub replica: Arc<dyn Replica>,
-    pub proposer: Arc<Proposer>,
-}
+pub struct Announcer;
 
 #[tonic::async_trait]
 impl LeaderTask for Announcer {
@@ -34,10 +28,9 @@ impl LeaderTask for Announcer {
         "announcer"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
-        self.proposer.clock_settled(leading.term).await;
+    async fn run(&self, leader: &Leader) {
         loop {
-            match self.announce(leading).await {
+            match self.announce(leader).await {
                 Ok(true) => return std::future::pending().await,
                 Ok(false) => {}
                 // Members of an older version do not support the command.
@@ -51,14 +44,12 @@ impl LeaderTask for Announcer {
 
 impl Announcer {
     /// Returns true when nothing is left to announce, and false while there is no streaming node.
-    async fn announce(&self, leading: LeaderTerm) -> Result<bool, CallError> {
-        let streaming = View::new(self.replica.view()?.as_ref()).streaming()?;
+    async fn announce(&self, leader: &Leader) -> Result<bool, CallError> {
+        let streaming = leader.view()?.streaming()?;
         if streaming.announced || !streaming.ever_enabled {
             return Ok(streaming.announced);
         }
-        let replica = self.replica.clone();
-        let reading = tokio::task::spawn_blocking(move || unannounced(&View::new(replica.view()?.as_ref())));
-        let ids = reading.await.map_err(std::io::Error::other)??;
+        let ids = leader.read(unannounced).await?;
         if !ids.is_empty() {
             tracing::info!(
                 collections = ids.len(),
@@ -66,24 +57,24 @@ impl Announcer {
             );
         }
         for ids in ids.chunks(COLLECTIONS_ANNOUNCED_AT_ONCE) {
-            while self.is_crowded()? {
+            while self.is_crowded(leader)? {
                 tokio::time::sleep(limits::BROADCAST_RETRY_MIN).await;
             }
-            self.propose(leading, ids, false).await?;
+            self.propose(leader, ids, false).await?;
         }
-        self.propose(leading, &[], true).await?;
+        self.propose(leader, &[], true).await?;
         Ok(true)
     }
 
     /// Users' changes must not wait behind all announcements.
-    fn is_crowded(&self) -> std::io::Result<bool> {
-        let totals = View::new(self.replica.view()?.as_ref()).broadcasts().totals()?;
+    fn is_crowded(&self, leader: &Leader) -> std::io::Result<bool> {
+        let totals = leader.view()?.broadcasts().totals()?;
         Ok(totals.pending > COLLECTIONS_ANNOUNCED_AT_ONCE as u64)
     }
 
-    async fn propose(&self, leading: LeaderTerm, ids: &[i64], is_all: bool) -> Result<(), CallError> {
+    async fn propose(&self, leader: &Leader, ids: &[i64], is_all: bool) -> Result<(), CallError> {
         let command = BroadcastCommand::Announce { ids: ids.to_vec(), is_all };
-        self.proposer.propose_internal(leading.term, Command::Broadcast(command)).await?;
+        leader.propose(Command::Broadcast(command)).await?;
         Ok(())
     }
 }

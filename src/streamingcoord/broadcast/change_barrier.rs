@@ -58,7 +58,6 @@ impl CatalogBarrier {
     /// Returns the broadcasts for the collection that go to its own logs and are not in all of them yet.
     fn awaited(&self, change: &Change, reply: &Reply) -> io::Result<Vec<i64>> {
         let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
         if !view.streaming()?.ever_enabled {
             return Ok(Vec::new());
         }
@@ -104,7 +103,7 @@ impl CatalogBarrier {
     }
 
     fn is_pending(&self, id: i64) -> bool {
-        let found = self.replica.view().and_then(|view| View::new(view.as_ref()).broadcasts().task(id));
+        let found = self.replica.view().and_then(|view| view.broadcasts().task(id));
         found.is_ok_and(|task| task.is_some_and(|task| task.is_pending()))
     }
 }

@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt, TryFutureExt, stream};
 use prost::Message as _;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::leader::Leader;
 use roost_core::config;
 use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::process::backoff::Backoff;
 use roost_core::state::broadcast::{Acked, message};
 use roost_core::state::limits::MAX_CHECKPOINT_BYTES;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 use roost_raft::mutation;
 use tokio::sync::{Notify, Semaphore};
 
@@ -31,13 +30,11 @@ const CHECKPOINTS_AT_ONCE: usize = 256;
 
 /// Resources that all broadcasts of one leader term share.
 pub(super) struct Shared {
-    pub(super) replica: Arc<dyn Replica>,
-    pub(super) proposer: Arc<Proposer>,
+    pub(super) leader: Leader,
     pub(super) producers: Producers,
     pub(super) board: Arc<BroadcastProgress>,
     pub(super) metrics: Arc<BroadcastMetrics>,
     pub(super) settings: Arc<config::Broadcast>,
-    pub(super) term: u64,
     /// Limits the broadcasts that append at the same time.
     pub(super) rounds: Semaphore,
     /// Limits the bytes of copies in flight.
@@ -104,15 +101,15 @@ pub(super) async fn drive(shared: Arc<Shared>, id: i64, wake: Arc<Notify>) {
 
 impl Shared {
     fn pending(&self, id: i64) -> std::io::Result<Option<(store::BroadcastTask, store::BroadcastMessage)>> {
-        let view = self.replica.view()?;
-        let broadcasts = View::new(view.as_ref()).broadcasts();
+        let view = self.leader.view()?;
+        let broadcasts = view.broadcasts();
         let Some(task) = broadcasts.task(id)?.filter(store::BroadcastTask::is_pending) else { return Ok(None) };
         Ok(broadcasts.message(id)?.map(|carried| (task, carried)))
     }
 
     fn is_remembered(&self, id: i64) -> bool {
-        let view = self.replica.view();
-        view.and_then(|view| View::new(view.as_ref()).broadcasts().task(id)).is_ok_and(|task| task.is_some())
+        let view = self.leader.view();
+        view.and_then(|view| view.broadcasts().task(id)).is_ok_and(|task| task.is_some())
     }
 
     async fn round(&self, task: &store::BroadcastTask, carried: &store::BroadcastMessage) -> Result<(), Stopped> {
@@ -222,7 +219,7 @@ impl Shared {
     }
 
     pub(super) async fn propose(&self, command: BroadcastCommand) -> Result<BroadcastReply, CallError> {
-        match self.proposer.propose_internal(self.term, Command::Broadcast(command)).await? {
+        match self.leader.propose(Command::Broadcast(command)).await? {
             Reply::Broadcast(reply) => Ok(reply),
             other => {
                 tracing::error!(?other, "unexpected reply to a broadcast command");

@@ -11,7 +11,6 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use roost_core::cluster::replica::Replica;
 use roost_core::process::metrics::Metrics;
-use roost_core::state::View;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Outcome {
@@ -75,7 +74,7 @@ impl std::fmt::Debug for Counts {
 
 impl Collector for Counts {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Ok(totals) = self.0.view().and_then(|view| View::new(view.as_ref()).broadcasts().totals()) else {
+        let Ok(totals) = self.0.view().and_then(|view| view.broadcasts().totals()) else {
             return Ok(());
         };
         let counts = [

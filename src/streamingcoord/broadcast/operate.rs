@@ -55,7 +55,7 @@ pub async fn describe(
 ) -> Result<DescribeBroadcastResponse, CallError> {
     let id = request.id;
     let view = metastore.view(call).await?;
-    let view = View::new(view.as_ref()).broadcasts();
+    let view = view.broadcasts();
     let Some(row) = view.task(id)? else {
         return Err(Rejection::invalid(format!("there is no broadcast {id}, or no more")).into());
     };

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::leader::Leader;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::messages::Message;
 use roost_core::pb::store::PChannelState;
 use roost_core::pb::streaming::ProduceMessageResponseResult;
 use roost_core::state::broadcast::message::pchannel_of;
-use roost_core::state::{Command, PChannelCommand, View};
+use roost_core::state::{Command, PChannelCommand};
 
 use super::producer::{Error, Owner, Producer};
 
@@ -30,17 +29,15 @@ struct Slot {
 
 /// The append streams of one leader term.
 pub(super) struct Producers {
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
+    leader: Leader,
     nodes: Arc<Nodes>,
-    term: u64,
     /// By pchannel. Only existing pchannels have an entry, which bounds the map.
     places: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Slot>>>>,
 }
 
 impl Producers {
-    pub(super) fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, nodes: Arc<Nodes>, term: u64) -> Self {
-        Producers { replica, proposer, nodes, term, places: Mutex::default() }
+    pub(super) fn new(leader: Leader, nodes: Arc<Nodes>) -> Self {
+        Producers { leader, nodes, places: Mutex::default() }
     }
 
     /// Returns the stream to the owner of the vchannel's pchannel.
@@ -110,8 +107,8 @@ impl Producers {
     }
 
     fn owner(&self, pchannel: &str) -> Result<Owner, Error> {
-        let view = self.replica.view()?;
-        let row = View::new(view.as_ref()).pchannel(pchannel)?;
+        let view = self.leader.view()?;
+        let row = view.pchannel(pchannel)?;
         let found = row.filter(|row| row.state() == PChannelState::Assigned).and_then(|row| {
             let node = row.node?;
             Some(Owner { pchannel: row.name, term: row.term, access_mode: row.access_mode, node })
@@ -123,7 +120,7 @@ impl Producers {
     async fn report(&self, owner: &Owner) {
         let lost = vec![(owner.pchannel.clone(), owner.term)];
         let command = Command::PChannel(PChannelCommand::MarkUnavailable { lost });
-        if let Err(error) = self.proposer.propose_internal(self.term, command).await {
+        if let Err(error) = self.leader.propose(command).await {
             tracing::warn!(pchannel = owner.pchannel, %error, "could not report a missing pchannel");
         }
     }

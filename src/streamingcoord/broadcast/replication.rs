@@ -11,7 +11,7 @@ use roost_core::error::Rejection;
 use roost_core::pb::common::{self, ConnectionParam, ReplicateConfiguration};
 use roost_core::pb::milvus::GetReplicateConfigurationResponse;
 use roost_core::state::broadcast::UpdateReplication;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl Replication {
             return Ok(());
         }
         let view = self.metastore.view(call).await?;
-        let objection = View::new(view.as_ref()).broadcasts().objection(asked, &self.cluster)?;
+        let objection = view.broadcasts().objection(asked, &self.cluster)?;
         let detail = "Roost does not support replication between clusters (CDC), as primary or as secondary".to_owned();
         Err(objection.unwrap_or(Rejection::Unimplemented { detail }).into())
     }
@@ -65,7 +65,7 @@ impl Replication {
         loop {
             let (row, objection) = {
                 let view = self.metastore.view(call).await?;
-                let broadcasts = View::new(view.as_ref()).broadcasts();
+                let broadcasts = view.broadcasts();
                 (broadcasts.replication()?, broadcasts.objection(asked, &self.cluster)?)
             };
             let Some(row) = row else { return Ok(false) };
@@ -91,7 +91,7 @@ impl Replication {
     pub async fn show(&self, call: &Call) -> Result<GetReplicateConfigurationResponse, CallError> {
         let row = {
             let view = self.metastore.view(call).await?;
-            View::new(view.as_ref()).broadcasts().replication()?
+            view.broadcasts().replication()?
         };
         let configuration = row.map(|row| row.decoded()).transpose()?.map(without_tokens);
         Ok(GetReplicateConfigurationResponse { status: Some(common::Status::default()), configuration })

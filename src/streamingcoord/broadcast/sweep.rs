@@ -5,19 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
 use roost_core::config;
 use roost_core::pb::store::BroadcastState;
 use roost_core::state::limits::MAX_NAMED_BROADCASTS;
-use roost_core::state::{BroadcastCommand, Command, View};
+use roost_core::state::{BroadcastCommand, Command};
 
 /// Periodically deletes old broadcasts while this node leads.
 pub struct Sweeper {
-    pub replica: Arc<dyn Replica>,
-    pub proposer: Arc<Proposer>,
     pub settings: Arc<config::Broadcast>,
 }
 
@@ -27,21 +23,17 @@ impl Cleanup for Sweeper {
         "broadcast sweeper"
     }
 
-    fn proposer(&self) -> &Proposer {
-        &self.proposer
-    }
-
     fn interval(&self) -> Duration {
         Duration::from_millis(self.settings.sweep_interval_ms)
     }
 
-    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError> {
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let mut after = None;
         loop {
-            let (old, last) = self.old(after)?;
+            let (old, last) = self.old(leader, after)?;
             if !old.is_empty() {
                 let command = Command::Broadcast(BroadcastCommand::Sweep { ids: old });
-                self.proposer.propose_internal(leading.term, command).await?;
+                leader.propose(command).await?;
             }
             if last.is_none() {
                 return Ok(());
@@ -54,9 +46,8 @@ impl Cleanup for Sweeper {
 
 impl Sweeper {
     /// Returns the old broadcasts of the next page, and the last id on that page.
-    fn old(&self, after: Option<i64>) -> io::Result<(Vec<i64>, Option<i64>)> {
-        let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
+    fn old(&self, leader: &Leader, after: Option<i64>) -> io::Result<(Vec<i64>, Option<i64>)> {
+        let view = leader.view()?;
         let (broadcasts, now_ms) = (view.broadcasts(), view.clock_ms()?);
         let config::Broadcast { tombstone_max_count, tombstone_lifetime_ms, .. } = *self.settings;
         let mut too_many = broadcasts.totals()?.tombstones.saturating_sub(tombstone_max_count);
@@ -77,6 +68,8 @@ impl Sweeper {
 #[cfg(test)]
 mod tests {
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_core::cluster::proposer::Proposer;
+    use roost_core::cluster::replica::Replica;
     use roost_core::state::broadcast::{Acked, Submit};
     use roost_core::state::{BroadcastReply, Reply};
     use roost_core::testing::SoloReplica;
@@ -119,10 +112,10 @@ mod tests {
             let checkpoints = vec![(VCHANNEL.to_owned(), Vec::new())];
             propose(&proposer, BroadcastCommand::Acked(Acked { id, checkpoints, finish: true })).await;
         }
-        let sweeper = Sweeper { replica: replica.clone(), proposer, settings: Arc::new(settings) };
-        sweeper.clean(LeaderTerm { term: 1 }).await.unwrap();
+        let sweeper = Sweeper { settings: Arc::new(settings) };
+        sweeper.clean(&Leader::new(proposer, 1)).await.unwrap();
         let view = replica.view().unwrap();
-        let left = View::new(view.as_ref()).broadcasts().tasks(None, usize::MAX).unwrap();
+        let left = view.broadcasts().tasks(None, usize::MAX).unwrap();
         (ids, left.into_iter().map(|row| row.id).collect())
     }
 

@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use roost_core::cluster::leader::{LeaderTask, LeaderTerm};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::{AppliedEvents, Replica};
+use roost_core::cluster::leader::{Leader, LeaderTask};
+use roost_core::cluster::replica::Change;
 use roost_core::config;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::store::BroadcastState;
-use roost_core::state::{Event, View};
-use tokio::sync::broadcast::error::RecvError;
+use roost_core::state::Event;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
@@ -29,8 +27,6 @@ const BROADCASTS_AT_ONCE: usize = 64;
 
 /// Executes all broadcasts while this node leads.
 pub struct Broadcaster {
-    pub replica: Arc<dyn Replica>,
-    pub proposer: Arc<Proposer>,
     pub board: Arc<BroadcastProgress>,
     pub metrics: Arc<BroadcastMetrics>,
     pub settings: Arc<config::Broadcast>,
@@ -44,11 +40,10 @@ impl LeaderTask for Broadcaster {
         "broadcaster"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         // Subscribe before the tables are read, so that no change is missed.
-        let mut events = self.replica.events();
-        self.proposer.clock_settled(leading.term).await;
-        let mut state = LeaderState::new(self, leading);
+        let mut changes = leader.changes();
+        let mut state = LeaderState::new(self, leader);
         loop {
             if let Err(error) = state.load_pending() {
                 tracing::error!(%error, "could not read the pending broadcasts");
@@ -57,10 +52,9 @@ impl LeaderTask for Broadcaster {
             }
             state.start();
             tokio::select! {
-                batch = events.recv() => match batch {
-                    Ok(batch) => state.handle_events(&batch),
-                    Err(RecvError::Lagged(_)) => state.reload(),
-                    Err(RecvError::Closed) => return std::future::pending().await,
+                change = changes.next() => match change {
+                    Change::Events(events) => state.handle_events(&events),
+                    Change::Reset => state.reload(),
                 },
                 Some(ended) = state.running.join_next() => match ended {
                     Ok(id) => state.ended(id),
@@ -93,17 +87,14 @@ struct LeaderState<'t> {
 }
 
 impl<'t> LeaderState<'t> {
-    fn new(task: &'t Broadcaster, leading: LeaderTerm) -> Self {
-        let (replica, proposer) = (task.replica.clone(), task.proposer.clone());
-        let producers = Producers::new(replica.clone(), proposer.clone(), task.nodes.clone(), leading.term);
+    fn new(task: &'t Broadcaster, leader: &Leader) -> Self {
+        let producers = Producers::new(leader.clone(), task.nodes.clone());
         let shared = Arc::new(Shared {
-            replica,
-            proposer,
+            leader: leader.clone(),
             producers,
             board: task.board.clone(),
             metrics: task.metrics.clone(),
             settings: task.settings.clone(),
-            term: leading.term,
             rounds: Semaphore::new(BROADCASTS_AT_ONCE),
             bytes: Semaphore::new(limits::BROADCAST_COPY_BYTES_AT_ONCE),
         });
@@ -116,8 +107,8 @@ impl<'t> LeaderState<'t> {
         if !self.more && self.doubtful.is_empty() {
             return Ok(());
         }
-        let view = self.task.replica.view()?;
-        let broadcasts = View::new(view.as_ref()).broadcasts();
+        let view = self.shared.leader.view()?;
+        let broadcasts = view.broadcasts();
         while let Some(id) = self.doubtful.pop_first() {
             let pending = broadcasts.task(id)?.is_some_and(|row| row.is_pending());
             // A running broadcast may have an append in flight, so it keeps its turn until that ends.
@@ -157,13 +148,9 @@ impl<'t> LeaderState<'t> {
         self.task.board.ended(id);
     }
 
-    fn handle_events(&mut self, batch: &AppliedEvents<Event>) {
-        if batch.events.is_empty() {
-            // A snapshot has replaced the state.
-            return self.reload();
-        }
+    fn handle_events(&mut self, events: &[Event]) {
         let mut reassigned = false;
-        for event in &batch.events {
+        for event in events {
             match event {
                 Event::BroadcastChanged { id } if self.turns.contains(*id) => match self.driven.get(id) {
                     Some(wake) => wake.notify_one(),

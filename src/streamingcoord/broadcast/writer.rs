@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
-use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::Nodes;
@@ -28,7 +28,6 @@ const APPEND_RETRY_MAX: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub struct LogWriter {
     pub service: BroadcastService,
-    pub proposer: Arc<Proposer>,
     pub nodes: Arc<Nodes>,
 }
 
@@ -51,13 +50,13 @@ impl LogWriter {
         vchannel: &str,
         message: Message,
     ) -> Result<ProduceMessageResponseResult, CallError> {
-        let replica = self.service.replica.clone();
-        let mut leadership = replica.leadership();
+        let mut leadership = self.service.replica.leadership();
         let seen = *leadership.borrow_and_update();
         if !seen.is_self {
             return Err(CallError::Retry(replica::Error::NotLeader));
         }
-        let producers = Producers::new(replica, self.proposer.clone(), self.nodes.clone(), seen.term);
+        let leader = Leader::new(self.service.metastore.proposer().clone(), seen.term);
+        let producers = Producers::new(leader, self.nodes.clone());
         tokio::select! {
             appended = append_until(call.deadline, &producers, vchannel, &message) => Ok(appended?),
             _ = leadership.wait_for(|now| *now != seen) => Err(CallError::Retry(replica::Error::NotLeader)),

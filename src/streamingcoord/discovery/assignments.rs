@@ -20,7 +20,6 @@ use roost_core::pb::streaming::{
 };
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::{Event, View};
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
@@ -87,9 +86,9 @@ impl Assignments {
         limits::ASSIGNMENT_LISTENERS_MAX.saturating_sub(self.listeners.available_permits())
     }
 
-    /// Follows the log until `shutdown` is requested or the replica has stopped.
+    /// Follows the log until `shutdown` is requested.
     pub async fn follow(self: Arc<Self>, shutdown: Shutdown) {
-        let mut events = self.replica.events();
+        let mut changes = self.replica.changes();
         loop {
             let this = self.clone();
             let looked = tokio::task::spawn_blocking(move || this.refresh()).await;
@@ -98,14 +97,12 @@ impl Assignments {
                 tracing::error!(%error, "could not read the assignments");
             }
             loop {
-                let batch = tokio::select! {
+                let change = tokio::select! {
                     _ = shutdown.requested() => return,
-                    batch = events.recv() => batch,
+                    change = changes.next() => change,
                 };
-                match batch {
-                    Ok(batch) if !batch.events.is_empty() && !batch.events.iter().any(concerns) => {}
-                    Ok(_) | Err(RecvError::Lagged(_)) => break,
-                    Err(RecvError::Closed) => return,
+                if change.may_include(concerns) {
+                    break;
                 }
             }
             tokio::time::sleep(ASSIGNMENT_GATHER).await;
@@ -116,7 +113,6 @@ impl Assignments {
     pub fn refresh(&self) -> io::Result<()> {
         let mut seen = self.seen.lock();
         let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
         let version = view.assignment_version()?;
         if version == *seen && !self.latest.borrow().body.is_empty() {
             return Ok(());

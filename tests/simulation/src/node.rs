@@ -179,10 +179,10 @@ async fn start(place: &Arc<Place>, all: Vec<Weak<Place>>) -> anyhow::Result<()> 
     let oracle = Oracle::new(replica.clone(), clock.clone(), WINDOW_MS);
     let proposer = Proposer::new(replica.clone(), clock);
     let clocks = Arc::new(OtherClocks { own: place.id, all });
-    let keeper = Arc::new(WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks));
-    let history = HistoryTask::new(replica.clone(), proposer.clone(), 0);
-    let eraser = DroppedCollectionGc::new(replica.clone(), proposer.clone());
-    tokio::spawn(leader::run(replica.clone(), vec![keeper, history, eraser]));
+    let keeper = Arc::new(WindowExtender::new(oracle.clone(), clocks));
+    let history = HistoryTask::new(0);
+    let eraser = DroppedCollectionGc::new();
+    tokio::spawn(leader::run(proposer.clone(), vec![keeper, history, eraser]));
 
     let handler = Arc::new(Handler { replica, proposer, oracle });
     let clients = TcpListener::bind(("0.0.0.0", protocol::PORT)).await?;

@@ -102,7 +102,7 @@ impl Handler {
             }
             Question::Look { name } => {
                 self.read(deadline, |view| {
-                    let found = View::new(view.as_ref()).collection(DEFAULT_DATABASE_ID, &name).ok()?;
+                    let found = view.collection(DEFAULT_DATABASE_ID, &name).ok()?;
                     let property = |row: roost::pb::store::Collection| {
                         let property = row.properties.into_iter().find(|property| property.key == PROPERTY);
                         property.and_then(|property| property.value.parse().ok())
@@ -115,11 +115,7 @@ impl Handler {
     }
 
     /// Makes a linearizable read of one view.
-    async fn read(
-        &self,
-        deadline: std::time::Instant,
-        with: impl FnOnce(Box<dyn roost_raft::kv::Read + '_>) -> Option<Answer> + Send,
-    ) -> Answer {
+    async fn read(&self, deadline: std::time::Instant, with: impl FnOnce(View<'_>) -> Option<Answer> + Send) -> Answer {
         if self.replica.read_barrier(deadline).await.is_err() {
             return Answer::Unknown;
         }

@@ -16,7 +16,7 @@ use tonic::Request;
 use super::guard::Guard;
 use super::policy_cache::PolicyCache;
 use super::*;
-use crate::cluster::leader::LeaderTerm;
+use crate::cluster::leader::Leader;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
 use crate::cluster::leader::tso::Oracle;
 use crate::cluster::proposer::Proposer;
@@ -54,8 +54,8 @@ pub async fn desk_on(replica: Arc<SoloReplica>, security: Security) -> Fixture {
     // A node may start before its cluster has any user.
     book.current().unwrap();
     let guard = Guard::new(replica.clone(), book.clone(), hasher.clone(), security.clone());
-    let root = RootTask::new(replica.clone(), proposer.clone(), hasher, security);
-    root.make(LeaderTerm { term: 1 }).await.unwrap();
+    let root = RootTask::new(hasher, security);
+    root.make(&Leader::new(proposer.clone(), 1)).await.unwrap();
     let (name, limits) = ("sales".to_owned(), crate::state::Limits::default());
     let sales = crate::state::CreateDatabase { name, properties: Vec::new(), ts: 1, limits };
     // Another node of the same cluster finds it.

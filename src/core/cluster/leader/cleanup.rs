@@ -3,16 +3,13 @@
 
 use std::time::Duration;
 
-use super::{LeaderTask, LeaderTerm};
+use super::{Leader, LeaderTask};
 use crate::cluster::call_error::CallError;
-use crate::cluster::proposer::Proposer;
 
 /// One kind of such data. Every cleanup is a leader task.
 #[tonic::async_trait]
 pub trait Cleanup: Send + Sync + 'static {
     fn name(&self) -> &'static str;
-
-    fn proposer(&self) -> &Proposer;
 
     /// The interval between checks for remaining work. No caller waits for a cleanup.
     fn interval(&self) -> Duration {
@@ -20,7 +17,7 @@ pub trait Cleanup: Send + Sync + 'static {
     }
 
     /// Commits commands under this term until no work is left.
-    async fn clean(&self, leading: LeaderTerm) -> Result<(), CallError>;
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError>;
 }
 
 #[tonic::async_trait]
@@ -29,11 +26,10 @@ impl<T: Cleanup> LeaderTask for T {
         Cleanup::name(self)
     }
 
-    async fn run(&self, leading: LeaderTerm) {
-        self.proposer().clock_settled(leading.term).await;
+    async fn run(&self, leader: &Leader) {
         loop {
-            if let Err(error) = self.clean(leading).await {
-                tracing::warn!(task = Cleanup::name(self), term = leading.term, %error, "cleanup failed; retrying");
+            if let Err(error) = self.clean(leader).await {
+                tracing::warn!(task = Cleanup::name(self), term = leader.term(), %error, "cleanup failed; retrying");
             }
             tokio::time::sleep(self.interval()).await;
         }

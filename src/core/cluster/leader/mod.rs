@@ -3,6 +3,7 @@
 
 pub mod cleanup;
 pub mod clock;
+mod context;
 pub mod tso;
 
 use std::collections::HashMap;
@@ -11,29 +12,30 @@ use std::time::Duration;
 
 use tokio::task::{Id, JoinSet};
 
-use crate::cluster::replica::Replica;
+use crate::cluster::proposer::Proposer;
+pub use context::Leader;
 
 /// Pause before a task that ended or panicked is restarted within the same term.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-
-/// A term that this node leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderTerm {
-    pub term: u64,
-}
 
 /// A task that runs while this node leads.
 #[tonic::async_trait]
 pub trait LeaderTask: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
+    /// Whether the task starts at the election. All others start when this node's clock has settled, which is also
+    /// when calls begin to change the state.
+    fn starts_at_election(&self) -> bool {
+        false
+    }
+
     /// Runs until it is cancelled at an await point. A task that returns or panics is restarted.
-    async fn run(&self, leading: LeaderTerm);
+    async fn run(&self, leader: &Leader);
 }
 
 /// Starts and stops `tasks` with this node's leadership, until the replica is closed.
-pub async fn run(replica: Arc<dyn Replica>, tasks: Vec<Arc<dyn LeaderTask>>) {
-    let mut leadership = replica.leadership();
+pub async fn run(proposer: Arc<Proposer>, tasks: Vec<Arc<dyn LeaderTask>>) {
+    let mut leadership = proposer.replica().leadership();
     loop {
         let seen = *leadership.borrow_and_update();
         if !seen.is_self {
@@ -42,11 +44,11 @@ pub async fn run(replica: Arc<dyn Replica>, tasks: Vec<Arc<dyn LeaderTask>>) {
             }
             continue;
         }
-        let leading = LeaderTerm { term: seen.term };
-        tracing::info!(term = leading.term, "elected leader; starting tasks");
+        let leader = Leader::new(proposer.clone(), seen.term);
+        tracing::info!(term = leader.term(), "elected leader; starting tasks");
         let mut running = Running::default();
         for task in &tasks {
-            running.start(task.clone(), leading, Duration::ZERO);
+            running.start(task.clone(), leader.clone(), Duration::ZERO);
         }
         loop {
             tokio::select! {
@@ -55,12 +57,12 @@ pub async fn run(replica: Arc<dyn Replica>, tasks: Vec<Arc<dyn LeaderTask>>) {
                         return running.stop().await;
                     }
                     let now = *leadership.borrow_and_update();
-                    if !now.is_self || now.term != leading.term {
-                        tracing::info!(term = leading.term, now = now.term, leader = now.leader, "leadership ended");
+                    if !now.is_self || now.term != leader.term() {
+                        tracing::info!(term = leader.term(), now = now.term, leader = now.leader, "leadership ended");
                         break;
                     }
                 }
-                () = running.restart_ended(leading) => {}
+                () = running.restart_ended(&leader) => {}
             }
         }
         running.stop().await;
@@ -75,17 +77,20 @@ struct Running {
 }
 
 impl Running {
-    fn start(&mut self, task: Arc<dyn LeaderTask>, leading: LeaderTerm, delay: Duration) {
+    fn start(&mut self, task: Arc<dyn LeaderTask>, leader: Leader, delay: Duration) {
         let body = task.clone();
         let handle = self.set.spawn(async move {
             tokio::time::sleep(delay).await;
-            body.run(leading).await;
+            if !body.starts_at_election() {
+                leader.clock_settled().await;
+            }
+            body.run(&leader).await;
         });
         self.tasks.insert(handle.id(), task);
     }
 
     /// Waits for one task to end and restarts it. Never returns while no task runs.
-    async fn restart_ended(&mut self, leading: LeaderTerm) {
+    async fn restart_ended(&mut self, leader: &Leader) {
         let Some(ended) = self.set.join_next_with_id().await else {
             return std::future::pending().await;
         };
@@ -94,8 +99,8 @@ impl Running {
             Err(error) => (error.id(), "panicked"),
         };
         if let Some(task) = self.tasks.remove(&id) {
-            tracing::error!(task = task.name(), term = leading.term, outcome, "leader task ended; restarting");
-            self.start(task, leading, RESTART_DELAY);
+            tracing::error!(task = task.name(), term = leader.term(), outcome, "leader task ended; restarting");
+            self.start(task, leader.clone(), RESTART_DELAY);
         }
     }
 
@@ -109,7 +114,11 @@ impl Running {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use tokio::sync::mpsc;
+
+    use super::clock::{GuardedClock, SystemClock};
     use super::*;
+    use crate::state::testing::alloc;
     use crate::testing::SoloReplica;
 
     struct Recorder(parking_lot::Mutex<Vec<String>>, AtomicU64);
@@ -128,9 +137,9 @@ mod tests {
             "recorder"
         }
 
-        async fn run(&self, leading: LeaderTerm) {
-            self.0.lock().push(format!("start {}", leading.term));
-            let _ended = Ended(self, leading.term);
+        async fn run(&self, leader: &Leader) {
+            self.0.lock().push(format!("start {}", leader.term()));
+            let _ended = Ended(self, leader.term());
             if self.1.fetch_add(1, Ordering::Relaxed) == 0 {
                 panic!("the first run fails");
             }
@@ -138,11 +147,64 @@ mod tests {
         }
     }
 
+    fn unsettled_clock() -> Arc<GuardedClock> {
+        Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000))
+    }
+
+    /// Reports its start, and then the outcome of a proposal.
+    struct Proposing {
+        is_early: bool,
+        steps: mpsc::UnboundedSender<(bool, &'static str)>,
+    }
+
+    #[tonic::async_trait]
+    impl LeaderTask for Proposing {
+        fn name(&self) -> &'static str {
+            "proposing"
+        }
+
+        fn starts_at_election(&self) -> bool {
+            self.is_early
+        }
+
+        async fn run(&self, leader: &Leader) {
+            self.steps.send((self.is_early, "started")).unwrap();
+            while leader.propose(alloc(1)).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+            self.steps.send((self.is_early, "proposed")).unwrap();
+            std::future::pending::<()>().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn before_the_clock_has_settled_only_early_tasks_run_and_none_proposes() {
+        let replica = SoloReplica::new();
+        let clock = unsettled_clock();
+        let (sender, mut steps) = mpsc::unbounded_channel();
+        let task = |is_early| Arc::new(Proposing { is_early, steps: sender.clone() }) as Arc<dyn LeaderTask>;
+        replica.lead(1);
+        let running = tokio::spawn(run(Proposer::new(replica, clock.clone()), vec![task(false), task(true)]));
+        assert_eq!(steps.recv().await, Some((true, "started")));
+        // Paused time passes only while all tasks wait.
+        assert!(tokio::time::timeout(Duration::from_secs(60), steps.recv()).await.is_err());
+        clock.settled_for(1);
+        let mut later = [steps.recv().await, steps.recv().await, steps.recv().await];
+        later.sort_unstable();
+        assert_eq!(later, [(false, "proposed"), (false, "started"), (true, "proposed")].map(Some));
+        running.abort();
+    }
+
     #[tokio::test]
     async fn a_task_lives_as_long_as_its_term_and_survives_its_own_panic() {
         let replica = SoloReplica::new();
         let recorder = Arc::new(Recorder(parking_lot::Mutex::default(), AtomicU64::new(0)));
-        let running = tokio::spawn(run(replica.clone(), vec![recorder.clone()]));
+        let clock = unsettled_clock();
+        let running = tokio::spawn(run(Proposer::new(replica.clone(), clock.clone()), vec![recorder.clone()]));
+        let lead = |term| {
+            clock.settled_for(term);
+            replica.lead(term);
+        };
         let lines = async |count| {
             let within = Duration::from_secs(20);
             let written = async {
@@ -152,13 +214,13 @@ mod tests {
             };
             tokio::time::timeout(within, written).await.unwrap();
         };
-        replica.lead(4);
+        lead(4);
         lines(3).await;
         replica.follow(5, Some(2));
         lines(4).await;
-        replica.lead(6);
+        lead(6);
         lines(5).await;
-        replica.lead(7);
+        lead(7);
         lines(7).await;
         let log = recorder.0.lock().clone();
         let expected =

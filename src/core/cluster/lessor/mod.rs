@@ -17,14 +17,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_raft::kv::Read;
 use roost_raft::mutation;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::clock::Clock;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{self, Events, Replica};
+use crate::cluster::leader::{Leader, LeaderTask};
+use crate::cluster::replica::{self, Change, ChangeFeed, Replica};
 use crate::limits;
 use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Lease};
 use crate::state::limits::{EXPIRE_KEYS, MAX_DELETED_KEY_BYTES};
@@ -55,7 +53,6 @@ pub struct LeaseTime {
 /// Tracks lease deadlines while this node leads.
 pub struct Lessor {
     replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     clock: Arc<dyn Clock>,
     state: Mutex<Option<LeaderState>>,
     /// Notified when checkpoints must be cleared.
@@ -102,23 +99,21 @@ impl LeaderTask for Lessor {
         "lessor"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         let _closing = CloseOnDrop(self);
-        self.proposer.clock_settled(leading.term).await;
-        let events = self.load_until_done(leading).await;
+        let changes = self.load_until_done(leader).await;
         tokio::select! {
-            () = self.follow(leading, events) => {}
-            () = self.work(leading) => {}
-            () = self.watch_clock(leading) => {}
+            () = self.follow(leader, changes) => {}
+            () = self.work(leader) => {}
+            () = self.watch_clock(leader) => {}
         }
     }
 }
 
 impl Lessor {
-    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub fn new(replica: Arc<dyn Replica>, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Lessor {
             replica,
-            proposer,
             clock,
             state: Mutex::default(),
             outdated: Notify::new(),
@@ -180,9 +175,9 @@ impl Lessor {
         Ok(with(&mut state.deadlines, now_ms))
     }
 
-    /// Loads the deadlines from the tables, or updates them. The returned events start before the tables are read.
-    async fn load(&self, leading: LeaderTerm) -> Result<Events, CallError> {
-        let events = self.replica.events();
+    /// Loads the deadlines from the tables, or updates them. The returned changes start before the tables are read.
+    async fn load(&self, leader: &Leader) -> Result<ChangeFeed, CallError> {
+        let changes = leader.changes();
         self.replica.read_barrier(Instant::now() + limits::CALL_TIME_DEFAULT).await?;
         let replica = self.replica.clone();
         let leases = tokio::task::spawn_blocking(move || all_leases(replica.view()?.as_ref())).await;
@@ -190,7 +185,7 @@ impl Lessor {
         let mut state = self.state.lock();
         let opened = state.get_or_insert_with(|| {
             let seen_ms = self.clock.monotonic_ms();
-            LeaderState { term: leading.term, deadlines: LeaseDeadlines::default(), seen_ms, skipped_ms: 0 }
+            LeaderState { term: leader.term(), deadlines: LeaseDeadlines::default(), seen_ms, skipped_ms: 0 }
         });
         let now_ms = opened.now_ms(self.clock.as_ref());
         opened.deadlines.retain(&leases.iter().map(|lease| lease.id).collect::<HashSet<i64>>());
@@ -198,34 +193,30 @@ impl Lessor {
             let ending = lease.ending || mutation::active("lease-not-extended");
             opened.deadlines.insert(now_ms, &Lease { ending, ..lease });
         }
-        tracing::info!(term = leading.term, leases = opened.deadlines.len(), "leases loaded");
-        Ok(events)
+        tracing::info!(term = leader.term(), leases = opened.deadlines.len(), "leases loaded");
+        Ok(changes)
     }
 
-    async fn load_until_done(&self, leading: LeaderTerm) -> Events {
+    async fn load_until_done(&self, leader: &Leader) -> ChangeFeed {
         loop {
-            match self.load(leading).await {
-                Ok(events) => return events,
-                Err(error) => tracing::warn!(term = leading.term, %error, "cannot load leases; retrying"),
+            match self.load(leader).await {
+                Ok(changes) => return changes,
+                Err(error) => tracing::warn!(term = leader.term(), %error, "cannot load leases; retrying"),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Adds leases that were granted and removes those that ended.
-    async fn follow(&self, leading: LeaderTerm, mut events: Events) {
+    async fn follow(&self, leader: &Leader, mut changes: ChangeFeed) {
         loop {
-            let batch = match events.recv().await {
-                Ok(batch) => batch,
-                Err(RecvError::Closed) => return std::future::pending().await,
-                Err(RecvError::Lagged(_)) => {
-                    // One reload covers a whole burst.
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    events = self.load_until_done(leading).await;
-                    continue;
-                }
+            let Change::Events(events) = changes.next().await else {
+                // One reload covers a whole burst.
+                tokio::time::sleep(RETRY_DELAY).await;
+                changes = self.load_until_done(leader).await;
+                continue;
             };
-            for event in &batch.events {
+            for event in events.iter() {
                 // An error means that the term is over, and that this task is about to be cancelled.
                 let _ = match event {
                     Event::LeaseGranted { id, generation, ttl_s } => {
@@ -236,9 +227,9 @@ impl Lessor {
                             remaining_ttl_s: 0,
                             ending: false,
                         };
-                        self.in_term(leading.term, |deadlines, now_ms| deadlines.insert(now_ms, &lease))
+                        self.in_term(leader.term(), |deadlines, now_ms| deadlines.insert(now_ms, &lease))
                     }
-                    Event::LeaseEnded { id } => self.in_term(leading.term, |deadlines, _| deadlines.remove(*id)),
+                    Event::LeaseEnded { id } => self.in_term(leader.term(), |deadlines, _| deadlines.remove(*id)),
                     _ => Ok(()),
                 };
             }
@@ -246,16 +237,16 @@ impl Lessor {
     }
 
     /// Reads the clock even while proposals take long, so that only a suspended process counts as a gap.
-    async fn watch_clock(&self, leading: LeaderTerm) {
-        while self.in_term(leading.term, |_, _| ()).is_ok() {
+    async fn watch_clock(&self, leader: &Leader) {
+        while self.in_term(leader.term(), |_, _| ()).is_ok() {
             tokio::time::sleep(TICK).await;
         }
     }
 
     /// Proposes expiries and checkpoints when they are due.
-    async fn work(&self, leading: LeaderTerm) {
+    async fn work(&self, leader: &Leader) {
         loop {
-            let looked = self.in_term(leading.term, |deadlines, now_ms| {
+            let looked = self.in_term(leader.term(), |deadlines, now_ms| {
                 let (due, outdated) = (deadlines.due(now_ms), deadlines.outdated());
                 (due, outdated, deadlines.next_ms().map(|next| next.saturating_sub(now_ms)))
             });
@@ -266,26 +257,26 @@ impl Lessor {
                 continue;
             }
             if !due.checkpoints.is_empty() {
-                self.checkpoint(leading, &due.checkpoints).await;
+                self.checkpoint(leader, &due.checkpoints).await;
             }
-            if !outdated.is_empty() && self.checkpoint(leading, &outdated).await {
-                let _ = self.in_term(leading.term, |deadlines, _| deadlines.cleared(&outdated));
+            if !outdated.is_empty() && self.checkpoint(leader, &outdated).await {
+                let _ = self.in_term(leader.term(), |deadlines, _| deadlines.cleared(&outdated));
                 self.settled.send_replace(());
             }
             if !due.expired.is_empty() {
-                self.expire(leading, &due.expired).await;
+                self.expire(leader, &due.expired).await;
             }
         }
     }
 
     /// Stores checkpoints and returns whether the log applied them. A lost checkpoint is repeated or replaced by the
     /// next.
-    async fn checkpoint(&self, leading: LeaderTerm, checkpoints: &[(i64, u64, i64)]) -> bool {
+    async fn checkpoint(&self, leader: &Leader, checkpoints: &[(i64, u64, i64)]) -> bool {
         let command = KeyspaceCommand::CheckpointLeases { leases: checkpoints.to_vec() };
-        match self.proposer.propose_internal(leading.term, Command::Keyspace(command)).await {
+        match leader.propose(Command::Keyspace(command)).await {
             Ok(Reply::Keyspace(KeyspaceReply::LeasesCheckpointed)) => true,
             other => {
-                tracing::warn!(term = leading.term, ?other, "could not checkpoint lease deadlines");
+                tracing::warn!(term = leader.term(), ?other, "could not checkpoint lease deadlines");
                 tokio::time::sleep(RETRY_DELAY).await;
                 false
             }
@@ -293,15 +284,15 @@ impl Lessor {
     }
 
     /// Expires leases in as many steps as their keys need. A repeated step is harmless, because it names generations.
-    async fn expire(&self, leading: LeaderTerm, leases: &[(i64, u64)]) {
+    async fn expire(&self, leader: &Leader, leases: &[(i64, u64)]) {
         let mut rest = leases;
         while !rest.is_empty() {
             let (now, later) = rest.split_at(self.fitting(rest).await);
-            self.expire_at_once(leading, now).await;
+            self.expire_at_once(leader, now).await;
             rest = later;
         }
         tracing::debug!(count = leases.len(), "leases expired");
-        let _ = self.in_term(leading.term, |deadlines, _| {
+        let _ = self.in_term(leader.term(), |deadlines, _| {
             leases.iter().for_each(|(id, generation)| deadlines.remove_generation(*id, *generation));
         });
     }
@@ -317,14 +308,14 @@ impl Lessor {
         }
     }
 
-    async fn expire_at_once(&self, leading: LeaderTerm, leases: &[(i64, u64)]) {
+    async fn expire_at_once(&self, leader: &Leader, leases: &[(i64, u64)]) {
         loop {
             let command = KeyspaceCommand::ExpireLeases { leases: leases.to_vec() };
-            match self.proposer.propose_internal(leading.term, Command::Keyspace(command)).await {
+            match leader.propose(Command::Keyspace(command)).await {
                 Ok(Reply::Keyspace(KeyspaceReply::LeasesExpired { remaining: 0 })) => break,
                 Ok(Reply::Keyspace(KeyspaceReply::LeasesExpired { .. })) => {}
                 other => {
-                    tracing::warn!(term = leading.term, ?other, "could not expire leases; retrying");
+                    tracing::warn!(term = leader.term(), ?other, "could not expire leases; retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }

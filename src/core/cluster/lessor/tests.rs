@@ -9,6 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::*;
 use crate::cluster::leader::clock::fake::FakeClock;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
+use crate::cluster::proposer::Proposer;
 use crate::pb::etcd::api::PutRequest;
 use crate::testing::{SoloReplica, Tables};
 
@@ -33,8 +34,8 @@ impl Bench {
         let guarded = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), guarded.clone());
         let clock = FakeClock::at(0);
-        let lessor = Lessor::new(replica.clone(), proposer.clone(), clock.clone());
-        let tasks = tokio::spawn(crate::cluster::leader::run(replica.clone(), vec![lessor.clone()]));
+        let lessor = Lessor::new(replica.clone(), clock.clone());
+        let tasks = tokio::spawn(crate::cluster::leader::run(proposer.clone(), vec![lessor.clone()]));
         Bench { replica, proposer, lessor, clock, guarded, tasks }
     }
 

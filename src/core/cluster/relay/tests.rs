@@ -93,7 +93,7 @@ async fn cluster() -> Vec<TestNode> {
         let replica = SoloReplica::sharing(id, Arc::clone(&tables));
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), clock.clone());
-        let lessor = Lessor::new(replica.clone(), proposer.clone(), Arc::new(SystemClock::default()));
+        let lessor = Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
         let (peers, requests) = (Arc::new(Peers::new(Some(SECRET))), Requests::new(id, 1));
         let relay =
             Relay::new(replica.clone(), proposer, lessor, Arc::default(), peers, requests, Arc::new(Metrics::new()));

@@ -7,12 +7,11 @@ use std::time::Instant;
 use roost_raft::Host;
 use roost_raft::error::{ProposeError, ReadError};
 use roost_raft::host::Withdrawal;
-use roost_raft::kv::Read;
 use roost_raft::types::{Leadership, Member};
 use tokio::sync::watch;
 
-use super::{Applied, Error, Events, Peer, Proposal, Replica, removal_text};
-use crate::state::Roost;
+use super::{Applied, ChangeFeed, Error, Peer, Proposal, Replica, removal_text};
+use crate::state::{Roost, View};
 
 /// One node of the real cluster.
 #[derive(Clone)]
@@ -44,16 +43,16 @@ impl Replica for HostReplica {
         Ok(self.host.read_barrier(deadline.into()).await?)
     }
 
-    fn view(&self) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(self.host.view()?))
+    fn view(&self) -> io::Result<View<'_>> {
+        Ok(View::pinned(self.host.view()?.into_rows()))
     }
 
-    fn events(&self) -> Events {
-        self.host.events()
+    fn changes(&self) -> ChangeFeed {
+        ChangeFeed::new(self.host.events())
     }
 
-    fn all_events(&self) -> Events {
-        self.host.all_events()
+    fn all_changes(&self) -> ChangeFeed {
+        ChangeFeed::new(self.host.all_events())
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

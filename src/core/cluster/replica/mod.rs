@@ -2,25 +2,22 @@
 //! that the oracle, the proposer and the gateway can be tested without disks and sockets. The server's only
 //! implementation is `roost_raft::Host`.
 
+mod feed;
 mod host;
 mod removal;
 
 use std::io;
-use std::sync::Arc;
 use std::time::Instant;
 
-pub use roost_raft::apply::AppliedEvents;
 pub use roost_raft::host::{Applied, Proposal};
-use roost_raft::kv::Read;
 use roost_raft::types::Leadership;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::watch;
 
-use crate::state::Event;
+use crate::state::View;
+
+pub use feed::{Change, ChangeFeed, Events};
 pub use host::HostReplica;
 pub use removal::{log_when_removed, removal_text};
-
-/// The events of applied entries, in the order of the log.
-pub type Events = broadcast::Receiver<Arc<AppliedEvents<Event>>>;
 
 /// Why the replicated state returned no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,18 +76,17 @@ pub trait Replica: Send + Sync + 'static {
     async fn read_barrier(&self, deadline: Instant) -> Result<u64, Error>;
 
     /// Returns a consistent view of the current tables.
-    fn view(&self) -> io::Result<Box<dyn Read + '_>>;
+    fn view(&self) -> io::Result<View<'_>>;
 
-    /// Subscribes to the events of entries applied from now on. An entry's events arrive after [`Replica::view`] shows
-    /// it. An empty batch means that a snapshot replaced the rows, and a receiver that falls behind gets `Lagged`.
-    /// After either, the subscriber must read the state again.
+    /// Subscribes to the changes from now on. A change arrives after [`Replica::view`] shows it, so a subscriber that
+    /// reads the state after it has subscribed misses nothing.
     ///
     /// Entries that changed only plain keys of the etcd key space are left out (see [`Event::is_of_plain_keys`]). Most
     /// writes are of that kind and would wake every subscriber.
-    fn events(&self) -> Events;
+    fn changes(&self) -> ChangeFeed;
 
-    /// Subscribes to the events of all entries, with nothing left out.
-    fn all_events(&self) -> Events;
+    /// Subscribes to the changes of all entries, with nothing left out.
+    fn all_changes(&self) -> ChangeFeed;
 
     fn leadership(&self) -> watch::Receiver<Leadership>;
 

@@ -4,18 +4,16 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use tokio::sync::broadcast::error::RecvError;
-
 use super::Usage;
 use super::usage::Stale;
-use crate::cluster::replica::{Events, Replica};
+use crate::cluster::replica::{Change, ChangeFeed, Replica};
 use crate::config::Quota;
 
 /// The usage of disk space during one term.
 pub struct Follower {
     replica: Arc<dyn Replica>,
     quota: Arc<Quota>,
-    events: Events,
+    changes: ChangeFeed,
     stale: Stale,
     usage: Usage,
 }
@@ -24,9 +22,9 @@ impl Follower {
     /// The first update reads everything.
     pub fn new(replica: Arc<dyn Replica>, quota: Arc<Quota>) -> Self {
         // Subscribes before reading the tables, so that no event is missed.
-        let events = replica.events();
+        let changes = replica.changes();
         let stale = Stale { everything: true, ..Stale::default() };
-        Follower { replica, quota, events, stale, usage: Usage::default() }
+        Follower { replica, quota, changes, stale, usage: Usage::default() }
     }
 
     pub fn usage(&self) -> &Usage {
@@ -37,18 +35,15 @@ impl Follower {
     pub async fn during<T>(&mut self, other: impl Future<Output = T>) -> T {
         let mut other = pin!(other);
         loop {
-            let batch = tokio::select! {
+            let change = tokio::select! {
                 // Changes that have already arrived come first.
                 biased;
-                batch = self.events.recv() => batch,
+                change = self.changes.next() => change,
                 done = &mut other => return done,
             };
-            match batch {
-                // An empty batch means that a snapshot replaced the tables.
-                Ok(batch) if batch.events.is_empty() => self.stale.everything = true,
-                Ok(batch) => batch.events.iter().for_each(|event| self.stale.record(event)),
-                Err(RecvError::Lagged(_)) => self.stale.everything = true,
-                Err(RecvError::Closed) => return other.await,
+            match change {
+                Change::Events(events) => events.iter().for_each(|event| self.stale.record(event)),
+                Change::Reset => self.stale.everything = true,
             }
         }
     }

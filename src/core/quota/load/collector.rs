@@ -16,8 +16,7 @@ use tonic_prost::ProstCodec;
 use super::node_loads::{LoadSnapshot, NodeLine, NodeLoads};
 use super::{Factors, NodeMetrics, WriteLimits, factors, has_loaded_all, lower_for_deletes, milvus, steady};
 use crate::cluster::leader::clock::Clock;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
-use crate::cluster::replica::Replica;
+use crate::cluster::leader::{Leader, LeaderTask};
 use crate::config::Quota;
 use crate::limits;
 use crate::nodes::milvus_channel::{NodeChannel, dial};
@@ -26,8 +25,8 @@ use crate::pb::common;
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use crate::pb::store::{Worker, WorkerRole};
 use crate::quota::disk::Follower;
+use crate::state::physical_ms;
 use crate::state::worker::role_name;
-use crate::state::{View, physical_ms};
 
 /// Maximum size of a node's metrics. With 65,536 collections they have 1.3 MiB.
 const NODE_METRICS_BYTES_MAX: usize = 2 << 20;
@@ -37,7 +36,6 @@ const ROUNDS_KEPT: u32 = 5;
 
 /// Collects the load of Milvus' nodes.
 pub struct Collector {
-    replica: Arc<dyn Replica>,
     clock: Arc<dyn Clock>,
     quota: Arc<Quota>,
     place: SessionFolder,
@@ -60,7 +58,6 @@ type Nodes = BTreeMap<(WorkerRole, i64), Known>;
 impl Collector {
     /// `root` is Milvus' etcd.rootPath.
     pub fn new(
-        replica: Arc<dyn Replica>,
         clock: Arc<dyn Clock>,
         quota: Arc<Quota>,
         root: &str,
@@ -68,11 +65,17 @@ impl Collector {
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
         let (place, cluster) = (SessionFolder::under(root), cluster.to_owned());
-        Arc::new(Collector { replica, clock, quota, place, cluster, loads })
+        Arc::new(Collector { clock, quota, place, cluster, loads })
     }
 
-    async fn round(&self, nodes: &mut Nodes, disk: &mut Follower, before: &Factors) -> io::Result<Factors> {
-        self.find(nodes)?;
+    async fn round(
+        &self,
+        leader: &Leader,
+        nodes: &mut Nodes,
+        disk: &mut Follower,
+        before: &Factors,
+    ) -> io::Result<Factors> {
+        self.find(leader, nodes)?;
         let wait = Duration::from_millis(self.quota.collect_interval_ms).min(limits::PROXY_CALL_WAIT);
         let ask = |((role, id), known): (&(WorkerRole, i64), &Known)| {
             let (key, channel) = ((*role, *id), known.channel.clone());
@@ -99,7 +102,7 @@ impl Collector {
         let reports = nodes.iter().filter_map(|((role, _), known)| Some((*role, known.last.as_ref()?)));
         let protections = &self.quota.protections;
         let mut factors = factors(reports, protections, now_ms);
-        self.remove_unknown(&mut factors)?;
+        self.remove_unknown(leader, &mut factors)?;
         lower_for_deletes(&mut factors, disk.usage(), protections);
         let factors = steady(before, factors, self.quota.factor_change_threshold);
         let mut full = disk.usage().full().clone();
@@ -110,9 +113,8 @@ impl Collector {
     }
 
     /// Removes factors of unknown collections. Nodes may report dropped collections or invalid ids.
-    fn remove_unknown(&self, factors: &mut Factors) -> io::Result<()> {
-        let view = self.replica.view()?;
-        let view = View::new(view.as_ref());
+    fn remove_unknown(&self, leader: &Leader, factors: &mut Factors) -> io::Result<()> {
+        let view = leader.view()?;
         let mut known = BTreeSet::new();
         for id in factors.keys() {
             if view.has_collection(*id)? {
@@ -125,11 +127,11 @@ impl Collector {
 
     /// Updates the list of nodes from the registered workers. The list is empty if another coordinator uses this
     /// cluster as its etcd, because the workers belong to it.
-    fn find(&self, nodes: &mut Nodes) -> io::Result<()> {
-        let view = self.replica.view()?;
+    fn find(&self, leader: &Leader, nodes: &mut Nodes) -> io::Result<()> {
+        let view = leader.view()?;
         let mut registered = BTreeMap::new();
-        if !self.place.has_another_coordinator(view.as_ref(), &self.replica.members())? {
-            let workers = View::new(view.as_ref()).workers()?.into_iter();
+        if !self.place.has_another_coordinator(view.as_ref(), &leader.replica().members())? {
+            let workers = view.workers()?.into_iter();
             registered.extend(workers.map(|worker| ((worker.role(), worker.id), worker)));
             // A streaming node may also be registered as a query node at another address, which then reports for both.
             let reads: BTreeSet<i64> =
@@ -156,19 +158,19 @@ impl LeaderTask for Collector {
         "load"
     }
 
-    async fn run(&self, _term: LeaderTerm) {
+    async fn run(&self, leader: &Leader) {
         if !self.quota.lowers_rates() {
             return std::future::pending().await;
         }
         let _shown = ClearOnDrop(&self.loads);
         let mut nodes = Nodes::new();
         let mut last = Factors::new();
-        let mut disk = Follower::new(self.replica.clone(), self.quota.clone());
+        let mut disk = Follower::new(leader.replica().clone(), self.quota.clone());
         let mut due = interval(Duration::from_millis(self.quota.collect_interval_ms));
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             disk.during(due.tick()).await;
-            match self.round(&mut nodes, &mut disk, &last).await {
+            match self.round(leader, &mut nodes, &mut disk, &last).await {
                 Ok(factors) => last = factors,
                 Err(error) => tracing::error!(%error, "cannot read the nodes' sessions or the sizes of segments"),
             }

@@ -1,4 +1,4 @@
-//! Tests of the order of a segment's works, and of late results.
+//! Tests of the order of a segment's tasks, and of late results.
 
 mod compaction;
 mod failures;
@@ -125,9 +125,10 @@ fn a_flushed_segment_is_sorted_and_then_indexed() {
     assert_eq!((row.state(), row.version, &row.files[..]), (IndexState::Finished, 1, &["part_0".to_owned()][..]));
     assert!(world.view().tasks().covered(collection.id).unwrap().has(&new).unwrap());
     assert!(world.all_tasks().is_empty());
-    let builds = world.view().tasks();
-    assert_eq!(builds.flushed_totals(collection.id).unwrap(), store::FlushedTotals { segments: 1, rows: 1999 });
-    let totals = builds.index_totals(collection.id, index_id).unwrap();
+    let whole = world.view();
+    let tasks = whole.tasks();
+    assert_eq!(tasks.flushed_totals(collection.id).unwrap(), store::FlushedTotals { segments: 1, rows: 1999 });
+    let totals = tasks.index_totals(collection.id, index_id).unwrap();
     assert_eq!((totals.finished_segments, totals.finished_rows, totals.engine_versions), (1, 1999, [(8, 1)].into()));
 }
 
@@ -167,7 +168,7 @@ fn a_new_index_reaches_existing_segments() {
 }
 
 #[test]
-fn dropped_segments_need_no_work() {
+fn dropped_segments_need_no_task() {
     let mut world = World::default();
     let collection = world.new_collection();
     world.flush_rows(5000, &collection, 2000);

@@ -130,7 +130,8 @@ impl Cluster {
 
     /// Returns a segment, and checks that its vchannel lists the same row, once.
     fn segment(&self, id: i64) -> store::Segment {
-        let segments = self.world.view().segments();
+        let whole = self.world.view();
+        let segments = whole.segments();
         let row = segments.get(id).unwrap().unwrap();
         let mut listed = segments.of_channel(&row.vchannel).unwrap();
         listed.retain(|copy| copy.id == id);

@@ -51,7 +51,7 @@ impl Site {
     }
 
     fn held(&self) -> String {
-        GarbageView::new(self.replica.view().unwrap().as_ref()).status().unwrap().held
+        self.replica.view().unwrap().garbage().status().unwrap().held
     }
 
     async fn dry_run(&self) -> rows::GarbageFindings {
@@ -60,7 +60,7 @@ impl Site {
     }
 
     async fn release(&self) -> Result<GarbageReply, String> {
-        propose(&self.proposer, self.term(), GarbageCommand::Release).await.map_err(|error| error.to_string())
+        propose(&self.leader(), GarbageCommand::Release).await.map_err(|error| error.to_string())
     }
 
     /// Executes a run that must end with a hold and without a deletion.

@@ -15,6 +15,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, PutPayload};
 use parking_lot::Mutex;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
@@ -24,7 +25,7 @@ use roost_core::pb::store::{self as rows, GarbageRun};
 use roost_core::state::tables::CHECKPOINTS;
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{create_collection, index_of};
-use roost_core::state::{Command, IndexCommand, Reply};
+use roost_core::state::{Command, IndexCommand, Reply, View};
 use roost_core::testing::SoloReplica;
 use roost_raft::kv::Txn;
 use tonic::async_trait;
@@ -93,16 +94,16 @@ impl Site {
         site
     }
 
-    fn term(&self) -> u64 {
-        self.replica.leadership().borrow().term
+    fn leader(&self) -> Leader {
+        Leader::current(&self.proposer).unwrap()
     }
 
     async fn run(&self, command: Command) -> Reply {
-        self.proposer.propose_internal(self.term(), command).await.unwrap()
+        self.leader().propose(command).await.unwrap()
     }
 
     fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
-        read(&View::new(self.replica.view().unwrap().as_ref()))
+        read(&self.replica.view().unwrap())
     }
 
     fn write(&self, change: impl FnOnce(&mut Txn<'_>)) {
@@ -116,17 +117,15 @@ impl Site {
     async fn collect(&self) -> Option<GarbageRun> {
         let at_once = Schedule { interval_ms: 0, scan_interval_ms: 0 };
         let begin = GarbageCommand::Begin(at_once);
-        let GarbageReply::Begun { run } = propose(&self.proposer, self.term(), begin).await.unwrap() else { panic!() };
+        let GarbageReply::Begun { run } = propose(&self.leader(), begin).await.unwrap() else { panic!() };
         let files: Arc<dyn ObjectStore> = self.files.clone();
         self.execute(run?, Store::new(Box::new(files), "files").unwrap()).await
     }
 
     async fn execute(&self, run: i64, store: Store) -> Option<GarbageRun> {
-        let read = || GarbageView::new(self.replica.view().unwrap().as_ref()).run(run).unwrap().unwrap();
+        let read = || self.replica.view().unwrap().garbage().run(run).unwrap().unwrap();
         let collector = Collector {
-            replica: self.replica.clone(),
-            proposer: self.proposer.clone(),
-            term: self.term(),
+            leader: self.leader(),
             settings: Arc::new(self.settings.clone()),
             store,
             loaded: self.loaded.clone(),

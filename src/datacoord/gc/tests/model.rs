@@ -121,7 +121,7 @@ async fn needed_files_stay_and_all_others_go() {
         let records = model.site.view(|view| view.segments().of_collection(collection, None).unwrap());
         assert_eq!(records.len(), model.live.len(), "seed {seed}");
         let view = model.site.replica.view().unwrap();
-        assert_eq!(GarbageView::new(view.as_ref()).discarded_segments(None, 1).unwrap(), []);
+        assert_eq!(view.garbage().discarded_segments(None, 1).unwrap(), []);
     }
     assert!(interrupted > 0 && failed > 0, "{interrupted} runs were interrupted, {failed} failed partially");
 }

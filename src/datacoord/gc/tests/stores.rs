@@ -63,7 +63,7 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     let settings = ObjectStorage { kind: StorageKind::Local, root_path, ..ObjectStorage::default() };
     let run = async || {
         let begin = GarbageCommand::Begin(Schedule { interval_ms: 0, scan_interval_ms: 0 });
-        match propose(&site.proposer, site.term(), begin).await.unwrap() {
+        match propose(&site.leader(), begin).await.unwrap() {
             GarbageReply::Begun { run: Some(run) } => site.execute(run, Store::connect(&settings).await.unwrap()).await,
             _ => None,
         }

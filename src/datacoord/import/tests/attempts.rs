@@ -31,7 +31,7 @@ async fn a_backup_reports_the_rows_that_were_written() {
     let job = solo.submit_as(SubmitImport { options, ..submit(&solo.collection, &[solo.partition]) }).await;
     solo.at(solo.announce(job).await, ImportStage::Building).await;
     let view = solo.replica.view().unwrap();
-    let response = progress::response(&ImportView::new(view.as_ref()), &solo.job(job)).unwrap();
+    let response = progress::response(&view.imports(), &solo.job(job)).unwrap();
     assert_eq!((response.imported_rows, response.total_rows), (FILES * ROWS, 2 * FILES * ROWS));
     assert!(response.task_progresses.iter().all(|line| line.imported_rows == ROWS));
     leading.abort();

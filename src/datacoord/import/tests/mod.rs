@@ -2,7 +2,6 @@
 
 mod answers;
 mod attempts;
-mod node;
 mod requests;
 mod space;
 
@@ -11,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
@@ -18,20 +18,20 @@ use roost_core::config::{Compaction, ObjectStorage, Quota, StorageKind};
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::internal::ImportJobState;
 use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};
-use roost_core::state::import::{ImportView, SubmitImport};
+use roost_core::state::import::SubmitImport;
 use roost_core::state::task::{AssignTask, FinishTask, SortedSegment, TaskOutput};
 use roost_core::state::testing::imports::{arrivals, enable_streaming, submit};
 use roost_core::state::testing::{TS, create_collection};
 use roost_core::state::{
-    Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, TaskCommand, View, WorkerCommand,
+    Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, TaskCommand, WorkerCommand,
 };
 use roost_core::testing::SoloReplica;
 use tokio::task::JoinHandle;
 
 use super::{progress, run};
 use crate::data_nodes::DataNodes;
-use crate::task::drive::Shared;
-use node::{FakeNode, ROWS};
+use crate::data_nodes::testing::{FakeNode, ROWS};
+use crate::shared::Shared;
 
 /// The files of [`submit`].
 const FILES: i64 = 3;
@@ -74,7 +74,6 @@ async fn solo() -> Solo {
     };
     {
         let view = replica.view().unwrap();
-        let view = View::new(view.as_ref());
         solo.collection = view.collection_by_id(collection_id).unwrap().unwrap();
         solo.partition = view.partitions(collection_id).unwrap()[0].id;
     }
@@ -96,17 +95,15 @@ impl Solo {
         self.clock.settled_for(term);
         self.replica.lead(term);
         let shared = Arc::new(Shared {
-            replica: self.replica.clone(),
-            proposer: self.proposer.clone(),
+            leader: Leader::new(self.proposer.clone(), term),
             nodes: DataNodes::new(self.replica.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
             storage: Arc::new(storage()),
             quota: Arc::new(self.quota.clone()),
             settings: self.settings,
-            term,
         });
         tokio::spawn(async move {
-            tokio::join!(shared.nodes.hand_out(), shared.nodes.drop_abandoned(), run(&shared));
+            tokio::join!(shared.nodes.run(), run(&shared));
         })
     }
 
@@ -146,7 +143,7 @@ impl Solo {
     }
 
     async fn announce(&self, job: i64) -> i64 {
-        let arrivals = arrivals(&View::new(self.replica.view().unwrap().as_ref()), &self.collection, TS);
+        let arrivals = arrivals(&self.replica.view().unwrap(), &self.collection, TS);
         for arrival in arrivals {
             self.run(Command::Broadcast(arrival)).await;
         }
@@ -154,7 +151,7 @@ impl Solo {
     }
 
     fn job(&self, id: i64) -> store::ImportJob {
-        ImportView::new(self.replica.view().unwrap().as_ref()).job(id).unwrap().unwrap()
+        self.replica.view().unwrap().imports().job(id).unwrap().unwrap()
     }
 
     async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
@@ -174,7 +171,6 @@ impl Solo {
     async fn sort(&self) {
         let tasks: Vec<(store::Task, i64)> = {
             let view = self.replica.view().unwrap();
-            let view = View::new(view.as_ref());
             let queue = view.tasks().queue(None, 100).unwrap();
             let task = |id| view.tasks().task(id).unwrap().unwrap();
             let rows = |task: &store::Task| view.segments().get(task.segment_id).unwrap().unwrap().rows;
@@ -182,8 +178,8 @@ impl Solo {
         };
         for (task, rows) in tasks {
             assert_eq!(task.kind(), TaskKind::Sort);
-            let give = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
-            self.run(Command::Task(TaskCommand::Assign(give))).await;
+            let assign = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
+            self.run(Command::Task(TaskCommand::Assign(assign))).await;
             let files = store::SegmentFiles::default().encode_to_vec();
             let made =
                 TaskOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files });
@@ -194,7 +190,7 @@ impl Solo {
     /// Returns the rows of flushed segments that are not hidden.
     fn visible_rows(&self) -> i64 {
         let view = self.replica.view().unwrap();
-        let segments = View::new(view.as_ref()).segments().of_collection(self.collection.id, None).unwrap();
+        let segments = view.segments().of_collection(self.collection.id, None).unwrap();
         let visible = segments.iter().filter(|row| row.state() == SegmentState::Flushed && !row.importing);
         visible.map(|row| row.rows).sum()
     }
@@ -220,7 +216,7 @@ async fn an_import_is_executed_by_data_nodes() {
     solo.until("nothing is left on the node", |_| node.left() == 0).await;
 
     let view = solo.replica.view().unwrap();
-    let response = progress::response(&ImportView::new(view.as_ref()), &solo.job(job)).unwrap();
+    let response = progress::response(&view.imports(), &solo.job(job)).unwrap();
     assert_eq!((response.state(), response.progress), (ImportJobState::Completed, 100));
     assert_eq!((response.imported_rows, response.total_rows), (2 * FILES * ROWS, 2 * FILES * ROWS));
     assert_eq!(response.collection_name, "c");
@@ -231,7 +227,7 @@ async fn an_import_is_executed_by_data_nodes() {
 }
 
 #[tokio::test]
-async fn lost_tasks_are_given_to_another_node() {
+async fn lost_tasks_are_assigned_to_another_node() {
     let solo = solo().await;
     let leading = solo.lead(1);
     let (id, one) = solo.node().await;
@@ -281,7 +277,7 @@ async fn a_broken_file_fails_the_import() {
     let job = solo.announced().await;
     solo.at(job, ImportStage::Failed).await;
     assert_eq!(solo.job(job).reason, "the file is broken");
-    let is_open = |solo: &Solo| !ImportView::new(solo.replica.view().unwrap().as_ref()).open().unwrap().is_empty();
+    let is_open = |solo: &Solo| !solo.replica.view().unwrap().imports().open().unwrap().is_empty();
     solo.until("nothing is left to do", |solo| !is_open(solo) && node.left() == 0).await;
     leading.abort();
 }

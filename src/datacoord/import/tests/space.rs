@@ -14,7 +14,7 @@ async fn segments_have_the_configured_size() {
     let job = solo.announced().await;
     solo.at(job, ImportStage::Building).await;
     let view = solo.replica.view().unwrap();
-    let segments = View::new(view.as_ref()).segments().of_collection(solo.collection.id, None).unwrap();
+    let segments = view.segments().of_collection(solo.collection.id, None).unwrap();
     assert_eq!(segments.len(), 4, "each shard needs two for its three files");
     leading.abort();
 }

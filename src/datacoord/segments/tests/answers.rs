@@ -45,11 +45,11 @@ impl Cluster {
         cluster
     }
 
-    /// Finishes the oldest work as a data node would. All segments that it makes have 12,000 rows.
+    /// Finishes the oldest task as a data node would. All segments that it makes have 12,000 rows.
     async fn finish_next(&self) -> store::Task {
-        let next = || View::new(self.replica.view().unwrap().as_ref()).tasks().tasks(0, 1).unwrap().remove(0);
-        let give = AssignTask { id: next().id, node: 3, node_revision: 9, logs: 10 };
-        self.propose(Command::Task(TaskCommand::Assign(give))).await;
+        let next = || self.replica.view().unwrap().tasks().tasks(0, 1).unwrap().remove(0);
+        let assign = AssignTask { id: next().id, node: 3, node_revision: 9, logs: 10 };
+        self.propose(Command::Task(TaskCommand::Assign(assign))).await;
         let task = next();
         let files = flushed(0, &self.collection, 12_000).1.encode_to_vec();
         let content = SortedSegment { rows: 12_000, storage_version: 2, manifest_path: String::new(), files };

@@ -194,7 +194,7 @@ async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
     stop(working).await;
     let inputs = solo.segments().iter().map(|(segment, _)| segment.id).collect();
     let id = solo.compact(TaskKind::Merge, 7, inputs).await;
-    assert_eq!(solo.give_without_call(id).await, 1);
+    assert_eq!(solo.assign_without_call(id).await, 1);
 
     solo.lead(2);
     let working = solo.task();
@@ -215,7 +215,7 @@ async fn a_compaction_that_nodes_refuse_is_given_up() {
     assert!(solo.compact(TaskKind::Merge, 7, vec![segment]).await > 0);
     let is_free = |solo: &Solo| {
         let view = solo.replica.view().unwrap();
-        !View::new(view.as_ref()).tasks().is_compacting(segment).unwrap()
+        !view.tasks().is_compacting(segment).unwrap()
     };
     solo.until("the segment is free", is_free).await;
     assert_eq!(solo.segments()[0].0.id, segment);

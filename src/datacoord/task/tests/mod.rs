@@ -2,7 +2,6 @@
 
 mod compact;
 mod failing;
-mod node;
 mod orders;
 mod progress;
 mod statistics;
@@ -14,7 +13,9 @@ use std::time::Duration;
 
 use roost_core::cluster::leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::config::StorageKind;
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::{Compaction, ObjectStorage, StorageKind};
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::View;
@@ -26,8 +27,8 @@ use roost_core::state::{
 };
 use roost_core::testing::SoloReplica;
 
-use super::*;
-use node::FakeNode;
+use crate::data_nodes::testing::FakeNode;
+use crate::loops::Loops;
 
 struct Solo {
     replica: Arc<SoloReplica>,
@@ -66,7 +67,7 @@ async fn solo() -> Solo {
         ts: 2,
     };
     solo.run(Command::Index(IndexCommand::Create(index))).await;
-    solo.collection = View::new(replica.view().unwrap().as_ref()).collection_by_id(collection_id).unwrap().unwrap();
+    solo.collection = replica.view().unwrap().collection_by_id(collection_id).unwrap().unwrap();
     solo
 }
 
@@ -91,16 +92,8 @@ impl Solo {
     }
 
     fn task_with(&self, settings: Compaction) -> tokio::task::JoinHandle<()> {
-        let (replica, proposer) = (self.replica.clone(), self.proposer.clone());
-        let task = TaskScheduler::new(
-            replica.clone(),
-            proposer,
-            "by-dev".into(),
-            Arc::new(storage()),
-            Arc::default(),
-            settings,
-        );
-        tokio::spawn(leader::run(replica, vec![task]))
+        let loops = Loops::new("by-dev".into(), Arc::new(storage()), Arc::default(), settings);
+        tokio::spawn(leader::run(self.proposer.clone(), loops.leader_tasks()))
     }
 
     /// Starts a data node and registers it.
@@ -123,11 +116,11 @@ impl Solo {
         node
     }
 
-    /// Gives a task to the only node, like a leader that dies before it calls the node. Returns the attempt.
-    async fn give_without_call(&self, id: i64) -> i64 {
-        let worker = View::new(self.replica.view().unwrap().as_ref()).workers().unwrap().remove(0);
-        let give = AssignTask { id, node: worker.id, node_revision: worker.created_revision, logs: 100 };
-        match self.run(Command::Task(TaskCommand::Assign(give))).await {
+    /// Assigns a task to the only node, like a leader that dies before it calls the node. Returns the attempt.
+    async fn assign_without_call(&self, id: i64) -> i64 {
+        let worker = self.replica.view().unwrap().workers().unwrap().remove(0);
+        let assign = AssignTask { id, node: worker.id, node_revision: worker.created_revision, logs: 100 };
+        match self.run(Command::Task(TaskCommand::Assign(assign))).await {
             Reply::Task(TaskReply::Assigned { attempt }) => attempt,
             reply => panic!("{reply:?}"),
         }
@@ -154,7 +147,7 @@ impl Solo {
     }
 
     fn view<T>(&self, read: impl FnOnce(&View<'_>) -> std::io::Result<T>) -> T {
-        read(&View::new(self.replica.view().unwrap().as_ref())).unwrap()
+        read(&self.replica.view().unwrap()).unwrap()
     }
 
     /// Returns the kinds of all unfinished tasks.
@@ -165,10 +158,9 @@ impl Solo {
     /// Returns the flushed segments and the state of their index.
     fn segments(&self) -> Vec<(store::Segment, Option<store::SegmentIndex>)> {
         let view = self.replica.view().unwrap();
-        let view = View::new(view.as_ref());
         let all = view.segments().of_channel_in(&self.collection.vchannels[0], SegmentState::Flushed).unwrap();
-        let builds = view.tasks();
-        all.into_iter().map(|segment| (segment.clone(), builds.indexes(segment.id).unwrap().pop())).collect()
+        let tasks = view.tasks();
+        all.into_iter().map(|segment| (segment.clone(), tasks.indexes(segment.id).unwrap().pop())).collect()
     }
 
     async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
@@ -211,7 +203,7 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
         assert_eq!(segment.state(), SegmentState::Flushed);
         assert_eq!(built.files.is_empty(), segment.rows == 10);
         let view = solo.replica.view().unwrap();
-        let infos = crate::index::builds::infos(&View::new(view.as_ref()), "/storage", &[segment.id]).unwrap();
+        let infos = crate::index::builds::infos(&view, "/storage", &[segment.id]).unwrap();
         let info = &infos[0].1[0];
         let folder = format!("/storage/index_files/{}/1/7/{}/part_0", built.build_id, segment.id);
         assert_eq!(info.index_file_paths, if segment.rows == 10 { vec![] } else { vec![folder] });
@@ -226,7 +218,7 @@ async fn tasks_of_a_dead_node_go_to_others() {
     let one = solo.node().await;
     one.slow.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);
-    solo.until("the node has the work", |_| one.left() == 1).await;
+    solo.until("the node has the task", |_| one.left() == 1).await;
     let other = solo.node().await;
     solo.leave(&one).await;
     solo.done(1).await;
@@ -245,7 +237,7 @@ async fn lost_and_rejected_tasks_are_retried() {
     node.refusals.store(2, Ordering::Relaxed);
     node.slow.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);
-    solo.until("the node has the work", |_| node.left() == 1).await;
+    solo.until("the node has the task", |_| node.left() == 1).await;
     node.forget();
     node.slow.store(false, Ordering::Relaxed);
     solo.done(1).await;
@@ -264,7 +256,7 @@ async fn the_next_leader_does_not_take_an_abandoned_attempt_for_the_last_one() {
     solo.until("the node builds the index", |_| node.left() == 1).await;
     let first = solo.segments().remove(0).1.unwrap().build_id;
     stop(working).await;
-    assert_eq!(solo.give_without_call(first).await, 2);
+    assert_eq!(solo.assign_without_call(first).await, 2);
 
     node.slow.store(false, Ordering::Relaxed);
     solo.lead(2);
@@ -283,7 +275,7 @@ async fn the_next_leader_continues_running_tasks() {
     let node = solo.node().await;
     node.slow.store(true, Ordering::Relaxed);
     solo.flush(5000, 2000);
-    solo.until("the node has the work", |_| node.left() == 1).await;
+    solo.until("the node has the task", |_| node.left() == 1).await;
     solo.replica.follow(2, Some(2));
     solo.lead(3);
     node.slow.store(false, Ordering::Relaxed);

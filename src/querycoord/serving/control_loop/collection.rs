@@ -175,8 +175,7 @@ impl LeaderState<'_> {
             return Ok(Some((facts.clone(), target.clone())));
         }
         let task = self.task;
-        let view = task.replica.view()?;
-        let view = View::new(view.as_ref());
+        let view = self.leader.view()?;
         let (Some(load), Some(row)) = (view.load(id)?, view.collection_by_id(id)?) else {
             self.end_load(id);
             task.board.set_wait(id, None);
@@ -292,9 +291,9 @@ impl LeaderState<'_> {
         if !self.proposing.insert(collection) {
             return;
         }
-        let (proposer, term) = (self.task.proposer.clone(), self.leading.term);
+        let leader = self.leader.clone();
         self.calls.spawn(async move {
-            if let Err(error) = proposer.propose_internal(term, command).await {
+            if let Err(error) = leader.propose(command).await {
                 tracing::debug!(collection, %error, "could not record the serving state; retrying");
                 tokio::time::sleep(super::SERVING_AGAIN).await;
             }

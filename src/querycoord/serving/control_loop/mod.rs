@@ -22,13 +22,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
-use roost_core::cluster::leader::LeaderTerm;
+use roost_core::cluster::leader::Leader;
+use roost_core::cluster::replica::Change;
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::common::LoadPriority;
 use roost_core::state::Event;
 use roost_core::state::tables::LOADS;
-use roost_raft::apply::AppliedEvents;
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 
@@ -61,7 +60,7 @@ pub type Question = Box<dyn FnOnce(&mut LeaderState<'_>) + Send>;
 /// The state of one leader term. Dropping it aborts its calls, but nodes continue to execute their orders.
 pub struct LeaderState<'t> {
     task: &'t ServingTask,
-    leading: LeaderTerm,
+    leader: &'t Leader,
     began: Instant,
     nodes: BTreeMap<i64, Node>,
     /// The same for the planner, as of this turn.
@@ -118,17 +117,16 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-pub(super) async fn run(task: &ServingTask, leading: LeaderTerm) {
+pub(super) async fn run(task: &ServingTask, leader: &Leader) {
     let _closing = CloseOnDrop(&task.board);
-    let mut events = task.replica.events();
+    let mut changes = leader.changes();
     let (asking, mut questions) = mpsc::channel(QUESTIONS_MAX);
     *task.questions.lock() = Some(asking);
-    task.proposer.clock_settled(leading.term).await;
     // Changes that another leader acknowledged must be applied here before nodes release anything.
-    while task.replica.read_barrier(Instant::now() + limits::QUERY_NODE_CALL_WAIT).await.is_err() {
+    while leader.replica().read_barrier(Instant::now() + limits::QUERY_NODE_CALL_WAIT).await.is_err() {
         tokio::time::sleep(limits::SERVING_RETRY_MIN).await;
     }
-    let mut state = LeaderState::new(task, leading);
+    let mut state = LeaderState::new(task, leader);
     let mut question: Option<Question> = None;
     loop {
         let mut due = state.turn().unwrap_or_else(|error| {
@@ -142,22 +140,15 @@ pub(super) async fn run(task: &ServingTask, leading: LeaderTerm) {
         }
         tokio::task::yield_now().await;
         tokio::select! {
-            batch = events.recv() => match batch {
-                Ok(batch) => state.handle_events(&batch),
-                Err(RecvError::Lagged(_)) => state.check_everything(),
-                Err(RecvError::Closed) => return std::future::pending().await,
-            },
+            change = changes.next() => state.handle(change),
             Some(ended) = state.calls.join_next() => state.end(ended),
             Some(asked) = questions.recv() => question = Some(asked),
             // A timer would round up to the next millisecond.
             () = async { if due > Instant::now() { tokio::time::sleep_until(due.into()).await } } => {}
         }
-        for _ in 0..events.len() {
-            match events.try_recv() {
-                Ok(batch) => state.handle_events(&batch),
-                Err(TryRecvError::Lagged(_)) => state.check_everything(),
-                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-            }
+        for _ in 0..changes.backlog() {
+            let Some(change) = changes.try_next() else { break };
+            state.handle(change);
         }
         while let Some(ended) = state.calls.try_join_next() {
             state.end(ended);
@@ -166,11 +157,11 @@ pub(super) async fn run(task: &ServingTask, leading: LeaderTerm) {
 }
 
 impl<'t> LeaderState<'t> {
-    fn new(task: &'t ServingTask, leading: LeaderTerm) -> Self {
+    fn new(task: &'t ServingTask, leader: &'t Leader) -> Self {
         let now = Instant::now();
         LeaderState {
             task,
-            leading,
+            leader,
             began: now,
             nodes: BTreeMap::new(),
             views: LiteMap::new(),
@@ -264,7 +255,7 @@ impl<'t> LeaderState<'t> {
     fn begin_round(&mut self) -> std::io::Result<()> {
         self.runs.sweep();
         self.totals.retain(|_, share| share.segments != 0);
-        let loaded = LOADS.keys(self.task.replica.view()?.as_ref(), &0, &i64::MAX, usize::MAX)?.into_iter();
+        let loaded = LOADS.keys(self.leader.view()?.as_ref(), &0, &i64::MAX, usize::MAX)?.into_iter();
         self.agenda.round = loaded.chain(self.task.board.collections()).chain(self.known.keys().copied()).collect();
         Ok(())
     }
@@ -275,12 +266,15 @@ impl<'t> LeaderState<'t> {
         self.round_at = Instant::now();
     }
 
-    fn handle_events(&mut self, batch: &AppliedEvents<Event>) {
-        if batch.events.is_empty() {
-            // A snapshot has replaced the state.
-            return self.check_everything();
+    fn handle(&mut self, change: Change) {
+        match change {
+            Change::Events(events) => self.handle_events(&events),
+            Change::Reset => self.check_everything(),
         }
-        for event in &batch.events {
+    }
+
+    fn handle_events(&mut self, events: &[Event]) {
+        for event in events {
             match event {
                 Event::WorkerChanged { .. } | Event::ServingChanged { collection_id: 0 } => {
                     self.sessions_changed = true

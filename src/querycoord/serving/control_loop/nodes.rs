@@ -9,7 +9,7 @@ use litemap::LiteMap;
 use roost_core::config::SegmentPolicy;
 use roost_core::nodes::exit::exited;
 use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::{Command, ServingCommand, View, group_label};
+use roost_core::state::{Command, ServingCommand, group_label};
 
 use super::super::node::{DISTRIBUTION_WAIT, Node, NodeError, ask, is_streamer, open_searches};
 use super::super::node_data::NodeData;
@@ -50,11 +50,10 @@ impl LeaderState<'_> {
         let task = self.task;
         let mut homes = LiteMap::new();
         let registered = {
-            let view = task.replica.view()?;
-            if task.place.has_another_coordinator(view.as_ref(), &task.replica.members())? {
+            let view = self.leader.view()?;
+            if task.place.has_another_coordinator(view.as_ref(), &self.leader.replica().members())? {
                 BTreeMap::new()
             } else {
-                let view = View::new(view.as_ref());
                 for (name, group) in view.resource_groups()? {
                     homes.extend(group.nodes.into_iter().map(|node| (node, name.clone())));
                 }

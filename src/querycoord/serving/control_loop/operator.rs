@@ -47,7 +47,7 @@ pub struct Transfer {
 
 impl LeaderState<'_> {
     pub fn term(&self) -> u64 {
-        self.leading.term
+        self.leader.term()
     }
 
     pub fn recoveries(&self) -> Vec<Recovery> {
@@ -70,8 +70,7 @@ impl LeaderState<'_> {
         row: &store::Collection,
         policy: Option<SegmentPolicy>,
     ) -> Result<PlanLoadResponse, CallError> {
-        let view = self.task.replica.view()?;
-        let view = View::new(view.as_ref());
+        let view = self.leader.view()?;
         let (load, policy) = (view.load(row.id)?, policy.unwrap_or(self.policy));
         let loaded = load.is_some();
         let load = load.map_or_else(|| usual_load(&view, row), Ok)?;
@@ -113,8 +112,7 @@ impl LeaderState<'_> {
     /// Returns the replica of a transfer's source, and the nodes that may take its data.
     fn destinations(&self, transfer: &Transfer) -> Result<(i64, Arc<[i64]>), CallError> {
         let Transfer { collection, source, targets, channels, .. } = transfer;
-        let view = self.task.replica.view()?;
-        let view = View::new(view.as_ref());
+        let view = self.leader.view()?;
         let load = view.load(*collection)?.filter(|_| self.known.contains_key(collection));
         let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
         let members =

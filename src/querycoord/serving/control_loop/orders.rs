@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
-use roost_core::state::View;
 
 use super::super::node::{self, Node, NodeError};
 use super::super::order::{Lack, Order};
@@ -82,8 +81,7 @@ impl LeaderState<'_> {
     /// Builds the call of each order. An order has none if it became obsolete after it was planned.
     fn requests(&mut self, id: i64, orders: &[Order]) -> Result<Vec<Option<Call>>, CallError> {
         let task = self.task;
-        let view = task.replica.view()?;
-        let view = View::new(view.as_ref());
+        let view = self.leader.view()?;
         let (Some(target), Some(row), Some(load)) = (task.board.target(id), view.collection_by_id(id)?, view.load(id)?)
         else {
             return Ok(Vec::new());
@@ -172,10 +170,10 @@ impl LeaderState<'_> {
             return self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
         tracing::debug!(collection, %order, "sending an order to a query node");
-        let (replica, term) = (self.task.replica.clone(), self.leading.term);
+        let leader = self.leader.clone();
         let task = self.calls.spawn(async move {
             // Query nodes obey any caller. A leader that was paused would undo the work of its successor.
-            let outcome = match replica.confirm_leader(term).await {
+            let outcome = match leader.replica().confirm_leader(leader.term()).await {
                 Ok(()) => node::carry_out(channel, call).await,
                 Err(error) => Err(NodeError::Unreachable(error.to_string())),
             };

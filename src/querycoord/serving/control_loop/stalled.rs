@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Instant;
 
-use roost_core::state::{Command, LoadCommand, ReleaseCollection, ReleasePartitions, View};
+use roost_core::state::{Command, LoadCommand, ReleaseCollection, ReleasePartitions};
 
 use super::super::plan::Plan;
 use super::super::target::Target;
@@ -54,7 +54,7 @@ impl LeaderState<'_> {
         let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
         let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
         waiting.retain(|id| facts.recorded.partitions.binary_search(id).is_err());
-        let mut requested = View::new(self.task.replica.view()?.as_ref()).partitions(collection_id)?;
+        let mut requested = self.leader.view()?.partitions(collection_id)?;
         requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts <= facts.load.updated_ts);
         let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
         let release = ReleasePartitions { collection_id, partitions, ts: facts.load.updated_ts.saturating_add(1) };

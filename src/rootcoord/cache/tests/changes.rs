@@ -33,7 +33,7 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 impl Fixture {
     /// Checks the description by id. The collection may be dropped or in the other database.
     async fn check_id(&self, id: i64) {
-        let there = View::new(self.tables.view().unwrap().as_ref()).collection_by_id(id).unwrap();
+        let there = self.tables.view().unwrap().collection_by_id(id).unwrap();
         let request = DescribeCollectionRequest { collection_id: id, ..Default::default() };
         let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.ok();
         let seen = found.map(|found| (found.collection_name, found.db_name == "default"));

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::{Applied, Error, Events, Peer, Proposal, Replica};
+use roost_core::cluster::replica::{Applied, ChangeFeed, Error, Peer, Proposal, Replica};
 use roost_core::config;
 use roost_core::pb::milvus::*;
 use roost_core::state::{Command, Entry, View};
 use roost_core::testing::SoloReplica;
-use roost_raft::kv::Read;
 use roost_raft::types::Leadership;
 use tokio::sync::watch;
 
@@ -57,16 +56,16 @@ impl Replica for Holding {
         self.inner.read_barrier(deadline).await
     }
 
-    fn view(&self) -> io::Result<Box<dyn Read + '_>> {
+    fn view(&self) -> io::Result<View<'_>> {
         self.inner.view()
     }
 
-    fn events(&self) -> Events {
-        self.inner.events()
+    fn changes(&self) -> ChangeFeed {
+        self.inner.changes()
     }
 
-    fn all_events(&self) -> Events {
-        self.inner.all_events()
+    fn all_changes(&self) -> ChangeFeed {
+        self.inner.all_changes()
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -213,7 +212,7 @@ async fn changes_of_a_collection_happen_in_the_order_of_the_log() {
     let (index, last) = applied.into_iter().max_by_key(|(index, _)| *index).unwrap();
     let Command::AlterCollectionProperties(last) = last else { panic!("{last}") };
     let view = holding.inner.view().unwrap();
-    let row = View::new(view.as_ref()).collection(1, "books").unwrap().unwrap();
+    let row = view.collection(1, "books").unwrap().unwrap();
     let own = row.properties.iter().find(|property| property.key == "count").unwrap();
     assert_eq!((&own.value, row.revision()), (&last.set[0].1, index));
 }

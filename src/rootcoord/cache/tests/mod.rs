@@ -43,8 +43,8 @@ async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: 
     let proposer = Proposer::new(replica.clone(), clock);
     let peers = Arc::new(roost_core::cluster::peers::Peers::new(None));
     let clocks = Arc::new(PeerClocks::new(replica.clone(), peers));
-    let keeper = WindowExtender::new(oracle.clone(), replica.clone(), proposer.clone(), clocks);
-    tokio::spawn(roost_core::cluster::leader::run(replica.clone(), vec![Arc::new(keeper)]));
+    let keeper = WindowExtender::new(oracle.clone(), clocks);
+    tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
     let metastore = Metastore::new(replica.clone(), proposer, oracle, Limits::default());
     let cache = MetadataCache::new(replica.clone(), &settings);
     Fixture { tables, catalog: Catalog::new(metastore, cache.clone(), "by-dev"), cache }
@@ -97,7 +97,6 @@ impl Fixture {
     /// Reads the description from the tables, without the cache.
     fn truth(&self, name: &str) -> Option<Described> {
         let view = self.tables.view().unwrap();
-        let view = View::new(view.as_ref());
         let row = view.collection(1, name).unwrap()?;
         Some(Described::read(&view, row, &view.database_by_id(1).unwrap().unwrap()).unwrap())
     }
@@ -111,7 +110,6 @@ impl Fixture {
     async fn check_listing(&self, database: &str) {
         let truth = {
             let view = self.tables.view().unwrap();
-            let view = View::new(view.as_ref());
             let rows = view.database(database).unwrap().map(|row| view.collections(row.id, None, 100).unwrap());
             rows.map(|rows| rows.into_iter().map(|row| (row.name, row.id, row.created_ts)).collect::<Vec<_>>())
         };
@@ -208,7 +206,7 @@ async fn listings_read_before_a_change_are_not_cached() {
     fixture.create("a").await;
     let database = {
         let view = fixture.tables.view().unwrap();
-        View::new(view.as_ref()).database("default").unwrap().unwrap()
+        view.database("default").unwrap().unwrap()
     };
     let of = |names: &[&str]| {
         let collection_names = names.iter().map(ToString::to_string).collect();

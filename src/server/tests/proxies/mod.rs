@@ -13,7 +13,7 @@ use roost_core::pb::proxy::proxy_server::{Proxy, ProxyServer};
 use roost_core::pb::proxy::*;
 use roost_core::proxies::ProxyLine;
 use roost_core::proxies::report::Report;
-use roost_core::state::access::{AccessView, ROOT};
+use roost_core::state::access::ROOT;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Status};
@@ -139,7 +139,7 @@ fn session(role: &str, id: i64, address: &str) -> String {
 /// Registers a proxy as Milvus does: by a key with a lease, whose id is the proxy's.
 pub(super) async fn register(node: &Running, id: i64, address: &str) {
     // The creation of root invalidates whole caches, which would replace the single invalidations that tests expect.
-    let has_root = || AccessView::new(node.replica.view().unwrap().as_ref()).user(ROOT).unwrap().is_some();
+    let has_root = || node.replica.view().unwrap().access().user(ROOT).unwrap().is_some();
     soon("root exists", has_root).await;
     LeaseClient::new(dial(&node.client).await).lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
     put(node, &format!("proxy-{id}"), &session("proxy", id, address), id).await;

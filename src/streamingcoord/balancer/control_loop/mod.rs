@@ -13,16 +13,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTerm;
-use roost_core::cluster::replica::Events;
+use roost_core::cluster::leader::Leader;
+use roost_core::cluster::replica::{Change, ChangeFeed};
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::NodeError;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::{self, PChannelState};
 use roost_core::state::limits::{MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED};
-use roost_core::state::{Command, PChannelCommand, PChannelReply, Reply, View, quarantine};
+use roost_core::state::{Command, PChannelCommand, PChannelReply, Reply, quarantine};
 use roost_raft::mutation;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
@@ -55,7 +54,7 @@ pub(super) struct PlanOrder {
 /// The state of one leader term. Dropping it aborts all operations in progress.
 pub(super) struct LeaderState<'b> {
     balancer: &'b Balancer,
-    leading: LeaderTerm,
+    leader: &'b Leader,
     policy: Arc<dyn Policy>,
     collections: ChannelCollections,
     failures: Failures,
@@ -95,12 +94,12 @@ impl Drop for Running {
 
 impl<'b> LeaderState<'b> {
     /// Creates the state, and reads the collections of all channels.
-    pub(super) async fn begin(balancer: &'b Balancer, leading: LeaderTerm) -> Result<Self, CallError> {
+    pub(super) async fn begin(balancer: &'b Balancer, leader: &'b Leader) -> Result<Self, CallError> {
         let unknown = || Rejection::Internal { detail: format!("no policy `{}`", balancer.config.balancer_policy) };
         let policy = balancer.policies.get(&balancer.config.balancer_policy).ok_or_else(unknown)?;
         let mut state = LeaderState {
             balancer,
-            leading,
+            leader,
             policy,
             collections: ChannelCollections::default(),
             failures: Failures::default(),
@@ -124,7 +123,7 @@ impl<'b> LeaderState<'b> {
 
     pub(super) async fn run(
         &mut self,
-        mut events: Events,
+        mut changes: ChangeFeed,
         mut asks: mpsc::Receiver<PlanOrder>,
     ) -> Result<(), CallError> {
         let mut check = interval(Duration::from_millis(self.balancer.config.balancer_check_interval_ms));
@@ -133,10 +132,9 @@ impl<'b> LeaderState<'b> {
             self.advance().await?;
             let (retry_at, vchannels_at) = (self.retry_at, self.vchannels_at);
             tokio::select! {
-                batch = events.recv() => match batch {
-                    Ok(batch) => self.handle_events(&batch).await?,
-                    Err(RecvError::Lagged(_)) => self.read_collections().await?,
-                    Err(RecvError::Closed) => return std::future::pending().await,
+                change = changes.next() => match change {
+                    Change::Events(events) => self.handle_events(&events)?,
+                    Change::Reset => self.read_collections().await?,
                 },
                 Some(ended) = self.operations.join_next(), if !self.operations.is_empty() => self.ended(ended),
                 Some(ask) = asks.recv() => self.answer(ask).await?,
@@ -179,7 +177,7 @@ impl<'b> LeaderState<'b> {
 
     /// Makes a plan, and executes it if `execute` is set. Returns `None` if there is nothing to plan.
     async fn round(&mut self, force: bool, execute: bool) -> Result<Option<Planned>, CallError> {
-        if execute && quarantine::length(self.balancer.replica.view()?.as_ref())?.is_some() {
+        if execute && quarantine::length(self.leader.view()?.as_ref())?.is_some() {
             self.retry_at = Some(Instant::now() + BALANCER_QUARANTINE_CHECK);
             return Ok(None);
         }
@@ -206,7 +204,7 @@ impl<'b> LeaderState<'b> {
         self.balancer.metrics.planned(started.elapsed(), planned.vetoes.len(), !orders.is_empty());
         for chunk in orders.chunks(MAX_PCHANNEL_ORDERS) {
             if mutation::active("assign-before-commit") {
-                assign_before_commit(&self.balancer.nodes, self.balancer.replica.as_ref(), chunk).await?;
+                assign_before_commit(&self.balancer.nodes, self.leader.replica().as_ref(), chunk).await?;
             }
             self.propose(PChannelCommand::Assign { orders: chunk.to_vec() }).await?;
         }
@@ -221,8 +219,7 @@ impl<'b> LeaderState<'b> {
     /// Creates the configured channels once there is a node for them. Returns whether there are any channels.
     async fn add_channels(&mut self) -> Result<bool, CallError> {
         let (missing, any, known) = {
-            let view = self.balancer.replica.view()?;
-            let view = View::new(view.as_ref());
+            let view = self.leader.view()?;
             let there = view.streaming()?.pchannels;
             let wanted = u32::from(self.balancer.config.pchannels);
             let any_node = there > 0 || !streaming_nodes(&view, &self.balancer.nodes.exited())?.is_empty();
@@ -236,8 +233,7 @@ impl<'b> LeaderState<'b> {
     }
 
     fn picture(&mut self, force: bool, now: Instant) -> io::Result<ClusterSnapshot> {
-        let view = self.balancer.replica.view()?;
-        let view = View::new(view.as_ref());
+        let view = self.leader.view()?;
         let rows = view.pchannels()?;
         self.former.update(&view, &rows)?;
         for row in rows.iter().filter(|row| row.state() == PChannelState::Unavailable) {
@@ -264,8 +260,7 @@ impl<'b> LeaderState<'b> {
     /// Starts the assignments that the replicated state contains, and aborts all others.
     fn start_operations(&mut self) -> io::Result<()> {
         let (rows, workers) = {
-            let view = self.balancer.replica.view()?;
-            let view = View::new(view.as_ref());
+            let view = self.leader.view()?;
             if self.balancer.config.fail_over_on_exit {
                 self.exits.watch(self.balancer, view.workers()?);
             }
@@ -296,7 +291,7 @@ impl<'b> LeaderState<'b> {
         let span = tracing::info_span!("assignment", pchannel = name, term, node);
         let operation = Operation {
             nodes: self.balancer.nodes.clone(),
-            replica: self.balancer.replica.clone(),
+            replica: self.leader.replica().clone(),
             root: self.balancer.root.clone(),
             wait: Duration::from_millis(self.balancer.config.balancer_operation_timeout_ms),
             row,
@@ -359,7 +354,7 @@ impl<'b> LeaderState<'b> {
 
     async fn propose(&self, command: PChannelCommand) -> Result<PChannelReply, CallError> {
         let command = Command::PChannel(command);
-        match self.balancer.proposer.propose_internal(self.leading.term, command).await? {
+        match self.leader.propose(command).await? {
             Reply::PChannel(reply) => Ok(reply),
             other => Err(Rejection::Internal { detail: format!("another command's reply: {other:?}") }.into()),
         }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
-use roost_core::state::{ChannelNames, PChannelCommand, View};
+use roost_core::state::{ChannelNames, PChannelCommand};
 
 use super::LeaderState;
 use std::time::Duration;
@@ -24,12 +24,12 @@ impl LeaderState<'_> {
             Ok(_) => self.named = true,
             Err(CallError::Rejected(Rejection::NotSupported { .. })) => {
                 self.retry_at = Some(Instant::now() + CHANNEL_NAMES_RETRY);
-                let is_there = View::new(self.balancer.replica.view()?.as_ref()).streaming()?.pchannels > 0;
+                let is_there = self.leader.view()?.streaming()?.pchannels > 0;
                 return Ok(is_there || wanted == ChannelNames::default().prefix());
             }
             Err(error) => return Err(error),
         }
-        let names = View::new(self.balancer.replica.view()?.as_ref()).channel_names()?;
+        let names = self.leader.view()?.channel_names()?;
         if names.prefix() != wanted {
             let kept = names.prefix();
             tracing::warn!(kept, configured = wanted, "existing physical channels keep their names");

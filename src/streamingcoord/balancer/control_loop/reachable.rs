@@ -34,7 +34,7 @@ impl LeaderState<'_> {
     }
 
     fn unfenced_targets(&self, orders: &[AssignOrder]) -> io::Result<Vec<StreamingNode>> {
-        let view = self.balancer.replica.view()?;
+        let view = self.leader.view()?;
         let mut ids = BTreeSet::new();
         for order in orders {
             if !ids.contains(&order.node) && !wal_kind::fences(view.as_ref(), &self.balancer.root, &order.name)? {

@@ -10,8 +10,8 @@ use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::session::Resources;
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::quota::load;
+use roost_core::state::PChannelCommand;
 use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
-use roost_core::state::{PChannelCommand, View};
 use tokio::time::timeout;
 
 use super::LeaderState;
@@ -20,8 +20,7 @@ use crate::balancer::snapshot::streaming_nodes;
 
 impl LeaderState<'_> {
     pub(super) fn ask_health(&mut self) -> io::Result<()> {
-        let view = self.balancer.replica.view()?;
-        let view = View::new(view.as_ref());
+        let view = self.leader.view()?;
         let workers = streaming_nodes(&view, &self.balancer.nodes.exited())?;
         self.health.ask(&self.balancer.nodes, &workers, &view.pchannels()?);
         // Milvus' own streaming nodes do not report their load. Each is also a query node at another address, which
@@ -37,7 +36,7 @@ impl LeaderState<'_> {
     }
 
     pub(super) async fn examine(&mut self, answer: Answer) -> Result<(), CallError> {
-        let rows = View::new(self.balancer.replica.view()?.as_ref()).pchannels()?;
+        let rows = self.leader.view()?.pchannels()?;
         let findings = self.health.take(&answer, &rows, self.balancer.config.balancer_max_recovery_lag_ms);
         self.balancer.metrics.nodes_silent.set(i64::try_from(self.health.silent()).unwrap_or(i64::MAX));
         let node = answer.node;

@@ -41,8 +41,8 @@ impl LeaderState<'_> {
     }
 
     fn old_instances(&self, orders: &[AssignOrder]) -> io::Result<Vec<Option<Instance>>> {
-        let view = self.balancer.replica.view()?;
-        orders.iter().map(|order| old_instance(&View::new(view.as_ref()), order)).collect()
+        let view = self.leader.view()?;
+        orders.iter().map(|order| old_instance(&view, order)).collect()
     }
 }
 

@@ -35,11 +35,7 @@ impl Leader {
         let replica = SoloReplica::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), clock.clone());
-        let lessor = roost_core::cluster::lessor::Lessor::new(
-            replica.clone(),
-            proposer.clone(),
-            Arc::new(SystemClock::default()),
-        );
+        let lessor = roost_core::cluster::lessor::Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
         let (peers, requests) =
             (Arc::new(roost_core::cluster::peers::Peers::new(None)), roost_core::cluster::call::Requests::new(1, 1));
         let (loads, metrics) = (Arc::<Loads>::default(), Arc::new(Metrics::new()));
@@ -49,7 +45,6 @@ impl Leader {
         let assignments = Assignments::new(replica.clone());
         let balancer = Balancer::new(Parts {
             replica: replica.clone(),
-            proposer: proposer.clone(),
             relay,
             clock: Arc::new(SystemClock::default()),
             nodes: Arc::new(Nodes::new("by-dev".into())),
@@ -161,7 +156,7 @@ async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
     let leader = Leader::new().await;
     assert!(leader.balancer.trigger().is_err_and(|failure| is_not_leader(&failure)), "it is not running");
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
-    let running = tokio::spawn(roost_core::cluster::leader::run(leader.replica.clone(), tasks));
+    let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
     until(|| leader.balancer.trigger().is_ok()).await;
     assert!(leader.balancer.plan(&call(), true).await.unwrap().moves.is_empty());
     leader.balancer.close();

@@ -28,7 +28,7 @@ use roost_core::process::metrics::Metrics;
 use roost_core::state::broadcast::message;
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
-    AssignOrder, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, View, WorkerCommand, WorkerReply,
+    AssignOrder, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, WorkerCommand, WorkerReply,
 };
 use roost_core::testing::{SoloReplica, call};
 use tokio::task::JoinHandle;
@@ -75,15 +75,13 @@ impl World {
         self.replica.lead(term);
         let metrics = BroadcastMetrics::new(&Metrics::new(), self.replica.clone());
         let broadcaster = Arc::new(Broadcaster {
-            replica: self.replica.clone(),
-            proposer: self.proposer.clone(),
             board: self.service.board.clone(),
             metrics,
             settings: Arc::new(self.settings),
             nodes: Arc::new(Nodes::new("by-dev".into())),
         });
         let tasks: Vec<Arc<dyn LeaderTask>> = vec![broadcaster];
-        self.leading = tokio::spawn(roost_core::cluster::leader::run(self.replica.clone(), tasks));
+        self.leading = tokio::spawn(roost_core::cluster::leader::run(self.proposer.clone(), tasks));
     }
 
     async fn propose(&self, command: Command) -> Reply {
@@ -117,7 +115,7 @@ impl World {
         self.propose(Command::PChannel(PChannelCommand::Add { names: names.clone() })).await;
         let term = |name: &str| {
             let view = self.replica.view().unwrap();
-            View::new(view.as_ref()).pchannel(name).unwrap().unwrap().term
+            view.pchannel(name).unwrap().unwrap().term
         };
         let order = |name: &String| AssignOrder { name: name.clone(), term: term(name), node: node.server_id };
         let orders = names.iter().map(order).collect();
@@ -167,17 +165,17 @@ impl World {
 
     fn task(&self, id: i64) -> Option<store::BroadcastTask> {
         let view = self.replica.view().unwrap();
-        View::new(view.as_ref()).broadcasts().task(id).unwrap()
+        view.broadcasts().task(id).unwrap()
     }
 
     fn tasks(&self) -> Vec<store::BroadcastTask> {
         let view = self.replica.view().unwrap();
-        View::new(view.as_ref()).broadcasts().tasks(None, usize::MAX).unwrap()
+        view.broadcasts().tasks(None, usize::MAX).unwrap()
     }
 
     fn totals(&self) -> store::BroadcastTotals {
         let view = self.replica.view().unwrap();
-        View::new(view.as_ref()).broadcasts().totals().unwrap()
+        view.broadcasts().totals().unwrap()
     }
 }
 

@@ -114,7 +114,7 @@ async fn a_node_without_its_pchannel_is_reported_once_per_term() {
     let asked = world.asked(message(&[0], "c"));
     let state = || {
         let view = world.replica.view().unwrap();
-        View::new(view.as_ref()).pchannel(&pchannel(0)).unwrap().unwrap().state()
+        view.pchannel(&pchannel(0)).unwrap().unwrap().state()
     };
     soon("it is not available", || state() == PChannelState::Unavailable).await;
     node.switches.denies.store(false, Ordering::Relaxed);

@@ -18,7 +18,7 @@ use crate::cluster::leader::{self, LeaderTask};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::{self, Replica};
 use crate::limits;
-use crate::state::{AllocId, Command, Reply, RequestId, View};
+use crate::state::{AllocId, Command, Reply, RequestId};
 use crate::testing::SoloReplica;
 
 const WINDOW_MS: u64 = 3000;
@@ -153,9 +153,8 @@ fn node(replica: Arc<SoloReplica>, wall_ms: u64) -> Node {
     let oracle = Oracle::new(as_dyn.clone(), guarded.clone(), WINDOW_MS);
     let proposer = Proposer::new(as_dyn.clone(), guarded);
     let clocks = Arc::new(FixedClocks(Mutex::new(None)));
-    let keeper: Arc<dyn LeaderTask> =
-        Arc::new(WindowExtender::new(oracle.clone(), as_dyn.clone(), proposer.clone(), clocks.clone()));
-    let tasks = tokio::spawn(leader::run(as_dyn, vec![keeper]));
+    let keeper: Arc<dyn LeaderTask> = Arc::new(WindowExtender::new(oracle.clone(), clocks.clone()));
+    let tasks = tokio::spawn(leader::run(proposer.clone(), vec![keeper]));
     Node { replica, clock, clocks, oracle, proposer, tasks }
 }
 
@@ -294,7 +293,7 @@ impl Node {
     }
 
     fn replicated_ms(&self) -> u64 {
-        View::new(self.replica.view().unwrap().as_ref()).clock_ms().unwrap()
+        self.replica.view().unwrap().clock_ms().unwrap()
     }
 }
 

@@ -9,15 +9,14 @@ use tokio::time::Instant;
 use super::oracle::Oracle;
 use super::window::Window;
 use crate::cluster::call_error::CallError;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
+use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::peers::Peers;
-use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::Replica;
 use crate::limits;
 use crate::pb::tso::ClockRequest;
 use crate::pb::tso::timestamp_client::TimestampClient;
 use crate::process::backoff::Backoff;
-use crate::state::{Command, ExtendTso, Reply, View};
+use crate::state::{Command, ExtendTso, Reply};
 
 /// How long a new leader waits for each other voter's clock if its own is suspect.
 const CLOCK_ANSWER_WAIT: Duration = Duration::from_millis(500);
@@ -41,8 +40,6 @@ pub trait VoterClocks: Send + Sync + 'static {
 /// Opens, extends and closes the window of an [`Oracle`].
 pub struct WindowExtender {
     oracle: Arc<Oracle>,
-    replica: Arc<dyn Replica>,
-    proposer: Arc<Proposer>,
     clocks: Arc<dyn VoterClocks>,
 }
 
@@ -76,9 +73,14 @@ impl LeaderTask for WindowExtender {
         "tso"
     }
 
-    async fn run(&self, leading: LeaderTerm) {
-        let _closing = CloseOnDrop(&self.oracle, leading.term);
-        let window = self.open_until_done(leading).await;
+    /// It is this task that settles the clock.
+    fn starts_at_election(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, leader: &Leader) {
+        let _closing = CloseOnDrop(&self.oracle, leader.term());
+        let window = self.open_until_done(leader).await;
         let check_every = Duration::from_millis((self.oracle.window_ms / 8).max(1));
         let mut settled: Option<Instant> = None;
         loop {
@@ -93,8 +95,8 @@ impl LeaderTask for WindowExtender {
             if !window.half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
                 continue;
             }
-            if let Err(error) = self.extend(leading, &window).await {
-                tracing::warn!(term = leading.term, %error, "cannot extend the timestamp window; retrying");
+            if let Err(error) = self.extend(leader, &window).await {
+                tracing::warn!(term = leader.term(), %error, "cannot extend the timestamp window; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -102,55 +104,52 @@ impl LeaderTask for WindowExtender {
 }
 
 impl WindowExtender {
-    pub fn new(
-        oracle: Arc<Oracle>,
-        replica: Arc<dyn Replica>,
-        proposer: Arc<Proposer>,
-        clocks: Arc<dyn VoterClocks>,
-    ) -> Self {
-        WindowExtender { oracle, replica, proposer, clocks }
+    pub fn new(oracle: Arc<Oracle>, clocks: Arc<dyn VoterClocks>) -> Self {
+        WindowExtender { oracle, clocks }
     }
 
-    async fn open_until_done(&self, leading: LeaderTerm) -> Arc<Window> {
+    async fn open_until_done(&self, leader: &Leader) -> Arc<Window> {
         let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY_MAX);
         loop {
-            match self.open(leading).await {
+            match self.open(leader).await {
                 Ok(window) => return window,
-                Err(error) => tracing::warn!(term = leading.term, %error, "cannot open the timestamp window; retrying"),
+                Err(error) => {
+                    tracing::warn!(term = leader.term(), %error, "cannot open the timestamp window; retrying")
+                }
             }
             tokio::time::sleep(backoff.pause()).await;
         }
     }
 
-    async fn open(&self, leading: LeaderTerm) -> Result<Arc<Window>, Error> {
-        self.replica.read_barrier((Instant::now() + limits::CALL_TIME_DEFAULT).into_std()).await?;
-        let found_ms = View::new(self.replica.view()?.as_ref()).tso_bound_ms()?;
+    async fn open(&self, leader: &Leader) -> Result<Arc<Window>, Error> {
+        leader.replica().read_barrier((Instant::now() + limits::CALL_TIME_DEFAULT).into_std()).await?;
+        let found_ms = leader.view()?.tso_bound_ms()?;
         // Replicated time is trusted. If this node's clock is far ahead of it, the other voters must confirm the clock.
         self.oracle.clock.trust(found_ms);
         if self.oracle.clock.suspect() {
             self.settle_clock().await?;
         }
-        self.oracle.clock.settled_for(leading.term);
+        self.oracle.clock.settled_for(leader.term());
         let reused = mutation::active("reuse-tso-window");
         let from_ms = self.oracle.clock.now_ms().max(if reused { 0 } else { found_ms });
-        let committed_ms = self.execute(leading, from_ms + self.oracle.window_ms).await?;
-        let window = Arc::new(Window::new(leading.term, from_ms, committed_ms));
+        let committed_ms = self.execute(leader, from_ms + self.oracle.window_ms).await?;
+        let window = Arc::new(Window::new(leader.term(), from_ms, committed_ms));
         self.oracle.open(window.clone());
-        tracing::info!(term = leading.term, found_ms, from_ms, committed_ms, "timestamp oracle opened");
+        tracing::info!(term = leader.term(), found_ms, from_ms, committed_ms, "timestamp oracle opened");
         Ok(window)
     }
 
-    async fn extend(&self, leading: LeaderTerm, window: &Window) -> Result<(), Error> {
+    async fn extend(&self, leader: &Leader, window: &Window) -> Result<(), Error> {
         let used_ms = super::physical_ms(window.upcoming(self.oracle.clock.now_ms()));
         let bound_ms = used_ms + self.oracle.window_ms;
         if bound_ms > window.bound_ms() + STEP_WINDOWS_MAX * self.oracle.window_ms {
             // The clock jumped ahead, so apply decides on the bound.
-            window.raise(self.execute(leading, bound_ms).await?);
+            window.raise(self.execute(leader, bound_ms).await?);
         } else {
             // A commit is enough. The next leader executes all entries of earlier terms before it reads the bound, and
             // apply never rejects a step this small. Timestamps must not wait while this node executes a long command,
             // such as the deletion of half a million keys.
-            self.proposer.commit_internal(leading.term, extended(bound_ms)).await?;
+            leader.commit(extended(bound_ms)).await?;
             window.raise(bound_ms);
         }
         self.oracle.announce();
@@ -158,8 +157,8 @@ impl WindowExtender {
     }
 
     /// Proposes a new bound and returns the one in force.
-    async fn execute(&self, leading: LeaderTerm, bound_ms: u64) -> Result<u64, Error> {
-        match self.proposer.propose_internal(leading.term, extended(bound_ms)).await? {
+    async fn execute(&self, leader: &Leader, bound_ms: u64) -> Result<u64, Error> {
+        match leader.propose(extended(bound_ms)).await? {
             Reply::TsoExtended { bound_ms } => Ok(bound_ms),
             _ => Err(Error::Reply),
         }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
+use crate::cluster::leader::LeaderTask;
 use crate::cluster::leader::clock::fake::FakeClock;
-use crate::cluster::leader::{LeaderTask, LeaderTerm};
 use crate::cluster::replica::Replica;
 use crate::error::Rejection;
 use crate::pb::common::ErrorCode;
@@ -145,7 +145,7 @@ fn size(collection: i64, partition: i64, mib: i64) -> Change {
 
 fn build(replica: &SoloReplica, quota: &Quota, factors: &WriteLimits) -> LimiterNode {
     let view = replica.view().unwrap();
-    let catalogue = tree::read(&View::new(view.as_ref()), quota).unwrap();
+    let catalogue = tree::read(&view, quota).unwrap();
     tree::build(TreeInput { quota, disk_full: false, proxies: 1, factors }, &catalogue)
 }
 
@@ -236,8 +236,9 @@ async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
     let (replica, quota, loads) = (site(), settings("collection: 5"), Arc::<NodeLoads>::default());
     apply(&replica, &size(10, 100, 6));
     let clock = FakeClock::at(1);
-    let collector = Collector::new(replica.clone(), clock, quota.clone(), "by-dev", "by-dev", loads.clone());
-    let task = tokio::spawn(async move { collector.run(LeaderTerm { term: 1 }).await });
+    let collector = Collector::new(clock, quota.clone(), "by-dev", "by-dev", loads.clone());
+    let leader = replica.leader(1);
+    let task = tokio::spawn(async move { collector.run(&leader).await });
     let now = || {
         let latest = loads.latest()?;
         Some(denied(&build(&replica, &quota, &latest.factors)).into_iter().map(|(path, _)| path).collect::<Vec<_>>())

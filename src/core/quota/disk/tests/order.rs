@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::replica;
 use crate::quota::disk::usage::Stale;
 
 const SETTINGS: &str = "cluster: 14, database: 8, collection: 5, partition: 3";
@@ -74,13 +75,13 @@ proptest! {
         proptest::collection::vec(change(), 0..6), 1..10,
     )) {
         let (replica, quota) = (SoloReplica::new(), settings(SETTINGS));
-        let mut events = replica.events();
+        let mut changes = replica.changes();
         let mut kept = Usage::default();
         for batch in &batches {
             batch.iter().for_each(|change| apply(&replica, change));
             let mut stale = Stale::default();
-            while let Ok(batch) = events.try_recv() {
-                batch.events.iter().for_each(|event| stale.record(event));
+            while let Some(replica::Change::Events(events)) = changes.try_next() {
+                events.iter().for_each(|event| stale.record(event));
             }
             kept.update(replica.view().unwrap().as_ref(), &stale, &quota.protections).unwrap();
         }

@@ -59,7 +59,7 @@ impl Shelf {
         store::Segment { vchannel, partition_id, start_position, dml_position, sorted: true, invisible: false, ..plain }
     }
 
-    /// Writes a segment and queues its task.
+    /// Writes a segment and queues its tasks.
     fn put(&mut self, row: store::Segment) {
         let files = flushed(row.id, &self.old, 2000).1;
         self.edit(|txn| drop(write(txn, &row, &files)));
@@ -140,8 +140,9 @@ impl Shelf {
     }
 
     fn tasks(&self) -> Vec<store::Task> {
-        let builds = self.world.view().tasks();
-        builds.queue(None, 100).unwrap().into_iter().map(|(_, id)| builds.task(id).unwrap().unwrap()).collect()
+        let whole = self.world.view();
+        let tasks = whole.tasks();
+        tasks.queue(None, 100).unwrap().into_iter().map(|(_, id)| tasks.task(id).unwrap().unwrap()).collect()
     }
 
     fn remembered(&self) -> [usize; 6] {
@@ -205,7 +206,7 @@ fn only_flushed_rows_that_belonged_to_the_collection_return() {
 }
 
 #[test]
-fn unfinished_work_is_ordered_again_on_the_new_vchannels() {
+fn unfinished_tasks_are_ordered_again_on_the_new_vchannels() {
     let mut shelf = Shelf::new();
     shelf.put(store::Segment { sorted: false, invisible: true, ..shelf.sorted(5000) });
     shelf.put(shelf.sorted(5001));

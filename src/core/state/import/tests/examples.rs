@@ -60,10 +60,11 @@ fn all_rows_become_visible_at_once() {
 
     let segments = importing.world.view().segments().of_collection(importing.collection.id, None).unwrap();
     assert!(segments.iter().all(|segment| !segment.importing), "replaced segments can be collected too");
-    let builds = importing.world.view().tasks();
+    let whole = importing.world.view();
+    let tasks = whole.tasks();
     for segment in segments.iter().filter(|segment| segment.state() == SegmentState::Flushed) {
         assert!(segment.sorted && !segment.invisible && segment.last_expire_ts == u64::MAX);
-        assert_eq!(builds.indexes(segment.id).unwrap()[0].state(), IndexState::Finished);
+        assert_eq!(tasks.indexes(segment.id).unwrap()[0].state(), IndexState::Finished);
     }
     assert_eq!(importing.run(ImportCommand::Forget { job: importing.job }), ImportReply::Done);
     assert!(importing.view().tasks(importing.job).unwrap().is_empty());
@@ -74,11 +75,11 @@ fn each_attempt_gets_its_own_ids_and_late_results_are_ignored() {
     let mut importing = Importing::announced();
     importing.finish_tasks();
     let task = importing.open_tasks().remove(0);
-    importing.give(task.id);
+    importing.assign(task.id);
     let first = importing.open_tasks().remove(0);
     // Rows of all files and one more, two fields and four added columns, ten ids each.
     assert_eq!(first.ids, (ALL_ROWS + 1) * 6 * 10);
-    assert_eq!(importing.give(task.id), ImportReply::Assigned { attempt: 2 });
+    assert_eq!(importing.assign(task.id), ImportReply::Assigned { attempt: 2 });
     let second = importing.open_tasks().remove(0);
     assert!(second.first_id >= first.first_id + first.ids);
     let late = importing.result(&task, 1);
@@ -145,7 +146,7 @@ fn an_import_fails_if_its_collection_is_truncated_later() {
     assert_eq!((importing.row().stage(), importing.row().data_ts), (ImportStage::Writing, TS + 1));
     importing.world.run(truncate(TS + 2));
     let task = importing.open_tasks().remove(0);
-    assert_eq!(importing.give(task.id), ImportReply::Gone);
+    assert_eq!(importing.assign(task.id), ImportReply::Gone);
     assert_eq!(importing.row().reason, format!("collection {} truncated", importing.collection.id));
 }
 
@@ -159,7 +160,7 @@ fn deletes_are_imported_into_level_0() {
     importing.arrive(TS + 9);
     importing.finish_tasks();
     let task = importing.open_tasks().remove(0);
-    let ImportReply::Assigned { attempt } = importing.give(task.id) else { panic!("not given") };
+    let ImportReply::Assigned { attempt } = importing.assign(task.id) else { panic!("not assigned") };
     // Nodes report only files for them, and nothing for the other shard.
     let deltalogs = files(7, attempt).binlogs.drain(..1).collect();
     let deletes = store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() };
@@ -178,7 +179,7 @@ fn deletes_are_imported_into_level_0() {
 fn files_without_rows_are_imported_at_once() {
     let mut importing = Importing::announced();
     for task in importing.open_tasks() {
-        let ImportReply::Assigned { attempt } = importing.give(task.id) else { panic!("not given") };
+        let ImportReply::Assigned { attempt } = importing.assign(task.id) else { panic!("not assigned") };
         let files = store::ImportedFiles { files: task.files.clone() }.encode_to_vec();
         importing.run(ImportCommand::Scan { job: importing.job, task: task.id, attempt, files });
     }
@@ -218,7 +219,7 @@ fn a_result_with_many_segments_is_committed_in_parts() {
     // Every file has rows for more segments than one entry writes.
     let place = |vchannel| store::ImportPlace { vchannel, partition: 0, bytes: 200 << 30 };
     for task in importing.open_tasks() {
-        let ImportReply::Assigned { attempt } = importing.give(task.id) else { panic!("not given") };
+        let ImportReply::Assigned { attempt } = importing.assign(task.id) else { panic!("not assigned") };
         let mut files = task.files.clone();
         files.iter_mut().for_each(|file| (file.rows, file.places) = (1, vec![place(0), place(1)]));
         let files = store::ImportedFiles { files }.encode_to_vec();

@@ -86,7 +86,7 @@ impl Importing {
         tasks.into_iter().filter(|task| task.writes == writes && !task.done).collect()
     }
 
-    fn give(&mut self, task: i64) -> ImportReply {
+    fn assign(&mut self, task: i64) -> ImportReply {
         self.run(ImportCommand::Assign(AssignImport { job: self.job, task, node: 3, node_revision: 9 }))
     }
 
@@ -114,19 +114,20 @@ impl Importing {
         ImportCommand::Write(WriteImport { job, task: id, attempt, segments, is_last: true })
     }
 
-    /// Gives all tasks of the present stage to a node that finishes them.
+    /// Assigns all tasks of the present stage to a node that finishes them.
     fn finish_tasks(&mut self) {
         for task in self.open_tasks() {
-            let ImportReply::Assigned { attempt } = self.give(task.id) else { panic!("not given") };
+            let ImportReply::Assigned { attempt } = self.assign(task.id) else { panic!("not assigned") };
             let result = self.result(&task, attempt);
             assert_eq!(self.run(result), ImportReply::Done);
         }
     }
 
     fn segment_tasks(&self) -> Vec<store::Task> {
-        let builds = self.world.view().tasks();
-        let queue = builds.queue(None, 100).unwrap();
-        queue.into_iter().map(|(_, id)| builds.task(id).unwrap().unwrap()).collect()
+        let whole = self.world.view();
+        let tasks = whole.tasks();
+        let queue = tasks.queue(None, 100).unwrap();
+        queue.into_iter().map(|(_, id)| tasks.task(id).unwrap().unwrap()).collect()
     }
 
     /// Sorts a segment or builds an index.
@@ -148,8 +149,8 @@ impl Importing {
             }),
             kind => panic!("{kind:?}"),
         };
-        let give = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
-        self.world.run(Command::Task(TaskCommand::Assign(give)));
+        let assign = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
+        self.world.run(Command::Task(TaskCommand::Assign(assign)));
         let finish = FinishTask { id: task.id, attempt: task.attempt + 1, made };
         self.world.run(Command::Task(TaskCommand::Finish(finish)));
     }
@@ -171,9 +172,9 @@ impl Importing {
         rows
     }
 
-    /// Gives a task to a node and commits the first parts of its result. Returns the last reply.
+    /// Assigns a task to a node and commits the first parts of its result. Returns the last reply.
     fn write_parts(&mut self, task: &store::ImportTask, parts: usize) -> ImportReply {
-        let ImportReply::Assigned { attempt } = self.give(task.id) else { panic!("not given") };
+        let ImportReply::Assigned { attempt } = self.assign(task.id) else { panic!("not assigned") };
         let ImportCommand::Write(whole) = self.result(task, attempt) else { panic!("no segments") };
         let all: Vec<_> = whole.segments.chunks(IMPORT_SEGMENTS_AT_ONCE).collect();
         let mut reply = ImportReply::Done;

@@ -23,7 +23,8 @@ fn root_and_the_built_in_roles_come_first_and_stay() {
     let first = world.rows();
     world.access(root());
     assert_eq!(world.rows(), first, "once in the life of a cluster");
-    let view = world.view().access();
+    let whole = world.view();
+    let view = whole.access();
     assert_eq!(view.user(ROOT).unwrap().unwrap().password_hash, "hash");
     let roles: Vec<_> = view.roles(None, 9).unwrap().into_iter().map(|(name, _)| name).collect();
     assert_eq!(roles, [ADMIN, PUBLIC]);
@@ -290,7 +291,8 @@ fn many_changes_of_one_role_are_one_event() {
 fn a_backup_is_restored_whole() {
     let mut world = world();
     world.access(AccessCommand::Restore(backup()));
-    let view = world.view().access();
+    let whole = world.view();
+    let view = whole.access();
     assert_eq!(view.roles_of("a").unwrap(), ["r"]);
     assert_eq!(view.role("r").unwrap().unwrap().grants, 2);
     assert_eq!(view.group("outer").unwrap().unwrap().level, PrivilegeLevel::Collection as u32);

@@ -139,7 +139,8 @@ fn command() -> impl Strategy<Value = AccessCommand> {
 }
 
 fn compare(world: &World, model: &Model) {
-    let view = world.view().access();
+    let whole = world.view();
+    let view = whole.access();
     let users: BTreeSet<_> = view.users(None, 99).unwrap().into_iter().map(|(name, _)| name).collect();
     assert_eq!(users, model.users);
     let mut grants = BTreeMap::new();

@@ -125,7 +125,8 @@ fn follow(model: &mut Model, op: &Op) {
 }
 
 fn seen(world: &World) -> BTreeMap<GrantKey, String> {
-    let view = world.view().access();
+    let whole = world.view();
+    let view = whole.access();
     let roles = view.roles(None, 99).unwrap().into_iter().map(|(role, _)| role).filter(|role| !is_built_in(role));
     let rows = roles.flat_map(|role| view.grants_of(&role).unwrap());
     rows.map(|(key, row)| (key, row.condition)).collect()
@@ -133,7 +134,8 @@ fn seen(world: &World) -> BTreeMap<GrantKey, String> {
 
 /// Returns pairs of role and user, which both listings must contain.
 fn bound(world: &World) -> BTreeSet<(String, String)> {
-    let view = world.view().access();
+    let whole = world.view();
+    let view = whole.access();
     let roles = view.roles(None, 99).unwrap().into_iter().map(|(role, _)| role);
     let of_roles: BTreeSet<_> = roles
         .flat_map(|role| view.users_of(&role).unwrap().into_iter().map(move |user| (role.clone(), user)))
@@ -148,7 +150,8 @@ fn bound(world: &World) -> BTreeSet<(String, String)> {
 
 /// Checks that the rows equal the visible grants once nothing is left to sweep.
 fn compare_rows(world: &World, model: &Model) {
-    let view = world.view().access();
+    let whole = world.view();
+    let view = whole.access();
     let count = model.grants.len();
     assert_eq!(view.totals().unwrap().grants, count as u64);
     for role in &model.roles {

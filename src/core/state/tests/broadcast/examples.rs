@@ -54,7 +54,8 @@ fn turns_go_by_the_log() {
     let all = [first, second, elsewhere, database, cluster, late];
     assert_eq!(world.begun(&all), [first, elsewhere]);
     let waits = |world: &World, id| {
-        let view = world.view().broadcasts();
+        let whole = world.view();
+        let view = whole.broadcasts();
         view.waits_for(&view.task(id).unwrap().unwrap()).unwrap()
     };
     assert_eq!(waits(&world, second), Some(first));
@@ -152,7 +153,8 @@ fn the_tables_do_not_grow_without_bound() {
 fn every_copy_names_its_broadcast_and_vchannel() {
     let mut world = World::default();
     let id = world.submitted(submit(&["a", "b"], &collection("c")));
-    let view = world.view().broadcasts();
+    let whole = world.view();
+    let view = whole.broadcasts();
     let (task, carried) = (view.task(id).unwrap().unwrap(), view.message(id).unwrap().unwrap());
     let original = message::Original::new(&task, &carried);
     let copy = original.copy_for(&vchannel("b"));

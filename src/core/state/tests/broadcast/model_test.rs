@@ -168,7 +168,8 @@ impl Pair {
     }
 
     fn compare(&self) {
-        let view = self.world.view().broadcasts();
+        let whole = self.world.view();
+        let view = whole.broadcasts();
         let ids = |stage: Stage| {
             self.tasks.iter().filter(|task| task.stage == stage).map(|task| task.id).collect::<Vec<i64>>()
         };

@@ -168,7 +168,9 @@ impl Mirror {
     /// Returns the contents of the tables.
     fn of(world: &World) -> Self {
         let mut copy = Mirror::default();
-        let (view, read) = (world.view().access(), &world.tables);
+        let whole = world.view();
+        let view = whole.access();
+        let read = &world.tables;
         for (name, row) in view.users(None, usize::MAX).unwrap().into_iter().filter(|(name, _)| name != ROOT) {
             copy.bindings.extend(view.roles_of(&name).unwrap().into_iter().map(|role| (name.clone(), role)));
             copy.users.insert(name, row.password_hash);
@@ -309,7 +311,8 @@ impl Pair {
 
     fn begin(&mut self, count: usize) -> usize {
         let may: Vec<_> = {
-            let view = self.world.view().broadcasts();
+            let whole = self.world.view();
+            let view = whole.broadcasts();
             let tasks = view.tasks(None, usize::MAX).unwrap().into_iter();
             let may = tasks.filter(|row| row.is_pending() && !row.begun && view.waits_for(row).unwrap().is_none());
             let mut may: Vec<_> = may.collect();
@@ -359,7 +362,8 @@ proptest! {
         world.access(root());
         enable(&mut world);
         steps.into_iter().for_each(|command| _ = world.run(command));
-        let access = world.view().access();
+        let whole = world.view();
+        let access = whole.access();
         let users = access.users(None, usize::MAX).unwrap().into_iter().map(|(name, _)| name);
         let users: Vec<String> = users.filter(|name| name != ROOT).collect();
         let roles = access.roles(None, usize::MAX).unwrap().into_iter().map(|(name, _)| name);

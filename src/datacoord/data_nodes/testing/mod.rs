@@ -1,22 +1,22 @@
 //! A fake data node that reports success without doing anything. It is as strict as a real node: it rejects calls meant
 //! for other nodes, and incomplete requests.
 
+mod results;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::pb::common::{self, IndexState};
+use roost_core::pb::common;
 use roost_core::pb::data::data_node_server::{DataNode, DataNodeServer};
 use roost_core::pb::data::{
-    Binlog, CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionSegmentBinlogs, CompactionStateResponse,
-    CompactionTaskState, CompactionType, FieldBinlog, QuerySlotRequest, QuerySlotResponse,
+    CompactionPlan, CompactionType, ImportRequest, PreImportRequest, QuerySlotRequest, QuerySlotResponse,
 };
 use roost_core::pb::index::index_node_server::{IndexNode, IndexNodeServer};
 use roost_core::pb::index::{
-    CreateJobRequest, CreateTaskRequest, DropTaskRequest, IndexJobResults, IndexTaskInfo, QueryJobsV2Response,
-    QueryTaskRequest, QueryTaskResponse, query_jobs_v2_response,
+    CreateJobRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
 };
 use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 use tokio::net::TcpListener;
@@ -24,43 +24,62 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-pub(super) struct FakeNode {
-    pub(super) address: String,
-    pub(super) id: AtomicI64,
+use results::{built, compacted, counted, written};
+
+/// Rows of each imported file in each shard, too few for an index.
+pub(crate) const ROWS: i64 = 100;
+
+pub(crate) struct FakeNode {
+    pub(crate) address: String,
+    pub(crate) id: AtomicI64,
     /// The free slots of the node.
-    pub(super) slots: AtomicI64,
+    pub(crate) slots: AtomicI64,
     /// Its tasks do not end.
-    pub(super) slow: AtomicBool,
+    pub(crate) slow: AtomicBool,
+    /// Its imports that write rows do not end.
+    pub(crate) slow_writes: AtomicBool,
+    /// It executes the requests that create tasks, but the answers are lost.
+    pub(crate) loses_answers: AtomicBool,
     /// It executes the requests that create tasks, but the answers are lost. Those that delete tasks are lost.
-    pub(super) cut_off: AtomicBool,
+    pub(crate) cut_off: AtomicBool,
     /// How many requests the node will reject.
-    pub(super) refusals: AtomicU64,
+    pub(crate) refusals: AtomicU64,
     /// The collection whose indexes and compactions always fail.
-    pub(super) broken_collection: AtomicI64,
+    pub(crate) broken_collection: AtomicI64,
+    /// It fails all imports.
+    pub(crate) broken: AtomicBool,
+    /// The rows that it writes of each imported file in each shard.
+    pub(crate) written_rows: AtomicI64,
     tasks: Mutex<BTreeMap<i64, Task>>,
-    /// The types of all accepted requests.
-    ordered: Mutex<Vec<String>>,
+    /// The types and the ids of all accepted requests.
+    pub(crate) ordered: Mutex<Vec<(String, i64)>>,
     builds: Mutex<Vec<(i64, i64)>>,
 }
 
 enum Task {
     Compaction(Box<CompactionPlan>),
     Index(Box<CreateJobRequest>),
+    Scan(Box<PreImportRequest>),
+    Write(Box<ImportRequest>),
 }
 
 type Properties = BTreeMap<String, String>;
 
 impl FakeNode {
-    pub(super) async fn listen() -> Arc<Self> {
+    pub(crate) async fn listen() -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let node = Arc::new(FakeNode {
             address: listener.local_addr().unwrap().to_string(),
             id: AtomicI64::new(0),
             slots: AtomicI64::new(16),
             slow: AtomicBool::new(false),
+            slow_writes: AtomicBool::new(false),
+            loses_answers: AtomicBool::new(false),
             cut_off: AtomicBool::new(false),
             refusals: AtomicU64::new(0),
             broken_collection: AtomicI64::new(0),
+            broken: AtomicBool::new(false),
+            written_rows: AtomicI64::new(ROWS),
             tasks: Mutex::default(),
             ordered: Mutex::default(),
             builds: Mutex::default(),
@@ -72,22 +91,22 @@ impl FakeNode {
     }
 
     /// Returns how many requests of this type were accepted.
-    pub(super) fn count(&self, task_type: &str) -> usize {
-        self.ordered.lock().iter().filter(|ordered| *ordered == task_type).count()
+    pub(crate) fn count(&self, task_type: &str) -> usize {
+        self.ordered.lock().iter().filter(|(ordered, _)| ordered == task_type).count()
     }
 
     /// Returns the id and version of each index that the node was asked to build. They name its files.
-    pub(super) fn tasks(&self) -> Vec<(i64, i64)> {
+    pub(crate) fn tasks(&self) -> Vec<(i64, i64)> {
         self.builds.lock().clone()
     }
 
     /// Returns the number of tasks on the node.
-    pub(super) fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.tasks.lock().len()
     }
 
     /// Deletes all tasks, as if the node had restarted.
-    pub(super) fn forget(&self) {
+    pub(crate) fn forget(&self) {
         self.tasks.lock().clear();
     }
 
@@ -168,14 +187,31 @@ impl IndexNode for Called {
                 self.0.builds.lock().push((job.build_id, job.index_version));
                 Task::Index(Box::new(job))
             }
+            "PreImport" => {
+                let request = PreImportRequest::decode(payload.as_slice()).unwrap();
+                assert!(request.task_id == id && request.schema.is_some() && request.storage_config.is_some());
+                Task::Scan(Box::new(request))
+            }
+            "Import" => {
+                let request = ImportRequest::decode(payload.as_slice()).unwrap();
+                assert!(request.task_id == id && request.schema.is_some() && request.storage_config.is_some());
+                assert!(request.ts > 0 && request.id_range.is_some() && request.cluster_id == "by-dev");
+                Task::Write(Box::new(request))
+            }
             other => panic!("{other}"),
         };
         let mut tasks = self.0.tasks.lock();
-        if tasks.contains_key(&id) {
-            return Ok(Response::new(refusal(if matches!(task, Task::Compaction(_)) { 2315 } else { 703 })));
+        match tasks.get(&id) {
+            Some(Task::Compaction(_)) => return Ok(Response::new(refusal(2315))),
+            Some(Task::Index(_)) => return Ok(Response::new(refusal(703))),
+            // A repeated import is no error.
+            Some(Task::Scan(_) | Task::Write(_)) => {}
+            None => _ = tasks.insert(id, task),
         }
-        tasks.insert(id, task);
-        self.0.ordered.lock().push(properties["task_type"].clone());
+        self.0.ordered.lock().push((properties["task_type"].clone(), id));
+        if self.0.loses_answers.load(Ordering::Relaxed) {
+            return Err(Status::unavailable("the answer is lost"));
+        }
         self.0.reach()?;
         Ok(Response::new(common::Status::default()))
     }
@@ -186,20 +222,29 @@ impl IndexNode for Called {
         let id = task_id(&properties);
         let tasks = self.0.tasks.lock();
         let broken = self.0.broken_collection.load(Ordering::Relaxed);
+        let is_import = properties["task_type"].ends_with("Import");
         let (state, payload) = match tasks.get(&id) {
             Some(_) if self.0.slow.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
+            Some(Task::Write(_)) if self.0.slow_writes.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
+            Some(_) if is_import && self.0.broken.load(Ordering::Relaxed) => ("JobStateFailed", Vec::new()),
             Some(Task::Index(job)) if job.collection_id == broken => ("JobStateRetry", Vec::new()),
             Some(Task::Compaction(plan)) if plan.segment_binlogs[0].collection_id == broken => {
                 ("JobStateFailed", Vec::new())
             }
             Some(Task::Compaction(plan)) => ("JobStateFinished", compacted(plan).encode_to_vec()),
             Some(Task::Index(job)) => ("JobStateFinished", built(job).encode_to_vec()),
+            Some(Task::Scan(request)) => ("JobStateFinished", counted(request).encode_to_vec()),
+            Some(Task::Write(request)) => {
+                ("JobStateFinished", written(request, self.0.written_rows.load(Ordering::Relaxed)).encode_to_vec())
+            }
             None if properties["task_type"] == "Compaction" => ("JobStateFailed", Vec::new()),
             None => {
-                return Ok(Response::new(QueryTaskResponse { status: Some(refusal(5)), ..Default::default() }));
+                let status = Some(refusal(if is_import { 2101 } else { 5 }));
+                return Ok(Response::new(QueryTaskResponse { status, ..Default::default() }));
             }
         };
-        let properties = [("task_state", state), ("task_reason", "m must divide dim")];
+        let reason = if is_import { "the file is broken" } else { "m must divide dim" };
+        let properties = [("task_state", state), ("task_reason", reason)];
         let properties = properties.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         Ok(Response::new(QueryTaskResponse { status: Some(common::Status::default()), payload, properties }))
     }
@@ -207,72 +252,11 @@ impl IndexNode for Called {
     async fn drop_task(&self, request: Request<DropTaskRequest>) -> Result<Response<common::Status>, Status> {
         self.0.check(&request);
         self.0.reach()?;
-        self.0.tasks.lock().remove(&task_id(&request.into_inner().properties));
-        Ok(Response::new(common::Status::default()))
-    }
-}
-
-/// Merges all inputs into one segment, or writes all deletes into each of the other segments.
-fn compacted(plan: &CompactionPlan) -> CompactionStateResponse {
-    let ids = plan.pre_allocated_log_i_ds.unwrap();
-    let mut next = ids.begin..ids.end;
-    let mut anew = |groups: &[FieldBinlog]| -> Vec<FieldBinlog> {
-        let mut log = |log: &Binlog| Binlog { log_id: next.next().unwrap(), ..log.clone() };
-        let group = |group: &FieldBinlog| FieldBinlog {
-            binlogs: group.binlogs.iter().map(&mut log).collect(),
-            ..group.clone()
-        };
-        groups.iter().map(group).collect()
-    };
-    let common = CompactionSegment {
-        plan_id: plan.plan_id,
-        channel: plan.channel.clone(),
-        is_sorted: true,
-        storage_version: 2,
-        ..CompactionSegment::default()
-    };
-    let segments = if plan.r#type() == CompactionType::Level0DeleteCompaction {
-        let (inputs, targets): (Vec<_>, Vec<_>) =
-            plan.segment_binlogs.iter().partition(|segment| !segment.deltalogs.is_empty());
-        let deletes = |target: &&CompactionSegmentBinlogs| CompactionSegment {
-            segment_id: target.segment_id,
-            deltalogs: anew(&inputs[0].deltalogs),
-            ..common.clone()
-        };
-        targets.iter().map(deletes).collect()
-    } else {
-        let (first, others) = plan.segment_binlogs.split_first().unwrap();
-        let mut logs = first.field_binlogs.clone();
-        for input in others {
-            for (group, more) in logs.iter_mut().zip(&input.field_binlogs) {
-                group.binlogs.extend(more.binlogs.clone());
-            }
+        let properties = request.into_inner().properties;
+        assert_ne!(properties["task_type"], "PreImport", "a node deletes both kinds as Import");
+        if let Some(Task::Scan(_) | Task::Write(_)) = self.0.tasks.lock().remove(&task_id(&properties)) {
+            assert_eq!(properties["task_type"], "Import");
         }
-        vec![CompactionSegment {
-            segment_id: plan.pre_allocated_segment_i_ds.unwrap().begin,
-            num_of_rows: plan.total_rows,
-            insert_logs: anew(&logs),
-            field2_statslog_paths: anew(&first.field2_statslog_paths),
-            ..common
-        }]
-    };
-    let (plan_id, state) = (plan.plan_id, CompactionTaskState::Completed.into());
-    let result = CompactionPlanResult { plan_id, state, segments, ..CompactionPlanResult::default() };
-    CompactionStateResponse { status: None, results: vec![result] }
-}
-
-fn built(job: &CreateJobRequest) -> QueryJobsV2Response {
-    let result = IndexTaskInfo {
-        build_id: job.build_id,
-        state: IndexState::Finished.into(),
-        index_file_keys: vec!["part_0".into()],
-        serialized_size: 1024,
-        mem_size: 2048,
-        ..IndexTaskInfo::default()
-    };
-    let results = IndexJobResults { results: vec![result] };
-    QueryJobsV2Response {
-        result: Some(query_jobs_v2_response::Result::IndexJobResults(results)),
-        ..QueryJobsV2Response::default()
+        Ok(Response::new(common::Status::default()))
     }
 }

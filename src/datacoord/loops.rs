@@ -1,0 +1,117 @@
+//! The leader's loops for data nodes, tasks, compactions, imports and garbage collection. Each is a leader task of its
+//! own, so a panic in one does not restart the others.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use roost_core::cluster::leader::{Leader, LeaderTask};
+use roost_core::config::{Compaction, ObjectStorage, Quota};
+
+use crate::data_nodes::DataNodes;
+use crate::shared::Shared;
+use crate::{compaction, gc, import, task};
+
+/// The settings and metrics of the loops.
+pub(crate) struct Loops {
+    /// The cluster's name in Milvus.
+    cluster: String,
+    storage: Arc<ObjectStorage>,
+    quota: Arc<Quota>,
+    pub(crate) compaction: Compaction,
+    pub(crate) rounds: compaction::RoundMetrics,
+    /// Weak, so that the connections to data nodes end with the term's last loop.
+    shared: Mutex<Weak<Shared>>,
+}
+
+impl Loops {
+    pub(crate) fn new(
+        cluster: String,
+        storage: Arc<ObjectStorage>,
+        quota: Arc<Quota>,
+        compaction: Compaction,
+    ) -> Arc<Self> {
+        let rounds = compaction::RoundMetrics::default();
+        Arc::new(Loops { cluster, storage, quota, compaction, rounds, shared: Mutex::default() })
+    }
+
+    pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
+        let kinds = [Kind::DataNodes, Kind::Tasks, Kind::Compaction, Kind::Import, Kind::GarbageCollection];
+        kinds.map(|kind| Arc::new(Loop { all: self.clone(), kind }) as Arc<dyn LeaderTask>).to_vec()
+    }
+
+    /// Returns the resources of this leader's term. The first loop that asks makes them.
+    fn shared(&self, leader: &Leader) -> Arc<Shared> {
+        let mut known = self.shared.lock();
+        if let Some(shared) = known.upgrade().filter(|shared| shared.leader.term() == leader.term()) {
+            return shared;
+        }
+        let shared = Arc::new(Shared {
+            leader: leader.clone(),
+            nodes: DataNodes::new(leader.replica().clone(), self.cluster.clone()),
+            cluster: self.cluster.clone(),
+            storage: self.storage.clone(),
+            quota: self.quota.clone(),
+            settings: self.compaction,
+        });
+        *known = Arc::downgrade(&shared);
+        shared
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    DataNodes,
+    Tasks,
+    Compaction,
+    Import,
+    GarbageCollection,
+}
+
+struct Loop {
+    all: Arc<Loops>,
+    kind: Kind,
+}
+
+#[tonic::async_trait]
+impl LeaderTask for Loop {
+    fn name(&self) -> &'static str {
+        match self.kind {
+            Kind::DataNodes => "data nodes",
+            Kind::Tasks => "tasks",
+            Kind::Compaction => "compaction",
+            Kind::Import => "import",
+            Kind::GarbageCollection => "garbage collection",
+        }
+    }
+
+    async fn run(&self, leader: &Leader) {
+        let shared = self.all.shared(leader);
+        match self.kind {
+            Kind::DataNodes => shared.nodes.run().await,
+            Kind::Tasks => task::run(&shared).await,
+            Kind::Compaction => compaction::run(&shared, self.all.rounds.clone()).await,
+            Kind::Import => import::run(&shared).await,
+            Kind::GarbageCollection => gc::run(&shared).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::testing::SoloReplica;
+
+    use super::*;
+
+    #[test]
+    fn the_loops_of_one_term_share_their_data_nodes_until_the_last_has_ended() {
+        let replica = SoloReplica::new();
+        let loops = Loops::new("by-dev".into(), Arc::default(), Arc::default(), Compaction::default());
+        let first = loops.shared(&replica.leader(1));
+        assert!(Arc::ptr_eq(&first.nodes, &loops.shared(&replica.leader(1)).nodes));
+        let second = loops.shared(&replica.leader(2));
+        assert!(!Arc::ptr_eq(&first.nodes, &second.nodes));
+        let nodes = Arc::downgrade(&second.nodes);
+        drop(second);
+        assert!(nodes.upgrade().is_none());
+    }
+}

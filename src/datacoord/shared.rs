@@ -1,0 +1,34 @@
+//! What the leader's loops share during one term: tasks, compactions, imports and garbage collection.
+
+use std::sync::Arc;
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
+use roost_core::config::{Compaction, ObjectStorage, Quota};
+use roost_core::error::Rejection;
+use roost_core::state::{Command, Reply, TaskCommand, TaskReply};
+
+use crate::data_nodes::DataNodes;
+
+/// The resources of one term.
+pub(crate) struct Shared {
+    pub(crate) leader: Leader,
+    pub(crate) nodes: Arc<DataNodes>,
+    /// The cluster's name in Milvus.
+    pub(crate) cluster: String,
+    pub(crate) storage: Arc<ObjectStorage>,
+    pub(crate) quota: Arc<Quota>,
+    pub(crate) settings: Compaction,
+}
+
+impl Shared {
+    pub(crate) async fn propose(&self, command: TaskCommand) -> Result<TaskReply, CallError> {
+        match self.leader.propose(Command::Task(command)).await? {
+            Reply::Task(reply) => Ok(reply),
+            other => {
+                tracing::error!(?other, "unexpected reply to a build command");
+                Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
+            }
+        }
+    }
+}
