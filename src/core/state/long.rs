@@ -37,7 +37,7 @@ impl Command {
             Command::PChannel(command) => pchannel(command),
             Command::Broadcast(command) => broadcast(command),
             Command::Segment(command) => segment(command),
-            Command::Task(command) => build(command),
+            Command::Task(command) => task(command),
             Command::Serving(command) => serving(command),
             Command::Import(command) => import(command),
             Command::Garbage(command) => garbage(command),
@@ -117,7 +117,7 @@ fn segment(command: &SegmentCommand) -> bool {
     }
 }
 
-fn build(command: &TaskCommand) -> bool {
+fn task(command: &TaskCommand) -> bool {
     use TaskCommand::*;
     match command {
         // A task has up to 4,096 inputs, and deletes concern all segments of their partition.

@@ -100,7 +100,7 @@ pub const INDEX_STARTS: Table<(i64, i64), store::IndexStart> = Table::new(0xdc, 
 pub const INDEX_TOTALS: Table<(i64, i64), store::IndexTotals> = Table::new(0xdd, "index totals");
 /// Keyed by collection.
 pub const FLUSHED_TOTALS: Table<i64, store::FlushedTotals> = Table::new(0xde, "flushed totals");
-/// Keyed by vchannel, `store::TaskKind`, work. Contains compactions, and the sorts that nodes have. Rows refer to the
+/// Keyed by vchannel, `store::TaskKind`, task. Contains compactions, and the sorts that nodes have. Rows refer to the
 /// partition.
 pub const CHANNEL_COMPACTIONS: Table<(Name, (u8, i64)), store::Reference> = Table::new(0xdf, "vchannel's compaction");
 /// Keyed by id.

@@ -31,7 +31,7 @@ pub(super) const FOLDERS: [&str; 10] = [
     PARTITION_STATS,
     "analyze_stats",
 ];
-/// Works that are read at once.
+/// Tasks that are read at once.
 const PAGE: usize = 1024;
 
 /// Ids whose files may be needed although no record names them: nodes use them for the results of unfinished tasks and
@@ -41,7 +41,7 @@ struct Reserved {
     /// Ids from here on belong to another cluster or coordinator that uses the same folders.
     next_id: i64,
     ids: Vec<Range<i64>>,
-    /// The oldest unfinished work on each segment. It may add files with later ids.
+    /// The oldest unfinished task on each segment. It may add files with later ids.
     tasks: BTreeMap<i64, i64>,
 }
 
@@ -63,7 +63,7 @@ impl Reserved {
                     found.add(&task);
                 }
             }
-            // Works that no node has follow after those that nodes have.
+            // Tasks that no node has follow after those that nodes have.
             after = page.last().copied();
             if after.is_none_or(|(place, _)| place != ASSIGNED) {
                 return Ok(found);
@@ -88,7 +88,7 @@ impl Reserved {
         id != 0 && (id >= self.next_id || self.ids.iter().any(|range| range.contains(&id)))
     }
 
-    /// Whether an unfinished work may have written this file of a segment.
+    /// Whether an unfinished task may have written this file of a segment.
     fn is_written(&self, segment: i64, log: i64) -> bool {
         self.has(segment) || self.has(log) || self.tasks.get(&segment).is_some_and(|task| log >= *task)
     }
@@ -252,9 +252,9 @@ impl<'v> FileMatcher<'v> {
         if self.reserved.has(version) || !row.vchannels.iter().any(|own| own == vchannel) {
             return Ok(None);
         }
-        let builds = self.view.tasks();
-        let is_new = builds.clusterings(Some(vchannel))?.iter().any(|clustering| clustering.version == version);
-        let stats = builds.partition_stats(vchannel)?.into_iter().find(|(id, _)| *id == partition);
+        let tasks = self.view.tasks();
+        let is_new = tasks.clusterings(Some(vchannel))?.iter().any(|clustering| clustering.version == version);
+        let stats = tasks.partition_stats(vchannel)?.into_iter().find(|(id, _)| *id == partition);
         let is_read = stats.is_some_and(|(_, stats)| [stats.version, stats.previous].contains(&version));
         Ok((!is_new && !is_read).then_some(collection))
     }

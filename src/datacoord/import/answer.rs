@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use roost_core::objects::files;
 use roost_core::pb::data::{
     FieldBinlog, ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse,
 };
@@ -13,7 +14,6 @@ use roost_core::state::pairs;
 
 use super::task::Subject;
 use super::{options, order};
-use crate::files;
 
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use roost_core::config::ObjectStorage;
 use roost_core::error::Rejection;
+use roost_core::objects::Store;
 
 use super::folders::Folders;
-use crate::objects::Store;
 
 /// Returns the folder with the rows of each segment, followed by that with its deletes if it has any. Each of `files`
 /// has a prefix of the former, and may have one of the latter.

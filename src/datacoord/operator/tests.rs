@@ -83,7 +83,7 @@ impl Site {
         }
     }
 
-    fn build(&mut self, command: TaskCommand) -> TaskReply {
+    fn run_task(&mut self, command: TaskCommand) -> TaskReply {
         match self.world.run(Command::Task(command)) {
             Reply::Task(reply) => reply,
             reply => panic!("{reply:?}"),
@@ -136,15 +136,15 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     let node = site.data_node();
     assert!(site.causes(5000)[0].contains("it waits for a free slot"), "{:?}", site.causes(5000));
     let (_, task) = site.world.view().tasks().queue(None, 9).unwrap()[0];
-    let give = AssignTask { id: task, node: node.id, node_revision: node.created_revision, logs: 100 };
-    assert_eq!(site.build(TaskCommand::Assign(give)), TaskReply::Assigned { attempt: 1 });
+    let assign = AssignTask { id: task, node: node.id, node_revision: node.created_revision, logs: 100 };
+    assert_eq!(site.run_task(TaskCommand::Assign(assign)), TaskReply::Assigned { attempt: 1 });
     let running = format!("data node {} works on it, in attempt 1", node.id);
     assert!(site.causes(5000)[0].ends_with(&running), "{:?}", site.causes(5000));
 
     let files = flushed(0, &site.collection, 2000).1.encode_to_vec();
     let sorted = SortedSegment { rows: 2000, storage_version: 2, manifest_path: String::new(), files };
     let finish = FinishTask { id: task, attempt: 1, made: TaskOutput::Sorted(sorted) };
-    assert_eq!(site.build(TaskCommand::Finish(finish)), TaskReply::Done);
+    assert_eq!(site.run_task(TaskCommand::Finish(finish)), TaskReply::Done);
     let new = task + 1;
     let expected = [
         format!("visible: it was dropped, because its rows are now in: {new}"),
@@ -261,7 +261,7 @@ fn a_requested_compaction_is_listed_with_its_parts() {
         request: 0,
     };
     let begin = TaskCommand::BeginCompaction { collection_id: site.collection.id, orders: vec![order] };
-    let reply = site.build(begin);
+    let reply = site.run_task(begin);
     let TaskReply::Begun { id, tasks } = &reply else { panic!("{reply:?}") };
     let list = |filter: Filter, requested| {
         let asked = ListCompactionsRequest { filter: Some(filter), requested };

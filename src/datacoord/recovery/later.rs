@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use roost_core::objects::files::{Kind, Place, with_paths};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::state::View;
-
-use crate::files::{Kind, Place, with_paths};
 
 /// Returns the deletes in all segments that have replaced this one, with the names of their files below `root`.
 pub fn later_deletes(view: &View<'_>, segment_id: i64, root: &str) -> io::Result<Vec<FieldBinlog>> {

@@ -44,7 +44,7 @@ enum Do {
         chosen: u8,
     },
     /// A node gets a task, and computes its result at once.
-    Give(Pick),
+    Assign(Pick),
     /// A result arrives. Another copy of it may arrive later.
     Finish {
         which: Pick,
@@ -65,7 +65,7 @@ fn step() -> impl Strategy<Value = Do> {
         4 => keys().prop_map(Do::Delete),
         6 => (kinds, 0..2_usize, any::<u8>())
             .prop_map(|(kind, partition, chosen)| Do::Order { kind, partition, chosen }),
-        12 => any::<Pick>().prop_map(Do::Give),
+        12 => any::<Pick>().prop_map(Do::Assign),
         10 => (any::<Pick>(), any::<bool>()).prop_map(|(which, again)| Do::Finish { which, again }),
         1 => any::<Pick>().prop_map(Do::Fail),
         1 => (0..2_usize).prop_map(Do::DropPartition),
@@ -118,7 +118,7 @@ impl Cluster {
         }
     }
 
-    fn build(&mut self, command: TaskCommand) -> TaskReply {
+    fn run_task(&mut self, command: TaskCommand) -> TaskReply {
         match self.world.run(Command::Task(command)) {
             Reply::Task(reply) => reply,
             reply => panic!("{reply:?}"),
@@ -235,16 +235,16 @@ impl Cluster {
             max_bytes: 1 << 30,
             request: 0,
         };
-        self.build(TaskCommand::Compact(vec![order]));
+        self.run_task(TaskCommand::Compact(vec![order]));
     }
 
     fn tasks(&self) -> Vec<i64> {
         self.world.view().tasks().queue(None, 1000).unwrap().into_iter().map(|(_, id)| id).collect()
     }
 
-    fn give(&mut self, id: i64) {
-        let give = AssignTask { id, node: 3, node_revision: 9, logs: 1000 };
-        if let TaskReply::Assigned { attempt } = self.build(TaskCommand::Assign(give)) {
+    fn assign(&mut self, id: i64) {
+        let assign = AssignTask { id, node: 3, node_revision: 9, logs: 1000 };
+        if let TaskReply::Assigned { attempt } = self.run_task(TaskCommand::Assign(assign)) {
             let task = self.world.view().tasks().task(id).unwrap().unwrap();
             let made = self.execute(&task);
             self.results.push(FinishTask { id, attempt, made });
@@ -266,23 +266,23 @@ impl Cluster {
                 let of_all = kind == TaskKind::L0Compaction && chosen % 2 == 0;
                 self.order(kind, if of_all { -1 } else { self.partitions[partition] }, chosen);
             }
-            Do::Give(which) => {
+            Do::Assign(which) => {
                 let tasks = self.tasks();
                 if !tasks.is_empty() {
-                    self.give(*which.get(&tasks));
+                    self.assign(*which.get(&tasks));
                 }
             }
             Do::Finish { which, again } if !self.results.is_empty() => {
                 let result = self.results.remove(which.index(self.results.len()));
                 self.results.extend(again.then(|| result.clone()));
-                self.build(TaskCommand::Finish(result));
+                self.run_task(TaskCommand::Finish(result));
             }
             Do::Fail(which) => {
                 let tasks = self.tasks();
                 if !tasks.is_empty() {
                     let task = self.world.view().tasks().task(*which.get(&tasks)).unwrap().unwrap();
                     let (id, attempt, reason) = (task.id, task.attempt, "no such file".to_owned());
-                    self.build(TaskCommand::Fail { id, attempt, reason });
+                    self.run_task(TaskCommand::Fail { id, attempt, reason });
                 }
             }
             Do::DropPartition(number) => {
@@ -340,14 +340,14 @@ impl Cluster {
             }
             for id in tasks {
                 self.results.clear();
-                self.give(id);
+                self.assign(id);
                 if let Some(result) = self.results.pop() {
-                    self.build(TaskCommand::Finish(result));
+                    self.run_task(TaskCommand::Finish(result));
                 }
                 self.check();
             }
         }
-        panic!("some works wait for each other: {:?}", self.tasks());
+        panic!("some tasks wait for each other: {:?}", self.tasks());
     }
 }
 

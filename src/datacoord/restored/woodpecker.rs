@@ -8,13 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use prost::Message;
+use roost_core::objects::Store;
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::etcd::kv::KeyValue;
 use roost_core::state::keyspace;
 use roost_core::state::quarantine::WOODPECKER;
 use roost_raft::kv::Read;
-
-use crate::objects::Store;
 
 /// The folder of the logs, below the root path.
 const FOLDER: &str = "wp";

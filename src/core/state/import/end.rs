@@ -142,7 +142,7 @@ fn hide(ctx: &mut CommandContext<'_, '_>, row: store::Segment) -> Result<(), Ref
     Ok(())
 }
 
-/// Deletes the rows of a job without open work. Its segments stay.
+/// Deletes the rows of a job without open tasks. Its segments stay.
 pub(super) fn forget(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
     let is_open = OPEN_IMPORTS.get(ctx.txn, &id)?.is_some();
     if is_open || IMPORT_JOBS.get(ctx.txn, &id)?.is_none() {

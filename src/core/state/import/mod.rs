@@ -2,7 +2,7 @@
 //!
 //! A job begins with a message in the logs of its collection, whose time becomes the timestamp of all imported rows.
 //! Data nodes then count the rows of the files (scan), and write them into segments. The segments are sorted and
-//! indexed like all others (`build`), but stay hidden. One entry shows all of them at once when they are ready. If a
+//! indexed like all others (`task`), but stay hidden. One entry shows all of them at once when they are ready. If a
 //! part fails, the job fails, and its segments are dropped without having been visible.
 //!
 //! - `command`: all commands; `submit`: the start of a job; `plan`: distributes files to tasks;

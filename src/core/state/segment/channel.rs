@@ -126,7 +126,7 @@ pub(super) fn has_place(read: &dyn Read, row: &store::Segment) -> io::Result<boo
         && (of_all || PARTITIONS.get(read, &(row.collection_id, row.partition_id))?.is_some()))
 }
 
-/// Checks that the node owns the vchannel's log. A previous owner stops its task after this rejection, so it is
+/// Checks that the node owns the vchannel's log. A previous owner stops its work after this rejection, so it is
 /// returned only if the owner is certain.
 ///
 /// Reports carry no term. Until the node confirms the assignment, a report may come from an instance of any earlier

@@ -99,7 +99,7 @@ fn unreadable(id: i64, error: &DecodeError) -> io::Error {
     SEGMENT_FILES.undecodable(&SEGMENT_FILES.key(&id), error)
 }
 
-/// Writes a finished segment with its files and indexes, and queues no work. For programs that prepare a state outside
+/// Writes a finished segment with its files and indexes, and queues no task. For programs that prepare a state outside
 /// the log.
 pub fn insert(
     txn: &mut Txn<'_>,

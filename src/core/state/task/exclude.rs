@@ -30,7 +30,7 @@ pub(super) fn leave(txn: &mut Txn<'_>, task: &store::Task) {
     CHANNEL_COMPACTIONS.delete(txn, &key(task));
 }
 
-/// Whether a listed work of one of these kinds concerns the partition.
+/// Whether a listed task of one of these kinds concerns the partition.
 fn is_listed(read: &dyn Read, kinds: &[TaskKind], vchannel: &str, partition_id: i64) -> io::Result<bool> {
     for kind in kinds {
         let prefix = (Name::from(vchannel.to_owned()), kind_key(*kind));
@@ -58,7 +58,7 @@ pub(super) fn prevents(read: &dyn Read, kind: TaskKind, vchannel: &str, partitio
     }
 }
 
-/// Whether a queued work must wait. A task that a node has is never held, so two tasks never wait for each other.
+/// Whether a queued task must wait. A task that a node has is never held, so two tasks never wait for each other.
 pub(super) fn holds(read: &dyn Read, task: &store::Task) -> io::Result<bool> {
     match task.kind() {
         _ if task.node != 0 => Ok(false),

@@ -1,4 +1,4 @@
-//! The failed attempts of tasks. They are counted by segment, because a failed compaction returns as a new work. So
+//! The failed attempts of tasks. They are counted by segment, because a failed compaction returns as a new task. So
 //! every node can say why a segment is not sorted, indexed or merged.
 
 use std::fmt;
@@ -41,7 +41,7 @@ impl FailAttempt {
             return outcome::fail(ctx, self.id, self.attempt, &self.reason);
         }
         queue::requeue(ctx, &task, task.attempt);
-        // Works that fail for ever must not displace all other events.
+        // Tasks that fail for ever must not displace all other events.
         if let Some(failure) = of_task(ctx.txn, &task)?.filter(|failure| failure.count.is_power_of_two()) {
             event(&task, "retrying", Some(&failure)).write(ctx)?;
         }
@@ -86,7 +86,7 @@ fn count(ctx: &mut CommandContext<'_, '_>, task: &store::Task, reason: &str) -> 
     Ok(())
 }
 
-/// Returns the failures of the task's input that has most of them. They may be those of an earlier work.
+/// Returns the failures of the task's input that has most of them. They may be those of an earlier task.
 pub(super) fn of_task(read: &dyn Read, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
     let mut all = Vec::new();
     for segment_id in inputs(task) {

@@ -1,9 +1,9 @@
-//! The work of data nodes on segments: sorting, building indexes, statistics of texts and JSON, and compactions.
+//! The tasks of data nodes on segments: sorting, building indexes, statistics of texts and JSON, and compactions.
 //!
-//! Writing a segment or creating an index also queues the work that follows from it, so nothing searches for work. The
+//! Writing a segment or creating an index also queues the tasks that follow from it, so nothing searches for them. The
 //! leader assigns tasks to nodes (`datacoord/task`) and records their results.
 //!
-//! - `command`: the leader's commands; `queue`: the ordered tasks; `needs`: the next work of a segment;
+//! - `command`: the leader's commands; `queue`: the ordered tasks; `needs`: the next task of a segment;
 //! - `order`: compactions that the leader or a user wants; `exclude`: which of them must not run at the same time;
 //! - `deletes`: the segments that deletes concern; `record`: the compactions of users;
 //! - `outcome`: the results of nodes; `replace`: new segments in place of their inputs;

@@ -1,4 +1,4 @@
-//! Queues the next work of a segment. It is sorted first. Then it gets each index of its collection, and the statistics
+//! Queues the next task of a segment. It is sorted first. Then it gets each index of its collection, and the statistics
 //! of texts and JSON.
 
 use roost_raft::machine::Machine;
@@ -24,7 +24,7 @@ const MATCH_SWITCH_SINCE: u32 = 10;
 /// Maximum number of segments whose statistics one command queues.
 pub const STATISTICS_AT_ONCE: usize = 256;
 
-/// Queues the next work of a segment. Must be called whenever a segment is written as flushed, or a flushed one as
+/// Queues the next task of a segment. Must be called whenever a segment is written as flushed, or a flushed one as
 /// sorted. Extra calls do no harm.
 pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, segment: &store::Segment) -> Result<(), Refusal> {
     if !has_rows_to_keep(segment) {
@@ -78,7 +78,7 @@ fn missing_at(apply_version: u32, schema: &CollectionSchema, files: &store::Segm
     kinds
 }
 
-/// Whether works apply to the segment. Level 0 has only deletes.
+/// Whether tasks apply to the segment. Level 0 has only deletes.
 pub(super) fn has_rows_to_keep(segment: &store::Segment) -> bool {
     segment.state() == SegmentState::Flushed && segment.level() != SegmentLevel::L0 && segment.rows > 0
 }

@@ -27,7 +27,7 @@ pub const QUEUED_MERGES_SINCE: u32 = 10;
 /// A compaction of segments of one vchannel that the leader plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderCompaction {
-    /// A `store::TaskKind`: `Deletes`, `Merge` or `Cluster`.
+    /// A `store::TaskKind`: `L0Compaction`, `Merge` or `Cluster`.
     pub kind: i32,
     pub collection_id: i64,
     /// -1: level 0 segments with deletes for all partitions.

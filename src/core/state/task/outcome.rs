@@ -102,7 +102,7 @@ pub(super) fn finish(
 }
 
 /// Whether the result lacks deletes, or rows that deletes concern, because they were written after the node got the
-/// work.
+/// task.
 fn is_outdated(ctx: &CommandContext<'_, '_>, task: &store::Task, segments: &[store::Segment]) -> Result<bool, Refusal> {
     let has_changed = |segment: &store::Segment| segment.files_revision > task.given_index;
     match task.kind() {
@@ -140,7 +140,7 @@ pub(super) fn end(
         failure::forget(ctx.txn, task)?;
     }
     if is_compaction(task.kind()) || task.kind() == TaskKind::Sort {
-        // Works that were held may begin.
+        // Tasks that were held may begin.
         ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     }
     Ok(())
@@ -217,7 +217,7 @@ fn add_statistics(ctx: &mut CommandContext<'_, '_>, segments: Vec<store::Segment
     Ok(())
 }
 
-/// Records a failed work. A failed index is not retried, and users see the reason. Sorting is required, so it is tried
+/// Records a failed task. A failed index is not retried, and users see the reason. Sorting is required, so it is tried
 /// again. Statistics only make searches faster, so the leader orders them again much later. The segments of a failed
 /// compaction are free for another one.
 pub(super) fn fail(

@@ -1,5 +1,5 @@
 //! The queue of tasks: first those that nodes have, then the waiting ones by urgency and age. A segment has at most one
-//! work of each kind, and one for each index.
+//! task of each kind, and one for each index.
 
 use std::io;
 
@@ -37,7 +37,7 @@ pub(super) fn kind_key(kind: TaskKind) -> u8 {
     u8::try_from(i32::from(kind)).unwrap_or(u8::MAX)
 }
 
-/// Returns the place in the queue of waiting tasks of this kind. Works at the same place are ordered by age.
+/// Returns the place in the queue of waiting tasks of this kind. Tasks at the same place are ordered by age.
 pub fn place_of(kind: TaskKind) -> u8 {
     match kind {
         TaskKind::Sort | TaskKind::L0Compaction => SORTS,
@@ -50,7 +50,7 @@ fn place(task: &store::Task) -> u8 {
     if task.node == 0 { place_of(task.kind()) } else { ASSIGNED }
 }
 
-/// Whether works of this kind have several inputs.
+/// Whether tasks of this kind have several inputs.
 pub fn is_compaction(kind: TaskKind) -> bool {
     matches!(kind, TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster)
 }
@@ -90,7 +90,7 @@ pub(super) fn order(
     Ok(id)
 }
 
-/// Adds a new work to the queue.
+/// Adds a new task to the queue.
 pub(super) fn add(txn: &mut Txn<'_>, task: &store::Task) {
     for segment_id in inputs(task) {
         let key = (*segment_id, kind_key(task.kind()), task.index_id);
@@ -144,7 +144,7 @@ pub(super) fn wanted(read: &dyn Read, task: &store::Task) -> io::Result<Option<V
     Ok(Some(segments))
 }
 
-pub(super) fn give(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> Result<TaskReply, Refusal> {
+pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> Result<TaskReply, Refusal> {
     if command.node <= 0 || command.logs > MAX_LOG_IDS {
         let detail = format!("work {} for node {} with {} ids", command.id, command.node, command.logs);
         return Err(Rejection::invalid(detail).into());

@@ -14,7 +14,7 @@ const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 /// The number of old records that a new compaction checks. More than one, so that their number decreases.
 const CHECKED_AT_ONCE: usize = 8;
 
-/// Returns the record of a queued work.
+/// Returns the record of a queued task.
 pub(super) fn plan(task: &store::Task) -> store::CompactionPlan {
     store::CompactionPlan {
         task_id: task.id,

@@ -1,4 +1,4 @@
-//! Queries about works and the indexes of segments, for services.
+//! Queries about tasks and the indexes of segments, for services.
 
 use std::io;
 
@@ -27,7 +27,7 @@ impl<'a> TaskView<'a> {
         TaskView { read }
     }
 
-    /// Returns up to `limit` works in queue order as place and id, after the pair `after`. The tasks that nodes have
+    /// Returns up to `limit` tasks in queue order as place and id, after the pair `after`. The tasks that nodes have
     /// come first ([`super::ASSIGNED`]).
     pub fn queue(&self, after: Option<(u8, i64)>, limit: usize) -> io::Result<Vec<(u8, i64)>> {
         let page = TASK_QUEUE.page(self.read, &(), after.as_ref(), limit)?;
@@ -38,7 +38,7 @@ impl<'a> TaskView<'a> {
         TASKS.get(self.read, &id)
     }
 
-    /// Returns up to `limit` works after this id. A new work has a higher id than all others.
+    /// Returns up to `limit` tasks after this id. A new task has a higher id than all others.
     pub fn tasks(&self, after: i64, limit: usize) -> io::Result<Vec<store::Task>> {
         Ok(TASKS.page(self.read, &(), Some(&after), limit)?.into_iter().map(|(_, task)| task).collect())
     }
@@ -65,13 +65,13 @@ impl<'a> TaskView<'a> {
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns the failures of a segment's works, without those of its indexes.
+    /// Returns the failures of a segment's tasks, without those of its indexes.
     pub fn failures_of_segment(&self, segment: &store::Segment) -> io::Result<Vec<store::TaskFailure>> {
         let page = TASK_FAILURES.page(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)?;
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns the failures of a task, including those of earlier works of its kind on the same segments.
+    /// Returns the failures of a task, including those of earlier tasks of its kind on the same segments.
     pub fn failure_of_task(&self, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
         failure::of_task(self.read, task)
     }
@@ -104,7 +104,7 @@ impl<'a> TaskView<'a> {
         queue::wanted(self.read, task)
     }
 
-    /// Whether a queued work must wait until another one has ended.
+    /// Whether a queued task must wait until another one has ended.
     pub fn is_held(&self, task: &store::Task) -> io::Result<bool> {
         exclude::holds(self.read, task)
     }

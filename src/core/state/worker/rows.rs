@@ -38,7 +38,7 @@ pub(in crate::state) fn follow(
     Ok(())
 }
 
-/// Whether the worker has a reason to hand over all its task. A refused worker is not simply ignored: it may still
+/// Whether the worker has a reason to hand over all its work. A refused worker is not simply ignored: it may still
 /// write to the logs that it had before.
 pub(super) fn must_drain(worker: &store::Worker) -> bool {
     worker.stopping || worker.drain_ordered || worker.refused

@@ -97,7 +97,7 @@ async fn only_failed_segments_are_checked_again() {
     solo.run(Command::Task(TaskCommand::Statistics { segments: vec![5001] })).await;
     let id = solo.view(|view| view.tasks().tasks(0, 100)).pop().unwrap().id;
     let _node = solo.node().await;
-    let attempt = solo.give_without_call(id).await;
+    let attempt = solo.assign_without_call(id).await;
     let failed = FailAttempt { id, attempt, reason: "no memory".into(), is_final: true };
     solo.run(Command::Task(TaskCommand::FailAttempt(failed))).await;
     solo.view(|view| backlog.add_failed(view));

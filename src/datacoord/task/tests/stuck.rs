@@ -41,7 +41,7 @@ async fn a_cancelled_sort_is_deleted_on_its_node_and_begins_again() {
     assert_eq!(solo.cancel(id).await, Reply::Task(TaskReply::Gone), "no node has it");
     let node = solo.node().await;
     node.slow.store(true, Ordering::Relaxed);
-    solo.until("the node has the work", |_| node.left() == 1).await;
+    solo.until("the node has the task", |_| node.left() == 1).await;
     assert_eq!(solo.cancel(id).await, Reply::Task(TaskReply::Done));
     solo.until("a second attempt", |_| node.count("Compaction") == 2).await;
     assert_eq!((node.left(), solo.last_failure().unwrap().as_str()), (1, "cancelled by an operator"));

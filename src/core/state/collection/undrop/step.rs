@@ -142,7 +142,7 @@ fn drop_again(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
     Ok(())
 }
 
-/// Queues the sorts, indexes and statistics that some segments lack. Works need their collection, so this comes last.
+/// Queues the sorts, indexes and statistics that some segments lack. Tasks need their collection, so this comes last.
 fn queue_task(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> Result<(), Refusal> {
     let after = (row.id, row.after_partition, row.after_segment);
     let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), scaled(ERASED_ROWS))?;

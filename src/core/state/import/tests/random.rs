@@ -19,7 +19,7 @@ proptest! {
                     let tasks = importing.open_tasks();
                     if !tasks.is_empty() {
                         let task = which.get(&tasks).clone();
-                        if let ImportReply::Assigned { attempt } = importing.give(task.id) {
+                        if let ImportReply::Assigned { attempt } = importing.assign(task.id) {
                             given.push((task, attempt));
                         }
                     }

@@ -281,7 +281,7 @@ fn a_result_that_lacks_later_changes_is_made_again() {
     assert_eq!(world.finish_task(merge, 1, late.clone()), TaskReply::Outdated);
     assert_eq!(world.finish_task(merge, 1, late.clone()), TaskReply::Gone);
     assert_eq!((world.known_segment(5000).state(), world.known_task(merge).node), (SegmentState::Flushed, 0));
-    let TaskReply::Assigned { attempt } = world.assign_task(merge) else { panic!("not given") };
+    let TaskReply::Assigned { attempt } = world.assign_task(merge) else { panic!("not assigned") };
     assert_ne!(world.known_task(merge).first_segment, new, "each attempt makes its own segments");
     assert_eq!(world.finish_task(merge, 1, late), TaskReply::Gone);
     let made = merged(world.known_task(merge).first_segment, 1990, &collection);

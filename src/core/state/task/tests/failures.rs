@@ -5,7 +5,7 @@ use crate::state::task::FailAttempt;
 
 impl World {
     pub(super) fn fail_attempt(&mut self, id: i64, reason: &str, is_final: bool) -> TaskReply {
-        let TaskReply::Assigned { attempt } = self.assign_task(id) else { panic!("work {id} was not given") };
+        let TaskReply::Assigned { attempt } = self.assign_task(id) else { panic!("task {id} was not assigned") };
         self.task_command(TaskCommand::FailAttempt(FailAttempt { id, attempt, reason: reason.into(), is_final }))
     }
 
@@ -35,7 +35,7 @@ fn failed_attempts_are_counted_until_one_succeeds() {
     assert_eq!(events[2], "its sort: failed 4 times, last on data node 3: no file");
 
     let made = sorted(2000, &flushed(0, &collection, 2000).1);
-    assert_eq!(world.finish_task(sort, 5, made.clone()), TaskReply::Gone, "no node has the work");
+    assert_eq!(world.finish_task(sort, 5, made.clone()), TaskReply::Gone, "no node has the task");
     let again = FailAttempt { id: sort, attempt: 5, reason: String::new(), is_final: false };
     assert_eq!(world.task_command(TaskCommand::FailAttempt(again)), TaskReply::Gone);
     assert_eq!(world.assign_task(sort), TaskReply::Assigned { attempt: 6 });
@@ -44,7 +44,7 @@ fn failed_attempts_are_counted_until_one_succeeds() {
 }
 
 #[test]
-fn the_failures_of_an_index_end_with_its_work() {
+fn the_failures_of_an_index_end_with_its_task() {
     let mut world = World::default();
     let collection = world.new_collection();
     let index_id = world.new_index(collection.id, "v", "HNSW");
