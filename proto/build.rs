@@ -1,5 +1,6 @@
-//! Compiles the protocols of others into Rust without protoc. Roost's own, in roost/, belong to the crates that speak
-//! them.
+//! Compiles the protocols of others into Rust without protoc. The crates `core` and `raft` compile those in roost/.
+mod generator;
+
 use std::error::Error;
 use std::fs;
 use std::path::PathBuf;
@@ -16,10 +17,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
     let mut compiler = protox::Compiler::new(["."])?;
     compiler.include_imports(true).include_source_info(true).open_files(files)?;
-    tonic_prost_build::configure()
-        .build_transport(false) // its `connect` would clash with the call Connect: use `new(channel)`
-        .btree_map(".") // a message's bytes must depend on its value alone: rows and state hashes are made of them
-        .codec_path("crate::codec::SliceCodec")
+    prost_build::Config::new()
+        .service_generator(Box::new(generator::Generator { runtime: "crate::rpc", codec: "crate::codec::SliceCodec" }))
+        .btree_map(["."]) // a message's bytes must depend on its value alone: rows and state hashes are made of them
         .include_file("packages.rs")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

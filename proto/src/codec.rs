@@ -1,13 +1,14 @@
-//! The codec of the generated clients and servers. It lets prost work on plain slices: through tonic's buffers, each
+//! The codecs of the generated clients and servers. They let prost work on plain slices: through tonic's buffers, each
 //! byte of a number costs a call.
 
 use std::marker::PhantomData;
 
 use prost::Message;
-use prost::bytes::{Buf, BufMut};
+use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+/// The codec of streams.
 pub struct SliceCodec<Sent, Received>(PhantomData<(Sent, Received)>);
 
 /// The encoder and decoder of one message.
@@ -55,5 +56,42 @@ impl<T: Message + Default> Decoder for Slices<T> {
         // This splits the buffer and copies nothing.
         let bytes = source.copy_to_bytes(source.remaining());
         T::decode(&bytes[..]).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// The codec of unary calls, whose messages are encoded and decoded outside of tonic.
+pub(crate) struct BytesCodec;
+
+impl Codec for BytesCodec {
+    type Encode = Vec<u8>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        BytesCodec
+    }
+
+    fn decoder(&mut self) -> Self {
+        BytesCodec
+    }
+}
+
+impl Encoder for BytesCodec {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(source.copy_to_bytes(source.remaining())))
     }
 }

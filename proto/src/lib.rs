@@ -2,6 +2,7 @@
 //! with its clients, and etcd v3's.
 
 pub mod codec;
+pub mod rpc;
 
 /// Generated code names sibling packages by relative paths, so it keeps the packages' own nesting.
 #[allow(clippy::all, clippy::pedantic, missing_docs, rustdoc::all, unreachable_pub, reason = "generated code")]

@@ -1,5 +1,8 @@
 //! Compiles Roost's own protocols into Rust without protoc, and writes the descriptors of all of them for reflection.
 //! The protocols of others are compiled by the crate `proto/`, and peer.proto by the crate `raft/`.
+#[path = "../../proto/generator.rs"]
+mod generator;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs;
@@ -57,28 +60,30 @@ fn main() -> Result<(), Box<dyn Error>> {
     for file in files.file.iter_mut().filter(|file| !file.package().starts_with("roost.")) {
         file.service.clear();
     }
-    let mut config = tonic_prost_build::configure()
-        .build_transport(false)
-        .bytes(".roost.relay.v1") // commands are handed on as they came, without a copy
-        .btree_map(".") // a message's bytes must depend on its value alone: rows and state hashes are made of them
+    let generator = generator::Generator { runtime: "::roost_proto::rpc", codec: "::tonic_prost::ProstCodec" };
+    let mut config = prost_build::Config::new();
+    config
+        .service_generator(Box::new(generator))
+        .bytes([".roost.relay.v1"]) // commands are handed on as they came, without a copy
+        .btree_map(["."]) // a message's bytes must depend on its value alone: rows and state hashes are made of them
         .include_file("packages.rs");
     // roostctl prints these messages as they are.
     for package in [".roost.monitor.v1", ".roost.serving.v1", ".roost.access.v1.CollectionUse"] {
-        config = config.message_attribute(package, "#[derive(serde::Serialize)]");
+        config.message_attribute(package, "#[derive(serde::Serialize)]");
     }
-    config = config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
+    config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
     for (message, optional) in PRINTED_DATA {
-        config = config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");
+        config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");
         for field in optional {
             let attribute = "#[serde(serialize_with = \"crate::pb::null_if_unset\")]";
-            config = config.field_attribute(format!(".roost.data.v1.{message}.{field}"), attribute);
+            config.field_attribute(format!(".roost.data.v1.{message}.{field}"), attribute);
         }
     }
     // The manifest of a backup, which other versions read too.
     let manifest = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
-    config = config.message_attribute(".roost.store.v1.Backup", manifest);
+    config.message_attribute(".roost.store.v1.Backup", manifest);
     for (package, path) in ELSEWHERE {
-        config = config.extern_path(package, path);
+        config.extern_path(package, path);
     }
     config.compile_fds(files)?;
     Ok(())

@@ -1,0 +1,161 @@
+//! Generates the clients and servers of gRPC services, with the names and signatures of tonic's generator.
+//!
+//! tonic's own code compiles its whole stack again for each method, which was a fifth of `roostd`. Here a unary method
+//! only decodes and encodes its messages. `src/rpc.rs` does the rest, once for all methods.
+
+use std::fmt::Write;
+
+use heck::{ToSnakeCase, ToUpperCamelCase};
+use prost_build::{Method, Service, ServiceGenerator};
+
+/// The generator for a build script.
+pub struct Generator {
+    /// The path of `src/rpc.rs`, as the generated code sees it.
+    pub runtime: &'static str,
+    /// The path of the codec of streaming methods.
+    pub codec: &'static str,
+}
+
+impl ServiceGenerator for Generator {
+    fn generate(&mut self, service: Service, out: &mut String) {
+        out.push_str(&self.client(&service));
+        out.push_str(&self.server(&service));
+    }
+}
+
+impl Generator {
+    fn client(&self, service: &Service) -> String {
+        let Generator { runtime, .. } = self;
+        let Service { name, .. } = service;
+        let module = name.to_snake_case();
+        let methods = each(service, |method| self.client_method(service, method));
+        format!(
+            "pub mod {module}_client {{
+                use {runtime} as rpc;
+                rpc::client!({name}Client);
+                impl<T> {name}Client<T>
+                where
+                    T: tonic::client::GrpcService<tonic::body::Body>,
+                    T::ResponseBody: tonic::codegen::Body<Data = rpc::Bytes> + Send + 'static,
+                    <T::ResponseBody as tonic::codegen::Body>::Error: Into<tonic::codegen::StdError> + Send,
+                {{ {methods} }}
+            }}\n"
+        )
+    }
+
+    fn client_method(&self, service: &Service, method: &Method) -> String {
+        let Generator { codec, .. } = self;
+        let Method { name, .. } = method;
+        let input = in_module(&method.input_type);
+        let output = in_module(&method.output_type);
+        let path = format!("rpc::path({:?})", path(service, method));
+        let request = if method.client_streaming {
+            format!("impl tonic::IntoStreamingRequest<Message = {input}>")
+        } else {
+            format!("impl tonic::IntoRequest<{input}>")
+        };
+        let reply = if method.server_streaming { format!("tonic::Streaming<{output}>") } else { output };
+        let conversion = if method.client_streaming { "into_streaming_request" } else { "into_request" };
+        let body = match streaming(method) {
+            None => format!("rpc::reply(rpc::call(&mut self.inner, {path}, rpc::request(request)).await)"),
+            Some(kind) => format!(
+                "rpc::ready(&mut self.inner).await?; self.inner.{kind}(request, {path}, {codec}::default()).await"
+            ),
+        };
+        format!(
+            "pub async fn {name}(&mut self, request: {request}) -> rpc::Answer<{reply}> {{
+                let request = request.{conversion}();
+                {body}
+            }}\n"
+        )
+    }
+
+    fn server(&self, service: &Service) -> String {
+        let Generator { runtime, .. } = self;
+        let Service { name, package, proto_name, .. } = service;
+        let module = name.to_snake_case();
+        let signatures = each(service, signature);
+        let routes: String = service.methods.iter().map(|method| self.route(service, method)).collect();
+        format!(
+            "pub mod {module}_server {{
+                use {runtime} as rpc;
+                pub const SERVICE_NAME: &str = \"{package}.{proto_name}\";
+                #[tonic::async_trait]
+                pub trait {name}: Send + Sync + 'static {{ {signatures} }}
+                rpc::server!({name}Server, {name});
+                fn route<T: {name}>(service: std::sync::Arc<T>, call: rpc::Call) -> rpc::Serving {{
+                    match call.path() {{ {routes} _ => rpc::unimplemented() }}
+                }}
+            }}\n"
+        )
+    }
+
+    fn route(&self, service: &Service, method: &Method) -> String {
+        let Generator { codec, .. } = self;
+        let Method { name, .. } = method;
+        let path = path(service, method);
+        let Some(kind) = streaming(method) else {
+            let handler = format!("|service, request| Ok(rpc::encoded(service.{name}(rpc::decoded(request)?)))");
+            return format!("{path:?} => call.unary(service, {handler}),\n");
+        };
+        let request = request_of(method);
+        format!(
+            "{path:?} => {{
+                let (mut grpc, request) = call.streaming({codec}::default());
+                let handler = rpc::Handler::new(service, |service, request: {request}| service.{name}(request));
+                Box::pin(async move {{ Ok(grpc.{kind}(handler, request).await) }})
+            }}\n"
+        )
+    }
+}
+
+/// Returns the code of all methods, each below its comment.
+fn each(service: &Service, code: impl Fn(&Method) -> String) -> String {
+    let mut all = String::new();
+    for method in &service.methods {
+        method.comments.append_with_indent(0, &mut all);
+        all.push_str(&code(method));
+    }
+    all
+}
+
+fn signature(method: &Method) -> String {
+    let mut code = String::new();
+    let mut reply = in_module(&method.output_type);
+    if method.server_streaming {
+        let stream = format!("{}Stream", method.proto_name.to_upper_camel_case());
+        let bounds = format!("tonic::codegen::tokio_stream::Stream<Item = Result<{reply}, tonic::Status>>");
+        _ = writeln!(code, "type {stream}: {bounds} + Send + 'static;");
+        reply = format!("Self::{stream}");
+    }
+    _ = writeln!(code, "async fn {}(&self, request: {}) -> rpc::Answer<{reply}>;", method.name, request_of(method));
+    code
+}
+
+fn request_of(method: &Method) -> String {
+    let input = in_module(&method.input_type);
+    if method.client_streaming {
+        format!("tonic::Request<tonic::Streaming<{input}>>")
+    } else {
+        format!("tonic::Request<{input}>")
+    }
+}
+
+/// Returns tonic's name for the kind of a method that streams.
+fn streaming(method: &Method) -> Option<&'static str> {
+    match (method.client_streaming, method.server_streaming) {
+        (false, false) => None,
+        (false, true) => Some("server_streaming"),
+        (true, false) => Some("client_streaming"),
+        (true, true) => Some("streaming"),
+    }
+}
+
+fn path(service: &Service, method: &Method) -> String {
+    format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name)
+}
+
+/// Returns the path of a message's type, as a module below its package sees it.
+fn in_module(message: &str) -> String {
+    if message == "()" || message.starts_with("::") { message.to_owned() } else { format!("super::{message}") }
+}

@@ -1,0 +1,279 @@
+//! What the generated clients and servers share. Unary calls pass through tonic as bytes, so that its generic code is
+//! compiled once and not for each method.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use prost::Message;
+pub use prost::bytes::Bytes;
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codec::Codec;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::{Body as HttpBody, Service, StdError, http};
+use tonic::{Request, Response, Status};
+
+use crate::codec::BytesCodec;
+pub use crate::{client, server};
+
+/// The result of a call.
+pub type Answer<T> = Result<Response<T>, Status>;
+/// A running handler.
+pub type Handling<'a, T> = Pin<Box<dyn Future<Output = Answer<T>> + Send + 'a>>;
+/// A call that a server has accepted.
+pub type Serving = tonic::codegen::BoxFuture<http::Response<Body>, Infallible>;
+/// Decodes a request and starts its handler.
+pub type Unary<T> = fn(&T, Request<Bytes>) -> Result<Handling<'_, Vec<u8>>, Status>;
+
+/// The largest messages of a server, if they differ from tonic's defaults.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Limits {
+    pub decoding: Option<usize>,
+    pub encoding: Option<usize>,
+}
+
+/// A request on its way to a method.
+pub struct Call {
+    pub request: http::Request<Body>,
+    pub limits: Limits,
+}
+
+impl Call {
+    pub fn path(&self) -> &str {
+        self.request.uri().path()
+    }
+
+    pub fn unary<T: Send + Sync + 'static>(self, service: Arc<T>, method: Unary<T>) -> Serving {
+        self.serve(Erased(Some(Box::new(move |request| Box::pin(async move { method(&service, request)?.await })))))
+    }
+
+    fn serve(self, handler: Erased) -> Serving {
+        let (mut grpc, request) = self.streaming(BytesCodec);
+        Box::pin(async move { Ok(grpc.unary(handler, request).await) })
+    }
+
+    pub fn streaming<C: Codec>(self, codec: C) -> (tonic::server::Grpc<C>, http::Request<Body>) {
+        let Limits { decoding, encoding } = self.limits;
+        (tonic::server::Grpc::new(codec).apply_max_message_size_config(decoding, encoding), self.request)
+    }
+}
+
+/// The handler of one unary call, without the type of its service.
+struct Erased(Option<Box<Start>>);
+
+type Start = dyn FnOnce(Request<Bytes>) -> Handling<'static, Vec<u8>> + Send;
+
+impl tonic::server::UnaryService<Bytes> for Erased {
+    type Response = Vec<u8>;
+    type Future = Handling<'static, Vec<u8>>;
+
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        match self.0.take() {
+            Some(start) => start(request),
+            None => Box::pin(async { Err(Status::internal("a unary call has one request")) }),
+        }
+    }
+}
+
+/// The handler of a streaming method.
+pub struct Handler<T, R, A> {
+    service: Arc<T>,
+    method: fn(&T, R) -> Handling<'_, A>,
+}
+
+impl<T, R, A> Handler<T, R, A> {
+    pub fn new(service: Arc<T>, method: fn(&T, R) -> Handling<'_, A>) -> Self {
+        Handler { service, method }
+    }
+}
+
+impl<T: Send + Sync + 'static, R: Send + 'static, A: 'static> Service<R> for Handler<T, R, A> {
+    type Response = Response<A>;
+    type Error = Status;
+    type Future = Handling<'static, A>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: R) -> Self::Future {
+        let service = self.service.clone();
+        let method = self.method;
+        Box::pin(async move { method(&service, request).await })
+    }
+}
+
+/// Answers a call of an unknown method.
+pub fn unimplemented() -> Serving {
+    Box::pin(async { Ok(Status::unimplemented("").into_http()) })
+}
+
+/// Decodes the request of a server.
+pub fn decoded<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
+    let (metadata, extensions, bytes) = request.into_parts();
+    match M::decode(&bytes[..]) {
+        Ok(message) => Ok(Request::from_parts(metadata, extensions, message)),
+        Err(error) => Err(undecodable(&error)),
+    }
+}
+
+/// Encodes the reply of a server.
+pub fn encoded<'a, M: Message + 'a>(handling: Handling<'a, M>) -> Handling<'a, Vec<u8>> {
+    Box::pin(async move {
+        let (metadata, message, extensions) = handling.await?.into_parts();
+        Ok(Response::from_parts(metadata, message.encode_to_vec(), extensions))
+    })
+}
+
+/// Encodes the request of a client.
+pub fn request<M: Message>(request: Request<M>) -> Request<Vec<u8>> {
+    let (metadata, extensions, message) = request.into_parts();
+    Request::from_parts(metadata, extensions, message.encode_to_vec())
+}
+
+/// Decodes the reply that a client has got.
+pub fn reply<M: Message + Default>(answer: Answer<Bytes>) -> Answer<M> {
+    let (metadata, bytes, extensions) = answer?.into_parts();
+    match M::decode(&bytes[..]) {
+        Ok(message) => Ok(Response::from_parts(metadata, message, extensions)),
+        Err(error) => Err(undecodable(&error)),
+    }
+}
+
+fn undecodable(error: &prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
+}
+
+pub fn path(path: &'static str) -> PathAndQuery {
+    PathAndQuery::from_static(path)
+}
+
+/// Waits until the connection of a client takes a call.
+pub async fn ready<T: GrpcService<Body>>(client: &mut tonic::client::Grpc<T>) -> Result<(), Status> {
+    client.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))
+}
+
+/// Makes a unary call.
+pub async fn call<T>(
+    client: &mut tonic::client::Grpc<T>,
+    path: PathAndQuery,
+    request: Request<Vec<u8>>,
+) -> Answer<Bytes>
+where
+    T: GrpcService<Body>,
+    T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+    <T::ResponseBody as HttpBody>::Error: Into<StdError>,
+{
+    ready(client).await?;
+    client.unary(request, path, BytesCodec).await
+}
+
+/// Defines a client without its methods.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! client {
+    ($client:ident) => {
+        #[derive(Clone, Debug)]
+        pub struct $client<T> {
+            inner: tonic::client::Grpc<T>,
+        }
+
+        impl<T> $client<T> {
+            pub fn new(inner: T) -> Self {
+                Self { inner: tonic::client::Grpc::new(inner) }
+            }
+
+            pub fn with_origin(inner: T, origin: tonic::codegen::http::Uri) -> Self {
+                Self { inner: tonic::client::Grpc::with_origin(inner, origin) }
+            }
+
+            pub fn with_interceptor<F: tonic::service::Interceptor>(
+                inner: T,
+                interceptor: F,
+            ) -> $client<tonic::codegen::InterceptedService<T, F>> {
+                $client::new(tonic::codegen::InterceptedService::new(inner, interceptor))
+            }
+
+            #[must_use]
+            pub fn send_compressed(self, encoding: tonic::codec::CompressionEncoding) -> Self {
+                Self { inner: self.inner.send_compressed(encoding) }
+            }
+
+            #[must_use]
+            pub fn accept_compressed(self, encoding: tonic::codec::CompressionEncoding) -> Self {
+                Self { inner: self.inner.accept_compressed(encoding) }
+            }
+
+            #[must_use]
+            pub fn max_decoding_message_size(self, limit: usize) -> Self {
+                Self { inner: self.inner.max_decoding_message_size(limit) }
+            }
+
+            #[must_use]
+            pub fn max_encoding_message_size(self, limit: usize) -> Self {
+                Self { inner: self.inner.max_encoding_message_size(limit) }
+            }
+        }
+    };
+}
+
+/// Defines the server of a service, beside its `SERVICE_NAME` and its function `route`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! server {
+    ($server:ident, $service:ident) => {
+        #[derive(Debug)]
+        pub struct $server<T> {
+            service: std::sync::Arc<T>,
+            limits: $crate::rpc::Limits,
+        }
+
+        impl<T> $server<T> {
+            pub fn new(service: T) -> Self {
+                Self::from_arc(std::sync::Arc::new(service))
+            }
+
+            pub fn from_arc(service: std::sync::Arc<T>) -> Self {
+                Self { service, limits: Default::default() }
+            }
+
+            #[must_use]
+            pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+                self.limits.decoding = Some(limit);
+                self
+            }
+
+            #[must_use]
+            pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+                self.limits.encoding = Some(limit);
+                self
+            }
+        }
+
+        impl<T> Clone for $server<T> {
+            fn clone(&self) -> Self {
+                Self { service: self.service.clone(), limits: self.limits }
+            }
+        }
+
+        impl<T> tonic::server::NamedService for $server<T> {
+            const NAME: &'static str = SERVICE_NAME;
+        }
+
+        impl<T: $service> tonic::codegen::Service<tonic::codegen::http::Request<tonic::body::Body>> for $server<T> {
+            type Response = tonic::codegen::http::Response<tonic::body::Body>;
+            type Error = std::convert::Infallible;
+            type Future = $crate::rpc::Serving;
+
+            fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+                std::task::Poll::Ready(Ok(()))
+            }
+
+            fn call(&mut self, request: tonic::codegen::http::Request<tonic::body::Body>) -> Self::Future {
+                route(self.service.clone(), $crate::rpc::Call { request, limits: self.limits })
+            }
+        }
+    };
+}
