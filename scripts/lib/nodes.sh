@@ -129,7 +129,7 @@ node_configure() {
 # nodes_prepare NODE...: checks that the nodes can be started: roostd is built, and their ports are free.
 nodes_prepare() {
     local node listener port
-    [[ -x $ROOSTD ]] || die "$ROOSTD is not built; run scripts/quickstart, or: cargo build --release --locked"
+    [[ -x $ROOSTD ]] || die "$ROOSTD is not built; run scripts/quickstart --build-only"
     for node in "$@"; do
         [[ $(node_state "$node") == dead ]] || continue
         for listener in client internal peer http; do

@@ -2,8 +2,15 @@
 # several times as long. It is the fallback, and is used by a plain `cargo build`. Needs say.sh and places.sh.
 # shellcheck shell=bash
 
-# Number of sources in one compilation unit. A unit needs about a gigabyte of memory.
-ROCKSDB_FILES_PER_UNIT=30
+# Number of sources in one compilation unit. A unit needs up to two gigabytes of memory.
+ROCKSDB_FILES_PER_UNIT=45
+# Sources that Roost never reaches. The linker drops the functions of RocksDB's C API that would call them.
+ROCKSDB_UNUSED=(
+    'util/build_version' 'tools/' 'test_util/transaction_test_util'
+    'utilities/(agg_merge|backup|blob_db|cache_dump_load|cassandra|debug|env_mirror|fault_injection|leveldb_options)'
+    'utilities/(option_change_migration|persistent_cache|secondary_index|simulator_cache|sorted_run_builder|ttl)'
+    'utilities/transactions/(lock|optimistic|pessimistic|transaction|write_)'
+)
 
 # Prints the folders of the crates for RocksDB and lz4, in the versions of Cargo.lock.
 rocksdb_crates() {
@@ -14,12 +21,13 @@ for name in ("librocksdb-sys", "lz4-sys"):
     print(pathlib.Path(found[name]).parent)'
 }
 
-# rocksdb_flags ROCKSDB LZ4: prints the definitions of the crate's build.rs for Linux, one per line. Optimised like
-# RocksDB's own releases.
+# rocksdb_flags ROCKSDB LZ4: prints the definitions of the crate's build.rs for Linux, one per line.
 rocksdb_flags() {
-    local define
-    printf '%s\n' -std=c++20 -O2 -fPIC -w -include cstdint "-I$1/rocksdb/include" "-I$1/rocksdb" \
-        "-I$1/rocksdb/third-party/gtest-1.8.1/fused-src" "-I$1" "-I$2/liblz4/lib"
+    local define optimisation=(-O2)
+    # RocksDB's own releases use -O2. -Og compiles as quickly as no optimisation, but cannot force inlining.
+    [[ ${ROOST_PROFILE:-} != dev ]] || optimisation=(-Og -DXXH_NO_INLINE_HINTS)
+    printf '%s\n' -std=c++20 "${optimisation[@]}" -fPIC -ffunction-sections -fdata-sections -w -include cstdint \
+        "-I$1/rocksdb/include" "-I$1/rocksdb" "-I$1/rocksdb/third-party/gtest-1.8.1/fused-src" "-I$1" "-I$2/liblz4/lib"
     for define in LZ4=1 NDEBUG=1 HAVE_ALIGNED_NEW HAVE_UINT128_EXTENSION OS_LINUX ROCKSDB_PLATFORM_POSIX \
         ROCKSDB_LIB_IO_POSIX ROCKSDB_SCHED_GETCPU_PRESENT ROCKSDB_AUXV_GETAUXVAL_PRESENT ROCKSDB_FALLOCATE_PRESENT \
         ROCKSDB_RANGESYNC_PRESENT; do
@@ -35,7 +43,8 @@ rocksdb_build() {
     shift 2
     rm -rf "$work" && mkdir -p "$work" || return 1
     {
-        grep '\.cc$' "$crate/rocksdb_lib_sources.txt" | grep -v '^util/build_version\.cc$' | sed "s|^|$crate/rocksdb/|"
+        grep '\.cc$' "$crate/rocksdb_lib_sources.txt" | grep -vEf <(printf '^%s\n' "${ROCKSDB_UNUSED[@]}") |
+            sed "s|^|$crate/rocksdb/|"
         echo "$crate/build_version.cc"
     } | sed 's/.*/#include "&"/' | split -l "$ROCKSDB_FILES_PER_UNIT" -d --additional-suffix=.cc - "$work/unit" || return 1
     # shellcheck disable=SC2016 # the inner shell's own parameters
@@ -53,7 +62,7 @@ setup_rocksdb() {
     mapfile -t crates < <(rocksdb_crates)
     ((${#crates[@]} == 2)) || return 0
     mapfile -t flags < <(rocksdb_flags "${crates[@]}")
-    made_of=$({ printf '%s\n' "$ROCKSDB_FILES_PER_UNIT" "${flags[@]}" && c++ --version; } | sha256sum)
+    made_of=$(printf '%s\n' "$ROCKSDB_FILES_PER_UNIT" "${ROCKSDB_UNUSED[@]}" "${flags[@]}" "$(c++ --version)" | sha256sum)
     library=$CARGO_TARGET_DIR/rocksdb/${made_of:0:16}
     # Two scripts that start at the same time compile it only once.
     mkdir -p "$CARGO_TARGET_DIR/rocksdb"

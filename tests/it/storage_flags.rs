@@ -15,7 +15,8 @@ fn the_scripts_set_the_definitions_of_the_crate() {
     let (script, features) = build_script();
     let of_crate = definitions(&script, &features);
     assert!(of_crate.contains("OS_LINUX"), "the build script was not understood: {of_crate:?}");
-    let flags = output(Command::new("bash").args(["-c", "source scripts/lib/rocksdb.sh && rocksdb_flags crate lz4"]));
+    let list = "source scripts/lib/rocksdb.sh && ROOST_PROFILE=release rocksdb_flags crate lz4";
+    let flags = output(Command::new("bash").args(["-c", list]));
     let of_scripts: BTreeSet<_> = flags.lines().filter_map(|flag| flag.strip_prefix("-D")).map(str::to_owned).collect();
     assert_eq!(of_scripts, of_crate, "scripts/lib/rocksdb.sh (left) must follow the crate (right)");
 }
