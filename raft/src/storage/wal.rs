@@ -1,6 +1,6 @@
 //! Group commit: one long-lived thread syncs the write-ahead log for all callers that wait.
 //!
-//! Writers first write their rows to the engine, then queue a [`Job`]. The thread takes all queued jobs, syncs once and
+//! Writers first write their rows to the engine, then queue a `Job`. The thread takes all queued jobs, syncs once and
 //! completes them in order, so N concurrent writers cost one fsync. A failed sync aborts the process. The kernel may
 //! have dropped the dirty pages, so a second attempt would report success for lost data.
 //!

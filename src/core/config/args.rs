@@ -10,6 +10,7 @@ use clap::Parser;
 /// ROOST_RAFT_HEARTBEAT_MS. Flags override the environment, which overrides the file.
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "roostd", version)]
+#[allow(rustdoc::invalid_html_tags, reason = "the comment is the text of --help")]
 pub struct Args {
     /// Configuration file (YAML).
     #[arg(long, value_name = "FILE")]

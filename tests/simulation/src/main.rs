@@ -3,7 +3,7 @@
 //!
 //! [`node`] is the production host, state machine, peer protocol, proposer and oracle, on an in-memory [`disk`] and on
 //! turmoil's network and time. [`client`] and [`load`] are the clients, which speak its [`protocol`]. [`fault`] draws
-//! the faults and [`run`] applies them. [`verify`] applies the checkers of roost-chaos to the record of the clients.
+//! the faults and [`mod@run`] applies them. [`verify`] applies the checkers of roost-chaos to the clients' record.
 //! [`farm`] executes each run in a separate process. [`mutation`] lists the deliberate errors that must be detected.
 //!
 //! Not covered: RocksDB and files (a snapshot in transfer and the mark of synced data are real files, which survive a

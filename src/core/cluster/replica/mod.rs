@@ -81,7 +81,7 @@ pub trait Replica: Send + Sync + 'static {
     /// Subscribes to the changes from now on. A change arrives after [`Replica::view`] shows it, so a subscriber that
     /// reads the state after it has subscribed misses nothing.
     ///
-    /// Entries that changed only plain keys of the etcd key space are left out (see [`Event::is_of_plain_keys`]). Most
+    /// Entries that changed only plain keys of the etcd key space are left out (see `Event::is_of_plain_keys`). Most
     /// writes are of that kind and would wake every subscriber.
     fn changes(&self) -> ChangeFeed;
 
