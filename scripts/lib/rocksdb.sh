@@ -8,7 +8,7 @@ ROCKSDB_FILES_PER_UNIT=45
 ROCKSDB_UNUSED=(
     'util/build_version' 'tools/' 'test_util/transaction_test_util'
     'utilities/(agg_merge|backup|blob_db|cache_dump_load|cassandra|debug|env_mirror|fault_injection|leveldb_options)'
-    'utilities/(option_change_migration|persistent_cache|secondary_index|simulator_cache|sorted_run_builder|ttl)'
+    'utilities/(option_change_migration|persistent_cache|secondary_index|simulator_cache|sorted_run_builder)'
     'utilities/transactions/(lock|optimistic|pessimistic|transaction|write_)'
 )
 
