@@ -1,4 +1,5 @@
-//! Generates the clients and servers of gRPC services, with the names and signatures of tonic's generator.
+//! Generates the clients and servers of gRPC services, under the names of tonic's generator. Servers have no
+//! compression and no interceptors: the ingress does both.
 //!
 //! tonic's own code compiles its whole stack again for each method, which was a fifth of `roostd`. Here a unary method
 //! only decodes and encodes its messages. `src/rpc.rs` does the rest, once for all methods.
@@ -48,7 +49,7 @@ impl Generator {
         let Method { name, .. } = method;
         let input = in_module(&method.input_type);
         let output = in_module(&method.output_type);
-        let path = format!("rpc::path({:?})", path(service, method));
+        let path = path(service, method);
         let request = if method.client_streaming {
             format!("impl tonic::IntoStreamingRequest<Message = {input}>")
         } else {
@@ -57,14 +58,15 @@ impl Generator {
         let reply = if method.server_streaming { format!("tonic::Streaming<{output}>") } else { output };
         let conversion = if method.client_streaming { "into_streaming_request" } else { "into_request" };
         let body = match streaming(method) {
-            None => format!("rpc::reply(rpc::call(&mut self.inner, {path}, rpc::request(request)).await)"),
+            None => format!("rpc::reply(rpc::call(&mut self.inner, path, rpc::request(request)).await)"),
             Some(kind) => format!(
-                "rpc::ready(&mut self.inner).await?; self.inner.{kind}(request, {path}, {codec}::default()).await"
+                "rpc::ready(&mut self.inner).await?; self.inner.{kind}(request, path, {codec}::default()).await"
             ),
         };
         format!(
             "pub async fn {name}(&mut self, request: {request}) -> rpc::Answer<{reply}> {{
-                let request = request.{conversion}();
+                let mut request = request.{conversion}();
+                let path = rpc::address({path:?}, request.extensions_mut());
                 {body}
             }}\n"
         )

@@ -146,7 +146,10 @@ fn undecodable(error: &prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-pub fn path(path: &'static str) -> PathAndQuery {
+/// Returns the path of a method, and tells the client's interceptors its name.
+pub fn address(path: &'static str, extensions: &mut http::Extensions) -> PathAndQuery {
+    let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
+    extensions.insert(tonic::GrpcMethod::new(service, method));
     PathAndQuery::from_static(path)
 }
 
