@@ -58,7 +58,7 @@ impl Generator {
         let reply = if method.server_streaming { format!("tonic::Streaming<{output}>") } else { output };
         let conversion = if method.client_streaming { "into_streaming_request" } else { "into_request" };
         let body = match streaming(method) {
-            None => format!("rpc::reply(rpc::call(&mut self.inner, path, rpc::request(request)).await)"),
+            None => "rpc::reply(rpc::call(&mut self.inner, path, rpc::request(request)).await)".to_owned(),
             Some(kind) => format!(
                 "rpc::ready(&mut self.inner).await?; self.inner.{kind}(request, path, {codec}::default()).await"
             ),
