@@ -93,7 +93,8 @@ setup_environment() {
     local environment=$1 wanted=$2 what=$3 installed=$1/${INSTALLED_AS:-requirements}.installed
     [[ -x $environment/bin/python ]] && cmp -s "$wanted" "$installed" && return 0
     step "Installing $what into $environment"
-    [[ -x $environment/bin/python ]] || python3 -m venv --clear "$environment"
+    # An interrupted run leaves an environment without pip.
+    [[ -x $environment/bin/python && -x $environment/bin/pip ]] || python3 -m venv --clear "$environment"
     with_progress "installing $what" "$environment/bin/python" -m pip install --quiet --disable-pip-version-check \
         --requirement "$wanted" "${@:4}" >&2
     cp "$wanted" "$installed"
