@@ -16,6 +16,7 @@ use super::warnings::Warnings;
 use crate::machine::Machine;
 use crate::offload::blocking;
 use crate::system::{self, SystemCommand};
+use crate::types::Member;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
@@ -51,6 +52,16 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 }
 
 impl<M: Machine> HostCore<M> {
+    /// A node that has moved keeps the configured addresses, because the others may have moved with it. Its leader may
+    /// be only the one that its disk remembers.
+    fn follow_members(&self) {
+        let members = self.members();
+        let own = self.config.initial_members.get(&self.config.node_id);
+        let differs = |member: &Member| own.is_some_and(|own| own.peer != member.peer);
+        let has_moved = members.iter().any(|(id, member)| *id == self.config.node_id && differs(member));
+        self.transport.follow(&members, self.leadership.borrow().leader.is_some() && !has_moved);
+    }
+
     async fn check_rest(&self, warnings: &mut Warnings) -> std::io::Result<()> {
         // Must come before anything that reads.
         if let Some(damage) = self.shared.engine.damage() {
@@ -66,7 +77,7 @@ impl<M: Machine> HostCore<M> {
             self.leader_checks.distrust_clocks();
         }
         self.raise_apply_version().await?;
-        self.transport.follow(&self.members(), self.leadership.borrow().leader.is_some());
+        self.follow_members();
         let p99 = self.wal.sync_p99();
         if p99 > Duration::from_millis(self.config.election_min_ms) / 10
             && let Some(times) = warnings.due("slow syncs")
