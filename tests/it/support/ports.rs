@@ -1,12 +1,13 @@
-//! Free ports for the nodes of one cluster. They are below the range from which the system picks ports for outgoing
-//! connections. An outgoing connection could otherwise take the port of a node that is down for a moment.
+//! Free ports for the nodes of one cluster. They are above the range from which Linux picks ports for outgoing
+//! connections, and the tests in Python take theirs below it. Either could otherwise take the port of a node that is
+//! down for a moment.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-const FIRST: u16 = 11_000;
+const FIRST: u16 = 61_000;
 const BLOCK: u16 = 40;
-const BLOCKS: u16 = 500;
+const BLOCKS: u16 = 110;
 
 /// A block of ports. Its first port is bound for UDP, which reserves the block against other test processes until this
 /// process ends.
