@@ -122,7 +122,8 @@ fn index(collection_id: i64) -> CreateIndex {
         user_params: params,
         is_auto: false,
         metric_is_default: false,
-        ts: TS,
+        // Not after the load, or each node would be sent the index's definition again and again.
+        ts: 1,
     }
 }
 
