@@ -15,7 +15,7 @@ use crate::cluster::peers::Peers;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::Relay;
 use crate::cluster::replica::Replica;
-use crate::config::{Config, Quota, Security};
+use crate::config::{Config, LiveConfig, Quota, Security};
 use crate::process::metrics::Metrics;
 use crate::proxies::ProxyStatuses;
 use crate::quota::load::NodeLoads;
@@ -23,6 +23,8 @@ use crate::quota::load::NodeLoads;
 /// What the components of one node share.
 pub struct Services {
     pub replica: Arc<dyn Replica>,
+    /// The settings in force, which may change at any time.
+    pub config: LiveConfig,
     pub peers: Arc<Peers>,
     pub clock: Arc<GuardedClock>,
     pub oracle: Arc<Oracle>,
@@ -51,6 +53,7 @@ pub struct Services {
 impl Services {
     /// `boot` is the number of this start.
     pub fn new(replica: Arc<dyn Replica>, config: &Config, boot: u64) -> Self {
+        let live = LiveConfig::new(config.clone());
         let metrics = Arc::new(Metrics::new());
         let peers = Arc::new(Peers::new(Some(config.cluster_secret())));
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
@@ -81,6 +84,7 @@ impl Services {
             health: Health::new(replica.clone(), peers.clone(), quota.clone(), node_loads.clone(), &security),
             operations: Operations::new(replica.clone()),
             replica,
+            config: live,
             peers,
             clock,
             oracle,
