@@ -41,7 +41,7 @@ use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
-use roost_core::config::{Config, Index, ObjectStorage};
+use roost_core::config::{Config, LiveConfig, ObjectStorage};
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
@@ -61,11 +61,11 @@ pub struct DataCoord {
     metastore: Metastore,
     logs: LogWriter,
     operations: Arc<Operations>,
-    /// The object store of Milvus' nodes.
+    config: LiveConfig,
+    /// The object store of Milvus' nodes. Its `gc_*` may change, so they are read from `config`.
     storage: Arc<ObjectStorage>,
     probe: Arc<StoreProbe>,
     quarantine: Arc<QuarantineTask>,
-    index: Arc<Index>,
     tolerated_imports: Arc<import::Tolerated>,
     loops: Arc<Loops>,
     rejected_saves: segments::RejectedSaves,
@@ -74,15 +74,15 @@ pub struct DataCoord {
 impl DataCoord {
     pub fn new(services: &Services, config: &Config, logs: LogWriter) -> Self {
         let storage = Arc::new(config.object_storage.clone());
-        let loops = Loops::new(config.names().cluster, storage.clone(), services.quota.clone(), config.compaction);
+        let loops = Loops::new(config.names().cluster, services.config.clone());
         DataCoord {
             metastore: services.metastore.clone(),
             logs,
             operations: services.operations.clone(),
-            probe: StoreProbe::new(storage.clone()),
+            config: services.config.clone(),
+            probe: StoreProbe::new(services.config.clone()),
             quarantine: QuarantineTask::new(storage.clone()),
             storage,
-            index: Arc::new(config.index.clone()),
             tolerated_imports: Arc::default(),
             rejected_saves: Default::default(),
             loops,
@@ -102,8 +102,7 @@ impl Component for DataCoord {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        let limits = self.metastore.limits.as_ref().into();
-        let dropped = undrop::DroppedCollections { drop_tolerance_ms: self.storage.gc_drop_tolerance_ms, limits };
+        let dropped = undrop::DroppedCollections { config: self.config.clone() };
         let mut tasks = self.loops.leader_tasks();
         tasks.push(self.probe.clone());
         tasks.push(self.quarantine.clone());

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::{Compaction, ObjectStorage, Quota};
+use roost_core::config::LiveConfig;
 
 use crate::data_nodes::DataNodes;
 use crate::shared::Shared;
@@ -15,23 +15,16 @@ use crate::{compaction, gc, import, task};
 pub(crate) struct Loops {
     /// The cluster's name in Milvus.
     cluster: String,
-    storage: Arc<ObjectStorage>,
-    quota: Arc<Quota>,
-    pub(crate) compaction: Compaction,
+    config: LiveConfig,
     pub(crate) rounds: compaction::RoundMetrics,
     /// Weak, so that the connections to data nodes end with the term's last loop.
     shared: Mutex<Weak<Shared>>,
 }
 
 impl Loops {
-    pub(crate) fn new(
-        cluster: String,
-        storage: Arc<ObjectStorage>,
-        quota: Arc<Quota>,
-        compaction: Compaction,
-    ) -> Arc<Self> {
+    pub(crate) fn new(cluster: String, config: LiveConfig) -> Arc<Self> {
         let rounds = compaction::RoundMetrics::default();
-        Arc::new(Loops { cluster, storage, quota, compaction, rounds, shared: Mutex::default() })
+        Arc::new(Loops { cluster, config, rounds, shared: Mutex::default() })
     }
 
     pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
@@ -49,9 +42,7 @@ impl Loops {
             leader: leader.clone(),
             nodes: DataNodes::new(leader.replica().clone(), self.cluster.clone()),
             cluster: self.cluster.clone(),
-            storage: self.storage.clone(),
-            quota: self.quota.clone(),
-            settings: self.compaction,
+            config: self.config.clone(),
         });
         *known = Arc::downgrade(&shared);
         shared
@@ -105,7 +96,7 @@ mod tests {
     #[test]
     fn the_loops_of_one_term_share_their_data_nodes_until_the_last_has_ended() {
         let replica = SoloReplica::new();
-        let loops = Loops::new("by-dev".into(), Arc::default(), Arc::default(), Compaction::default());
+        let loops = Loops::new("by-dev".into(), LiveConfig::default());
         let first = loops.shared(&replica.leader(1));
         assert!(Arc::ptr_eq(&first.nodes, &loops.shared(&replica.leader(1)).nodes));
         let second = loops.shared(&replica.leader(2));

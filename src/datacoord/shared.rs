@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::config::{Compaction, ObjectStorage, Quota};
+use roost_core::config::LiveConfig;
 use roost_core::error::Rejection;
 use roost_core::state::{Command, Reply, TaskCommand, TaskReply};
 
@@ -16,9 +16,7 @@ pub(crate) struct Shared {
     pub(crate) nodes: Arc<DataNodes>,
     /// The cluster's name in Milvus.
     pub(crate) cluster: String,
-    pub(crate) storage: Arc<ObjectStorage>,
-    pub(crate) quota: Arc<Quota>,
-    pub(crate) settings: Compaction,
+    pub(crate) config: LiveConfig,
 }
 
 impl Shared {

@@ -16,8 +16,6 @@ use serde_json::json;
 
 use super::DataCoord;
 
-/// A vchannel is unhealthy if its checkpoint is older than this (Milvus: dataCoord.compaction.channelMaxCPLag).
-const LAG_MS_MAX: u64 = 900_000;
 /// Maximum number of reasons in one answer.
 const REASONS_MAX: usize = 16;
 
@@ -77,7 +75,8 @@ impl DataCoord {
     }
 
     pub async fn health<T>(&self, asked: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
-        let read = |view: &View<'_>| {
+        let lag_max_ms = self.config.get().compaction.checkpoint_lag_max_ms;
+        let read = move |view: &View<'_>| {
             let now_ms = view.clock_ms()?;
             let mut reasons = Vec::new();
             if !view.streaming()?.ever_enabled {
@@ -92,7 +91,7 @@ impl DataCoord {
             }
             for (vchannel, position) in view.segments().checkpoints()? {
                 let lag_ms = now_ms.saturating_sub(physical_ms(position.timestamp));
-                if !is_dropped(&position) && lag_ms > LAG_MS_MAX && reasons.len() < REASONS_MAX {
+                if !is_dropped(&position) && lag_ms > lag_max_ms && reasons.len() < REASONS_MAX {
                     let minutes = lag_ms / 60_000;
                     reasons.push(format!(
                         "checkpoint lag: {minutes}(min): channel checkpoint exceed max lag[channel={vchannel}]"

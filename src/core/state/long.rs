@@ -18,6 +18,7 @@ impl Command {
             | Command::DropCollection(_)
             | Command::DropPartition(_)
             | Command::Conditional(_)
+            | Command::Settings(_)
             | Command::Load(_) => true,
             Command::CreateDatabase(_)
             | Command::AlterDatabase(_)
@@ -94,6 +95,7 @@ fn pchannel(command: &PChannelCommand) -> bool {
     use PChannelCommand::*;
     match command {
         Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } | SetPolicy(_) => true,
+        SetChannels { .. } => true,
         Pin { .. } | SetPrefix { .. } => false,
     }
 }
@@ -123,6 +125,7 @@ fn task(command: &TaskCommand) -> bool {
         // A task has up to 4,096 inputs, and deletes concern all segments of their partition.
         Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } | FailAttempt(_) => true,
         Start { .. } | Compact(_) | BeginCompaction { .. } | Statistics { .. } | EndClustering(_) => true,
+        Configure(_) => false,
     }
 }
 
@@ -132,7 +135,7 @@ fn serving(command: &ServingCommand) -> bool {
         // These read all groups, nodes or loads.
         CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => true,
         ChangeReplicas(_) | ConfigureLoads { .. } => true,
-        Record(_) | SetBalance { .. } => false,
+        Record(_) | SetBalance { .. } | SetClusterReplicas(_) => false,
     }
 }
 

@@ -84,6 +84,8 @@ fn properties(command: &Command) -> Properties {
         Command::AllocId(_) | Command::ExtendTso(_) => since(1),
         Command::AlterDatabase(_) => since(4).sent_to_secondaries(),
         Command::Disarm(_) => since(10).frees_space(),
+        // A setting may be what lets the disks recover.
+        Command::Settings(_) => since(10).frees_space(),
         Command::Keyspace(command) => keyspace(command),
         Command::Collection(command) => collection(command),
         Command::Conditional(command) => conditional(&command.change),
@@ -151,6 +153,7 @@ fn load(command: &LoadCommand) -> Properties {
     use LoadCommand::*;
     match command {
         Collection(_) | Partitions(_) => since(4).sent_to_secondaries(),
+        NumberedCollection(_) | NumberedPartitions(_) => since(10).sent_to_secondaries(),
         // A loaded partition, or the index of a loaded collection, cannot be dropped.
         ReleaseCollection(_) | ReleasePartitions(_) => since(4).sent_to_secondaries().frees_space(),
     }
@@ -183,6 +186,7 @@ fn pchannel(command: &PChannelCommand) -> Properties {
     match command {
         Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } | SetPolicy(_) | Pin { .. } => since(6),
         SetPrefix { .. } => since(9),
+        SetChannels { .. } => since(10).repeatable(),
     }
 }
 
@@ -211,7 +215,7 @@ fn task(command: &TaskCommand) -> Properties {
     match command {
         Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } => since(9),
         Start { .. } | Compact(_) | BeginCompaction { .. } => since(9),
-        FailAttempt(_) | Statistics { .. } | EndClustering(_) => since(10),
+        FailAttempt(_) | Statistics { .. } | EndClustering(_) | Configure(_) => since(10),
     }
 }
 
@@ -221,6 +225,7 @@ fn serving(command: &ServingCommand) -> Properties {
         CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => since(9),
         Record(_) | ChangeReplicas(_) | SetBalance { .. } => since(9),
         ConfigureLoads { .. } => since(9).repeatable(),
+        SetClusterReplicas(_) => since(10),
     }
 }
 

@@ -14,6 +14,9 @@ pub const JOURNAL_HEAD: Table<(), store::JournalHead> = Table::new(0x05, "journa
 pub const JOURNAL: Table<u64, monitor::Event> = Table::new(0x06, "event");
 /// Keyed by the name of the rejected command.
 pub const BROKEN_INVARIANTS: Table<String, store::BrokenInvariant> = Table::new(0x07, "broken invariant");
+pub const SETTING_BOOK: Table<(), store::SettingBook> = Table::new(0x08, "setting book");
+/// Keyed by Roost's name of the setting.
+pub const SETTINGS: Table<String, store::Setting> = Table::new(0x09, "setting");
 
 /// Keyed by node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");
@@ -96,6 +99,8 @@ pub const SEGMENT_TASKS: Table<(i64, u8, i64), store::Reference> = Table::new(0x
 pub const SEGMENT_INDEXES: Table<(i64, i64), store::SegmentIndex> = Table::new(0xdb, "segment's index");
 /// Keyed by collection, index.
 pub const INDEX_STARTS: Table<(i64, i64), store::IndexStart> = Table::new(0xdc, "index start");
+/// The settings that commands need when they queue tasks.
+pub const TASK_RULES: Table<(), store::TaskRules> = Table::new(0xe5, "task rules");
 /// Keyed by collection, index.
 pub const INDEX_TOTALS: Table<(i64, i64), store::IndexTotals> = Table::new(0xdd, "index totals");
 /// Keyed by collection.

@@ -24,7 +24,7 @@ use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{BackupSchedule, Config};
+use roost_core::config::{BackupSchedule, Config, LiveConfig};
 use roost_core::pb::backup::backups_server::BackupsServer;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
@@ -42,6 +42,8 @@ pub struct Backups {
 struct Shared {
     replica: Arc<dyn Replica>,
     config: Config,
+    /// For the tolerance of garbage collection, which may change.
+    live: LiveConfig,
     schedule: Option<BackupSchedule>,
     /// Takes the snapshots.
     node: OnceLock<Arc<dyn Node>>,
@@ -66,6 +68,7 @@ impl Backups {
         let shared = Shared {
             replica: services.replica.clone(),
             config: config.clone(),
+            live: services.config.clone(),
             // The configuration was checked when it was loaded.
             schedule: config.backup.parsed_schedule().unwrap_or_default(),
             node: OnceLock::new(),

@@ -95,7 +95,7 @@ impl LeaderTask for Shared {
 impl Shared {
     async fn lead(&self, leader: &Leader, swept: &mut Swept) -> Result<(), Halt> {
         let (book, now_ms) = self.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
-        let drop_tolerance_ms = self.config.object_storage.gc_drop_tolerance_ms;
+        let drop_tolerance_ms = self.live.get().object_storage.gc_drop_tolerance_ms;
         if drop_tolerance_ms != book.drop_tolerance_ms.unwrap_or(ObjectStorage::default().gc_drop_tolerance_ms) {
             self.propose(leader, BackupCommand::Configure { drop_tolerance_ms }).await?;
         }

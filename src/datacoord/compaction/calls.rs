@@ -22,6 +22,7 @@ use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};
 use super::{clustering, portions, read};
 use crate::DataCoord;
+use crate::task::versions::Rebuild;
 
 /// Milvus returns this id if there is nothing to compact, and as the result of an unfinished compaction.
 const NOTHING: i64 = -1;
@@ -56,6 +57,10 @@ impl DataCoord {
         &self,
         asked: &CallContext<ManualCompactionRequest>,
     ) -> Result<ManualCompactionResponse, CallError> {
+        if !self.config.get().compaction.enabled {
+            let detail = "compaction disabled by the setting compaction.enabled".into();
+            return Err(Rejection::Unavailable { detail }.into());
+        }
         let call = &asked.call;
         let collection_id = asked.message.collection_id;
         let mut wanted = ManualRequest::of(&asked.message);
@@ -125,7 +130,7 @@ impl DataCoord {
         may_be_answered: bool,
     ) -> Result<Next, CallError> {
         let (request, wanted) = (call.request, wanted.clone());
-        let settings = self.loops.compaction;
+        let settings = self.config.get().compaction;
         let read = move |view: &View<'_>| {
             if may_be_answered && let Some(reply) = view.answered(request)? {
                 return Ok(Next::Answered(reply));
@@ -138,8 +143,8 @@ impl DataCoord {
             }
             let wanted =
                 ManualRequest { queues_merges: view.apply_version()? >= QUEUED_MERGES_SINCE, ..wanted.clone() };
-            let known = read::collection(view, collection_id, settings)?;
-            Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted)).transpose()?.unwrap_or_default()))
+            let known = read::collection(view, collection_id, &settings, Rebuild::default())?;
+            Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted, &settings)).transpose()?.unwrap_or_default()))
         };
         self.metastore.list(call, read).await
     }

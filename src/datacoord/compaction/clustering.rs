@@ -56,7 +56,7 @@ fn ready(view: &View<'_>) -> io::Result<Vec<(store::Clustering, BTreeMap<i64, i6
 
 async fn end(shared: &Shared, clustering: store::Clustering, sorted: &BTreeMap<i64, i64>) -> Result<(), String> {
     let store::Clustering { collection_id, partition_id, vchannel, version, .. } = clustering;
-    let store = Store::connect(&shared.storage).await?;
+    let store = Store::connect(&shared.config.get().object_storage).await?;
     let name = format!("{FOLDER}/{collection_id}/{partition_id}/{vchannel}/{version}");
     let text = store.read(&name).await?.and_then(|bytes| String::from_utf8(bytes).ok());
     match &text {

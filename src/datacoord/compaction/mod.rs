@@ -47,7 +47,7 @@ async fn plan(shared: &Arc<Shared>, metrics: RoundMetrics) {
     let feed = shared.leader.changes();
     tokio::select! {
         () = changes.listen(feed) => {}
-        () = Planner::new(shared.clone(), shared.settings, metrics).run(&changes) => {}
+        () = Planner::new(shared.clone(), metrics).run(&changes) => {}
     }
 }
 

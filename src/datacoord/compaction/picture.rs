@@ -13,7 +13,7 @@ pub(super) const ALL_PARTITIONS: i64 = -1;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Collection {
     pub id: i64,
-    /// Whether the leader may merge segments without a request. It writes deletes into their files in any case.
+    /// Whether the leader may merge segments without a request. This does not concern the compaction of deletes.
     pub automatic: bool,
     /// Whether every vector field has an index.
     pub indexed: bool,
@@ -69,12 +69,14 @@ pub(super) struct Segment {
     pub deleted_rows: u64,
     pub delete_bytes: u64,
     pub delete_logs: u32,
-    /// All its indexes are built.
+    /// All its indexes are built, or the settings do not wait for them.
     pub indexed: bool,
     /// The segment is a result of clustering (level 2).
     pub clustered: bool,
     /// The files have an older format.
     pub outdated: bool,
+    /// An index has a version that the settings want to replace.
+    pub has_stale_index: bool,
     /// Time when enough rows have expired for a rewrite.
     pub expires_ms: u64,
 }

@@ -17,14 +17,12 @@ use super::changes::{Changed, Changes};
 use super::picture::Collection;
 use super::{RoundMetrics, policy, portions, read};
 use crate::shared::Shared;
+use crate::task::versions::Rebuild;
 
 /// Changes within this time are handled together.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A collection is planned after this time without changes. The segments of one flush are then merged together.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// Time between two rounds over collections with level 0 segments (Milvus:
-/// dataCoord.compaction.levelzero.triggerInterval).
-const DELETES_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a segment is not ordered again. If its compaction has failed, the next attempt may fail as well.
 const ORDER_PAUSE: Duration = Duration::from_secs(60);
 /// The planner pauses after it has read or planned for this time, so that requests hardly wait for it.
@@ -33,15 +31,13 @@ const TURN: Duration = Duration::from_micros(500);
 const READING_MAX: Duration = Duration::from_millis(100);
 /// A collection is not read again for this multiple of the time that the last read took.
 const REST_FACTOR: u32 = 20;
-/// The number of segments that are rewritten for their format in one interval (Milvus:
-/// dataCoord.compaction.storageVersion.rateLimitTokens and `rateLimitInterval`).
-const UPGRADES_AT_ONCE: usize = 3;
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The leader's knowledge of all collections with segments.
 pub(super) struct Planner {
     shared: Arc<Shared>,
+    /// The settings with which the remembered collections are read.
     settings: Compaction,
+    rebuild: Rebuild,
     metrics: RoundMetrics,
     known: BTreeMap<i64, Known>,
     /// All collections must be read.
@@ -63,7 +59,7 @@ struct Known {
     rests_until: Instant,
     /// When to plan the collection because it has changed.
     plan_at: Option<Instant>,
-    /// Some segments were ordered since the collection was read.
+    /// Some segments were ordered, or the settings have changed, since the collection was read.
     is_outdated: bool,
 }
 
@@ -71,18 +67,20 @@ struct Known {
 type Found = (i64, Option<Collection>, Duration);
 
 impl Planner {
-    pub(super) fn new(shared: Arc<Shared>, settings: Compaction, metrics: RoundMetrics) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, metrics: RoundMetrics) -> Self {
+        let settings = shared.config.get().compaction;
         let now = Instant::now();
         Planner {
             shared,
             settings,
+            rebuild: Rebuild::default(),
             metrics,
             known: BTreeMap::new(),
             knows_nothing: true,
             unread: BTreeSet::new(),
             last_read: 0,
             ordered: HashMap::new(),
-            deletes_after: now + DELETES_INTERVAL,
+            deletes_after: now + Duration::from_millis(settings.level0_interval_ms),
             round_after: now + Duration::from_millis(settings.interval_ms),
             upgrades_after: now,
         }
@@ -103,6 +101,7 @@ impl Planner {
         self.unread.extend(changed.streamed.into_iter().filter(has_deletes));
         self.unread.extend(changed.collections);
         self.knows_nothing |= changed.everything;
+        self.follow_settings()?;
         if self.knows_nothing {
             self.unread.extend(self.known.keys());
             self.unread.extend(self.all().await?);
@@ -116,9 +115,9 @@ impl Planner {
             self.round_after = now + Duration::from_millis(self.settings.interval_ms);
         }
         if is_deletes_round {
-            self.deletes_after = now + DELETES_INTERVAL;
-            self.forget_orders(now);
+            self.deletes_after = now + Duration::from_millis(self.settings.level0_interval_ms);
         }
+        self.forget_orders(now);
         let started = time::Instant::now();
         let segments = self
             .round(|known| {
@@ -130,6 +129,24 @@ impl Planner {
             self.metrics.record(started.elapsed(), segments);
         }
         self.upgrade(now).await
+    }
+
+    /// Has all collections read again if the settings or the wanted versions of indexes have changed.
+    fn follow_settings(&mut self) -> io::Result<()> {
+        let config = self.shared.config.get();
+        let rebuild = Rebuild::read(&self.shared.leader.view()?, &config.index)?;
+        if config.compaction == self.settings && rebuild == self.rebuild {
+            return Ok(());
+        }
+        self.settings = config.compaction;
+        self.rebuild = rebuild;
+        self.knows_nothing = true;
+        self.known.values_mut().for_each(|known| known.is_outdated = true);
+        let after = |interval_ms| Instant::now() + Duration::from_millis(interval_ms);
+        self.round_after = self.round_after.min(after(self.settings.interval_ms));
+        self.deletes_after = self.deletes_after.min(after(self.settings.level0_interval_ms));
+        self.upgrades_after = self.upgrades_after.min(after(self.settings.storage_upgrade_interval_ms));
+        Ok(())
     }
 
     /// Returns all collections with segments.
@@ -147,10 +164,11 @@ impl Planner {
         left.rotate_left(next);
         left.reverse();
         let settings = self.settings;
+        let rebuild = self.rebuild;
         let mut spent = Duration::ZERO;
         while !left.is_empty() && spent < READING_MAX {
             let reading = move |view: &View<'_>| {
-                let found = read_some(view, &mut left, settings)?;
+                let found = read_some(view, &mut left, &settings, rebuild)?;
                 Ok((found, left))
             };
             let (found, rest) = self.shared.leader.read(reading).await?;
@@ -203,13 +221,14 @@ impl Planner {
 
     /// Rewrites a few segments whose files have an older format.
     async fn upgrade(&mut self, now: Instant) -> Result<(), CallError> {
-        if !self.settings.storage_upgrade || now < self.upgrades_after {
+        if !self.settings.enabled || !self.settings.storage_upgrade || now < self.upgrades_after {
             return Ok(());
         }
-        self.upgrades_after = now + UPGRADE_INTERVAL;
+        self.upgrades_after = now + Duration::from_millis(self.settings.storage_upgrade_interval_ms);
+        let most = self.settings.storage_upgrade_segments;
         let known = self.known.values().filter(|known| !known.is_outdated);
-        let upgrades = known.flat_map(|known| policy::upgrades(&known.collection, UPGRADES_AT_ONCE));
-        let orders = upgrades.take(UPGRADES_AT_ONCE).collect();
+        let upgrades = known.flat_map(|known| policy::upgrades(&known.collection, most));
+        let orders = upgrades.take(most).collect();
         self.order(orders).await
     }
 
@@ -245,13 +264,13 @@ impl Planner {
 }
 
 /// Reads collections from the end of a list, for a short time.
-fn read_some(view: &View<'_>, ids: &mut Vec<i64>, settings: Compaction) -> io::Result<Vec<Found>> {
+fn read_some(view: &View<'_>, ids: &mut Vec<i64>, settings: &Compaction, rebuild: Rebuild) -> io::Result<Vec<Found>> {
     let (started, mut found) = (time::Instant::now(), Vec::new());
     while started.elapsed() < TURN
         && let Some(id) = ids.pop()
     {
         let begun = time::Instant::now();
-        let collection = read::collection(view, id, settings)?;
+        let collection = read::collection(view, id, settings, rebuild)?;
         found.push((id, collection, begun.elapsed()));
     }
     Ok(found)

@@ -15,14 +15,11 @@ use roost_core::state::vector::{is_vector, vector_fields};
 use roost_core::state::{View, physical_ms, switch};
 
 use super::picture::{Channel, ClusteringKey, Collection, Deletes, Group, NEVER, Segment};
-use super::policy::USELESS_PERCENT;
+use crate::task::versions::Rebuild;
 
 /// A property of a collection.
 const TRUNCATING: &str = "collection.on.truncating";
 const DISK_INDEXES: [&str; 2] = ["DISKANN", "AISAQ"];
-/// A segment is rewritten if it has more bytes of expired rows (Milvus:
-/// dataCoord.compaction.single.expiredlog.maxsize).
-const EXPIRED_BYTES_MAX: u64 = 10 << 20;
 /// The format of files that data nodes write.
 const STORAGE_VERSION: i64 = 2;
 /// The states of segments with rows that are not in final files.
@@ -30,16 +27,32 @@ const UNSAVED: [SegmentState; 4] =
     [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing];
 
 /// Returns `None` if the collection does not exist.
-pub(super) fn collection(view: &View<'_>, id: i64, settings: Compaction) -> io::Result<Option<Collection>> {
+pub(super) fn collection(
+    view: &View<'_>,
+    id: i64,
+    settings: &Compaction,
+    rebuild: Rebuild,
+) -> io::Result<Option<Collection>> {
     let Some(row) = view.collection_by_id(id)? else { return Ok(None) };
     let (schema, indexes) = (row.decoded_schema()?, view.indexes(id)?);
     let property = |key: &str| row.properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str());
     let is_on = |key: &str| property(key).and_then(switch);
-    let ttl_s = property(TTL_SECONDS).and_then(|seconds| seconds.parse::<u64>().ok()).filter(|seconds| *seconds > 0);
-    let reader = Reader { view, covered: view.tasks().covered(id)?, ttl_ms: ttl_s.map(|ttl| ttl.saturating_mul(1000)) };
+    let ttl_ms = match property(TTL_SECONDS) {
+        Some(seconds) => seconds.parse::<u64>().ok().map(|seconds| seconds.saturating_mul(1000)),
+        None => Some(settings.default_ttl_ms),
+    };
+    let of_vectors = |index: &store::Index| vector_fields(&schema).any(|field| field.field_id == index.field_id);
+    let reader = Reader {
+        view,
+        settings,
+        covered: view.tasks().covered(id)?,
+        ttl_ms: ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
+        rebuild,
+        indexes: indexes.iter().map(|index| (index.id, of_vectors(index))).collect(),
+    };
     Ok(Some(Collection {
         id,
-        automatic: merges_automatically(&row) && !is_on(TRUNCATING).unwrap_or(false),
+        automatic: merges_automatically(&row).unwrap_or(settings.automatic) && !is_on(TRUNCATING).unwrap_or(false),
         indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         key: clustering_key(&schema),
         full_bytes: full_bytes(&schema, &indexes, settings),
@@ -48,9 +61,10 @@ pub(super) fn collection(view: &View<'_>, id: i64, settings: Compaction) -> io::
 }
 
 /// Whether the collection's property allows merges without a request. As in Milvus, an unreadable value does not.
-pub(crate) fn merges_automatically(collection: &store::Collection) -> bool {
-    let mut own = collection.properties.iter().filter(|pair| pair.key == AUTO_COMPACTION);
-    own.all(|pair| switch(&pair.value) == Some(true))
+/// Returns `None` without the property.
+pub(crate) fn merges_automatically(collection: &store::Collection) -> Option<bool> {
+    let own = collection.properties.iter().find(|pair| pair.key == AUTO_COMPACTION)?;
+    Some(switch(&own.value) == Some(true))
 }
 
 fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {
@@ -62,7 +76,7 @@ fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {
 }
 
 /// Returns the size of a full segment of a collection.
-pub(crate) fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: Compaction) -> u64 {
+pub(crate) fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: &Compaction) -> u64 {
     let mut dense = vector_fields(schema).filter(|field| field.data_type() != DataType::SparseFloatVector).peekable();
     let is_on_disk = |field: &FieldSchema| {
         let mut own = indexes.iter().filter(|index| index.field_id == field.field_id);
@@ -73,9 +87,13 @@ pub(crate) fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], se
 
 struct Reader<'v> {
     view: &'v View<'v>,
+    settings: &'v Compaction,
     covered: Covered<'v>,
     /// `None`: rows do not expire.
     ttl_ms: Option<u64>,
+    rebuild: Rebuild,
+    /// The id of each index, and whether it is one of vectors.
+    indexes: Vec<(i64, bool)>,
 }
 
 impl Reader<'_> {
@@ -136,11 +154,25 @@ impl Reader<'_> {
             deleted_rows: size(row.deleted_rows),
             delete_bytes: logs(&files.deltalogs).map(|log| size(log.memory_size)).fold(0, u64::saturating_add),
             delete_logs: u32::try_from(delete_logs).unwrap_or(u32::MAX),
-            indexed: self.covered.has(row)?,
+            indexed: !self.settings.only_indexed || self.covered.has(row)?,
+            has_stale_index: self.has_stale_index(row.id)?,
             clustered: row.level() == SegmentLevel::L2,
             outdated: row.storage_version != STORAGE_VERSION,
-            expires_ms: self.ttl_ms.map_or(NEVER, |ttl_ms| expires_ms(&files.binlogs, rows, ttl_ms)),
+            expires_ms: self.ttl_ms.map_or(NEVER, |ttl_ms| expires_ms(&files.binlogs, rows, ttl_ms, self.settings)),
         })
+    }
+
+    fn has_stale_index(&self, segment_id: i64) -> io::Result<bool> {
+        if self.rebuild == Rebuild::default() {
+            return Ok(false);
+        }
+        for (index_id, of_vectors) in &self.indexes {
+            let built = self.view.tasks().index(segment_id, *index_id)?;
+            if built.is_some_and(|built| self.rebuild.wants(&built, *of_vectors)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -155,18 +187,20 @@ fn add_unsaved(group: &mut Group, row: &store::Segment) {
     }
 }
 
-/// Returns when enough rows have expired for a rewrite: either a large part of them, or many bytes.
-fn expires_ms(groups: &[FieldBinlog], rows: u64, ttl_ms: u64) -> u64 {
+/// Returns when enough rows have expired for a rewrite: a large part of them, many bytes, or one for long.
+fn expires_ms(groups: &[FieldBinlog], rows: u64, ttl_ms: u64, settings: &Compaction) -> u64 {
     // Every group of columns has the same rows.
     let entries = |group: &&FieldBinlog| group.binlogs.iter().map(|log| log.entries_num).fold(0, i64::saturating_add);
     let columns = groups.iter().max_by_key(entries).map(|group| group.binlogs.as_slice()).unwrap_or_default();
-    let enough_rows = rows.saturating_mul(USELESS_PERCENT).div_ceil(100).max(1);
+    let enough_rows = ((rows as f64 * settings.rewrite_ratio).ceil() as u64).max(1);
     let by_rows = reached(columns.iter().map(|log| (log.timestamp_to, size(log.entries_num))), enough_rows);
-    let by_bytes = reached(logs(groups).map(|log| (log.timestamp_to, size(log.memory_size))), EXPIRED_BYTES_MAX + 1);
-    match by_rows.into_iter().chain(by_bytes).min() {
-        Some(ts) => physical_ms(ts).saturating_add(ttl_ms).saturating_add(1),
-        None => NEVER,
-    }
+    let enough_bytes = settings.rewrite_expired_bytes.saturating_add(1);
+    let by_bytes = reached(logs(groups).map(|log| (log.timestamp_to, size(log.memory_size))), enough_bytes);
+    // A log without a time would be due again after every rewrite.
+    let oldest = logs(groups).map(|log| log.timestamp_from).filter(|ts| *ts > 0).min();
+    let by_age = oldest.zip(settings.rewrite_expired_after_ms).map(|(ts, ms)| physical_ms(ts).saturating_add(ms));
+    let written_ms = by_rows.into_iter().chain(by_bytes).map(physical_ms).chain(by_age).min();
+    written_ms.map_or(NEVER, |written_ms| written_ms.saturating_add(ttl_ms).saturating_add(1))
 }
 
 /// Returns the timestamp up to which the amounts add up to `enough`.

@@ -9,10 +9,6 @@ use roost_core::state::View;
 use super::policy::manual::Room;
 use crate::DataCoord;
 
-/// A segment takes at most this part of a node's memory (Milvus: dataCoord.compaction.forceMerge.dataNodeMemoryFactor
-/// and `queryNodeMemoryFactor`).
-const MEMORY_PARTS: u64 = 4;
-
 impl DataCoord {
     /// Asks the nodes for their memory. Without an answer of both kinds, no segment gets larger than a full one.
     pub(super) async fn room(&self, call: &Call, collection_id: i64) -> Result<Room, CallError> {
@@ -24,8 +20,9 @@ impl DataCoord {
         let (workers, copies) = self.metastore.list(call, read).await?;
         let (of_queries, of_data) =
             tokio::join!(self.memories(&workers, WorkerRole::QueryNode), self.memories(&workers, WorkerRole::DataNode));
-        let least = |memories: &[u64]| memories.iter().min().copied().unwrap_or(0);
-        let bytes = least(&of_queries).min(least(&of_data)) / MEMORY_PARTS;
+        let settings = self.config.get().compaction;
+        let bytes =
+            part(&of_queries, settings.query_node_memory_factor).min(part(&of_data, settings.data_node_memory_factor));
         Ok(Room { bytes, nodes: (of_queries.len() / copies) as u64 })
     }
 
@@ -40,4 +37,9 @@ impl DataCoord {
         let memories = reports.iter().filter_map(|report| report["hardware_infos"]["memory"].as_u64());
         memories.filter(|memory| *memory > 0).collect()
     }
+}
+
+/// Returns how much of the smallest memory a segment may take.
+fn part(memories: &[u64], factor: f64) -> u64 {
+    (memories.iter().min().copied().unwrap_or(0) as f64 / factor.max(1.0)) as u64
 }

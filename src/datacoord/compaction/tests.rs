@@ -7,7 +7,7 @@ use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{Compaction, ObjectStorage};
+use roost_core::config::{Compaction, Config, LiveConfig};
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
@@ -76,7 +76,7 @@ impl Solo {
 
     fn read(&self) -> Collection {
         let view = self.replica.view().unwrap();
-        read::collection(&view, self.collection.id, self.settings).unwrap().unwrap()
+        read::collection(&view, self.collection.id, &self.settings, Default::default()).unwrap().unwrap()
     }
 
     fn compactions(&self) -> Vec<(TaskKind, Vec<i64>)> {
@@ -100,13 +100,15 @@ impl Solo {
 
     /// Plans as the leader does. Without data nodes, all compactions wait.
     fn lead(&self) -> tokio::task::JoinHandle<()> {
+        self.lead_by(LiveConfig::new(Config { compaction: self.settings, ..Config::default() }))
+    }
+
+    fn lead_by(&self, config: LiveConfig) -> tokio::task::JoinHandle<()> {
         let shared = Arc::new(Shared {
             leader: Leader::new(self.proposer.clone(), 1),
             nodes: DataNodes::new(self.replica.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
-            storage: Arc::new(ObjectStorage::default()),
-            quota: Arc::default(),
-            settings: self.settings,
+            config,
         });
         tokio::spawn(async move { plan(&shared, RoundMetrics::default()).await })
     }
@@ -186,6 +188,42 @@ async fn settings_choose_the_size_of_segments_and_enable_upgrades() {
     let leading = solo.lead();
     solo.until(&[(TaskKind::Merge, vec![5001])]).await;
     leading.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_sees_a_change_of_the_settings() {
+    let solo = solo().await;
+    (1..=3).for_each(|id| solo.write(5000 + id, |_, _| {}));
+    let compaction = Compaction { automatic: false, ..Compaction::default() };
+    let live = LiveConfig::new(Config { compaction, ..Config::default() });
+    let leading = solo.lead_by(live.clone());
+    // The clock is paused, so this time passes only once the planner has nothing left to do.
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(solo.compactions(), []);
+    live.replace(Config::default());
+    solo.until(&[(TaskKind::Merge, vec![5001, 5002, 5003])]).await;
+    leading.abort();
+}
+
+#[tokio::test]
+async fn settings_let_rows_expire_and_properties_override_them() {
+    let mut solo = solo().await;
+    solo.write(5001, |segment, files| {
+        segment.rows = 2000;
+        files.binlogs = vec![log((TS_MS + 50) << LOGICAL_BITS, 2000, 100)];
+        files.binlogs[0].binlogs[0].timestamp_from = TS_MS << LOGICAL_BITS;
+    });
+    let segment = |solo: &Solo| solo.read().channels[0].groups[0].segments[0];
+    solo.settings.default_ttl_ms = 1000;
+    solo.settings.automatic = false;
+    solo.settings.only_indexed = false;
+    assert!(segment(&solo).indexed && !solo.read().automatic);
+    assert_eq!(segment(&solo).expires_ms, TS_MS + 50 + 1000 + 1);
+    solo.settings.rewrite_expired_after_ms = Some(7);
+    assert_eq!(segment(&solo).expires_ms, TS_MS + 7 + 1000 + 1);
+    solo.run(alter("c", &[("collection.ttl.seconds", "0"), ("collection.autocompaction.enabled", "true")], &[])).await;
+    assert_eq!(segment(&solo).expires_ms, NEVER);
+    assert!(solo.read().automatic);
 }
 
 #[tokio::test]

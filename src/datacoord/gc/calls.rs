@@ -41,7 +41,9 @@ impl DataCoord {
         let number = |key: &str, text: &str| {
             text.parse::<i64>().map_err(|error| Rejection::invalid(format!("{key} {}: {error}", text.escape_debug())))
         };
-        let collection_id = param("collection_id").map(|text| number("collection id", text)).transpose()?.unwrap_or(0);
+        let collection_id = param("collection_id").map(|text| number("collection id", text)).transpose()?;
+        // A ticket names all collections by -1.
+        let collection_id = collection_id.unwrap_or(0).max(0);
         let ticket = param("ticket").unwrap_or_default().to_owned();
         match GcCommand::try_from(*command) {
             Ok(GcCommand::Pause) => {
@@ -81,7 +83,7 @@ impl DataCoord {
     /// Deletes the stale markers of other clusters. Fails if one of them is fresh.
     async fn dismiss_markers(&self) -> Result<(), String> {
         let store = Store::connect(&self.storage).await?;
-        let markers = Markers::new(&store, self.metastore.replica().as_ref(), &self.storage);
+        let markers = Markers::new(&store, self.metastore.replica().as_ref(), &self.config.get().object_storage);
         markers.map_err(|error| error.to_string())?.dismiss().await
     }
 

@@ -69,14 +69,15 @@ pub(super) async fn run(shared: &Arc<Shared>) {
 
 /// Executes the next run, if one is due.
 async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
-    let schedule = schedule(&shared.storage);
+    let settings = Arc::new(shared.config.get().object_storage.clone());
+    let schedule = schedule(&settings);
     if !is_due(shared, schedule)? {
         return Ok(());
     }
     let GarbageReply::Begun { run: Some(id) } = propose(&shared.leader, GarbageCommand::Begin(schedule)).await? else {
         return Ok(());
     };
-    let store = match Store::connect(&shared.storage).await {
+    let store = match Store::connect(&settings).await {
         Ok(store) => store,
         Err(why) => {
             tracing::warn!(why, "garbage collection cannot use the object store");
@@ -89,7 +90,7 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
     let Some(run) = shared.leader.view()?.garbage().run(id)? else { return Ok(()) };
     let collector = Collector {
         leader: shared.leader.clone(),
-        settings: shared.storage.clone(),
+        settings,
         store,
         loaded: Arc::new(QueryNodes { replica: shared.leader.replica().clone(), cluster: shared.cluster.clone() }),
         run,

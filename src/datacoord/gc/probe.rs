@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::ObjectStorage;
+use roost_core::config::LiveConfig;
 use roost_core::objects::Store;
 use roost_core::pb::store::{GarbageRun, GarbageRunState};
 use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand};
@@ -41,25 +41,29 @@ impl From<io::Error> for Fault {
 
 /// The leader task that visits the store.
 pub(crate) struct StoreProbe {
-    settings: Arc<ObjectStorage>,
+    config: LiveConfig,
     /// The result of this term's last visit.
     visited: watch::Sender<Option<Result<(), Fault>>>,
     metrics: Metrics,
 }
 
 impl StoreProbe {
-    pub(crate) fn new(settings: Arc<ObjectStorage>) -> Arc<Self> {
-        Arc::new(StoreProbe { settings, visited: watch::Sender::new(None), metrics: Metrics::default() })
+    pub(crate) fn new(config: LiveConfig) -> Arc<Self> {
+        Arc::new(StoreProbe { config, visited: watch::Sender::new(None), metrics: Metrics::default() })
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
         self.metrics.register(registry);
     }
 
+    fn is_configured(&self) -> bool {
+        self.config.get().object_storage.is_configured()
+    }
+
     /// Returns what went wrong in the last visit.
     pub(super) async fn fault(&self) -> Option<Fault> {
         let mut visited = self.visited.subscribe();
-        if self.settings.is_configured() {
+        if self.is_configured() {
             let first = tokio::time::timeout(FIRST_WAIT, visited.wait_for(Option::is_some)).await.is_ok();
             if !first {
                 return Some(Fault::Unreachable("it has not answered yet".to_owned()));
@@ -69,12 +73,13 @@ impl StoreProbe {
     }
 
     async fn keep_visiting(&self, leader: &Leader) {
-        let interval = Duration::from_millis(self.settings.gc_heartbeat_ms);
+        let mut changes = self.config.changes();
         let (mut store, mut retry) = (None, RETRY_MIN);
         while !self.is_founded(leader).unwrap_or(false) {
             tokio::time::sleep(FOUNDING_LOOK).await;
         }
         loop {
+            let interval = Duration::from_millis(self.config.get().object_storage.gc_heartbeat_ms);
             let visited = self.visit(leader, &mut store).await;
             if let (Err(fault), RETRY_MIN) = (&visited, retry) {
                 tracing::warn!("{fault}");
@@ -83,7 +88,8 @@ impl StoreProbe {
             retry = if visited.is_ok() { RETRY_MIN } else { retry.saturating_mul(2) };
             self.metrics.set_unreachable(matches!(visited, Err(Fault::Unreachable(_))));
             self.visited.send_replace(Some(visited));
-            tokio::time::sleep(pause).await;
+            // A change of the settings may have shortened the interval.
+            _ = tokio::time::timeout(pause, changes.changed()).await;
         }
     }
 
@@ -95,7 +101,7 @@ impl StoreProbe {
     /// The default address may belong to any other program, until a run has found the cluster's files there.
     fn has_store(&self, leader: &Leader) -> io::Result<bool> {
         let is_proof = |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
-        Ok(self.settings.is_configured() || leader.view()?.garbage().runs()?.iter().any(is_proof))
+        Ok(self.is_configured() || leader.view()?.garbage().runs()?.iter().any(is_proof))
     }
 
     /// `kept` is the client of the last visit, if that has succeeded.
@@ -105,7 +111,7 @@ impl StoreProbe {
         }
         let store = match kept.take() {
             Some(store) => store,
-            None => Store::connect(&self.settings).await.map_err(Fault::Unreachable)?,
+            None => Store::connect(&self.config.get().object_storage).await.map_err(Fault::Unreachable)?,
         };
         self.exchange_markers(leader, &store).await?;
         *kept = Some(store);
@@ -113,7 +119,7 @@ impl StoreProbe {
     }
 
     async fn exchange_markers(&self, leader: &Leader, store: &Store) -> Result<(), Fault> {
-        let markers = Markers::new(store, leader.replica().as_ref(), &self.settings)?;
+        let markers = Markers::new(store, leader.replica().as_ref(), &self.config.get().object_storage)?;
         // Read before the listing, so that the markers that a release deletes do not undo it.
         let is_held = !leader.view()?.garbage().status()?.held.is_empty();
         let neighbour = markers.neighbour().await.map_err(Fault::Unreachable)?;
@@ -140,6 +146,7 @@ impl LeaderTask for StoreProbe {
 
     async fn run(&self, leader: &Leader) {
         self.visited.send_replace(None);
-        tokio::join!(self.keep_visiting(leader), self.metrics.follow(leader.replica(), &self.settings));
+        let config = self.config.get();
+        tokio::join!(self.keep_visiting(leader), self.metrics.follow(leader.replica(), &config.object_storage));
     }
 }

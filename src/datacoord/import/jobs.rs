@@ -16,8 +16,6 @@ use super::drive::{Job, drive};
 use crate::limits;
 use crate::shared::Shared;
 
-/// How long users can ask for an ended job (Milvus: dataCoord.import.taskRetention).
-const IMPORT_KEPT_MS: u64 = 10_800_000;
 /// How often old jobs are looked for.
 const OLD_IMPORTS_INTERVAL: Duration = Duration::from_secs(60);
 /// Jobs that are read at once.
@@ -122,7 +120,7 @@ async fn forget_old(shared: &Shared) -> Result<(), CallError> {
     loop {
         let page = {
             let view = shared.leader.view()?;
-            let before = view.clock_ms()?.saturating_sub(IMPORT_KEPT_MS);
+            let before = view.clock_ms()?.saturating_sub(shared.config.get().tasks.import_retention_ms);
             let mut page = view.imports().jobs(after, PAGE)?;
             // Jobs are listed by age.
             page.retain(|job| job.created_ms < before);

@@ -1,7 +1,7 @@
 //! The requests to a data node: to count the rows of files, and to write them.
 
 use prost::Message;
-use roost_core::config::ObjectStorage;
+use roost_core::config::{ObjectStorage, Tasks};
 use roost_core::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::CollectionSchema;
@@ -15,11 +15,6 @@ const SCAN: &str = "PreImport";
 const WRITE: &str = "Import";
 /// The format of new segments.
 const STORAGE_VERSION: i64 = 2;
-/// Milvus' dataCoord.import.fileNumPerSlot and memoryLimitPerSlot.
-const FILES_PER_SLOT: usize = 4;
-const MIB_PER_SLOT: usize = 160;
-/// Milvus' dataNode.import.readBufferSizeInMB. Each shard of a partition has a buffer.
-const BUFFER_MIB: usize = 16;
 
 pub(super) fn name(task: &store::ImportTask) -> TaskName {
     TaskName { id: task.task_id(), kind: if task.writes { WRITE } else { SCAN } }
@@ -30,14 +25,19 @@ pub(super) fn dropped_name(task: &store::ImportTask) -> TaskName {
     TaskName { id: task.task_id(), kind: WRITE }
 }
 
-/// Returns the slots that the task needs.
-pub(super) fn slots(subject: &Subject) -> i64 {
+/// Returns the slots that the task needs. Each shard of a partition has a buffer.
+pub(super) fn slots(subject: &Subject, settings: &Tasks) -> i64 {
     let buffers = match subject.task.writes {
         true => subject.job.vchannels.len().saturating_mul(subject.job.partitions.len()),
         false => 1,
     };
-    let of_memory = buffers.saturating_mul(BUFFER_MIB) / MIB_PER_SLOT;
-    let of_files = subject.task.files.len() / FILES_PER_SLOT;
+    let bytes = if subject.job.is_l0 {
+        settings.import_delete_buffer_bytes
+    } else {
+        settings.import_buffer_bytes.saturating_mul(buffers as u64)
+    };
+    let of_memory = bytes / settings.import_slot_bytes.max(1);
+    let of_files = subject.task.files.len() as u64 / u64::from(settings.import_files_per_slot.max(1));
     i64::try_from(of_memory.max(of_files).max(1)).unwrap_or(i64::MAX)
 }
 

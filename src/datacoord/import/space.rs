@@ -11,16 +11,14 @@ use super::options;
 use crate::compaction::full_bytes;
 use crate::shared::Shared;
 
-/// The size of a segment with deletes (Milvus: dataNode.segment.deleteBufBytes).
-const DELETES_BYTES: i64 = 16 << 20;
-
 pub(super) fn segment_bytes(shared: &Shared, job: &store::ImportJob) -> io::Result<i64> {
+    let config = shared.config.get();
     if job.is_l0 {
-        return Ok(DELETES_BYTES);
+        return Ok(i64::try_from(config.tasks.import_delete_segment_bytes).unwrap_or(i64::MAX));
     }
     let view = shared.leader.view()?;
     let schema = view.collection_by_id(job.collection_id)?.unwrap_or_default().decoded_schema()?;
-    let bytes = full_bytes(&schema, &view.indexes(job.collection_id)?, shared.settings);
+    let bytes = full_bytes(&schema, &view.indexes(job.collection_id)?, &config.compaction);
     Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
@@ -33,7 +31,8 @@ pub(super) fn exceeds_quota(shared: &Shared, job: &store::ImportJob) -> io::Resu
     if own.has_begun || options::skips_disk_quota(&pairs(&imports.input(job.id)?.options)) {
         return Ok(false);
     }
-    let Some(left) = disk_left(view.as_ref(), &shared.quota, job.collection_id, &job.partitions)? else {
+    let config = shared.config.get();
+    let Some(left) = disk_left(view.as_ref(), &config.quota, job.collection_id, &job.partitions)? else {
         return Ok(false);
     };
     let mut in_collection = own.bytes;
@@ -50,7 +49,7 @@ pub(super) fn exceeds_quota(shared: &Shared, job: &store::ImportJob) -> io::Resu
     }
     let totals = view.segments().all_totals()?;
     let used: f64 = totals.iter().map(|(_, totals)| totals.disk_bytes as f64).sum();
-    Ok(in_collection > left || used + in_cluster as f64 > shared.quota.protections.disk.cluster.bytes())
+    Ok(in_collection > left || used + in_cluster as f64 > config.quota.protections.disk.cluster.bytes())
 }
 
 /// The rows of a job that no segment counts yet.

@@ -88,7 +88,7 @@ impl Task<'_> {
             let node = self.shared.nodes.find(id, revision)?.ok_or(Stopped::NodeGone)?;
             return self.follow(&subject, &node).await;
         }
-        let slots = order::slots(&subject);
+        let slots = order::slots(&subject, &self.shared.config.get().tasks);
         let turn = Turn { place: place_of(TaskKind::Index), collection_id: subject.job.collection_id, id: self.id };
         let node = self.shared.nodes.take(turn, slots).await;
         let assign = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
@@ -101,7 +101,7 @@ impl Task<'_> {
         if (earlier.node, earlier.task_id()) != (node.id, subject.task.task_id()) {
             self.shared.nodes.abandon(earlier.node, earlier.node_revision, order::dropped_name(&earlier));
         }
-        let request = order::order(&subject, slots, &self.shared.cluster, &self.shared.storage);
+        let request = order::order(&subject, slots, &self.shared.cluster, &self.shared.config.get().object_storage);
         node.create(&request, &order::name(&subject.task)).await?;
         self.follow(&subject, &node).await
     }
@@ -111,9 +111,11 @@ impl Task<'_> {
         let (name, dropped) = (order::name(&subject.task), order::dropped_name(&subject.task));
         let mut poll = Poll::new(&self.shared.nodes, node, name);
         let (mut told, mut last_told) = (subject.task.rows, Instant::now());
-        let limit = TimeLimit::new(&self.shared.settings, subject.task.attempt, Duration::ZERO);
+        let began = Instant::now();
         loop {
-            match answer(subject, poll.next().await?) {
+            let response = poll.next().await?;
+            let limit = TimeLimit::new(&self.shared.config.get().compaction, subject.task.attempt, began.elapsed());
+            match answer(subject, response) {
                 Answer::Running { .. } if limit.is_exceeded() => {
                     node.drop_task(&dropped).await;
                     return Err(limit.failure());

@@ -97,6 +97,6 @@ fn check_scalar(settings: &Index, data_type: DataType) -> Result<(), Rejection> 
     let field = FieldSchema { data_type: data_type.into(), ..FieldSchema::default() };
     let index_type = of_scalar(settings, &field)?;
     let mut params = Map::from([(scalar::CAST.to_owned(), "VARCHAR".to_owned())]);
-    scalar::complete(index_type, settings.bitmap_cardinality_limit, &mut params);
+    scalar::complete(index_type, settings, &mut params);
     scalar::check(index_type, &field, &params)
 }

@@ -30,7 +30,8 @@ impl DataCoord {
         schema::index_name(request.index_name.trim())?;
         let schema = row.decoded_schema()?;
         let field = params::named_field(&schema, &request.field_name)?;
-        let wanted = params::complete(&self.index, &schema, field, &request.field_name, &request.extra_params)?;
+        let config = self.config.get();
+        let wanted = params::complete(&config.index, &schema, field, &request.field_name, &request.extra_params)?;
         let by_id = index::CreateIndexRequest {
             collection_id: row.id,
             field_id: field.field_id,

@@ -1,6 +1,7 @@
 //! The vector index types of knowhere 2.6.17 (Milvus' index library): the vectors that each supports, and the rules and
 //! defaults of its parameters. They include the conditions that the library checks only when it builds.
 
+use roost_core::config::Index;
 use roost_core::error::Rejection;
 use roost_core::pb::schema::DataType;
 use roost_core::pb::schema::DataType::{
@@ -26,11 +27,6 @@ pub(crate) struct Kind {
 
 /// The index types that support one list of vectors per row.
 const OF_LISTS: [&str; 7] = ["HNSW", "HNSW_SQ", "HNSW_PQ", "HNSW_PRQ", "IVF_FLAT", "IVF_FLAT_CC", "DISKANN"];
-
-/// Milvus' `knowhere.AISAQ.build`, which are also the first of its `common.DiskIndex.*`.
-const GRAPH_DEFAULTS: [(&str, &str); 3] =
-    [("max_degree", "56"), ("search_list_size", "100"), ("pq_code_budget_gb_ratio", "0.125")];
-const DISKANN_DEFAULTS: [(&str, &str); 2] = [("search_cache_budget_gb_ratio", "0.1"), ("num_build_thread_ratio", "1")];
 
 const DENSE: &[DataType] = &[FloatVector, Float16Vector, BFloat16Vector];
 const DENSE_AND_INT8: &[DataType] = &[FloatVector, Float16Vector, BFloat16Vector, Int8Vector];
@@ -187,14 +183,21 @@ pub(crate) fn available(name: &str, gpu: bool) -> Option<&'static Kind> {
 
 impl Kind {
     /// Adds the defaults that Milvus' proxy adds.
-    pub(crate) fn complete(&self, params: &mut Map) {
-        let more: &[(&str, &str)] = match self.name {
-            "DISKANN" => &DISKANN_DEFAULTS,
-            "AISAQ" => &[],
-            _ => return,
-        };
-        for (key, value) in GRAPH_DEFAULTS.iter().chain(more) {
-            params.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
+    pub(crate) fn complete(&self, settings: &Index, params: &mut Map) {
+        if self.name == "DISKANN" {
+            let disk = settings.diskann;
+            for (key, value) in [
+                ("max_degree", disk.max_degree.to_string()),
+                ("search_list_size", disk.search_list_size.to_string()),
+                ("pq_code_budget_gb_ratio", disk.pq_code_ratio.to_string()),
+                ("search_cache_budget_gb_ratio", disk.search_cache_ratio.to_string()),
+                ("num_build_thread_ratio", disk.build_threads_ratio.to_string()),
+            ] {
+                params.entry(key.to_owned()).or_insert(value);
+            }
+        }
+        for (key, value) in settings.engine_defaults(self.name) {
+            params.entry(key.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
 

@@ -79,10 +79,10 @@ pub(crate) fn complete(
         metric_is_default: false,
     };
     if has_vectors(data_type) {
-        if is_automatic(&asked) {
+        if settings.auto_always || is_automatic(&asked) {
             choose(settings, &mut wanted, &mut asked, field)?;
         }
-        vector(&mut asked, field, data_type, function_of(schema, field))?;
+        vector(settings, &mut asked, field, data_type, function_of(schema, field))?;
     } else {
         of_scalar(settings, &mut wanted, &mut asked, field)?;
     }
@@ -133,12 +133,12 @@ fn is_automatic(asked: &Map) -> bool {
 }
 
 fn of_scalar(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
-    if is_automatic(asked) {
+    if settings.auto_scalar_always || is_automatic(asked) {
         asked.insert(INDEX_TYPE.to_owned(), automatic::of_scalar(settings, field)?.to_owned());
         wanted.is_auto = true;
     }
     let index_type = asked.get(INDEX_TYPE).cloned().unwrap_or_default();
-    scalar::complete(&index_type, settings.bitmap_cardinality_limit, asked);
+    scalar::complete(&index_type, settings, asked);
     match kinds::named(&index_type) {
         Some(_) => Err(Rejection::invalid(format!("index {index_type} only supports vector data type"))),
         None => scalar::check(&index_type, field, asked),
@@ -146,6 +146,7 @@ fn of_scalar(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &
 }
 
 fn vector(
+    settings: &Index,
     asked: &mut Map,
     field: &FieldSchema,
     data_type: DataType,
@@ -165,7 +166,7 @@ fn vector(
     let index_type = asked.get(INDEX_TYPE).cloned().unwrap_or_default();
     let kind = kinds::named(&index_type);
     if let Some(kind) = kind {
-        kind.complete(asked);
+        kind.complete(settings, asked);
     }
     let Some(metric) = asked.get(METRIC_TYPE) else {
         return Err(invalid_params("metric type not set for vector index"));
@@ -190,12 +191,12 @@ fn vector(
     if of_lists { metric_types::check_lists(rows, metric) } else { Ok(()) }
 }
 
-/// Lets the server choose the index. The user may only choose the metric type.
+/// Lets the server choose the index. The user may only choose the metric type, unless the server always chooses.
 fn choose(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
     let data_type = field.data_type();
     let metric = asked.get(METRIC_TYPE).cloned();
     let named = usize::from(asked.contains_key(INDEX_TYPE)) + usize::from(metric.is_some());
-    if asked.len() > named {
+    if asked.len() > named && !settings.auto_always {
         return Err(Rejection::invalid("only metric type can be passed when use AutoIndex"));
     }
     let element = DataType::try_from(field.element_type).unwrap_or_default();
@@ -210,7 +211,9 @@ fn choose(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &Fie
         None => usual,
     };
     asked.insert(METRIC_TYPE.to_owned(), used);
-    wanted.user_params = vec![(INDEX_TYPE.to_owned(), kinds::AUTO.to_owned()), (METRIC_TYPE.to_owned(), shown)];
+    if !settings.auto_always {
+        wanted.user_params = vec![(INDEX_TYPE.to_owned(), kinds::AUTO.to_owned()), (METRIC_TYPE.to_owned(), shown)];
+    }
     wanted.metric_is_default = metric.is_none();
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Index types of scalar fields: the fields and parameters that each supports.
 
+use roost_core::config::Index;
 use roost_core::error::Rejection;
 use roost_core::pb::schema::{DataType, FieldSchema};
 
@@ -35,11 +36,11 @@ pub(crate) fn is_bitmap(index_type: &str) -> bool {
 }
 
 /// Adds the parameters without which data nodes cannot build an index of this type.
-pub(crate) fn complete(index_type: &str, cardinality_limit: u32, params: &mut Map) {
+pub(crate) fn complete(index_type: &str, settings: &Index, params: &mut Map) {
     if index_type == HYBRID {
-        params.entry(CARDINALITY.to_owned()).or_insert_with(|| cardinality_limit.to_string());
-        params.insert("hybrid_low_cardinality_index_type".to_owned(), BITMAP.to_owned());
-        params.insert("hybrid_high_cardinality_index_type".to_owned(), SORTED.to_owned());
+        params.entry(CARDINALITY.to_owned()).or_insert_with(|| settings.bitmap_cardinality_limit.to_string());
+        params.insert("hybrid_low_cardinality_index_type".to_owned(), settings.hybrid_low_type.clone());
+        params.insert("hybrid_high_cardinality_index_type".to_owned(), settings.hybrid_high_type.clone());
     }
 }
 

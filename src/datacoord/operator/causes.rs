@@ -3,10 +3,11 @@
 use std::io;
 
 use roost_core::client::data::Cause;
-use roost_core::config::ObjectStorage;
+use roost_core::config::{Compaction, Config};
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
+use roost_core::state::limits::MIN_INDEXED_ROWS;
 use roost_core::state::tables::PARTITIONS;
 use roost_core::state::task::is_compaction;
 use roost_core::state::vector::vector_fields;
@@ -22,6 +23,9 @@ const MERGED: &str = "merged";
 const VISIBLE: &str = "visible";
 pub(super) const DELETED: &str = "deleted";
 
+const NOT_AUTOMATIC: &str = "the setting `compaction.automatic` (dataCoord.compaction.enableAutoCompaction) is false; \
+                             use `roostctl compaction run`";
+
 /// Explains the state of segments, from one view.
 pub(super) struct Explainer<'a> {
     read: &'a dyn Read,
@@ -36,7 +40,7 @@ impl<'a> Explainer<'a> {
     }
 
     /// Returns all causes for one segment.
-    pub(super) fn causes(&self, segment: &store::Segment, settings: &ObjectStorage) -> io::Result<Vec<Cause>> {
+    pub(super) fn causes(&self, segment: &store::Segment, config: &Config) -> io::Result<Vec<Cause>> {
         let collection = self.view.collection_by_id(segment.collection_id)?;
         let mut found = Vec::new();
         let mut add = |lacks: &str, texts: Vec<String>| {
@@ -44,12 +48,12 @@ impl<'a> Explainer<'a> {
         };
         if segment.state() == SegmentState::Dropped {
             add(VISIBLE, vec![self.why_dropped(segment, collection.as_ref())?]);
-            add(DELETED, garbage::why_kept(self.read, settings, segment)?);
+            add(DELETED, garbage::why_kept(self.read, &config.object_storage, segment)?);
             return Ok(found);
         }
         if let Some(collection) = &collection {
             add(INDEXED, self.unindexed(segment, collection)?);
-            add(MERGED, vec![self.unmerged(segment, collection)?]);
+            add(MERGED, vec![self.unmerged(segment, collection, &config.compaction)?]);
         }
         add(VISIBLE, self.invisible(segment, collection.as_ref())?);
         let owner = if collection.is_some() { "it is in use" } else { "it is about to be dropped" };
@@ -99,11 +103,16 @@ impl<'a> Explainer<'a> {
                 texts.push(format!("the vector field {} has no index, so create one", field.name));
             }
         }
+        let min_rows = self.view.tasks().rules()?.min_indexed_rows;
         for index in &indexes {
             let built = self.view.tasks().index(segment.id, index.id)?;
             let has_no_files = built.is_some_and(|built| built.files.is_empty());
             match self.lacks(segment, index)? {
                 Some(reason) => texts.push(format!("index {}: {reason}", index.name)),
+                None if has_no_files && segment.rows >= MIN_INDEXED_ROWS && segment.rows < min_rows => {
+                    let setting = "the setting `index.min_segment_rows`";
+                    texts.push(format!("index {}: not built below {min_rows} rows, because of {setting}", index.name));
+                }
                 None if has_no_files => {
                     texts.push(format!("index {}: not needed, because a search of all rows is as fast", index.name));
                 }
@@ -116,7 +125,12 @@ impl<'a> Explainer<'a> {
         Ok(texts)
     }
 
-    fn unmerged(&self, segment: &store::Segment, collection: &store::Collection) -> io::Result<String> {
+    fn unmerged(
+        &self,
+        segment: &store::Segment,
+        collection: &store::Collection,
+        settings: &Compaction,
+    ) -> io::Result<String> {
         if let Some(task) = tasks::of_segment(self.read, segment.id)?.iter().find(|task| !task.inputs.is_empty()) {
             return Ok(format!("compaction {} will replace it: {}", task.id, self.nodes.waits_for(&self.view, task)?));
         }
@@ -125,15 +139,21 @@ impl<'a> Explainer<'a> {
         if let Some(failure) = of_compactions.max_by_key(|failure| failure.at_ms) {
             return Ok(format!("its {} {failure}", tasks::name(failure)));
         }
+        let property = merges_automatically(collection);
         Ok(match segment.level() {
             _ if segment.state() != SegmentState::Flushed => "only flushed segments are merged",
             _ if segment.is_v3() => "its files have the storage format V3, which Roost does not compact",
+            _ if !settings.enabled => "the setting `compaction.enabled` (dataCoord.enableCompaction) is false",
+            SegmentLevel::L0 if !settings.automatic => NOT_AUTOMATIC,
             SegmentLevel::L0 => "its deletes will be written into the files of other segments when there are enough",
-            _ if !merges_automatically(collection) => {
+            _ if property.is_none() && !settings.automatic => NOT_AUTOMATIC,
+            _ if property == Some(false) => {
                 "its collection has `collection.autocompaction.enabled=false`; use `roostctl compaction run`"
             }
             _ if !segment.sorted => "only sorted segments are merged",
-            _ if !self.view.tasks().covered(collection.id)?.has(segment)? => "only indexed segments are merged",
+            _ if settings.only_indexed && !self.view.tasks().covered(collection.id)?.has(segment)? => {
+                "only indexed segments are merged"
+            }
             _ => "it is large, or no others of a similar size are ready; `roostctl compaction run` rewrites it anyway",
         }
         .to_owned())

@@ -24,8 +24,10 @@ use roost_core::cluster::call_error::{CallError, grpc};
 use roost_core::cluster::metastore::reply;
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::error::Rejection;
+use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::data::GcControlRequest;
 use roost_core::pb::internal::GetImportProgressRequest;
+use roost_core::pb::milvus::CreateIndexRequest;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 use roost_raft::kv::Read;
@@ -116,6 +118,7 @@ impl OperatorService {
             Row::here("DescribeSegment").unaudited(),
             Row::here("ListIndexes").unaudited(),
             Row::here("DescribeIndex").unaudited(),
+            Row::log("CreateFieldIndex"),
             Row::here("ListCompactions").unaudited(),
             Row::here("DescribeCompaction").unaudited(),
             Row::log("RunCompaction"),
@@ -144,8 +147,8 @@ impl Data for OperatorService {
     }
 
     async fn describe_segment(&self, request: Request<DescribeSegmentRequest>) -> Answer<DescribeSegmentResponse> {
-        let settings = self.0.storage.clone();
-        self.read(request, move |read, asked| segments::describe(read, &settings, asked.id)).await
+        let config = self.0.config.get();
+        self.read(request, move |read, asked| segments::describe(read, &config, asked.id)).await
     }
 
     async fn list_indexes(&self, request: Request<Filter>) -> Answer<ListIndexesResponse> {
@@ -154,6 +157,15 @@ impl Data for OperatorService {
 
     async fn describe_index(&self, request: Request<DescribeIndexRequest>) -> Answer<DescribeIndexResponse> {
         self.read(request, indexes::describe).await
+    }
+
+    async fn create_field_index(&self, request: Request<CreateFieldIndexRequest>) -> Answer<CreateFieldIndexResponse> {
+        let asked = CallContext::of(request)?;
+        let CreateFieldIndexRequest { db_name, collection_name, field_name, index_name, params } =
+            asked.message.clone();
+        let extra_params = params.into_iter().map(|(key, value)| KeyValuePair { key, value }).collect();
+        let index = CreateIndexRequest { base: None, db_name, collection_name, field_name, index_name, extra_params };
+        grpc(self.0.create_index(&asked.about(index)).await.map(|()| CreateFieldIndexResponse {}))
     }
 
     async fn list_compactions(&self, request: Request<ListCompactionsRequest>) -> Answer<ListCompactionsResponse> {
@@ -234,8 +246,8 @@ impl Data for OperatorService {
         &self,
         request: Request<ListDroppedCollectionsRequest>,
     ) -> Answer<ListDroppedCollectionsResponse> {
-        let settings = self.0.storage.clone();
-        self.read(request, move |read, asked| crate::undrop::list(read, &settings, asked)).await
+        let config = self.0.config.get();
+        self.read(request, move |read, asked| crate::undrop::list(read, &config.object_storage, asked)).await
     }
 
     async fn undrop_collection(&self, request: Request<UndropCollectionRequest>) -> Answer<UndropCollectionResponse> {

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_core::client::data::{Cause, DescribeSegmentResponse, Filter, ListSegmentsResponse, Segment, SegmentIndex};
 use roost_core::cluster::call_error::CallError;
-use roost_core::config::ObjectStorage;
+use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
@@ -54,11 +54,7 @@ fn answer(page: Result<page::Page<Segment>, CallError>) -> Result<ListSegmentsRe
 }
 
 /// Returns one segment with its indexes and tasks, and why it is in its state.
-pub(super) fn describe(
-    read: &dyn Read,
-    settings: &ObjectStorage,
-    id: i64,
-) -> Result<DescribeSegmentResponse, CallError> {
+pub(super) fn describe(read: &dyn Read, config: &Config, id: i64) -> Result<DescribeSegmentResponse, CallError> {
     let view = View::new(read);
     let Some(row) = view.segments().get(id)? else { return discarded(read, id) };
     let (files, known) = (view.segments().files(id)?, view.indexes(row.collection_id)?);
@@ -86,7 +82,7 @@ pub(super) fn describe(
     Ok(DescribeSegmentResponse {
         indexes: view.tasks().indexes(id)?.into_iter().map(index).collect(),
         tasks: tasks::of_segment(read, id)?.iter().map(tasks::line).collect(),
-        causes: Explainer::new(read)?.causes(&row, settings)?,
+        causes: Explainer::new(read)?.causes(&row, config)?,
         row_files: logs(&files.binlogs),
         delete_files: logs(&files.deltalogs),
         segment: Some(line(row)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 use roost_core::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequest, RunCompactionRequest};
 use roost_core::cluster::call_error::CallError;
-use roost_core::config::ObjectStorage;
+use roost_core::config::Config;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::store::{self, TaskKind, WorkerRole};
 use roost_core::state::task::{AssignTask, FinishTask, OrderCompaction, SortedSegment, TaskOutput};
@@ -92,7 +92,7 @@ impl Site {
 
     /// Returns the causes for a segment, one text each.
     fn causes(&self, id: i64) -> Vec<String> {
-        let found = segments::describe(&self.world.tables, &ObjectStorage::default(), id).unwrap();
+        let found = segments::describe(&self.world.tables, &Config::default(), id).unwrap();
         found.causes.into_iter().map(|cause| format!("{}: {}", cause.lacks, cause.text)).collect()
     }
 
@@ -158,7 +158,13 @@ fn a_segment_explains_itself_until_it_is_replaced() {
         "deleted: it is in use",
     ];
     assert_eq!(site.causes(new), expected);
-    let missing = segments::describe(&site.world.tables, &ObjectStorage::default(), 1);
+    let mut config = Config::default();
+    let merged = |config: &Config| segments::describe(&site.world.tables, config, new).unwrap().causes.remove(1).text;
+    config.compaction.automatic = false;
+    assert!(merged(&config).contains("`compaction.automatic`"), "{}", merged(&config));
+    config.compaction.enabled = false;
+    assert!(merged(&config).contains("`compaction.enabled`"), "{}", merged(&config));
+    let missing = segments::describe(&site.world.tables, &Config::default(), 1);
     assert!(refused(missing).contains("segment not found"));
 }
 

@@ -342,3 +342,16 @@ async fn saves_that_are_rejected_for_good_are_counted() {
         assert!(text.contains(line), "{text}");
     }
 }
+
+#[tokio::test]
+async fn compactions_are_refused_while_they_are_disabled() {
+    let cluster = Cluster::new().await;
+    let request = roost_core::pb::milvus::ManualCompactionRequest::default();
+    let request = roost_core::rpc::handler::CallContext::of(asked(request)).unwrap();
+    assert_eq!(cluster.datacoord.compact(&request).await.unwrap().compaction_id, -1);
+    let mut config = Config::default();
+    config.compaction.enabled = false;
+    cluster.datacoord.config.replace(config);
+    let refusal = cluster.datacoord.compact(&request).await.unwrap_err().to_string();
+    assert!(refusal.contains("compaction.enabled"), "{refusal}");
+}

@@ -11,7 +11,7 @@ use roost_core::state::View;
 use roost_core::state::task::missing_statistics;
 
 pub(super) struct Backlog {
-    with_json: bool,
+    pub with_json: bool,
     /// The schema version of each collection that was added.
     versions: HashMap<i64, i32>,
     open: HashMap<i64, Unchecked>,

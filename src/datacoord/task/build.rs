@@ -1,6 +1,6 @@
 //! The request to build an index of one segment.
 
-use roost_core::config::ObjectStorage;
+use roost_core::config::{Index, ObjectStorage};
 use roost_core::objects::files::{INDEX_FOLDER, below};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::data::Binlog;
@@ -14,11 +14,10 @@ use super::subject::Subject;
 
 /// Set if every query node can read indexes without an additional encoding.
 const NON_ENCODING: &str = "index.nonEncoding";
-/// Milvus' `knowhere.<type>.build.*` of both types of indexes on disk, unless the index sets them.
-const ON_DISK: [(&str, &str); 3] =
-    [("max_degree", "56"), ("pq_code_budget_gb_ratio", "0.125"), ("search_list_size", "100")];
-/// Milvus' common.DiskIndex.SearchCacheBudgetGBRatio, which replaces the value of a DISKANN index.
-const SEARCH_CACHE: (&str, &str) = ("search_cache_budget_gb_ratio", "0.100000");
+/// The setting replaces this parameter of a DISKANN index.
+const SEARCH_CACHE: &str = "search_cache_budget_gb_ratio";
+/// The parameter that names another type to build.
+const OVERRIDE: &str = "override_index_type";
 
 pub(super) fn request(
     subject: &Subject,
@@ -40,7 +39,7 @@ pub(super) fn request(
         build_id: task.task_id(),
         index_version: task.attempt,
         storage_config: Some(storage.to_wire()),
-        index_params: index_params(&index, versions.non_encoding),
+        index_params: index_params(&subject.config.index, &index, versions.non_encoding),
         type_params: pairs(&index.type_params),
         num_rows: segment.rows,
         current_index_version: versions.vector,
@@ -65,19 +64,29 @@ pub(super) fn request(
     }
 }
 
-fn index_params(index: &store::Index, non_encoding: bool) -> Vec<KeyValuePair> {
-    let pair = |(key, value): (&str, &str)| KeyValuePair { key: key.to_owned(), value: value.to_owned() };
+fn index_params(settings: &Index, index: &store::Index, non_encoding: bool) -> Vec<KeyValuePair> {
     let mut params = pairs(&index.index_params);
-    let index_type = index.param(INDEX_TYPE).unwrap_or_default();
-    if matches!(index_type, "DISKANN" | "AISAQ") {
-        params.extend(ON_DISK.into_iter().filter(|(key, _)| index.param(key).is_none()).map(pair));
+    let mut index_type = index.param(INDEX_TYPE).unwrap_or_default();
+    let defaults = settings.engine_defaults(index_type);
+    for (key, value) in defaults.iter().filter(|(key, _)| index.param(key).is_none()) {
+        set(&mut params, key, value);
+    }
+    let other_type = index.param(OVERRIDE).or(defaults.get(OVERRIDE).copied());
+    if let Some(other_type) = other_type.filter(|other| settings.use_engine_params && !other.is_empty()) {
+        index_type = other_type;
+        settings.engine_defaults(index_type).into_iter().for_each(|(key, value)| set(&mut params, key, value));
+        set(&mut params, INDEX_TYPE, index_type);
     }
     if index_type == "DISKANN" {
-        params.retain(|param| param.key != SEARCH_CACHE.0);
-        params.push(pair(SEARCH_CACHE));
+        set(&mut params, SEARCH_CACHE, &format!("{:.6}", settings.diskann.search_cache_ratio));
     }
-    params.push(pair((NON_ENCODING, &non_encoding.to_string())));
+    set(&mut params, NON_ENCODING, &non_encoding.to_string());
     params
+}
+
+fn set(params: &mut Vec<KeyValuePair>, key: &str, value: &str) {
+    params.retain(|param| param.key != key);
+    params.push(KeyValuePair { key: key.to_owned(), value: value.to_owned() });
 }
 
 /// Returns the logs that hold only this field. A node finds the columns of other groups in `insert_logs`.
@@ -95,7 +104,7 @@ fn partition_key(subject: &Subject, index: &store::Index, field: &FieldSchema) -
     let graph = index.param(INDEX_TYPE).is_some_and(|index_type| index_type.starts_with("HNSW"));
     let vectors = [BinaryVector, FloatVector, Float16Vector, BFloat16Vector].map(i32::from);
     let key = subject.schema.fields.iter().find(|field| field.is_partition_key);
-    match key.filter(|_| graph && vectors.contains(&field.data_type)) {
+    match key.filter(|_| subject.config.index.materialized_view && graph && vectors.contains(&field.data_type)) {
         Some(key) => vec![OptionalFieldInfo {
             field_id: key.field_id,
             field_name: key.name.clone(),

@@ -55,7 +55,7 @@ fn cluster(subject: &Subject, common: CompactionPlan, storage: &ObjectStorage) -
     let logs = subject.inputs().flat_map(|(_, files)| &files.binlogs).flat_map(|group| &group.binlogs);
     let size = logs.map(|log| log.memory_size).fold(0, i64::saturating_add);
     let rows = i128::from(common.total_rows) * i128::from(common.max_size) / i128::from(size.max(1));
-    let count = |rows: i128| i64::try_from(rows).unwrap_or(i64::MAX).max(1);
+    let count = |ratio: f64| ((rows as f64 * ratio) as i64).max(1);
     CompactionPlan {
         r#type: CompactionType::ClusteringCompaction.into(),
         clustering_key_field: subject.clustering_key().unwrap_or_default(),
@@ -64,9 +64,8 @@ fn cluster(subject: &Subject, common: CompactionPlan, storage: &ObjectStorage) -
             "" => NO_ANALYSIS.to_owned(),
             root => format!("{root}/{NO_ANALYSIS}"),
         },
-        max_segment_rows: count(rows),
-        // Milvus' dataCoord.compaction.clustering.preferSegmentSizeRatio.
-        prefer_segment_rows: count(rows * 4 / 5),
+        max_segment_rows: count(subject.config.compaction.clustering_max_ratio),
+        prefer_segment_rows: count(subject.config.compaction.clustering_preferred_ratio),
         current_scalar_index_version: 0,
         ..common
     }

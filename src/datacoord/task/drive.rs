@@ -2,7 +2,7 @@
 //! result or the failure. Each attempt has new files.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -68,20 +68,23 @@ impl Shared {
         if task.kind() == TaskKind::L0Compaction && subject.has_v3() {
             return Err(Stopped::Failed("the deletes concern a segment of storage V3".to_owned()));
         }
-        node.create(&subject.order(&task, slots, &self.cluster, &self.storage), &name(&task)).await?;
+        let order = subject.order(&task, slots, &self.cluster, &subject.config.object_storage);
+        node.create(&order, &name(&task)).await?;
         self.follow(&task, &node, false).await
     }
 
     /// Polls a node until it has finished the task. If the task may be unknown there, a failure is not final.
     async fn follow(&self, task: &store::Task, node: &DataNode, may_be_unknown: bool) -> Result<(), Stopped> {
         let mut poll = Poll::new(&self.nodes, node, name(task));
-        let limit = self.time_limit(task)?;
+        let used = Duration::from_millis(self.leader.view()?.clock_ms()?.saturating_sub(task.given_ms));
+        let began = Instant::now();
         loop {
             let response = poll.next().await?;
             if let Some(status) = response.status.as_ref().filter(|status| status.code == NOT_READY) {
                 self.nodes.drop_task(node, name(task)).await;
                 return Err(Error::Refused(node.id, status.code, status.reason.clone()).into());
             }
+            let limit = TimeLimit::new(&self.config.get().compaction, task.attempt, used + began.elapsed());
             match answer(task, response) {
                 Answer::Running if limit.is_exceeded() => {
                     self.nodes.drop_task(node, name(task)).await;
@@ -117,11 +120,6 @@ impl Shared {
         }
     }
 
-    fn time_limit(&self, task: &store::Task) -> io::Result<TimeLimit> {
-        let used_ms = self.leader.view()?.clock_ms()?.saturating_sub(task.given_ms);
-        Ok(TimeLimit::new(&self.settings, task.attempt, Duration::from_millis(used_ms)))
-    }
-
     /// Whether the log has ended this attempt, so that its result would be rejected.
     fn is_cancelled(&self, task: &store::Task) -> io::Result<bool> {
         Ok(self.task(task.id)?.is_none_or(|now| now.attempt != task.attempt || now.node == 0))
@@ -138,11 +136,12 @@ impl Shared {
 
     /// Returns `None` if the task is not needed.
     fn subject(&self, task: &store::Task) -> io::Result<Option<Subject>> {
+        let config = self.config.get();
         // The log queues statistics whatever the settings say, because it must not depend on them.
-        if task.kind() == TaskKind::Json && !self.settings.json_shredding {
+        if task.kind() == TaskKind::Json && !config.compaction.json_shredding {
             return Ok(None);
         }
-        Subject::read(self.leader.view()?.as_ref(), task)
+        Subject::read(self.leader.view()?.as_ref(), task, config)
     }
 
     fn is_wanted(&self, task: &store::Task) -> io::Result<bool> {

@@ -19,7 +19,7 @@ const REST_MIN: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of segments whose files one look reads.
 const SEGMENTS_PER_LOOK: usize = 2048;
-/// Time between two repetitions of failed tasks (Milvus: dataCoord.gc.interval).
+/// Time between two repetitions of failed tasks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs until it is cancelled.
@@ -75,8 +75,10 @@ impl Inspector<'_> {
     /// Adds the changes to the backlog, and checks its next segments.
     async fn search(&mut self, changes: &Changes) -> Result<(), CallError> {
         let changed = changes.take();
-        let wants_all = changed.everything || self.backlog.is_none();
-        let mut backlog = self.backlog.take().unwrap_or_else(|| Backlog::new(self.shared.settings.json_shredding));
+        let with_json = self.shared.config.get().compaction.json_shredding;
+        let known = self.backlog.take().filter(|backlog| backlog.with_json == with_json);
+        let wants_all = changed.everything || known.is_none();
+        let mut backlog = known.unwrap_or_else(|| Backlog::new(with_json));
         let retries = Instant::now() >= self.retry_after;
         if retries {
             self.retry_after = Instant::now() + RETRY_INTERVAL;

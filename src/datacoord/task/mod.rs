@@ -8,7 +8,8 @@
 //! - `subject`: the input of a task; `sort`, `compact`, `build`, `statistics`: the requests, as Milvus' own
 //!   coordinator sends them;
 //! - `slots`: the slots that a task needs; `versions`: index versions that query nodes can load;
-//! - `starts`: indexes for existing segments; `inspect`, `backlog`: statistics for them.
+//! - `starts`: indexes for existing segments; `inspect`, `backlog`: statistics for them;
+//! - `rules`: commits the settings that commands need.
 
 mod answer;
 mod backlog;
@@ -17,6 +18,7 @@ mod compact;
 mod drive;
 mod inspect;
 mod queue;
+mod rules;
 mod schedule;
 mod slots;
 mod sort;
@@ -26,7 +28,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time_limit;
-mod versions;
+pub(crate) mod versions;
 
 use std::sync::Arc;
 
@@ -37,7 +39,7 @@ use crate::shared::Shared;
 
 /// Orders and runs tasks while this node leads.
 pub(crate) async fn run(shared: &Arc<Shared>) {
-    tokio::join!(schedule::run(shared), starts::look(shared), inspect::run(shared));
+    tokio::join!(schedule::run(shared), starts::look(shared), inspect::run(shared), rules::run(shared));
 }
 
 /// Waits for a change of tasks.

@@ -1,38 +1,28 @@
-//! The slots that a task needs on a data node. They follow Milvus' settings `dataCoord.slot.*` and the size of the
-//! input.
+//! The slots that a task needs on a data node. They follow the settings and the size of the input.
 
+use roost_core::config::Tasks;
 use roost_core::pb::store::TaskKind;
 
 const MIB: u64 = 1 << 20;
-/// Milvus' dataCoord.slot.indexTaskSlotUsage and scalarIndexTaskSlotUsage.
-const INDEX: i64 = 64;
-const SCALAR_INDEX: i64 = 16;
-/// Milvus' dataCoord.slot.statsTaskSlotUsage.
-const STATISTICS: i64 = 8;
-/// Milvus' dataCoord.slot.mixCompactionSlotUsage, clusteringCompactionSlotUsage and l0DeleteCompactionSlotUsage.
-const MERGE: i64 = 4;
-const CLUSTER: i64 = 65_535;
-const DELETES: i64 = 8;
-/// Deletes that a node checks together (Milvus: common.bloomFilterApplyBatchSize).
-const DELETES_AT_ONCE: i64 = 1000;
 
 /// `bytes` is the size in memory: of the indexed field for an index, else of the segment.
-pub(super) fn slots(kind: TaskKind, of_vectors: bool, bytes: u64) -> i64 {
+pub(super) fn slots(settings: &Tasks, kind: TaskKind, of_vectors: bool, bytes: u64) -> i64 {
     let taken = match kind {
-        TaskKind::Index => by_size(if of_vectors { INDEX } else { SCALAR_INDEX }, bytes, [4, 16, 64]),
-        TaskKind::Json => by_size(STATISTICS, bytes.saturating_mul(2), [2, 4, 8]),
-        TaskKind::Merge => MERGE,
-        TaskKind::Cluster => CLUSTER,
+        TaskKind::Index if of_vectors => by_size(settings.index_slots, bytes, [4, 16, 64]),
+        TaskKind::Index => by_size(settings.scalar_index_slots, bytes, [4, 16, 64]),
+        TaskKind::Json => by_size(settings.statistics_slots, bytes.saturating_mul(2), [2, 4, 8]),
+        TaskKind::Merge => settings.merge_slots,
+        TaskKind::Cluster => settings.clustering_slots,
         TaskKind::Sort | TaskKind::Text | TaskKind::L0Compaction | TaskKind::Unspecified => {
-            by_size(STATISTICS, bytes, [2, 4, 8])
+            by_size(settings.statistics_slots, bytes, [2, 4, 8])
         }
     };
     taken.max(1)
 }
 
 /// Returns the slots for writing this many deletes into other segments.
-pub(super) fn for_deletes(rows: i64) -> i64 {
-    (DELETES.saturating_mul(rows) / DELETES_AT_ONCE).max(1)
+pub(super) fn for_deletes(settings: &Tasks, rows: i64) -> i64 {
+    (settings.level0_slots.saturating_mul(rows) / i64::from(settings.delete_batch.max(1))).max(1)
 }
 
 /// `parts` contains the divisors of the full usage above 100 MiB, above 10 MiB, and below.
@@ -66,8 +56,8 @@ mod tests {
             (TaskKind::Merge, false, 900, 4),
             (TaskKind::Cluster, false, 0, 65_535),
         ] {
-            assert_eq!(slots(kind, vectors, mib * MIB), expected, "{kind:?} of {mib} MiB");
+            assert_eq!(slots(&Tasks::default(), kind, vectors, mib * MIB), expected, "{kind:?} of {mib} MiB");
         }
-        assert_eq!([0, 200, 300, 5000].map(for_deletes), [1, 1, 2, 40]);
+        assert_eq!([0, 200, 300, 5000].map(|rows| for_deletes(&Tasks::default(), rows)), [1, 1, 2, 40]);
     }
 }

@@ -1,6 +1,6 @@
 //! The request to sort a segment: a compaction plan with one input.
 
-use roost_core::config::ObjectStorage;
+use roost_core::config::{Config, ObjectStorage};
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
 use roost_core::pb::store;
@@ -9,14 +9,15 @@ use serde::Serialize;
 
 use super::subject::Subject;
 
-const NS_PER_S: i64 = 1_000_000_000;
-/// Milvus' dataCoord.segment.maxSize.
-const SEGMENT_BYTES: i64 = 1 << 30;
+const NS_PER_MS: i64 = 1_000_000;
 
 pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &ObjectStorage) -> CompactionPlan {
     let segment = &subject.segment;
     // Without a TTL, or with a negative one, rows never expire.
-    let ttl_s = subject.property(TTL_SECONDS).and_then(|seconds| seconds.parse::<i64>().ok()).unwrap_or(-1);
+    let ttl_ms = match subject.property(TTL_SECONDS) {
+        Some(seconds) => seconds.parse::<i64>().ok().map(|seconds| seconds.saturating_mul(1000)),
+        None => i64::try_from(subject.config.compaction.default_ttl_ms).ok().filter(|ttl_ms| *ttl_ms > 0),
+    };
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
         plan_id: task.task_id(),
@@ -24,16 +25,16 @@ pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &
         start_time: i64::try_from(subject.now_ms / 1000).unwrap_or(i64::MAX),
         r#type: CompactionType::SortCompaction.into(),
         channel: segment.vchannel.clone(),
-        collection_ttl: ttl_s.saturating_mul(NS_PER_S),
+        collection_ttl: ttl_ms.unwrap_or(-1000).saturating_mul(NS_PER_MS),
         total_rows: segment.rows,
         schema: Some(subject.schema.clone()),
         begin_log_id: task.first_log,
         // The id after the task's is reserved for the sorted segment.
         pre_allocated_segment_i_ds: ids(task.id.saturating_add(1), 1),
         slot_usage: slots,
-        max_size: SEGMENT_BYTES,
+        max_size: i64::try_from(subject.full_bytes).unwrap_or(i64::MAX),
         pre_allocated_log_i_ds: ids(task.first_log, task.logs),
-        json_params: params(storage),
+        json_params: params(&subject.config, storage),
         current_scalar_index_version: subject.versions.scalar,
         ..CompactionPlan::default()
     }
@@ -56,7 +57,7 @@ pub(super) fn input(segment: &store::Segment, files: &store::SegmentFiles) -> Co
     }
 }
 
-/// Settings that data nodes read as JSON beside the plan, with Milvus' defaults.
+/// Settings that data nodes read as JSON beside the plan.
 #[derive(Serialize)]
 struct Params<'s> {
     storage_version: i64,
@@ -141,15 +142,15 @@ impl<'s> From<&'s StorageConfig> for Storage<'s> {
     }
 }
 
-fn params(storage: &ObjectStorage) -> String {
+fn params(settings: &Config, storage: &ObjectStorage) -> String {
     let config = storage.to_wire();
     let params = Params {
         storage_version: 2,
-        binlog_max_size: 64 << 20,
-        use_merge_sort: true,
-        max_segment_merge_sort: 30,
-        prefer_segment_size_ratio: 0.8,
-        bloom_filter_apply_batch_size: 1000,
+        binlog_max_size: settings.tasks.binlog_bytes,
+        use_merge_sort: settings.tasks.merge_sort,
+        max_segment_merge_sort: settings.tasks.merge_sort_segments,
+        prefer_segment_size_ratio: settings.compaction.clustering_preferred_ratio,
+        bloom_filter_apply_batch_size: settings.tasks.delete_batch.into(),
         storage_config: Storage::from(&config),
     };
     // Plain data always has a JSON form.

@@ -39,9 +39,9 @@ pub(super) fn request(
         task_slot: slots,
         storage_version: segment.storage_version,
         current_scalar_index_version: subject.versions.scalar,
-        json_stats_max_shredding_columns: 1024,
-        json_stats_shredding_ratio_threshold: 0.3,
-        json_stats_write_batch_size: 81_920,
+        json_stats_max_shredding_columns: subject.config.tasks.json_max_columns,
+        json_stats_shredding_ratio_threshold: subject.config.tasks.json_column_ratio,
+        json_stats_write_batch_size: subject.config.tasks.json_batch_rows,
         manifest_path: segment.manifest_path.clone(),
         ..CreateStatsRequest::default()
     }

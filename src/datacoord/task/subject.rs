@@ -2,9 +2,10 @@
 //! versions.
 
 use std::io;
+use std::sync::Arc;
 
 use prost::Message;
-use roost_core::config::ObjectStorage;
+use roost_core::config::{Config, ObjectStorage};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::{self, TaskKind};
@@ -15,10 +16,9 @@ use roost_raft::kv::Read;
 use super::slots::{for_deletes, slots};
 use super::versions::Versions;
 use super::{build, compact, sort, statistics};
+use crate::compaction::full_bytes;
 use crate::data_nodes::node::Order;
 
-/// The number of ids that Milvus reserves for each input log (dataCoord.compaction.preAllocateIDExpansionFactor).
-const IDS_PER_LOG: u64 = 10_000;
 /// The number of ids for files with deletes. The segments that need one are chosen when the ids are reserved.
 const DELETE_IDS: u64 = 1_000_000;
 
@@ -41,11 +41,14 @@ pub(super) struct Subject {
     pub(super) versions: Versions,
     /// The replicated clock.
     pub(super) now_ms: u64,
+    /// The size of a full segment of the collection.
+    pub(super) full_bytes: u64,
+    pub(super) config: Arc<Config>,
 }
 
 impl Subject {
     /// Returns `None` if the task is no longer needed.
-    pub(super) fn read(read: &dyn Read, task: &store::Task) -> io::Result<Option<Self>> {
+    pub(super) fn read(read: &dyn Read, task: &store::Task, config: Arc<Config>) -> io::Result<Option<Self>> {
         let view = View::new(read);
         let Some(segments) = view.tasks().wanted(task)? else { return Ok(None) };
         let with_files = |segment: store::Segment| {
@@ -68,9 +71,11 @@ impl Subject {
             version: row.schema_version,
             ..row.decoded_schema()?
         };
+        let indexes = view.indexes(task.collection_id)?;
         Ok(Some(Subject {
-            index: view.indexes(task.collection_id)?.into_iter().find(|index| index.id == task.index_id),
-            versions: Versions::read(read)?,
+            full_bytes: full_bytes(&schema, &indexes, &config.compaction),
+            index: indexes.into_iter().find(|index| index.id == task.index_id),
+            versions: Versions::read(&view, &config.index)?,
             now_ms: view.clock_ms()?,
             properties: row.properties,
             segment,
@@ -78,6 +83,7 @@ impl Subject {
             others,
             targets,
             schema,
+            config,
         }))
     }
 
@@ -121,7 +127,7 @@ impl Subject {
     /// Returns the slots that the task needs.
     pub(super) fn slots(&self, task: &store::Task) -> i64 {
         if task.kind() == TaskKind::L0Compaction {
-            return for_deletes(self.deletes());
+            return for_deletes(&self.config.tasks, self.deletes());
         }
         let bytes = |group: &FieldBinlog| {
             let sizes = group.binlogs.iter().map(|log| u64::try_from(log.memory_size).unwrap_or(0));
@@ -132,7 +138,7 @@ impl Subject {
             None => self.files.binlogs.iter().map(bytes).fold(0, u64::saturating_add),
         };
         let of_vectors = self.field().is_some_and(is_vector_field);
-        slots(task.kind(), of_vectors, size)
+        slots(&self.config.tasks, task.kind(), of_vectors, size)
     }
 
     /// Returns how many file ids an attempt gets. With too few the attempt fails; unused ids cost nothing.
@@ -141,14 +147,15 @@ impl Subject {
             let all = [&files.binlogs, &files.statslogs, &files.deltalogs, &files.bm25_logs];
             all.into_iter().flatten().map(|group| group.binlogs.len() as u64).sum()
         };
+        let ids_per_log = u64::from(self.config.tasks.ids_per_log);
         let wanted = match task.kind() {
             TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => {
-                self.inputs().map(|(_, files)| logs(files)).sum::<u64>().max(1) * IDS_PER_LOG
+                self.inputs().map(|(_, files)| logs(files)).sum::<u64>().max(1).saturating_mul(ids_per_log)
             }
             TaskKind::L0Compaction => DELETE_IDS,
             TaskKind::Text | TaskKind::Json => {
                 let (fields, functions) = (self.schema.fields.len() as u64, self.schema.functions.len() as u64);
-                fields * IDS_PER_LOG + functions + 1
+                fields * ids_per_log + functions + 1
             }
             TaskKind::Index | TaskKind::Unspecified => 0,
         };

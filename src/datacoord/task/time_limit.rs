@@ -1,7 +1,7 @@
 //! The time that a data node gets for one attempt. A task that a node reports as running for ever would hold back the
 //! sorts and the deletes of its partition.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use roost_core::config::Compaction;
 
@@ -12,8 +12,7 @@ const FACTOR_MAX: u32 = 8;
 
 pub(crate) struct TimeLimit {
     allowed: Duration,
-    /// `None` without a limit.
-    ends: Option<Instant>,
+    used: Duration,
 }
 
 impl TimeLimit {
@@ -21,12 +20,11 @@ impl TimeLimit {
     pub(crate) fn new(settings: &Compaction, attempt: i64, used: Duration) -> Self {
         let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).saturating_pow(2).clamp(1, FACTOR_MAX);
         let allowed = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
-        let ends = Instant::now().checked_add(allowed.saturating_sub(used)).filter(|_| !allowed.is_zero());
-        TimeLimit { allowed, ends }
+        TimeLimit { allowed, used }
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.ends.is_some_and(|ends| ends <= Instant::now())
+        !self.allowed.is_zero() && self.used >= self.allowed
     }
 
     pub(crate) fn failure(&self) -> Stopped {

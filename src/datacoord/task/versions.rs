@@ -1,10 +1,11 @@
 //! The index versions that query nodes can load, from their sessions. Indexes of newer versions would be useless.
+//! The settings may choose another version within that range, and have segments rewritten to get it.
 
 use std::io;
 
-use roost_core::pb::store::WorkerRole;
+use roost_core::config::Index;
+use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::{View, keyspace};
-use roost_raft::kv::Read;
 use serde::Deserialize;
 
 /// The versions that all query nodes support.
@@ -36,35 +37,123 @@ struct Range {
     most: i32,
 }
 
+/// The versions for which a segment is rewritten, so that its indexes are built again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rebuild {
+    vector: Stale,
+    scalar: Stale,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stale {
+    #[default]
+    Never,
+    Below(i32),
+    OtherThan(i32),
+}
+
+/// What the settings and the query nodes say about one kind of index.
+struct Choice {
+    ranges: Vec<Range>,
+    /// Negative: none.
+    target: i32,
+    /// Whether the target counts also if it is older than the nodes' version.
+    is_forced: bool,
+}
+
 impl Versions {
-    pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        let mut sessions = Vec::new();
-        for worker in View::new(read).workers()? {
-            if worker.role() == WorkerRole::QueryNode {
-                let row = keyspace::get(read, &worker.key)?;
-                // A worker is only registered if its session could be read.
-                sessions.push(row.and_then(|row| serde_json::from_slice(&row.value).ok()).unwrap_or_default());
-            }
-        }
-        Ok(Self::of(&sessions))
+    pub(super) fn read(view: &View<'_>, settings: &Index) -> io::Result<Self> {
+        Ok(Self::of(&sessions(view)?, settings))
     }
 
-    fn of(sessions: &[Session]) -> Self {
+    fn of(sessions: &[Session], settings: &Index) -> Self {
         Versions {
-            vector: common(sessions.iter().map(|session| session.index_engine_version)),
-            scalar: common(sessions.iter().map(|session| session.scalar_index_engine_version)),
+            vector: Choice::of_vectors(sessions, settings).version(),
+            scalar: Choice::of_scalars(sessions, settings).version(),
             non_encoding: !sessions.is_empty() && sessions.iter().all(|session| session.index_non_encoding),
         }
     }
 }
 
-/// Returns the oldest current version, within the range that all nodes can load.
-fn common(ranges: impl Iterator<Item = Range> + Clone) -> i32 {
-    let Some(current) = ranges.clone().map(|range| range.current).min() else { return 0 };
-    let least = ranges.clone().map(|range| range.least).max().unwrap_or(0);
-    // Older nodes do not report a maximum.
-    let most = ranges.map(|range| range.most).filter(|most| *most > 0).min().unwrap_or(i32::MAX);
-    current.max(least).min(most)
+impl Rebuild {
+    pub(crate) fn read(view: &View<'_>, settings: &Index) -> io::Result<Self> {
+        if !(settings.auto_upgrade || settings.rebuild_vectors || settings.rebuild_scalars) {
+            return Ok(Self::default());
+        }
+        Ok(Self::of(&sessions(view)?, settings))
+    }
+
+    fn of(sessions: &[Session], settings: &Index) -> Self {
+        Rebuild {
+            vector: Choice::of_vectors(sessions, settings).stale(settings.auto_upgrade),
+            scalar: Choice::of_scalars(sessions, settings).stale(settings.auto_upgrade),
+        }
+    }
+
+    /// Whether the index must be built again. One without files has no version.
+    pub(crate) fn wants(self, built: &store::SegmentIndex, of_vectors: bool) -> bool {
+        let version = if of_vectors { built.engine_version } else { built.scalar_engine_version };
+        let stale = if of_vectors { self.vector } else { self.scalar };
+        match stale {
+            _ if built.files.is_empty() => false,
+            Stale::Never => false,
+            Stale::Below(current) => version < current,
+            Stale::OtherThan(target) => version != target,
+        }
+    }
+}
+
+impl Choice {
+    fn of_vectors(sessions: &[Session], settings: &Index) -> Self {
+        let ranges = sessions.iter().map(|session| session.index_engine_version).collect();
+        Choice { ranges, target: settings.vector_version, is_forced: settings.rebuild_vectors }
+    }
+
+    fn of_scalars(sessions: &[Session], settings: &Index) -> Self {
+        let ranges = sessions.iter().map(|session| session.scalar_index_engine_version).collect();
+        Choice { ranges, target: settings.scalar_version, is_forced: settings.rebuild_scalars }
+    }
+
+    fn forced(&self) -> Option<i32> {
+        (self.is_forced && self.target >= 0).then_some(self.target)
+    }
+
+    fn current(&self) -> i32 {
+        self.ranges.iter().map(|range| range.current).min().unwrap_or(0)
+    }
+
+    /// Returns the version of new indexes, within the range that all nodes can load.
+    fn version(&self) -> i32 {
+        let least = self.ranges.iter().map(|range| range.least).max().unwrap_or(0);
+        // Older nodes do not report a maximum.
+        let most = self.ranges.iter().map(|range| range.most.max(range.current)).filter(|most| *most > 0).min();
+        self.forced().unwrap_or(self.current().max(self.target)).max(least).min(most.unwrap_or(i32::MAX))
+    }
+
+    /// A new index is never stale, or its segment would be rewritten for ever.
+    fn stale(&self, upgrades: bool) -> Stale {
+        if self.ranges.is_empty() {
+            Stale::Never
+        } else if self.forced().is_some() {
+            Stale::OtherThan(self.version())
+        } else if upgrades {
+            Stale::Below(self.current())
+        } else {
+            Stale::Never
+        }
+    }
+}
+
+fn sessions(view: &View<'_>) -> io::Result<Vec<Session>> {
+    let mut sessions = Vec::new();
+    for worker in view.workers()? {
+        if worker.role() == WorkerRole::QueryNode {
+            let row = keyspace::get(view.as_ref(), &worker.key)?;
+            // A worker is only registered if its session could be read.
+            sessions.push(row.and_then(|row| serde_json::from_slice(&row.value).ok()).unwrap_or_default());
+        }
+    }
+    Ok(sessions)
 }
 
 #[cfg(test)]
@@ -80,9 +169,35 @@ mod tests {
         let new = r#"{"ServerID":3,"IndexEngineVersion":{"CurrentIndexVersion":8,"MaximumIndexVersion":10},
             "ScalarIndexEngineVersion":{"CurrentIndexVersion":3,"MaximumIndexVersion":3},"IndexNonEncoding":true}"#;
         let old = r#"{"IndexEngineVersion":{"CurrentIndexVersion":6},"ScalarIndexEngineVersion":{}}"#;
-        let of = |texts: &[&str]| Versions::of(&texts.iter().map(|text| session(text)).collect::<Vec<_>>());
+        let of = |texts: &[&str]| {
+            Versions::of(&texts.iter().map(|text| session(text)).collect::<Vec<_>>(), &Index::default())
+        };
         assert_eq!(of(&[new, new]), Versions { vector: 8, scalar: 3, non_encoding: true });
         assert_eq!(of(&[new, old]), Versions { vector: 6, scalar: 0, non_encoding: false });
         assert_eq!(of(&[]), Versions::default());
+    }
+
+    #[test]
+    fn settings_choose_a_version_and_the_indexes_that_are_rebuilt() {
+        let node = r#"{"IndexEngineVersion":{"MinimalIndexVersion":5,"CurrentIndexVersion":8,
+            "MaximumIndexVersion":10}}"#;
+        for (vector_version, rebuild_vectors, auto_upgrade, version, rebuilt) in [
+            (-1, true, false, 8, &[][..]),
+            (-1, false, true, 8, &[5, 7]),
+            (7, false, false, 8, &[]),
+            (99, false, true, 10, &[5, 7]),
+            (7, true, true, 7, &[5, 8, 10]),
+            (1, true, false, 5, &[7, 8, 10]),
+        ] {
+            let settings = Index { vector_version, rebuild_vectors, auto_upgrade, ..Index::default() };
+            assert_eq!(Versions::of(&[session(node)], &settings).vector, version);
+            let rebuild = Rebuild::of(&[session(node)], &settings);
+            let built =
+                |engine_version| store::SegmentIndex { engine_version, files: vec!["f".into()], ..Default::default() };
+            let found: Vec<i32> = [5, 7, 8, 10].into_iter().filter(|old| rebuild.wants(&built(*old), true)).collect();
+            assert_eq!(found, rebuilt, "{vector_version} {rebuild_vectors} {auto_upgrade}");
+            assert!(!rebuild.wants(&built(5), false) && !rebuild.wants(&store::SegmentIndex::default(), true));
+            assert_eq!(Rebuild::of(&[], &settings), Rebuild::default());
+        }
     }
 }

@@ -117,7 +117,7 @@ impl DataCoord {
             collection_id: row.id,
             name: if message.new_name.is_empty() { row.name } else { message.new_name.clone() },
             ts: self.metastore.timestamp(call).await?,
-            limits: Limits::from(self.metastore.limits.as_ref()),
+            limits: Limits::from(&self.config.get().limits),
         };
         Ok(Command::Collection(CollectionChange::Undrop(command)))
     }

@@ -3,6 +3,7 @@
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::config::LiveConfig;
 use roost_core::state::undrop::{TendDropped, UndropView};
 use roost_core::state::{CollectionChange, Command, Limits, Reply};
 
@@ -10,8 +11,7 @@ use roost_core::state::{CollectionChange, Command, Limits, Reply};
 const PAGE: usize = 64;
 
 pub(crate) struct DroppedCollections {
-    pub drop_tolerance_ms: u64,
-    pub limits: Limits,
+    pub config: LiveConfig,
 }
 
 #[tonic::async_trait]
@@ -37,12 +37,15 @@ impl Cleanup for DroppedCollections {
 
 impl DroppedCollections {
     fn due(&self, leader: &Leader) -> Result<Vec<i64>, CallError> {
-        Ok(UndropView::new(leader.view()?.as_ref()).due(self.drop_tolerance_ms, PAGE)?)
+        let drop_tolerance_ms = self.config.get().object_storage.gc_drop_tolerance_ms;
+        Ok(UndropView::new(leader.view()?.as_ref()).due(drop_tolerance_ms, PAGE)?)
     }
 
     /// Returns whether another step follows at once.
     async fn step(&self, leader: &Leader, collection_id: i64) -> Result<bool, CallError> {
-        let step = TendDropped { collection_id, drop_tolerance_ms: self.drop_tolerance_ms, limits: self.limits };
+        let config = self.config.get();
+        let drop_tolerance_ms = config.object_storage.gc_drop_tolerance_ms;
+        let step = TendDropped { collection_id, drop_tolerance_ms, limits: Limits::from(&config.limits) };
         let command = Command::Collection(CollectionChange::TendDropped(step));
         Ok(leader.propose(command).await? == Reply::CollectionErased { more: true })
     }

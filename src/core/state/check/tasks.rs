@@ -51,6 +51,7 @@ fn tasks(checker: &mut Checker<'_>) {
     });
     checker.each(&TASK_FAILURES, |row, (_, _, (segment, _)), _| row.needs(&SEGMENTS, segment));
     checker.count(&INDEX_STARTS);
+    checker.count(&TASK_RULES);
     checker.count(&CLUSTERINGS);
     checker.count(&PARTITION_STATS);
 }

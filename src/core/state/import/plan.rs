@@ -4,9 +4,6 @@ use std::collections::BTreeMap;
 
 use crate::pb::store::{ImportPlace, ImportedFile};
 
-/// Maximum size of the files of one task (Milvus: dataCoord.import.maxSizeInMBPerImportTask). A larger file has its own
-/// task.
-const TASK_BYTES_MAX: i64 = 16_384 << 20;
 /// Size of a segment if the job has none.
 pub(super) const SEGMENT_BYTES: i64 = 1 << 30;
 
@@ -18,10 +15,10 @@ pub(super) struct Group {
 }
 
 /// Groups files so that the segments of a task are neither small nor above their maximum size. `shards` is the number
-/// of vchannels times that of partitions.
-pub(super) fn groups(mut files: Vec<ImportedFile>, shards: usize, segment_bytes: i64) -> Vec<Group> {
+/// of vchannels times that of partitions. A file above `task_bytes` has its own task.
+pub(super) fn groups(mut files: Vec<ImportedFile>, shards: usize, segment_bytes: i64, task_bytes: i64) -> Vec<Group> {
     let shards = i64::try_from(shards).unwrap_or(i64::MAX);
-    let most = segment_bytes.saturating_mul(shards).min(TASK_BYTES_MAX);
+    let most = segment_bytes.saturating_mul(shards).min(task_bytes);
     files.sort_by_key(|file| (file.memory_bytes, file.position));
     let mut groups: Vec<(i64, Vec<ImportedFile>)> = Vec::new();
     for file in files {
@@ -56,6 +53,8 @@ fn group(mut files: Vec<ImportedFile>, segment_bytes: i64) -> Group {
 mod tests {
     use super::*;
 
+    const TASK_BYTES: i64 = 16 << 30;
+
     fn file(position: u32, mib: i64, places: &[(u32, u32)]) -> ImportedFile {
         let bytes = mib << 20;
         let share = bytes / i64::try_from(places.len()).unwrap().max(1);
@@ -71,18 +70,18 @@ mod tests {
     #[test]
     fn small_files_share_a_task() {
         let all = vec![file(0, 900, &[(0, 0)]), file(1, 100, &[(1, 0)]), file(2, 700, &[(0, 0)])];
-        let made = groups(all.clone(), 1, SEGMENT_BYTES);
+        let made = groups(all.clone(), 1, SEGMENT_BYTES, TASK_BYTES);
         assert_eq!(positions(&made), [vec![1, 2], vec![0]]);
         assert_eq!(made[0].places.iter().map(|place| place.vchannel).collect::<Vec<_>>(), [0, 1]);
         assert!(made.iter().flat_map(|group| &group.files).all(|file| file.places.is_empty()));
-        assert_eq!(positions(&groups(all, 2, SEGMENT_BYTES)), [vec![1, 2, 0]]);
+        assert_eq!(positions(&groups(all, 2, SEGMENT_BYTES, TASK_BYTES)), [vec![1, 2, 0]]);
         let large = (0..3).map(|position| file(position, 10_000, &[(0, 0)])).collect();
-        assert_eq!(positions(&groups(large, 100, SEGMENT_BYTES)), [vec![0], vec![1], vec![2]]);
+        assert_eq!(positions(&groups(large, 100, SEGMENT_BYTES, TASK_BYTES)), [vec![0], vec![1], vec![2]]);
     }
 
     #[test]
     fn a_large_file_fills_several_segments() {
-        let made = groups(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, SEGMENT_BYTES);
+        let made = groups(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, SEGMENT_BYTES, TASK_BYTES);
         assert_eq!(made[0].places.iter().map(|place| place.partition).collect::<Vec<_>>(), [0, 0, 0, 1, 1, 1]);
     }
 }

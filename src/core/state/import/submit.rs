@@ -18,9 +18,8 @@ use crate::state::event::Event;
 use crate::state::id;
 use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, scaled};
 use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
+use crate::state::task::TaskRules;
 
-/// Files per task that counts rows (Milvus: dataCoord.import.filesPerPreImportTask).
-const FILES_PER_SCAN: usize = 2;
 /// The start of Milvus' texts if no import can begin at present.
 const NOT_NOW: &str = "failed to broadcast import: failed to validate import request";
 /// The id of all partitions together.
@@ -156,7 +155,7 @@ pub(in crate::state) fn announced(
     }
     let files = IMPORT_INPUTS.get_or_default(ctx.txn, &job_id)?.files.len();
     let positions: Vec<u32> = (0u32..).take(files).collect();
-    let scans = positions.chunks(FILES_PER_SCAN);
+    let scans = positions.chunks(TaskRules::read(ctx.txn)?.files_per_scan as usize);
     job.tasks_left = u32::try_from(scans.len()).unwrap_or(u32::MAX);
     let first = id::take(ctx, job.tasks_left)?;
     for (positions, id) in scans.zip(first..) {

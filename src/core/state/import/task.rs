@@ -20,8 +20,7 @@ use crate::state::limits::scaled;
 use crate::state::tables::SEGMENTS;
 use crate::state::{id, segment, task};
 
-/// Milvus' dataCoord.import.preAllocateIDExpansionFactor, and the columns that it adds to those of the user.
-const IDS_PER_VALUE: i64 = 10;
+/// The columns that Milvus adds to those of the user when it reserves ids.
 const ADDED_COLUMNS: usize = 4;
 /// Maximum number of ids for one attempt. The id counter may advance by as many in about an hour.
 const MAX_ATTEMPT_IDS: i64 = 1 << 40;
@@ -121,7 +120,8 @@ fn wanted_ids(ctx: &CommandContext<'_, '_>, task: &store::ImportTask) -> Result<
     let members: usize = schema.struct_array_fields.iter().map(|parent| parent.fields.len()).sum();
     let columns = i64::try_from(schema.fields.len() + members + ADDED_COLUMNS).unwrap_or(i64::MAX);
     let rows = task.files.iter().map(|file| file.rows).fold(1, i64::saturating_add);
-    Ok(rows.saturating_mul(columns).saturating_mul(IDS_PER_VALUE).clamp(1, MAX_ATTEMPT_IDS))
+    let ids_per_value = task::TaskRules::read(ctx.txn)?.ids_per_value;
+    Ok(rows.saturating_mul(columns).saturating_mul(ids_per_value).clamp(1, MAX_ATTEMPT_IDS))
 }
 
 /// Allocates consecutive ids, also more than one allocation returns.
@@ -202,7 +202,8 @@ fn begin_to_write(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -
         return end::succeed(ctx, job);
     }
     let segment_bytes = if job.segment_bytes > 0 { job.segment_bytes } else { plan::SEGMENT_BYTES };
-    let mut groups = plan::groups(files, job.vchannels.len().saturating_mul(job.partitions.len()), segment_bytes);
+    let shards = job.vchannels.len().saturating_mul(job.partitions.len());
+    let mut groups = plan::groups(files, shards, segment_bytes, task::TaskRules::read(ctx.txn)?.import_task_bytes);
     // Only files without rows have no places.
     groups.retain(|group| !group.places.is_empty());
     let segments: usize = groups.iter().map(|group| group.places.len()).sum();

@@ -8,6 +8,7 @@ use super::clustering::EndClustering;
 use super::failure::FailAttempt;
 use super::order::{self, OrderCompaction};
 use super::outcome::{self, TaskOutput};
+use super::rules::TaskRules;
 use super::{needs, queue, starts};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::reply::Reply;
@@ -46,6 +47,7 @@ pub enum TaskCommand {
         segments: Vec<i64>,
     },
     EndClustering(EndClustering),
+    Configure(TaskRules),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -105,6 +107,7 @@ impl TaskCommand {
             TaskCommand::FailAttempt(_) => "fail_attempt",
             TaskCommand::Statistics { .. } => "order_statistics",
             TaskCommand::EndClustering(_) => "end_clustering",
+            TaskCommand::Configure(_) => "configure_tasks",
         }
     }
 
@@ -120,6 +123,7 @@ impl TaskCommand {
             TaskCommand::FailAttempt(command) => command.apply(ctx),
             TaskCommand::Statistics { segments } => needs::order_statistics(ctx, segments),
             TaskCommand::EndClustering(command) => command.apply(ctx),
+            TaskCommand::Configure(rules) => rules.apply(ctx),
         }
         .map(Reply::Task)
     }
@@ -149,6 +153,7 @@ impl fmt::Display for TaskCommand {
             TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, .. }) => {
                 write!(f, "end clustering {version} {} partition={partition_id}", vchannel.escape_debug())
             }
+            TaskCommand::Configure(rules) => write!(f, "configure tasks {rules:?}"),
         }
     }
 }

@@ -5,11 +5,11 @@ use std::io;
 
 use roost_raft::kv::Read;
 
+use super::rules::TaskRules;
 use super::totals;
 use crate::pb::common::IndexState;
 use crate::pb::store;
 use crate::state::index;
-use crate::state::limits::MIN_INDEXED_ROWS;
 use crate::state::tables::{COLLECTIONS, FLUSHED_TOTALS, INDEX_TOTALS, SEGMENT_INDEXES};
 use crate::state::vector::vector_fields;
 
@@ -20,12 +20,14 @@ pub struct Covered<'a> {
     indexes: Option<Vec<i64>>,
     /// The totals show that every flushed segment has these indexes, so that none has to be looked up.
     is_complete: bool,
+    min_rows: i64,
 }
 
 impl<'a> Covered<'a> {
     pub fn of(read: &'a dyn Read, collection_id: i64) -> io::Result<Self> {
+        let min_rows = TaskRules::read(read)?.min_indexed_rows;
         let Some(collection) = COLLECTIONS.get(read, &collection_id)? else {
-            return Ok(Covered { read, indexes: None, is_complete: false });
+            return Ok(Covered { read, indexes: None, is_complete: false, min_rows });
         };
         let present = index::of_collection(read, collection_id)?;
         let schema = collection.decoded_schema()?;
@@ -36,11 +38,11 @@ impl<'a> Covered<'a> {
         for index in indexes.iter().flatten() {
             is_complete &= INDEX_TOTALS.get_or_default(read, &(collection_id, *index))?.finished_segments == flushed;
         }
-        Ok(Covered { read, indexes, is_complete })
+        Ok(Covered { read, indexes, is_complete, min_rows })
     }
 
     pub fn has(&self, segment: &store::Segment) -> io::Result<bool> {
-        if (segment.sorted && segment.rows < MIN_INDEXED_ROWS) || (self.is_complete && totals::counts(segment)) {
+        if (segment.sorted && segment.rows < self.min_rows) || (self.is_complete && totals::counts(segment)) {
             return Ok(true);
         }
         let Some(indexes) = &self.indexes else { return Ok(false) };

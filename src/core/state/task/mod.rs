@@ -9,7 +9,7 @@
 //! - `outcome`: the results of nodes; `replace`: new segments in place of their inputs;
 //! - `failure`: attempts that failed; `clustering`: the statistics of clustered partitions;
 //! - `worth`: which segments are large enough for an index; `starts`: segments that are older than an index;
-//! - `totals`: the progress of indexes; `view`: queries for services;
+//! - `totals`: the progress of indexes; `view`: queries for services; `rules`: the replicated settings;
 //! - `covered`: whether queries can use a segment's files; `revive`: segments that return after a drop.
 
 mod clustering;
@@ -25,6 +25,7 @@ mod queue;
 mod record;
 mod replace;
 mod revive;
+mod rules;
 mod starts;
 #[cfg(test)]
 mod tests;
@@ -44,6 +45,7 @@ pub use order::{OrderCompaction, QUEUED_MERGES_SINCE};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 pub use queue::{ASSIGNED, SORTS, is_compaction, place_of};
 pub(super) use revive::{end_tasks, revive_indexes};
+pub use rules::TaskRules;
 pub(super) use starts::index_created;
 pub(super) use totals::{put as put_index, segment_written};
 pub use view::TaskView;

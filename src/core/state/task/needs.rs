@@ -5,6 +5,7 @@ use roost_raft::machine::Machine;
 
 use super::command::TaskReply;
 use super::queue::order;
+use super::rules::TaskRules;
 use super::totals;
 use super::worth::{self, Candidate};
 use crate::error::Rejection;
@@ -91,7 +92,8 @@ pub(super) fn want_index(ctx: &mut CommandContext<'_, '_>, candidate: &Candidate
         return Ok(());
     }
     let index_type = index.param(INDEX_TYPE).unwrap_or_default().to_owned();
-    let (build_id, state, fail_reason) = if candidate.is_worth_building(ctx.apply_version) {
+    let min_rows = TaskRules::read(ctx.txn)?.min_indexed_rows;
+    let (build_id, state, fail_reason) = if candidate.is_worth_building(ctx.apply_version, min_rows) {
         (order(ctx, TaskKind::Index, segment, index.id)?, IndexState::Unissued, String::new())
     } else {
         (id::take(ctx, 1)?, IndexState::Finished, NOT_BUILT.to_owned())
@@ -132,7 +134,7 @@ pub(super) fn skip_index(
     let schema = COLLECTIONS.get_or_default(ctx.txn, &task.collection_id)?.decoded_schema()?;
     let files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
     let candidate = Candidate { segment, files: &files, schema: &schema, index: &index };
-    if candidate.is_worth_building(ctx.apply_version) {
+    if candidate.is_worth_building(ctx.apply_version, TaskRules::read(ctx.txn)?.min_indexed_rows) {
         return Ok(false);
     }
     let row = store::SegmentIndex { state: IndexState::Finished.into(), fail_reason: NOT_BUILT.to_owned(), ..row };

@@ -5,6 +5,7 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::covered::Covered;
+use super::rules::TaskRules;
 use super::{exclude, failure, queue};
 use crate::pb::store::{self, TaskKind};
 use crate::state::table::Name;
@@ -133,6 +134,11 @@ impl<'a> TaskView<'a> {
     /// Returns the rows of a segment's indexes, including dropped indexes.
     pub fn indexes(&self, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
         indexes_of(self.read, segment_id)
+    }
+
+    /// Returns the settings with which commands queue tasks.
+    pub fn rules(&self) -> io::Result<TaskRules> {
+        TaskRules::read(self.read)
     }
 
     /// Returns the totals of a collection's flushed segments.

@@ -3,7 +3,6 @@
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
-use crate::state::limits::MIN_INDEXED_ROWS;
 use crate::state::param_key::{DIM, INDEX_TYPE, METRIC_TYPE};
 use crate::state::vector::vector_fields;
 
@@ -25,10 +24,10 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    pub fn is_worth_building(&self, apply_version: u32) -> bool {
+    pub fn is_worth_building(&self, apply_version: u32, min_rows: i64) -> bool {
         let values = if apply_version < VECTORS_SINCE { self.rows_without_nulls() } else { self.values() };
         let index_type = self.index.param(INDEX_TYPE).unwrap_or_default();
-        values >= MIN_INDEXED_ROWS && !WITHOUT_FILES.contains(&index_type)
+        values >= min_rows && !WITHOUT_FILES.contains(&index_type)
     }
 
     fn values(&self) -> i64 {

@@ -1,31 +1,26 @@
 //! Clustering: distributes the rows of a partition to new segments by a scalar key, so that searches for some of its
 //! values skip most segments.
 
+use roost_core::config::Compaction;
 use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use crate::compaction::picture::{Channel, ClusteringKey, Collection, Group};
 
-/// Minimum time between two clusterings (Milvus: dataCoord.compaction.clustering.minInterval).
-const PAUSE_MIN_MS: u64 = 3_600_000;
-/// After this time, any new rows are reason enough (Milvus: dataCoord.compaction.clustering.maxInterval).
-const PAUSE_MAX_MS: u64 = 259_200_000;
-/// The size of new segments that is reason enough (Milvus: dataCoord.compaction.clustering.newDataSizeThreshold).
-const NEW_BYTES_MIN: u64 = 512 << 20;
 /// Maximum number of inputs, which one command must hold.
 const INPUTS_MAX: usize = 4096;
 
 /// Whether the leader distributes the rows of a group again without a request.
-pub(super) fn is_due(collection: &Collection, group: &Group, now_ms: u64) -> bool {
+pub(super) fn is_due(collection: &Collection, group: &Group, settings: &Compaction, now_ms: u64) -> bool {
     let new = group.segments.iter().filter(|segment| !segment.clustered);
     let new_bytes = new.map(|segment| segment.bytes).fold(0, u64::saturating_add);
     let pause = now_ms.saturating_sub(group.clustered_ms);
-    let is_old = group.clustered_ms > 0 && pause >= PAUSE_MAX_MS;
+    let is_old = group.clustered_ms > 0 && pause >= settings.clustering_max_interval_ms;
     collection.key == ClusteringKey::Scalar
         && group.merging == 0
         && new_bytes > 0
-        && pause >= PAUSE_MIN_MS
-        && (new_bytes >= NEW_BYTES_MIN || is_old)
+        && pause >= settings.clustering_min_interval_ms
+        && (new_bytes >= settings.clustering_new_bytes || is_old)
 }
 
 /// Returns the clustering of all segments of a group, or `None` if there are none.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::config::Compaction;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::store::TaskKind;
@@ -89,7 +90,11 @@ impl ManualRequest {
 }
 
 /// Returns the compactions for a request, or an error if it is invalid for this collection.
-pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &ManualRequest) -> Result<Chosen, Rejection> {
+pub(in crate::compaction) fn chosen(
+    collection: &Collection,
+    wanted: &ManualRequest,
+    settings: &Compaction,
+) -> Result<Chosen, Rejection> {
     let target = target_bytes(collection, wanted.effect)?.min(wanted.room.bytes.max(collection.full_bytes));
     if wanted.effect == Effect::Cluster && collection.key == ClusteringKey::Vector {
         let detail = "clustering by a vector field is not served by Roost".into();
@@ -102,7 +107,7 @@ pub(in crate::compaction) fn chosen(collection: &Collection, wanted: &ManualRequ
             group.segments.retain(|segment| wanted.has(segment.id) && is_usable(collection, wanted.effect, segment));
             group.deletes.retain(|deletes| wanted.has(deletes.id));
             let target = shared_by_nodes(collection, &group, target, wanted.room.nodes);
-            let orders = of_group(collection, channel, &group, wanted.effect, target);
+            let orders = of_group(collection, channel, &group, wanted.effect, target, settings);
             let is_held = match wanted.effect {
                 Effect::Deletes => is_merging(channel, group.partition_id),
                 _ => !wanted.queues_merges && is_deleting(channel, group.partition_id),
@@ -152,12 +157,13 @@ fn of_group(
     group: &Group,
     effect: Effect,
     target: u64,
+    settings: &Compaction,
 ) -> Vec<OrderCompaction> {
     let segments = || group.segments.clone();
     match effect {
         Effect::Rewrite => {
             let packs = pack::all(segments(), collection.full_bytes, INPUTS_MAX);
-            packs.into_iter().map(|pack| merge::order(collection, channel, group, pack)).collect()
+            packs.into_iter().map(|pack| merge::order(collection, channel, group, pack, settings)).collect()
         }
         Effect::Merge(_) => {
             let order = |pack: pack::Pack| collection.order(channel, group, TaskKind::Merge, pack.ids(), target);
@@ -165,7 +171,7 @@ fn of_group(
         }
         Effect::Deletes => {
             let order = |inputs| collection.order(channel, group, TaskKind::L0Compaction, inputs, 0);
-            deletes::batches(channel, group, true).into_iter().map(order).collect()
+            deletes::batches(channel, group, true, settings).into_iter().map(order).collect()
         }
         Effect::Cluster if collection.key == ClusteringKey::Scalar => {
             cluster::order(collection, channel, group).into_iter().collect()

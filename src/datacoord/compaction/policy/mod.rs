@@ -21,16 +21,15 @@ use roost_core::state::task::OrderCompaction;
 
 use super::picture::{Channel, Collection};
 
-/// A segment is rewritten if at least this percentage of its rows is deleted or expired (Milvus:
-/// dataCoord.compaction.single.ratio.threshold).
-pub(super) const USELESS_PERCENT: u64 = 20;
-
 /// Returns the compactions of a collection that are due.
 pub(super) fn due(collection: &Collection, settings: Compaction, now_ms: u64) -> Vec<OrderCompaction> {
     let mut orders = Vec::new();
+    if !settings.enabled {
+        return orders;
+    }
     let is_idle = deletes::is_idle(collection, now_ms);
     for channel in collection.channels.iter().filter(|channel| !channel.truncating) {
-        of_channel(collection, channel, settings, is_idle, now_ms, &mut orders);
+        of_channel(collection, channel, &settings, is_idle, now_ms, &mut orders);
     }
     orders
 }
@@ -38,15 +37,15 @@ pub(super) fn due(collection: &Collection, settings: Compaction, now_ms: u64) ->
 fn of_channel(
     collection: &Collection,
     channel: &Channel,
-    settings: Compaction,
+    settings: &Compaction,
     is_idle: bool,
     now_ms: u64,
     orders: &mut Vec<OrderCompaction>,
 ) {
     let running = channel.groups.iter().filter(|group| group.deleting > 0);
     let mut deleting: Vec<i64> = running.map(|group| group.partition_id).collect();
-    for group in channel.groups.iter().filter(|group| !group.deletes.is_empty()) {
-        let batches = deletes::batches(channel, group, is_idle);
+    for group in channel.groups.iter().filter(|group| settings.automatic && !group.deletes.is_empty()) {
+        let batches = deletes::batches(channel, group, is_idle, settings);
         if batches.is_empty() {
             continue;
         }
@@ -63,10 +62,10 @@ fn of_channel(
         if deleting.iter().any(|partition| group.overlaps(*partition)) {
             continue;
         }
-        if settings.clustering && cluster::is_due(collection, group, now_ms) {
+        if settings.automatic && settings.clustering && cluster::is_due(collection, group, settings, now_ms) {
             orders.extend(cluster::order(collection, channel, group));
         } else {
-            merge::due(collection, channel, group, now_ms, orders);
+            merge::due(collection, channel, group, settings, now_ms, orders);
         }
     }
 }

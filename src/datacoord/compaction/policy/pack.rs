@@ -3,13 +3,12 @@
 
 use std::collections::VecDeque;
 
+use roost_core::config::Compaction;
+
 use crate::compaction::picture::Segment;
 
-/// Maximum number of inputs. Data nodes sort the result of a larger merge again (Milvus:
-/// dataNode.compaction.maxSegmentMergeSort).
+/// Maximum number of inputs. By default, data nodes sort the result of a larger merge again.
 const INPUTS_MAX: usize = 30;
-/// This many small segments are merged even if the result is small again (Milvus: dataCoord.compaction.min.segment).
-const INPUTS_MIN: usize = 3;
 
 /// Segments that are merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,14 +17,14 @@ pub(super) struct Pack {
     pub bytes: u64,
 }
 
-/// Returns 85% of a full segment, which counts as full (Milvus: dataCoord.segment.compactableProportion).
-fn filled(full: u64) -> u64 {
-    full / 100 * 85
+/// Returns a part of a full segment's size.
+pub(super) fn part(full: u64, ratio: f64) -> u64 {
+    (full as f64 * ratio) as u64
 }
 
-/// Returns the size that a segment may get when it takes leftovers (Milvus: dataCoord.segment.expansionRate).
-pub(super) fn expanded(full: u64) -> u64 {
-    full / 4 * 5
+/// Returns the size that a segment may get when it takes leftovers.
+pub(super) fn expanded(full: u64, settings: &Compaction) -> u64 {
+    part(full, settings.expansion_ratio).max(full)
 }
 
 impl Pack {
@@ -35,8 +34,8 @@ impl Pack {
 
     /// Returns the size of the new segment. If it takes leftovers, it is larger than a full one, so that nothing is
     /// left over again.
-    pub(super) fn max_bytes(&self, full: u64) -> u64 {
-        if self.segments.len() > 1 && self.bytes > full { expanded(full) } else { full }
+    pub(super) fn max_bytes(&self, full: u64, settings: &Compaction) -> u64 {
+        if self.segments.len() > 1 && self.bytes > full { expanded(full, settings) } else { full }
     }
 
     pub(super) fn with(segment: Segment) -> Self {
@@ -75,10 +74,10 @@ impl Pack {
         segment.bytes <= self.bytes
     }
 
-    fn is_enough(&self, full: u64) -> bool {
+    fn is_enough(&self, full: u64, settings: &Compaction) -> bool {
         let largest = self.segments.first().map_or(0, |segment| segment.bytes);
-        let is_doubled = self.segments.len() >= INPUTS_MIN && largest <= self.bytes / 2;
-        is_doubled || (self.has_several() && self.bytes >= filled(full))
+        let is_doubled = self.segments.len() >= settings.min_segments.clamp(2, INPUTS_MAX) && largest <= self.bytes / 2;
+        is_doubled || (self.has_several() && self.bytes >= part(full, settings.full_ratio))
     }
 }
 
@@ -103,16 +102,18 @@ pub(super) fn rewrites(segments: Vec<Segment>, small: Vec<Segment>, full: u64) -
 }
 
 /// Packs small segments. Leaves those that cannot fill a segment, unless there are several of similar sizes.
-pub(super) fn merges(small: Vec<Segment>, full: u64) -> Vec<Pack> {
+pub(super) fn merges(small: Vec<Segment>, full: u64, settings: &Compaction) -> Vec<Pack> {
     let mut queue = descending(small);
     let (mut packs, mut left) = (Vec::new(), Vec::new());
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::with(largest);
         pack.fill(&mut queue, full, INPUTS_MAX);
-        while !pack.is_enough(full) && queue.back().is_some_and(|next| pack.fits(next, expanded(full))) {
+        while !pack.is_enough(full, settings)
+            && queue.back().is_some_and(|next| pack.fits(next, expanded(full, settings)))
+        {
             queue.pop_back().into_iter().for_each(|next| pack.add(next));
         }
-        if pack.is_enough(full) {
+        if pack.is_enough(full, settings) {
             packs.push(pack);
             continue;
         }
@@ -123,7 +124,7 @@ pub(super) fn merges(small: Vec<Segment>, full: u64) -> Vec<Pack> {
             queue.insert(queue.partition_point(|other| other.bytes > segment.bytes), segment);
         }
     }
-    take_leftovers(&mut packs, left, full);
+    take_leftovers(&mut packs, left, expanded(full, settings));
     packs
 }
 
@@ -140,11 +141,11 @@ pub(super) fn all(segments: Vec<Segment>, bytes: u64, inputs: usize) -> Vec<Pack
 }
 
 /// Adds at most one leftover to each merge, the smallest ones to the smallest merges.
-fn take_leftovers(packs: &mut [Pack], mut left: Vec<Segment>, full: u64) {
+fn take_leftovers(packs: &mut [Pack], mut left: Vec<Segment>, limit: u64) {
     packs.sort_unstable_by_key(|pack| pack.bytes);
     left.sort_unstable_by_key(|segment| segment.bytes);
     for (pack, segment) in packs.iter_mut().zip(left) {
-        if pack.doubles(&segment) && pack.fits(&segment, expanded(full)) {
+        if pack.doubles(&segment) && pack.fits(&segment, limit) {
             pack.add(segment);
         }
     }

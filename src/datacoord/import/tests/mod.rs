@@ -14,7 +14,7 @@ use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{Compaction, ObjectStorage, Quota, StorageKind};
+use roost_core::config::{Compaction, Config, LiveConfig, ObjectStorage, Quota, StorageKind};
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::internal::ImportJobState;
 use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};
@@ -98,9 +98,12 @@ impl Solo {
             leader: Leader::new(self.proposer.clone(), term),
             nodes: DataNodes::new(self.replica.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
-            storage: Arc::new(storage()),
-            quota: Arc::new(self.quota.clone()),
-            settings: self.settings,
+            config: LiveConfig::new(Config {
+                object_storage: storage(),
+                quota: self.quota.clone(),
+                compaction: self.settings,
+                ..Config::default()
+            }),
         });
         tokio::spawn(async move {
             tokio::join!(shared.nodes.run(), run(&shared));

@@ -1,6 +1,7 @@
 //! Requests that a coordinator of Milvus 2.6.20 sent for the same files.
 
 use prost::Message;
+use roost_core::config::Tasks;
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
@@ -44,7 +45,7 @@ pub(super) fn subject(writes: bool) -> Subject {
 #[test]
 fn the_request_to_count_rows() {
     let subject = subject(false);
-    let request = order::scan(&subject, order::slots(&subject), &storage());
+    let request = order::scan(&subject, order::slots(&subject, &Tasks::default()), &storage());
     assert_eq!((request.job_id, request.task_id, request.collection_id, request.task_slot), (206, 242, 87, 1));
     assert_eq!((request.partition_i_ds, request.vchannels), (vec![88, 89, 90, 91], vec!["v0".into(), "v1".into()]));
     assert_eq!(
@@ -59,7 +60,7 @@ fn the_request_to_count_rows() {
 #[test]
 fn the_request_to_write_rows() {
     let subject = subject(true);
-    let request = order::write(&subject, order::slots(&subject), "by-dev", &storage());
+    let request = order::write(&subject, order::slots(&subject, &Tasks::default()), "by-dev", &storage());
     assert_eq!((request.cluster_id.as_str(), request.task_slot, request.storage_version), ("by-dev", 1, 2));
     assert_eq!((request.ts, request.files.len()), (471220699877081106, 1));
     let ids = request.id_range.unwrap();
@@ -75,10 +76,11 @@ fn the_request_to_write_rows() {
 #[test]
 fn a_task_needs_slots_for_its_buffers_and_files() {
     let mut subject = subject(true);
-    assert_eq!(order::slots(&subject), 1);
+    assert_eq!(order::slots(&subject, &Tasks::default()), 1);
     subject.job.partitions = (0..64).collect();
-    assert_eq!(order::slots(&subject), 12);
+    assert_eq!(order::slots(&subject, &Tasks::default()), 12);
+    assert_eq!(order::slots(&subject, &Tasks { import_slot_bytes: 1 << 40, ..Tasks::default() }), 1);
     subject.task.writes = false;
     subject.task.files = vec![store::ImportedFile::default(); 40];
-    assert_eq!(order::slots(&subject), 10);
+    assert_eq!(order::slots(&subject, &Tasks::default()), 10);
 }

@@ -1,5 +1,7 @@
 //! The rules of each vector index type, and the settings of AUTOINDEX.
 
+use std::collections::BTreeMap;
+
 use roost_core::config::BuildParams;
 
 use super::*;
@@ -130,4 +132,22 @@ fn settings_that_build_no_index_are_named() {
     let keys: Vec<String> = index_problems(&settings).into_iter().map(|problem| problem.key).collect();
     let expected = ["auto_float", "auto_int8", "auto_binary", "auto_sparse", "auto_scalar.float"];
     assert_eq!(keys, expected.map(|key| format!("index.{key}")));
+}
+
+#[test]
+fn settings_replace_and_complete_what_the_user_asks_for() {
+    let param = |settings: &Index, index_type: &str, key: &str| {
+        let params: BTreeMap<_, _> = index(settings, "8", index_type, "{}").unwrap().index_params.into_iter().collect();
+        params.get(key).cloned().unwrap_or_default()
+    };
+    let mut settings = Index::default();
+    settings.diskann.max_degree = 32;
+    settings.engine_params.insert("HNSW.build.M".into(), "12".into());
+    assert_eq!(param(&settings, "DISKANN", "max_degree"), "32");
+    assert_eq!(param(&settings, "HNSW", "M"), "12");
+    settings.use_engine_params = false;
+    assert_eq!(param(&settings, "HNSW", "M"), "");
+    settings.auto_always = true;
+    assert_eq!(param(&settings, "HNSW", "index_type"), "HNSW_SQ");
+    assert_eq!(param(&settings, "HNSW", "metric_type"), "L2");
 }

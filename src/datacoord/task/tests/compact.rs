@@ -53,6 +53,8 @@ fn plan(task: &store::Task, mut inputs: Vec<Content>, targets: Vec<Content>) -> 
         index: None,
         versions: Versions { vector: 8, scalar: 3, non_encoding: true },
         now_ms: 1_797_567_654_100,
+        full_bytes: 1 << 30,
+        config: Default::default(),
     };
     let slots = subject.slots(task);
     (compact::plan(&subject, task, slots, &storage()), slots, subject.logs(task))

@@ -15,7 +15,7 @@ use roost_core::cluster::leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{Compaction, ObjectStorage, StorageKind};
+use roost_core::config::{Compaction, Config, LiveConfig, ObjectStorage, StorageKind};
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::View;
@@ -39,6 +39,10 @@ struct Solo {
 
 pub(super) fn storage() -> ObjectStorage {
     ObjectStorage { kind: StorageKind::Local, root_path: "/storage".into(), ..ObjectStorage::default() }
+}
+
+fn config() -> Config {
+    Config { object_storage: storage(), ..Config::default() }
 }
 
 /// Returns a node that leads term 1, with a collection that has an index.
@@ -92,7 +96,11 @@ impl Solo {
     }
 
     fn task_with(&self, settings: Compaction) -> tokio::task::JoinHandle<()> {
-        let loops = Loops::new("by-dev".into(), Arc::new(storage()), Arc::default(), settings);
+        self.task_by(LiveConfig::new(Config { compaction: settings, ..config() }))
+    }
+
+    fn task_by(&self, config: LiveConfig) -> tokio::task::JoinHandle<()> {
+        let loops = Loops::new("by-dev".into(), config);
         tokio::spawn(leader::run(self.proposer.clone(), loops.leader_tasks()))
     }
 
@@ -208,6 +216,26 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
         let folder = format!("/storage/index_files/{}/1/7/{}/part_0", built.build_id, segment.id);
         assert_eq!(info.index_file_paths, if segment.rows == 10 { vec![] } else { vec![folder] });
     }
+    working.abort();
+}
+
+#[tokio::test]
+async fn the_least_size_for_an_index_changes_while_the_leader_runs() {
+    let solo = solo().await;
+    solo.replica.raise_apply_version(10);
+    let live = LiveConfig::new(config());
+    let working = solo.task_by(live.clone());
+    let node = solo.node().await;
+    solo.flush(5000, 10);
+    solo.done(1).await;
+    assert_eq!(node.count("Index"), 0);
+    let mut changed = config();
+    changed.index.min_segment_rows = 10;
+    live.replace(changed);
+    solo.until("the log has the rule", |solo| solo.view(|view| view.tasks().rules()).min_indexed_rows == 10).await;
+    solo.flush(5001, 10);
+    solo.done(2).await;
+    assert_eq!(node.count("Index"), 1);
     working.abort();
 }
 

@@ -68,6 +68,8 @@ fn subject(rows: i64) -> Subject {
         index: Some(index),
         versions: Versions { vector: 8, scalar: 3, non_encoding: true },
         now_ms: 1_797_563_374_500,
+        full_bytes: 1 << 30,
+        config: Default::default(),
     }
 }
 
@@ -166,4 +168,24 @@ fn access_keys_are_sent_to_nodes_but_never_displayed() {
     assert_eq!((&config["address"], &config["bucket_name"]), (&"localhost:9000".into(), &"a-bucket".into()));
     let shown = format!("{storage:?} {}", serde_json::to_string(&storage).unwrap());
     assert!(!shown.contains("AKID") && !shown.contains("wJalr"), "{shown}");
+}
+
+#[test]
+fn requests_contain_the_settings() {
+    let mut config = super::config();
+    config.compaction.default_ttl_ms = 60_000;
+    config.tasks.merge_sort = false;
+    config.tasks.index_slots = 640;
+    config.index.engine_params.insert("HNSW.build.override_index_type".into(), "HNSW_SQ".into());
+    config.index.engine_params.insert("HNSW_SQ.build.sq_type".into(), "SQ6".into());
+    let mut subject = Subject { config: config.into(), ..subject(2000) };
+    let task = store::Task { kind: TaskKind::Index.into(), ..store::Task::default() };
+    let plan = sort::plan(&subject, &task, 1, &storage());
+    assert_eq!(plan.collection_ttl, 60_000_000_000);
+    assert!(plan.json_params.contains("\"use_merge_sort\":false"), "{}", plan.json_params);
+    assert_eq!(subject.slots(&task), 10);
+    let params = build::request(&subject, &task, 1, "by-dev", &storage()).index_params;
+    assert!(params.contains(&pair("index_type", "HNSW_SQ")) && params.contains(&pair("sq_type", "SQ6")), "{params:?}");
+    subject.properties.push(store::Property { key: "collection.ttl.seconds".into(), value: "0".into() });
+    assert_eq!(sort::plan(&subject, &task, 1, &storage()).collection_ttl, 0);
 }

@@ -69,8 +69,13 @@ async fn json_statistics_can_be_turned_off() {
     solo.add_field(DataType::Json).await;
     solo.add_sorted(&solo.collection, 5000..5001);
     assert_eq!(solo.kinds(), [TaskKind::Index, TaskKind::Json]);
-    let working = solo.task_with(Compaction { json_shredding: false, ..Compaction::default() });
+    let compaction = Compaction { json_shredding: false, ..Compaction::default() };
+    let live = LiveConfig::new(Config { compaction, ..config() });
+    let working = solo.task_by(live.clone());
     solo.until("the task has ended without a node", |solo| solo.kinds() == [TaskKind::Index]).await;
+    solo.raise_version(10);
+    live.replace(config());
+    solo.until("it is queued again", |solo| solo.kinds() == [TaskKind::Index, TaskKind::Json]).await;
     working.abort();
 }
 

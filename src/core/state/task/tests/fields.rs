@@ -71,7 +71,7 @@ fn is_built(field: FieldSchema, metric: &str, log: Binlog) -> bool {
     let schema = CollectionSchema { fields: vec![field], ..CollectionSchema::default() };
     let index_params = vec![store::Property { key: "metric_type".into(), value: metric.into() }];
     let index = store::Index { field_id: ADDED, index_params, ..store::Index::default() };
-    Candidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(10)
+    Candidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(10, 1024)
 }
 
 #[test]

@@ -172,6 +172,7 @@ pub fn tasks(dice: &mut Dice<'_>) -> Option<Command> {
             let store::Clustering { vchannel, partition_id, version, .. } = dice.row(&CLUSTERINGS)?.1;
             TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
         }
+        7 => TaskCommand::Configure(crate::state::task::TaskRules { files_per_scan: 1, ..Default::default() }),
         _ => {
             let task = dice.row(&TASKS)?.1;
             step_of(dice, &task)?

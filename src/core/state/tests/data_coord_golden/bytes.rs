@@ -28,6 +28,7 @@ pub const TASK_ENTRIES: &[(&str, &str)] = &[
     ("fail_attempt", "0115070204017201"),
     ("order_statistics", "0115080102"),
     ("end_clustering", "0115090176020401"),
+    ("configure_tasks", "01150a02030408"),
 ];
 
 pub const TASK_OUTPUTS: &[(&str, &str)] = &[
@@ -113,6 +114,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ("segment's work", "da8000000000000001028000000000000003"),
     ("segment's index", "db80000000000000018000000000000002"),
     ("index start", "dc80000000000000018000000000000002"),
+    ("task rules", "e5"),
     ("index totals", "dd80000000000000018000000000000002"),
     ("flushed totals", "de8000000000000001"),
     ("vchannel's compaction", "df0176018000000000000002"),

@@ -98,6 +98,12 @@ pub fn of_tasks() -> Vec<TaskCommand> {
             version: 2,
             has_statistics: true,
         }),
+        TaskCommand::Configure(crate::state::task::TaskRules {
+            min_indexed_rows: 1,
+            files_per_scan: 3,
+            import_task_bytes: 2,
+            ids_per_value: 4,
+        }),
     ]
 }
 

@@ -123,6 +123,7 @@ fn keys() {
         ("segment's work", tables::SEGMENT_TASKS.key(&(1, 2, 3))),
         ("segment's index", tables::SEGMENT_INDEXES.key(&(1, 2))),
         ("index start", tables::INDEX_STARTS.key(&(1, 2))),
+        ("task rules", tables::TASK_RULES.key(&())),
         ("index totals", tables::INDEX_TOTALS.key(&(1, 2))),
         ("flushed totals", tables::FLUSHED_TOTALS.key(&1)),
         ("vchannel's compaction", tables::CHANNEL_COMPACTIONS.key(&(name().into(), (1, 2)))),

@@ -178,3 +178,25 @@ fn few_segments_are_rewritten_for_their_format() {
     assert_eq!(outline(&upgrades(&all, 3)), [(Merge, 7, vec![1]), (Merge, 7, vec![3]), (Merge, 8, vec![4])]);
     assert_eq!(upgrades(&Collection { automatic: false, ..all }, 3), []);
 }
+
+#[test]
+fn settings_decide_what_is_due() {
+    let usual = Compaction::default();
+    let count = |group: &Group, settings| due(&collection(vec![group.clone()]), settings, NOW_MS).len();
+    let of_deletes = |age_s| Group { deletes: vec![deletes(8, age_s, 1, 1), deletes(9, age_s, 1, 1)], ..Group::new(7) };
+    let deleted = group(7, vec![Segment { deleted_rows: 100, delete_logs: 5, ..segment(1, 1000) }]);
+    for (group, settings, before, after) in [
+        (group(7, segments(&[10, 10, 10])), Compaction { enabled: false, ..usual }, 1, 0),
+        (group(7, segments(&[10, 10, 10])), Compaction { min_segments: 4, ..usual }, 1, 0),
+        (group(7, segments(&[600, 300])), Compaction { small_ratio: 0.6, ..usual }, 0, 1),
+        (group(7, segments(&[400, 300])), Compaction { full_ratio: 0.6, ..usual }, 0, 1),
+        (deleted.clone(), Compaction { rewrite_ratio: 0.1, ..usual }, 0, 1),
+        (deleted, Compaction { rewrite_delete_logs: 4, ..usual }, 0, 1),
+        (of_deletes(60), Compaction { automatic: false, ..usual }, 1, 0),
+        (of_deletes(60), Compaction { level0_max_logs: 1, ..usual }, 1, 2),
+        (of_deletes(1), Compaction { level0_min_logs: 2, ..usual }, 0, 1),
+    ] {
+        assert_eq!([count(&group, usual), count(&group, settings)], [before, after], "{settings:?}");
+    }
+    assert_eq!(count(&group(7, vec![Segment { has_stale_index: true, ..segment(1, 1000) }]), usual), 1);
+}

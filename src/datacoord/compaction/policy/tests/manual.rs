@@ -3,9 +3,13 @@
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
 
-use super::super::manual::{Chosen, ManualRequest, Room, chosen};
+use super::super::manual::{self, Chosen, ManualRequest, Room};
 use super::*;
 use TaskKind::{Cluster, Merge};
+
+fn chosen(collection: &Collection, wanted: &ManualRequest) -> Result<Chosen, Rejection> {
+    manual::chosen(collection, wanted, &Compaction::default())
+}
 
 /// Two partitions with segments of all kinds.
 fn full_collection() -> Collection {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 
-use super::super::merge::{has_many_deletes, is_small};
+use super::super::merge::{self, is_small};
 use super::super::pack::expanded;
 use super::*;
 
@@ -22,6 +22,10 @@ fn any_segment() -> impl Strategy<Value = Segment> {
             ..segment(0, mib)
         },
     )
+}
+
+fn has_many_deletes(segment: &Segment) -> bool {
+    merge::has_many_deletes(segment, &Compaction::default())
 }
 
 fn any_deletes() -> impl Strategy<Value = Deletes> {
@@ -68,7 +72,9 @@ fn of_partition(collection: &Collection, partition_id: i64) -> &Group {
 fn needs_merge(group: &Group) -> bool {
     let usable: Vec<&Segment> = group.segments.iter().filter(|segment| segment.indexed).collect();
     let must = |segment: &&Segment| has_many_deletes(segment) || (!segment.clustered && segment.expires_ms <= NOW_MS);
-    let small = usable.iter().filter(|segment| !must(segment) && !segment.clustered && is_small(segment, FULL));
+    let small = usable
+        .iter()
+        .filter(|segment| !must(segment) && !segment.clustered && is_small(segment, FULL, &Compaction::default()));
     let mut sizes: Vec<u64> = small.map(|segment| segment.bytes).collect();
     sizes.sort_unstable();
     let two_fill = sizes.iter().rev().take(2).sum::<u64>() * 100 >= FULL * 85;
@@ -131,7 +137,7 @@ proptest! {
                 prop_assert!(all.iter().all(|segment| segment.indexed));
                 prop_assert!(all.len() == 1 || all.iter().all(|segment| !segment.clustered));
                 let bytes = all.iter().map(|segment| segment.bytes).sum::<u64>();
-                prop_assert!(all.len() == 1 || bytes <= expanded(FULL));
+                prop_assert!(all.len() == 1 || bytes <= expanded(FULL, &Compaction::default()));
                 prop_assert!(all.len() <= 30);
                 let must = |segment: &&Segment| has_many_deletes(segment) || segment.expires_ms <= NOW_MS;
                 let is_doubled = all.iter().all(|segment| must(segment) || segment.bytes <= bytes / 2);
