@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::wire::Wire;
@@ -102,13 +102,25 @@ fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
     if chain.is_empty() {
         return Err(of_certificate("holds no certificate".to_owned()));
     }
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong("key", key, error.to_string()))?;
+    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong("key", key, why_no_key(key, &error)))?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private))
         .map_err(|error| of_certificate(error.to_string()))?;
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// The parser's own messages may quote a line of the key.
+fn why_no_key(path: &Path, error: &pem::Error) -> String {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let is_encrypted = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"].iter().any(|mark| text.contains(mark));
+    match error {
+        pem::Error::Io(error) => error.to_string(),
+        _ if is_encrypted => "is encrypted; write it without a passphrase: openssl pkey -in OLD -out NEW".to_owned(),
+        pem::Error::NoItemsFound => "holds no private key in PEM format".to_owned(),
+        _ => "is not valid PEM; it may have lost its line ends".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -196,5 +208,23 @@ mod tests {
         let refused = Certificate::of(&settings(&dir)).err().unwrap().to_string();
         assert!(refused.contains("tls.key"), "{refused}");
         assert!(Certificate::of(&Tls::default()).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_key_that_cannot_be_used_is_refused_with_the_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        renew(&dir);
+        let pem = |label: &str, body: &str| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
+        let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA";
+        for (key, cause) in [
+            (pem("ENCRYPTED PRIVATE KEY", "AAAA"), "(tls.key): is encrypted"),
+            (pem("RSA PRIVATE KEY", traditional), "(tls.key): is encrypted"),
+            (pem("CERTIFICATE", "AAAA"), "(tls.key): holds no private key"),
+            ("-----BEGIN PRIVATE KEY----- AAAA".to_owned(), "(tls.key): is not valid PEM"),
+        ] {
+            fs::write(dir.path().join("key.pem"), key).unwrap();
+            let refused = Certificate::of(&settings(&dir)).err().unwrap().to_string();
+            assert!(refused.contains(cause), "{refused}");
+        }
     }
 }

@@ -1,13 +1,14 @@
 //! Addresses of the form `host:port`. The host is a name, an IPv4 address, or an IPv6 address in brackets.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Longest host name that DNS allows, in bytes.
 const HOST_LENGTH_MAX: usize = 253;
+const SCHEMES: [&str; 4] = ["http", "https", "tcp", "grpc"];
 
 /// A `host:port` to connect to. Names are resolved for each connection, because they may change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,6 +40,18 @@ impl HostPort {
         let Some((host, port)) = split(&self.0) else { return false };
         port != 0 && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
+
+    /// Where to listen in order to be reached at this address: on loopback if it is there, else on all interfaces.
+    pub(super) fn listener(&self) -> SocketAddr {
+        let (host, port) = split(&self.0).unwrap_or_default();
+        let ip = match host.parse::<IpAddr>() {
+            Ok(ip) if ip.is_loopback() => ip,
+            Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+            _ if host.eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST.into(),
+            _ => Ipv4Addr::UNSPECIFIED.into(),
+        };
+        SocketAddr::new(ip, port)
+    }
 }
 
 /// Splits `host:port` and removes brackets. Returns `None` for any other form.
@@ -46,7 +59,7 @@ fn split(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok()?;
     if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        return inner.parse::<std::net::Ipv6Addr>().is_ok().then_some((inner, port));
+        return inner.parse::<Ipv6Addr>().is_ok().then_some((inner, port));
     }
     let valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let named = !host.is_empty() && host.len() <= HOST_LENGTH_MAX && host.chars().all(valid);
@@ -84,39 +97,29 @@ impl fmt::Display for HostPort {
 
 impl<'de> Deserialize<'de> for HostPort {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Parse { parse: HostPort::from_str, expected: "host:port" })
+        bare(&String::deserialize(deserializer)?).and_then(HostPort::from_str).map_err(de::Error::custom)
     }
-}
-
-/// Parses an address to advertise. An empty text means that the key is not set.
-pub(super) fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<HostPort>, D::Error> {
-    let parse = |text: &str| if text.is_empty() { Ok(None) } else { text.parse().map(Some) };
-    deserializer.deserialize_str(Parse { parse, expected: "host:port" })
 }
 
 /// Parses an address to listen on. It must be an IP, because a name may resolve to an unexpected interface.
 pub(super) fn listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
-    let parse = |text: &str| match text.parse() {
+    let parse = |text: &str| match text.parse::<SocketAddr>() {
         Ok(address) => Ok(address),
         Err(_) => Err(format!("`{text}` is not IP:port (such as 127.0.0.1:19530, 0.0.0.0:19530 or [::]:19530)")),
     };
-    deserializer.deserialize_str(Parse { parse, expected: "IP:port" })
+    bare(&String::deserialize(deserializer)?).and_then(parse).map_err(de::Error::custom)
 }
 
-/// Parses while the value is visited. Errors from there include the key's path and line, later errors do not.
-struct Parse<F> {
-    parse: F,
-    expected: &'static str,
-}
-
-impl<T, F: FnOnce(&str) -> Result<T, String>> de::Visitor<'_> for Parse<F> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.expected)
+/// Removes what a URL has around its address.
+fn bare(text: &str) -> Result<&str, String> {
+    if text.contains(['@', '?']) {
+        // Either may go with a password, so the text is not quoted.
+        return Err("an address has no user, password or query".to_owned());
     }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
-        (self.parse)(text).map_err(E::custom)
-    }
+    let text = text.trim();
+    let address = match text.split_once("://") {
+        Some((scheme, rest)) if SCHEMES.iter().any(|known| known.eq_ignore_ascii_case(scheme)) => rest,
+        _ => text,
+    };
+    Ok(address.trim_matches('/'))
 }

@@ -13,19 +13,11 @@ pub enum ConfigError {
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
 
-    /// The file is not YAML, or has an unknown key or a value of the wrong type. `reason` includes the path of the key.
+    /// The file is not YAML. `reason` has the position, and never quotes the file.
     #[error("configuration file {}: {reason}", path.display())]
     File { path: PathBuf, reason: String },
 
-    /// The value of an environment variable or a flag has the wrong type.
-    #[error("{origin}: {reason} (it sets {key})")]
-    Override { origin: String, key: String, reason: String },
-
-    /// An environment variable starts with the name of a section, but the section has no such key.
-    #[error("{variable}: unknown configuration key {key}; {reason}")]
-    UnknownVariable { variable: String, key: String, reason: String },
-
-    /// Each value has the right type, but some are out of range or contradict each other.
+    /// Keys are unknown, or values cannot be read, are out of range or contradict each other.
     #[error("invalid configuration:{}", list(problems))]
     Invalid { problems: Vec<Problem> },
 }
@@ -35,7 +27,7 @@ pub enum ConfigError {
 pub struct Problem {
     /// Path of the key, such as `raft.election_min_ms`.
     pub key: String,
-    /// The value and the expected range.
+    /// The cause, and where the value comes from.
     pub reason: String,
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::address::{self, HostPort};
 use super::network::Network;
@@ -88,13 +88,10 @@ impl Default for Listen {
 #[serde(default, deny_unknown_fields)]
 pub struct Advertise {
     /// For Milvus clients.
-    #[serde(deserialize_with = "address::optional")]
     pub client: Option<HostPort>,
     /// For the other nodes.
-    #[serde(deserialize_with = "address::optional")]
     pub peer: Option<HostPort>,
     /// For Milvus nodes and roostctl.
-    #[serde(deserialize_with = "address::optional")]
     pub internal: Option<HostPort>,
 }
 
@@ -251,6 +248,8 @@ pub struct Security {
     pub bcrypt_cost: u32,
     /// Loopback and trusted networks do not replace the secret. Unset, it is true except in an upgraded cluster.
     pub strict: Option<bool>,
+    /// Other members for the built-in groups of privileges.
+    pub privilege_groups: super::PrivilegeGroups,
 }
 
 impl Default for Security {
@@ -263,6 +262,7 @@ impl Default for Security {
             public_privileges_enabled: true,
             bcrypt_cost: 10,
             strict: None,
+            privilege_groups: super::PrivilegeGroups::default(),
         }
     }
 }
@@ -312,7 +312,7 @@ impl Secret {
 }
 
 impl Secret {
-    const SHOWN: &str = "(secret)";
+    pub(super) const SHOWN: &str = "(secret)";
 }
 
 impl fmt::Debug for Secret {
@@ -325,13 +325,4 @@ impl Serialize for Secret {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(Self::SHOWN)
     }
-}
-
-/// Reads a section whose keys are all commented out, which YAML parses as null, as the defaults.
-pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Default + Deserialize<'de>,
-{
-    Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
 }

@@ -1,13 +1,17 @@
 //! Tests of the layers, the defaults and each validation error. The environment is an argument, so tests do not change
 //! their own.
 
+mod forms;
+mod messages;
+mod sources;
+
 use std::collections::BTreeMap;
 use std::fs;
 
 use clap::Parser;
 use proptest::prelude::*;
 
-use super::{Args, Config, ConfigError, HostPort, LogFormat};
+use super::{Args, Config, ConfigError, HostPort, LogFormat, Overrides, Resolved, Sources};
 
 const MINIMAL: &str = "node: { id: 2 }\nlisten: { client: '127.0.0.1:19540' }\n";
 
@@ -15,13 +19,27 @@ fn environment(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-fn load(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Config, ConfigError> {
+/// The file is gone when this returns.
+fn read(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Sources, ConfigError> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("roost.yaml");
     fs::write(&path, yaml).unwrap();
     let line = ["roostd", "--config", path.to_str().unwrap()];
     let args = Args::try_parse_from(line.iter().chain(flags)).unwrap();
-    Config::resolve(&args, &environment(variables))
+    Sources::read(&args, &environment(variables))
+}
+
+fn resolved(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Resolved, ConfigError> {
+    read(yaml, variables, flags)?.resolve(&Overrides::default())
+}
+
+fn load(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Config, ConfigError> {
+    Ok(resolved(yaml, variables, flags)?.config)
+}
+
+/// The warnings, one in a line.
+fn warnings(resolved: &Resolved) -> String {
+    resolved.warnings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
 /// The error message of an invalid configuration.
@@ -148,16 +166,16 @@ fn an_unreadable_file_is_named() {
 
 #[test]
 fn a_wrong_file_names_key_and_line() {
-    assert_refused("raft: { hartbeat_ms: 5 }", &["raft: unknown field `hartbeat_ms`", "`heartbeat_ms`", "line 3"]);
-    assert_refused("rfat: {}", &["unknown field `rfat`", "`raft`"]);
-    assert_refused("raft: { heartbeat_ms: often }", &["raft.heartbeat_ms: invalid type", "expected u64", "line 3"]);
-    assert_refused("raft: { heartbeat_ms: -1 }", &["raft.heartbeat_ms: invalid type", "`-1`"]);
-    assert_refused("log: { format: xml }", &["log.format: unknown variant `xml`", "`text`", "`json`"]);
-    assert_refused("tso: [1]", &["tso: invalid type: sequence"]);
+    assert_refused("raft: { hartbeat_ms: 5 }", &["raft.hartbeat_ms: unknown key", "`raft.heartbeat_ms`", "line 3"]);
+    assert_refused("rfat: {}", &["rfat: unknown key", "`raft`"]);
+    assert_refused("raft: { heartbeat_ms: often }", &["raft.heartbeat_ms: `often` is not a time", "line 3"]);
+    assert_refused("raft: { heartbeat_ms: -1 }", &["raft.heartbeat_ms: `-1` must be 0 or more"]);
+    assert_refused("log: { format: xml }", &["log.format: `xml` is not one of", "`text`", "`json`"]);
+    assert_refused("tso: [1]", &["tso: expected keys below it"]);
     let member = "cluster: { initial_members: [{id: 1, peer: 'a:1', client: 'a:2'}] }";
     assert_refused(member, &["cluster.initial_members[0]", "missing field `internal`"]);
     assert_refused("advertise: { peer: 'a:b:c' }", &["advertise.peer: `a:b:c` is not host:port"]);
-    assert_refused("node: { id: 1 }", &["duplicate entry with key \"node\""]);
+    assert_refused("node: { id: 1 }", &["node: is given twice", "line 3"]);
     assert_says(&refused("- 1", &[], &[]), &["expected sections"]);
     let listen = "node: { id: 1 }\nlisten: { http: localhost }\n";
     assert_says(&refused(listen, &[], &[]), &["listen.http: `localhost` is not IP:port"]);
@@ -167,8 +185,11 @@ fn a_wrong_file_names_key_and_line() {
 fn a_wrong_variable_or_flag_is_named_with_the_key_it_sets() {
     let of = |name, value| refused(MINIMAL, &[(name, value)], &[]);
     let unknown = of("ROOST_RAFT_HARTBEAT_MS", "5");
-    assert_says(&unknown, &["ROOST_RAFT_HARTBEAT_MS", "raft.hartbeat_ms", "`heartbeat_ms`"]);
-    assert_says(&of("ROOST_RAFT_HEARTBEAT_MS", "often"), &["ROOST_RAFT_HEARTBEAT_MS", "u64", "raft.heartbeat_ms"]);
+    assert_says(
+        &unknown,
+        &["ROOST_RAFT_HARTBEAT_MS: unknown variable", "ROOST_RAFT_HEARTBEAT_MS", "`raft.heartbeat_ms`"],
+    );
+    assert_says(&of("ROOST_RAFT_HEARTBEAT_MS", "often"), &["ROOST_RAFT_HEARTBEAT_MS", "a time", "raft.heartbeat_ms"]);
     assert_says(&of("ROOST_LISTEN_PEER", "9"), &["ROOST_LISTEN_PEER", "listen.peer"]);
     let flag = refused(MINIMAL, &[], &["--listen-http", "nowhere"]);
     assert_says(&flag, &["--listen-http", "`nowhere` is not IP:port", "listen.http"]);
@@ -246,7 +267,7 @@ fn sizes_windows_limits_and_levels_are_sane() {
     assert_refused("limits: { max_vector_fields: 65 }", &["limits.max_vector_fields: 65 must be at most"]);
     assert_refused("quota: { index: { database: .nan } }", &["quota.index.database: must be a number of 0 or more"]);
     assert_refused("quota: { collect_interval_ms: 1 }", &["quota.collect_interval_ms: 1 must be from 100"]);
-    assert_refused("quota: { flush: { partition: 1 } }", &["unknown field `partition`"]);
+    assert_refused("quota: { flush: { partition: 1 } }", &["quota.flush.partition: unknown key"]);
     assert_refused("broadcast: { sweep_interval_ms: 1 }", &["broadcast.sweep_interval_ms: 1 must be from 100"]);
     assert_refused("compaction: { segment_bytes: 1024 }", &["compaction.segment_bytes: 1024 must be from 1048576"]);
     let kept = "broadcast: { tombstone_max_count: 70000 }";

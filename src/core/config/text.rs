@@ -72,22 +72,48 @@ fn place(text: &str) -> String {
     format!("line {}, column {}", lines + 1, last.chars().count() + 1)
 }
 
-/// Returns the first character in an indentation that only looks like a space. Such YAML looks valid and is not.
+/// Returns the first fault that a text gets by being copied from a page. Such YAML looks valid and is not.
 pub(super) fn hidden_cause(text: &str) -> Option<String> {
-    text.lines().enumerate().find_map(|(line, content)| {
-        let (column, found) = content.chars().enumerate().find(|(_, character)| *character != ' ')?;
-        let name = match found {
-            '\t' => "a tab".to_owned(),
-            '\u{a0}' => "a no-break space".to_owned(),
-            other if other.is_whitespace() && other != '\r' || other == '\u{feff}' || other == '\u{200b}' => {
-                format!("the invisible character U+{:04X}", u32::from(other))
-            }
-            _ => return None,
-        };
-        // Whitespace alone on a line has no effect.
-        let blank = content.trim().is_empty();
-        (!blank).then(|| format!("line {}, column {}: {name} in the indentation; use spaces", line + 1, column + 1))
+    // Whitespace alone on a line has no effect.
+    let mut lines = text.lines().enumerate().filter(|(_, content)| !content.trim().is_empty());
+    lines.find_map(|(line, content)| {
+        let (column, cause) = fence(content).or_else(|| in_indentation(content)).or_else(|| after_colon(content))?;
+        Some(format!("line {}, column {}: {cause}", line + 1, column + 1))
     })
+}
+
+fn fence(line: &str) -> Option<(usize, String)> {
+    let column = line.chars().take_while(|character| *character == ' ').count();
+    let is_fence = ["```", "~~~"].iter().any(|fence| line.trim_start().starts_with(fence));
+    is_fence.then(|| (column, "a fence of Markdown; remove this line and the closing one".to_owned()))
+}
+
+fn in_indentation(line: &str) -> Option<(usize, String)> {
+    let (column, found) = line.chars().enumerate().find(|(_, character)| *character != ' ')?;
+    Some((column, format!("{} in the indentation; use spaces", invisible(found)?)))
+}
+
+fn after_colon(line: &str) -> Option<(usize, String)> {
+    let before_comment = line.split('#').next()?;
+    let mut pairs = before_comment.chars().zip(before_comment.chars().enumerate().skip(1));
+    // YAML allows a tab there.
+    pairs.find_map(|(before, (column, found))| {
+        let name = invisible(found).filter(|_| before == ':' && found != '\t')?;
+        Some((column, format!("{name} after a colon; use a plain space")))
+    })
+}
+
+/// Names a character that only looks like a space.
+fn invisible(character: char) -> Option<String> {
+    match character {
+        ' ' | '\r' => None,
+        '\t' => Some("a tab".to_owned()),
+        '\u{a0}' => Some("a no-break space".to_owned()),
+        other if other.is_whitespace() || other == '\u{feff}' || other == '\u{200b}' => {
+            Some(format!("the invisible character U+{:04X}", u32::from(other)))
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -142,6 +168,9 @@ mod tests {
         assert!(cause("node:\n\tid: 1\n").starts_with("line 2, column 1: a tab"));
         assert!(cause("node:\n  \u{a0}id: 1\n").starts_with("line 2, column 3: a no-break space"));
         assert!(cause("node:\n \u{3000}id: 1\n").starts_with("line 2, column 2: the invisible character U+3000"));
+        assert!(cause("node:\n  id:\u{a0}1\n").starts_with("line 2, column 6: a no-break space after a colon"));
+        assert!(cause("```yaml\nnode:\n```\n").starts_with("line 1, column 1: a fence of Markdown"));
+        assert_eq!(cause("node:\t{} # see:\u{a0}below\n"), "");
         assert_eq!(cause("node:\r\n  id: 1\r\n\t\r\n\r\n"), "");
     }
 }
