@@ -20,7 +20,7 @@ use roost_core::state::{
 use super::QueryCoord;
 
 /// Maximum number of loads that one command changes.
-const LOADS_AT_ONCE: usize = 128;
+pub(super) const LOADS_AT_ONCE: usize = 128;
 
 impl QueryCoord {
     /// Creates a group for a client. A proxy checks the name before it sends this call.

@@ -1,6 +1,7 @@
 //! QueryCoord decides which collections are loaded, and makes query nodes serve them.
 //!
 //! - `load`, `release`, `partition`: validate load requests and commit them; `fields`, `room`: their checks;
+//! - `cluster_replicas`: makes loaded collections follow the settings of replicas;
 //! - `progress`, `shown`, `replicas`, `leaders`: read requests about loaded collections;
 //! - `switch`: waits for the delegators; `transit`: nodes that still serve a replica of another group;
 //! - `groups`: resource groups; `nodes`: the operators' calls about query nodes;
@@ -15,6 +16,8 @@
 mod analyzer;
 mod balance;
 mod built_in;
+mod cluster_replicas;
+mod compliance;
 mod fields;
 mod groups;
 mod leaders;
@@ -72,14 +75,10 @@ pub struct QueryCoord {
 
 impl QueryCoord {
     pub fn new(services: &Services, config: &Config) -> Self {
-        let serving = ServingTask::new(
-            services.replica.clone(),
-            &config.etcd.root_path,
-            &config.names().cluster,
-            config.object_storage.root(),
-            config.query.balancer,
-            config.compaction.json_shredding,
-        );
+        let cluster = config.names().cluster;
+        let files = config.object_storage.root();
+        let live = services.config.clone();
+        let serving = ServingTask::new(services.replica.clone(), &config.etcd.root_path, &cluster, files, live);
         QueryCoord { metastore: services.metastore.clone(), serving, operations: services.operations.clone() }
     }
 
@@ -142,7 +141,7 @@ impl Component for QueryCoord {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![self.serving.clone()]
+        vec![self.serving.clone(), Arc::new(cluster_replicas::Follower { config: self.serving.config.clone() })]
     }
 
     fn register(&self, registry: &mut Registry) {

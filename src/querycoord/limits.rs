@@ -5,9 +5,7 @@ use std::time::Duration;
 // Those that several crates share.
 pub use roost_core::limits::*;
 
-/// Interval between requests for a query node's data (Milvus: queryCoord.distPullInterval), and the interval while a
-/// change is expected.
-pub const DISTRIBUTION_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between requests for a query node's data while a change is expected.
 pub const DISTRIBUTION_INTERVAL_AWAITED: Duration = Duration::from_millis(50);
 /// Maximum time for calls that load data, which last until the data is loaded. They end earlier if the node fails.
 pub const QUERY_NODE_LOAD_WAIT: Duration = Duration::from_secs(1800);

@@ -14,10 +14,15 @@ use roost_core::pb::{query, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
 use roost_core::state::vector::is_vector_field;
-use roost_core::state::{Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View};
+use roost_core::state::{
+    ClusterReplicas, Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View,
+};
 
 use super::progress::{Progress, partition_ids};
 use super::{QueryCoord, fields, room};
+
+/// The first apply version that records whether a request has named the number of replicas.
+const NUMBERED_SINCE: u32 = 10;
 
 /// A validated load request.
 struct LoadSpec {
@@ -26,6 +31,8 @@ struct LoadSpec {
     partitions: Option<Vec<i64>>,
     fields: Vec<i64>,
     replicas: Vec<String>,
+    /// Whether the number of replicas is the caller's own choice.
+    numbered: bool,
     /// Changes nothing, but waits until new data, for example from an import, is loaded.
     refresh: bool,
 }
@@ -68,7 +75,8 @@ impl QueryCoord {
             }
             let fields = fields::to_load(&schema, load_fields, asked.message.skip_load_dynamic_field)?;
             check_indexes(&schema, &fields, &view.indexes(row.id)?, collection_name)?;
-            let partitions = partition_ids(view, row.id, partition_names)?;
+            let config = self.metastore.config();
+            let partitions = partition_ids(view, row.id, partition_names, &config.milvus.default_partition_name)?;
             if partitions.is_empty() {
                 return Err(Rejection::invalid("failed to load partition, due to no partition specified").into());
             }
@@ -94,10 +102,11 @@ impl QueryCoord {
         asked: &CallContext<query::LoadCollectionRequest>,
     ) -> Result<(), CallError> {
         let request = &asked.message;
+        let cluster = self.metastore.config().query.cluster_replicas();
         let load_spec = self.read_collection_by_id(asked, request.collection_id, |view, row| {
             let fields = fields::by_id(&row.decoded_schema()?, &request.load_fields);
             let groups = (request.replica_number, request.resource_groups.as_slice());
-            load_spec(view, &row, None, fields, groups, request.refresh)
+            load_spec(view, &cluster, &row, None, fields, groups, request.refresh)
         });
         self.load(&asked.call, load_spec.await?, request.priority()).await
     }
@@ -107,16 +116,17 @@ impl QueryCoord {
         asked: &CallContext<query::LoadPartitionsRequest>,
     ) -> Result<(), CallError> {
         let request = &asked.message;
+        let cluster = self.metastore.config().query.cluster_replicas();
         let load_spec = self.read_collection_by_id(asked, request.collection_id, |view, row| {
             let fields = fields::by_id(&row.decoded_schema()?, &request.load_fields);
             let groups = (request.replica_number, request.resource_groups.as_slice());
-            load_spec(view, &row, Some(request.partition_i_ds.clone()), fields, groups, request.refresh)
+            load_spec(view, &cluster, &row, Some(request.partition_i_ds.clone()), fields, groups, request.refresh)
         });
         self.load(&asked.call, load_spec.await?, request.priority()).await
     }
 
     async fn load(&self, call: &Call, load_spec: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
-        let LoadSpec { collection_id, partitions, fields, replicas, refresh } = load_spec;
+        let LoadSpec { collection_id, partitions, fields, replicas, numbered, refresh } = load_spec;
         if refresh {
             return self.refresh(call, collection_id).await;
         }
@@ -124,9 +134,13 @@ impl QueryCoord {
         self.serving.board.set_abandoned(collection_id, None);
         let ts = self.metastore.timestamp(call).await?;
         let command = match partitions {
-            None => LoadCommand::Collection(LoadCollection { collection_id, fields, replicas, ts }),
+            None => {
+                let load = LoadCollection { collection_id, fields, replicas, ts };
+                if numbered { LoadCommand::NumberedCollection(load) } else { LoadCommand::Collection(load) }
+            }
             Some(partitions) => {
-                LoadCommand::Partitions(LoadPartitions { collection_id, partitions, fields, replicas, ts })
+                let load = LoadPartitions { collection_id, partitions, fields, replicas, ts };
+                if numbered { LoadCommand::NumberedPartitions(load) } else { LoadCommand::Partitions(load) }
             }
         };
         let done = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
@@ -165,6 +179,7 @@ fn check_indexes(
 /// Validates a load request in Milvus' order.
 fn load_spec(
     view: &View<'_>,
+    cluster: &ClusterReplicas,
     row: &store::Collection,
     partitions: Option<Vec<i64>>,
     fields: Vec<i64>,
@@ -175,7 +190,8 @@ fn load_spec(
     if refresh {
         let detail = match progress.map(|progress| progress.collection()) {
             Some(100) => {
-                return Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas: Vec::new(), refresh });
+                let replicas = Vec::new();
+                return Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, numbered: false, refresh });
             }
             Some(_) => "collection not fully loaded".to_owned(),
             None => String::new(),
@@ -183,19 +199,20 @@ fn load_spec(
         return Err(Rejection::CollectionNotLoaded { collection: row.id.to_string(), detail }.into());
     }
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
-    let replicas = replicas(number, groups, row, &database)?;
+    let replicas = replicas(number, groups, row, &database, cluster)?;
     room::check(view, &replicas, progress.is_none() || partitions.is_some())?;
-    Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, refresh })
+    let numbered = number > 0 && !cluster.overrides() && view.apply_version()? >= NUMBERED_SINCE;
+    Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, numbered, refresh })
 }
 
-/// Returns the resource group of each replica. A request without number and groups gets those of the collection's
-/// properties, or else those of its database.
+/// Returns the resource group of each replica.
 pub(super) fn replicas(
     number: i32,
     groups: &[String],
     row: &store::Collection,
     database: &store::Database,
+    cluster: &ClusterReplicas,
 ) -> Result<Vec<String>, Rejection> {
     let given = LoadSettings { replicas: number.max(0), groups: groups.to_vec() };
-    if given == LoadSettings::default() { LoadSettings::of(row, database) } else { given }.resolve(&[])
+    cluster.choose(given, row, database).resolve(&[])
 }

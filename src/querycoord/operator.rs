@@ -75,6 +75,7 @@ impl QueryCoord {
             Row::leader("PlanLoad").unaudited(),
             Row::log("SetBalance"),
             Row::leader("ListRecoveries").unaudited(),
+            Row::leader("CheckReplicas").unaudited(),
         ],
     };
 }
@@ -95,5 +96,9 @@ impl Serving for QueryCoord {
 
     async fn list_recoveries(&self, _: Request<ListRecoveriesRequest>) -> Answer<ListRecoveriesResponse> {
         grpc(self.recoveries().await.map(|recoveries| ListRecoveriesResponse { recoveries }))
+    }
+
+    async fn check_replicas(&self, request: Request<CheckReplicasRequest>) -> Answer<CheckReplicasResponse> {
+        grpc(self.compliance(&CallContext::of(request)?).await)
     }
 }

@@ -13,7 +13,7 @@ use roost_core::pb::milvus::{
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
-use roost_core::state::{DEFAULT_PARTITION, View};
+use roost_core::state::View;
 
 use super::QueryCoord;
 
@@ -80,12 +80,17 @@ pub fn collection_percent(view: &View<'_>, collection_id: i64) -> io::Result<Opt
 }
 
 /// Returns the ids of a collection's partitions, each of which must exist. An empty name means the default partition.
-pub(super) fn partition_ids(view: &View<'_>, collection_id: i64, names: &[String]) -> Result<Vec<i64>, CallError> {
+pub(super) fn partition_ids(
+    view: &View<'_>,
+    collection_id: i64,
+    names: &[String],
+    default: &str,
+) -> Result<Vec<i64>, CallError> {
     schema::not_too_many(names)?;
     let mut ids = Vec::with_capacity(names.len());
     for name in names {
         let missing = || Rejection::PartitionNotFound { partition: name.clone() };
-        let wanted = if name.is_empty() { DEFAULT_PARTITION } else { name };
+        let wanted = if name.is_empty() { default } else { name };
         ids.push(view.partition(collection_id, wanted)?.ok_or_else(missing)?.id);
     }
     Ok(ids)
@@ -155,8 +160,9 @@ impl QueryCoord {
         if partitions.is_empty() {
             return Ok(progress.ok_or_else(|| self.not_loaded(collection_id))?.collection());
         }
+        let config = self.metastore.config();
         let mut sum = 0;
-        for id in partition_ids(view, collection_id, partitions)? {
+        for id in partition_ids(view, collection_id, partitions, &config.milvus.default_partition_name)? {
             let percent = progress.as_ref().and_then(|progress| progress.partition(id));
             sum += percent.ok_or_else(|| self.partition_not_loaded(collection_id, id))?;
         }

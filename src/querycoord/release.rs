@@ -62,7 +62,8 @@ impl QueryCoord {
             if row.decoded_schema()?.fields.iter().any(|field| field.is_partition_key) {
                 return Err(Rejection::invalid("disable release partitions if partition key mode is used").into());
             }
-            Ok((row.id, partition_ids(view, row.id, &request.partition_names)?))
+            let config = self.metastore.config();
+            Ok((row.id, partition_ids(view, row.id, &request.partition_names, &config.milvus.default_partition_name)?))
         });
         let (collection_id, partition_i_ds) = found.await?;
         let by_id = query::ReleasePartitionsRequest { collection_id, partition_i_ds, ..Default::default() };

@@ -1,13 +1,23 @@
 //! Which fields are loaded, and with how many replicas.
 
 use roost_core::cluster::replica::Replica;
+use roost_core::config::Query;
+use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
 use roost_core::pb::store;
 
 use super::fields::to_load;
-use super::load::replicas;
 use super::progress::partition_ids;
+
+fn replicas(
+    number: i32,
+    groups: &[String],
+    row: &store::Collection,
+    database: &store::Database,
+) -> Result<Vec<String>, Rejection> {
+    super::load::replicas(number, groups, row, database, &Query::default().cluster_replicas())
+}
 
 fn field(id: i64, name: &str, data_type: DataType) -> FieldSchema {
     FieldSchema { field_id: id, name: name.into(), data_type: data_type.into(), ..FieldSchema::default() }
@@ -38,7 +48,7 @@ fn the_number_of_partitions_in_a_request_is_limited() {
     let replica = roost_core::testing::SoloReplica::new();
     let view = replica.view().unwrap();
     let names = |count| vec!["p".to_owned(); count];
-    let refused = |count| partition_ids(&view, 1, &names(count)).unwrap_err().to_string();
+    let refused = |count| partition_ids(&view, 1, &names(count), "_default").unwrap_err().to_string();
     assert!(refused(65_536).starts_with("partition not found[partition=p]"), "{}", refused(65_536));
     assert!(refused(65_537).starts_with("65537 names in one request"), "{}", refused(65_537));
 }
@@ -112,4 +122,21 @@ fn replicas_are_the_requests_or_the_collections_own() {
         let rejection = replicas(number, &groups, &plain, &none).unwrap_err();
         assert_eq!((rejection.code(), rejection.reason()), (code, text.to_owned()));
     }
+}
+
+#[test]
+fn the_replicas_of_the_cluster_come_last_unless_they_are_forced() {
+    let plain = store::Collection::default();
+    let property = store::Property { key: "collection.replica.number".into(), value: "3".into() };
+    let three = store::Collection { properties: vec![property], ..store::Collection::default() };
+    let chosen = |number, row: &store::Collection, groups: &[&str], force_replicas| {
+        let resource_groups = groups.iter().map(ToString::to_string).collect();
+        let cluster = Query { replicas: 2, resource_groups, force_replicas, ..Query::default() }.cluster_replicas();
+        super::load::replicas(number, &[], row, &store::Database::default(), &cluster).unwrap()
+    };
+    assert_eq!(chosen(0, &plain, &["a", "b"], false), ["a", "b"]);
+    assert_eq!(chosen(0, &three, &["a"], false), ["a"; 3]);
+    assert_eq!(chosen(1, &plain, &["a"], false), [roost_core::state::DEFAULT_GROUP]);
+    assert_eq!(chosen(1, &three, &["a"], true), ["a"; 2]);
+    assert_eq!(chosen(1, &plain, &[], true).len(), 1, "without groups nothing is forced");
 }

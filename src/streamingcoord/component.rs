@@ -44,7 +44,7 @@ impl StreamingCoord {
         metastore.set_barrier(CatalogBarrier::new(replica.clone(), board.clone(), services.proxies.clone()));
         let assignments = Assignments::new(replica.clone());
         let balancer = balancer(services, config, extensions, nodes.clone(), assignments.clone());
-        let mut tasks = broadcast_tasks(services, config, nodes.clone(), board.clone());
+        let mut tasks = broadcast_tasks(services, nodes.clone(), board.clone());
         tasks.push(balancer.clone());
         let discovery = DiscoveryService {
             replica: replica.clone(),
@@ -84,7 +84,7 @@ fn balancer(
         nodes,
         loads: services.loads.clone(),
         assignments,
-        config: Arc::new(config.streaming.clone()),
+        config: services.config.clone(),
         channel_prefix: config.names().channels,
         root: config.etcd.root_path.clone(),
         policies: extensions.policies.clone(),
@@ -95,16 +95,11 @@ fn balancer(
     balancer
 }
 
-fn broadcast_tasks(
-    services: &Services,
-    config: &Config,
-    nodes: Arc<Nodes>,
-    board: Arc<BroadcastProgress>,
-) -> Vec<Arc<dyn LeaderTask>> {
-    let settings = Arc::new(config.broadcast);
+fn broadcast_tasks(services: &Services, nodes: Arc<Nodes>, board: Arc<BroadcastProgress>) -> Vec<Arc<dyn LeaderTask>> {
+    let config = services.config.clone();
     let metrics = BroadcastMetrics::new(&services.metrics, services.replica.clone());
-    let broadcaster = Broadcaster { board, metrics, settings: settings.clone(), nodes };
-    vec![Arc::new(broadcaster), Arc::new(Sweeper { settings }), Arc::new(Announcer)]
+    let broadcaster = Broadcaster { board, metrics, config: config.clone(), nodes };
+    vec![Arc::new(broadcaster), Arc::new(Sweeper { config }), Arc::new(Announcer)]
 }
 
 impl Component for StreamingCoord {

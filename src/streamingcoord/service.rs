@@ -64,8 +64,9 @@ impl PolicyApi {
         }
         let view = self.metastore.view(call).await?;
         let frozen = |worker: &store::Worker| worker.frozen && worker.role() == WorkerRole::StreamingNode;
+        let allow_rebalance = self.metastore.config().streaming.auto_balance && !view.streaming()?.rebalance_off;
         Ok(UpdateWalBalancePolicyResponse {
-            config: Some(WalBalancePolicyConfig { allow_rebalance: !view.streaming()?.rebalance_off }),
+            config: Some(WalBalancePolicyConfig { allow_rebalance }),
             freeze_node_ids: view.workers()?.iter().filter(|worker| frozen(worker)).map(|worker| worker.id).collect(),
         })
     }

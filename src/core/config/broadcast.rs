@@ -2,6 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::validate::Problems;
+use crate::state::limits::MAX_TOMBSTONES;
+
+/// Checking more often finds nothing new, and checking less often lets finished broadcasts accumulate.
+const SWEEP_INTERVAL_MS: (u64, u64) = (100, 3_600_000);
+
 /// Settings of broadcasts. They must be the same on all nodes, because the leader uses its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -28,5 +34,19 @@ impl Default for Broadcast {
             tombstone_lifetime_ms: 24 * 60 * 60 * 1000,
             sweep_interval_ms: 5 * 60 * 1000,
         }
+    }
+}
+
+impl Broadcast {
+    pub(super) fn check(&self, found: &mut Problems) {
+        let (min, max) = SWEEP_INTERVAL_MS;
+        let interval = self.sweep_interval_ms;
+        found.check((min..=max).contains(&interval), "broadcast.sweep_interval_ms", || {
+            format!("{interval} must be from {min} to {max}")
+        });
+        let kept = self.tombstone_max_count;
+        found.check(kept <= MAX_TOMBSTONES, "broadcast.tombstone_max_count", || {
+            format!("{kept} must be at most {MAX_TOMBSTONES}")
+        });
     }
 }

@@ -5,7 +5,19 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::balance::{Settings, Weights};
-use crate::state::PCHANNELS;
+use super::validate::Problems;
+use crate::pb::store;
+use crate::state::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS, MAX_PCHANNELS_ADDED, MAX_WORKER_LABELS};
+use crate::state::{ChannelNames, PCHANNELS, PChannelCommand};
+
+/// Checking more often costs too much, and a channel that hangs for minutes is an outage. Recovering a long log,
+/// however, may take an hour.
+const BALANCER_MS: (u64, u64) = (50, 600_000);
+const OPERATION_MS: (u64, u64) = (50, 3_600_000);
+/// Weights are relative to each other, so a larger one is a mistake.
+const BALANCER_WEIGHT_MAX: f64 = 1000.0;
+/// The values of Milvus' `mq.type`.
+const LOGS: [&str; 4] = ["woodpecker", "kafka", "pulsar", "rocksmq"];
 
 /// Settings of the balancer. They must be the same on all nodes, because the leader uses its own.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -13,6 +25,14 @@ use crate::state::PCHANNELS;
 pub struct Streaming {
     /// Minimum number of physical channels. Existing channels are never removed.
     pub pchannels: u16,
+    /// The names of the physical channels, if their topics were made in advance. They replace `pchannels`.
+    pub topics: Vec<String>,
+    /// The kind of log that the streaming nodes are meant to use. If empty, any is accepted.
+    pub wal: String,
+    /// Only streaming nodes of this resource group get channels. If empty, all do.
+    pub primary_resource_group: String,
+    /// Whether channels move between live nodes for balance.
+    pub auto_balance: bool,
     /// The name of the policy that assigns channels to nodes.
     pub balancer_policy: String,
     /// Interval between periodic runs of the balancer, and between requests for the nodes' status.
@@ -43,6 +63,10 @@ impl Default for Streaming {
         let policy = Settings::default();
         Self {
             pchannels: PCHANNELS,
+            topics: Vec::new(),
+            wal: String::new(),
+            primary_resource_group: String::new(),
+            auto_balance: true,
             balancer_policy: "vchannelFair".to_owned(),
             balancer_check_interval_ms: 10_000,
             balancer_rebalance_threshold: policy.tolerance,
@@ -55,5 +79,57 @@ impl Default for Streaming {
             balancer_operation_timeout_ms: 30 * 60 * 1000,
             fail_over_on_exit: true,
         }
+    }
+}
+
+impl Streaming {
+    /// Returns the command that gives the cluster the configured channels, unless it has them.
+    pub fn channel_change(&self, stored: &store::Streaming) -> Option<PChannelCommand> {
+        let count = self.pchannels.min(PCHANNELS);
+        let has_count = !self.topics.is_empty() || count == stored.first_pchannels();
+        let is_stored = has_count && self.topics == stored.topics;
+        (!is_stored).then(|| PChannelCommand::SetChannels { count, topics: self.topics.clone() })
+    }
+
+    pub(super) fn check(&self, found: &mut Problems) {
+        self.check_channels(found);
+        for (key, value, (min, max)) in [
+            ("streaming.balancer_check_interval_ms", self.balancer_check_interval_ms, BALANCER_MS),
+            ("streaming.balancer_operation_timeout_ms", self.balancer_operation_timeout_ms, OPERATION_MS),
+        ] {
+            found.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
+        }
+        for (key, value) in [
+            ("streaming.balancer_rebalance_threshold", self.balancer_rebalance_threshold),
+            ("streaming.balancer_moves_per_s", self.balancer_moves_per_s),
+        ] {
+            found.check(value.is_finite() && value >= 0.0, key, || format!("{value} must be a number of 0 or more"));
+        }
+        let most = BALANCER_WEIGHT_MAX;
+        for (name, weight) in self.balancer_weights.named() {
+            let key = format!("streaming.balancer_weights.{name}");
+            found.check((0.0..=most).contains(&weight), key, || format!("{weight} must be from 0 to {most}"));
+        }
+        let labels = self.balancer_preferred_labels.len();
+        found.check(labels <= MAX_WORKER_LABELS, "streaming.balancer_preferred_labels", || {
+            format!("{labels} labels, at most {MAX_WORKER_LABELS} are allowed")
+        });
+    }
+
+    fn check_channels(&self, found: &mut Problems) {
+        found.check((1..=MAX_PCHANNELS).contains(&usize::from(self.pchannels)), "streaming.pchannels", || {
+            format!("{} must be from 1 to {MAX_PCHANNELS}", self.pchannels)
+        });
+        found.check(self.topics.len() <= MAX_PCHANNELS_ADDED, "streaming.topics", || {
+            format!("{} topics, at most {MAX_PCHANNELS_ADDED} are allowed", self.topics.len())
+        });
+        for topic in &self.topics {
+            found.check(ChannelNames::is_topic(topic), "streaming.topics", || {
+                let form = format!("1 to {MAX_CHANNEL_PREFIX_BYTES} ASCII characters without spaces");
+                format!("`{topic}` must have {form}, and no `v` after its last `_`, which marks a virtual channel")
+            });
+        }
+        let is_log = self.wal.is_empty() || LOGS.iter().any(|log| log.eq_ignore_ascii_case(&self.wal));
+        found.check(is_log, "streaming.wal", || format!("`{}` is not one of {}", self.wal, LOGS.join(", ")));
     }
 }

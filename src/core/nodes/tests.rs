@@ -345,7 +345,16 @@ async fn the_log_of_the_first_streaming_nodes_becomes_the_setting_of_all() {
         solo.keyspace(KeyspaceCommand::Put(PutRequest { key, value, ..PutRequest::default() }.encode_to_vec())).await;
         wal_kind::disagreement(solo.replica.view().unwrap().as_ref(), "by-dev").unwrap()
     };
+    let change_to = |wal: &str| {
+        let mut config = crate::config::Config::default();
+        config.streaming.wal = wal.to_owned();
+        wal_kind::change_problem(solo.replica.view().unwrap().as_ref(), &config).unwrap()
+    };
+    assert!(change_to("kafka").is_none(), "no log was used yet");
     assert_eq!(open(first, WalName::WoodPecker).await, None);
+    assert!(change_to("").is_none() && change_to("WoodPecker").is_none());
+    let refusal = change_to("kafka").unwrap().reason;
+    assert!(refusal.starts_with("mq.type is kafka, but this cluster's log is woodpecker"), "{refusal}");
     solo.until("mq.type is stored", |_| solo.key("by-dev/config/mqtype").is_some()).await;
     let complaint = open(second, WalName::Kafka).await.unwrap();
     assert!(complaint.ends_with(&format!("{second} is in kafka, {first} is in woodpecker")), "{complaint}");

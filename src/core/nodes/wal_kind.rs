@@ -12,6 +12,7 @@ use roost_raft::kv::Read;
 use roost_raft::mutation;
 
 use super::publish::put_if_missing;
+use crate::config::{Config, Problem};
 use crate::pb::common::{MessageId, WalName};
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::WorkerRole;
@@ -113,4 +114,19 @@ pub fn disagreement(read: &dyn Read, root: &str) -> io::Result<Option<String>> {
     let kinds = in_use(read, root)?;
     let uses: Vec<String> = kinds.iter().map(|(kind, pchannel)| format!("{pchannel} is in {kind}")).collect();
     Ok((kinds.len() > 1).then(|| format!("streaming nodes differ in mq.type (MQ_TYPE): {}", uses.join(", "))))
+}
+
+/// Refuses settings that name another kind of log than the cluster has used. Its rows would stay in the old one.
+pub fn change_problem(read: &dyn Read, config: &Config) -> io::Result<Option<Problem>> {
+    let wanted = config.streaming.wal.to_lowercase();
+    if wanted.is_empty() {
+        return Ok(None);
+    }
+    let used: Vec<String> = in_use(read, &config.etcd.root_path)?.into_keys().collect();
+    if used.is_empty() || used.contains(&wanted) {
+        return Ok(None);
+    }
+    let used = used.join(" and ");
+    let reason = format!("mq.type is {wanted}, but this cluster's log is {used}, and Roost cannot change the log");
+    Ok(Some(Problem { key: "streaming.wal".to_owned(), reason }))
 }

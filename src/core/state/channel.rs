@@ -5,12 +5,12 @@ use std::io;
 use roost_raft::kv::{Read, Txn};
 
 use super::context::CommandContext;
-use super::limits::MAX_PCHANNELS;
-use super::tables::{CHANNEL_ORDER, CHANNEL_USE, CHANNELS_BY_USE};
+use super::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS};
+use super::tables::{BROADCASTS, CHANNEL_ORDER, CHANNEL_USE, CHANNELS_BY_USE};
 use super::{pchannel, segment};
 use crate::pb::store;
 
-/// Number of physical channels of a cluster without added ones (Milvus: rootCoord.dmlChannelNum). Also the maximum
+/// Number of physical channels of a cluster, unless it began with fewer or has added some. Also the maximum
 /// number of shards of a collection.
 pub const PCHANNELS: u16 = 16;
 /// The first apply version that keeps pchannels sorted by use. Before it, all counts were read.
@@ -32,18 +32,28 @@ pub fn pchannel_name(number: u16) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChannelNames {
     prefix: String,
+    /// The names by number, if they do not follow from the prefix.
+    topics: Vec<String>,
 }
 
 impl Default for ChannelNames {
     fn default() -> Self {
-        ChannelNames { prefix: USUAL_PREFIX.to_owned() }
+        ChannelNames { prefix: USUAL_PREFIX.to_owned(), topics: Vec::new() }
     }
 }
 
 impl ChannelNames {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        let prefix = pchannel::streaming(read)?.channel_prefix;
-        Ok(if prefix.is_empty() { Self::default() } else { ChannelNames { prefix } })
+        let store::Streaming { channel_prefix, topics, .. } = pchannel::streaming(read)?;
+        let prefix = if channel_prefix.is_empty() { USUAL_PREFIX.to_owned() } else { channel_prefix };
+        Ok(ChannelNames { prefix, topics })
+    }
+
+    /// Whether a pchannel may have this name. Milvus takes one with a `v` after its last `_` for a vchannel.
+    pub fn is_topic(name: &str) -> bool {
+        (1..=MAX_CHANNEL_PREFIX_BYTES).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_graphic())
+            && name.rsplit_once('_').is_none_or(|(_, end)| !end.contains('v'))
     }
 
     pub fn prefix(&self) -> &str {
@@ -51,11 +61,14 @@ impl ChannelNames {
     }
 
     pub fn of(&self, number: u16) -> String {
-        format!("{}_{number}", self.prefix)
+        self.topics.get(usize::from(number)).cloned().unwrap_or_else(|| format!("{}_{number}", self.prefix))
     }
 
     /// Returns the number in the name of a physical channel, or `None` if the name is invalid.
     pub(super) fn number(&self, name: &str) -> Option<u16> {
+        if !self.topics.is_empty() {
+            return u16::try_from(self.topics.iter().position(|topic| topic == name)?).ok();
+        }
         let number: u16 = name.strip_prefix(self.prefix.as_str())?.strip_prefix('_')?.parse().ok()?;
         (usize::from(number) < MAX_PCHANNELS && self.of(number) == name).then_some(number)
     }
@@ -66,6 +79,23 @@ pub(super) fn were_used(read: &dyn Read) -> io::Result<bool> {
     Ok(!CHANNEL_USE.page(read, &(), None, 1)?.is_empty())
 }
 
+/// Whether the number of pchannels can no longer fall, and their names can no longer change.
+pub(super) fn are_fixed(read: &dyn Read) -> io::Result<bool> {
+    Ok(pchannel::streaming(read)?.pchannels > 0 || were_used(read)? || !BROADCASTS.page(read, &(), None, 1)?.is_empty())
+}
+
+impl store::Streaming {
+    /// Returns the number of pchannels that carry collections even before their rows exist.
+    pub fn first_pchannels(&self) -> u16 {
+        u16::try_from(self.initial_pchannels).ok().filter(|count| *count > 0).unwrap_or(PCHANNELS)
+    }
+
+    /// Returns the number of pchannels that carry collections: the initial and the added ones.
+    pub fn carrying_pchannels(&self) -> u16 {
+        u16::try_from(self.pchannels).unwrap_or(u16::MAX).max(self.first_pchannels())
+    }
+}
+
 /// The channels of one collection, by shard.
 pub(super) struct Placed {
     pub pchannels: Vec<String>,
@@ -73,7 +103,7 @@ pub(super) struct Placed {
 }
 
 /// Places each shard on its own pchannel, first on those with the fewest vchannels, then by name. `shards` is at most
-/// [`PCHANNELS`].
+/// the number of pchannels.
 pub(super) fn place(ctx: &mut CommandContext<'_, '_>, collection_id: i64, shards: u32) -> io::Result<Placed> {
     let limit = usize::try_from(shards).unwrap_or(usize::MAX);
     let candidates = match ctx.apply_version {

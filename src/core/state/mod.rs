@@ -24,6 +24,8 @@
 //! | 0x05 | journal head          |                             | `JournalHead`    |
 //! | 0x06 | event                 | id u64                      | `monitor.Event`  |
 //! | 0x07 | broken invariant      | command's name              | `BrokenInvariant` |
+//! | 0x08 | setting book          |                             | `SettingBook`    |
+//! | 0x09 | setting               | name                        | `Setting`        |
 //! | 0x0c | backup book           |                             | `BackupBook`     |
 //! | 0x0d | backup                | name                        | `Backup`         |
 //! | 0x10 | session               | node u64                    | `Session`        |
@@ -180,6 +182,7 @@ mod reply_gc;
 mod schema;
 pub mod segment;
 pub mod serving;
+pub mod settings;
 pub mod system_field;
 mod table;
 pub mod tables;
@@ -222,8 +225,8 @@ pub use import::{ImportCommand, ImportReply};
 pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
 pub use limits::Limits;
 pub use load::{
-    LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, ReleaseCollection, ReleasePartitions,
-    SKIP_LOAD, usual_fields,
+    ClusterReplicas, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, ReleaseCollection,
+    ReleasePartitions, SKIP_LOAD, usual_fields,
 };
 pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
 pub use property::{Properties, pairs, switch};

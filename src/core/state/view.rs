@@ -291,6 +291,11 @@ impl<'a> View<'a> {
         ChannelNames::read(self.as_ref())
     }
 
+    /// Whether the number of pchannels can no longer fall, and their names can no longer change.
+    pub fn channels_are_fixed(&self) -> io::Result<bool> {
+        channel::are_fixed(self.as_ref())
+    }
+
     pub fn pchannel(&self, name: &str) -> io::Result<Option<store::PChannel>> {
         pchannel::find(self.as_ref(), name)
     }

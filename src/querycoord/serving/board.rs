@@ -186,7 +186,7 @@ impl ServingStatus {
     pub(super) fn urgency(&self, collection: i64) -> Urgency {
         let picture = self.picture.lock();
         let requested = if picture.unhurried.contains(&collection) { LoadPriority::Low } else { LoadPriority::High };
-        Urgency { requested, is_refreshing: picture.refreshes.contains_key(&collection) }
+        Urgency { requested, is_refreshing: picture.refreshes.contains_key(&collection), forced: None }
     }
 
     pub fn set_trouble(&self, collection: i64, why: Option<String>) {

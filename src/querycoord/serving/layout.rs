@@ -6,17 +6,11 @@
 
 use std::cmp::Reverse;
 
-use roost_core::config::SegmentPolicy;
+use roost_core::config::{Query, SegmentPolicy};
 
 use super::order::Purpose;
 use super::plan::NodeView;
 
-/// How much the rows of all collections count beside those of this one (Milvus: queryCoord.globalRowCountFactor).
-const OF_ALL: f64 = 0.1;
-/// Scores are even if they differ by less than this part (Milvus: queryCoord.scoreUnbalanceTolerationFactor).
-const TOLERANCE: f64 = 0.05;
-/// Vchannels get their own workers if there are this many for each (Milvus: queryCoord.channelExclusiveNodeFactor).
-const WORKERS_PER_CHANNEL: usize = 3;
 /// The policy with several targets counts a segment like this many more rows.
 const ROWS_PER_SEGMENT: f64 = 100_000.0;
 
@@ -82,6 +76,10 @@ pub enum Reason {
 #[derive(Debug)]
 pub struct Layout {
     policy: SegmentPolicy,
+    /// These three are as in [`Query`].
+    global_row_factor: f64,
+    tolerance: f64,
+    nodes_per_channel: usize,
     channels: usize,
     /// The memory of the largest worker; 0 unless all have reported theirs.
     memory_mb: u32,
@@ -93,14 +91,25 @@ pub struct Layout {
 }
 
 impl Layout {
-    pub fn new(policy: SegmentPolicy, channels: usize, workers: Vec<Worker>) -> Self {
+    pub fn new(policy: SegmentPolicy, settings: &Query, channels: usize, workers: Vec<Worker>) -> Self {
         let sizes = || workers.iter().map(|worker| worker.view.memory_mb);
         let memory_mb = if sizes().any(|size| size == 0) { 0 } else { sizes().max().unwrap_or(0) };
         let mut hints = [0; 256];
         for (at, worker) in (0..=u16::MAX).zip(&workers) {
             hints[usize::from(worker.id as u8)] = at;
         }
-        Layout { policy, channels, memory_mb, workers, hints, placements: Vec::new() }
+        let Query { global_row_factor, balance_tolerance: tolerance, nodes_per_channel, .. } = *settings;
+        Layout {
+            policy,
+            global_row_factor,
+            tolerance,
+            nodes_per_channel,
+            channels,
+            memory_mb,
+            workers,
+            hints,
+            placements: Vec::new(),
+        }
     }
 
     pub fn position(&self, node: i64) -> Option<usize> {
@@ -142,11 +151,12 @@ impl Layout {
     /// Returns the score that this data causes on a worker.
     fn weigh(&self, worker: &Worker, own: Share, others: Share) -> f64 {
         let size = if self.memory_mb == 0 { 1.0 } else { f64::from(worker.view.memory_mb) / f64::from(self.memory_mb) };
-        let rows = own.rows as f64 * (1.0 + OF_ALL) + others.rows as f64 * OF_ALL;
+        let of_all = self.global_row_factor;
+        let rows = own.rows as f64 * (1.0 + of_all) + others.rows as f64 * of_all;
         match self.policy {
             SegmentPolicy::ChannelLevelScore | SegmentPolicy::Score => rows / size,
             SegmentPolicy::MultipleTarget => {
-                let segments = own.segments as f64 * (1.0 + OF_ALL) + others.segments as f64 * OF_ALL;
+                let segments = own.segments as f64 * (1.0 + of_all) + others.segments as f64 * of_all;
                 (rows + segments * ROWS_PER_SEGMENT) / size
             }
             SegmentPolicy::RowCount => own.rows as f64,
@@ -161,7 +171,8 @@ impl Layout {
     /// which it has most rows, so the division needs no memory and moves little.
     pub fn divide(&mut self) {
         let (channels, staying) = (self.channels, self.workers.iter().filter(|one| !one.view.leaving).count());
-        if self.policy != SegmentPolicy::ChannelLevelScore || channels < 2 || staying < WORKERS_PER_CHANNEL * channels {
+        let needed = self.nodes_per_channel.saturating_mul(channels);
+        if self.policy != SegmentPolicy::ChannelLevelScore || channels < 2 || staying < needed {
             return;
         }
         let mut rows = vec![0_i64; self.workers.len() * channels];
@@ -216,7 +227,7 @@ impl Layout {
             if source.is_foreign(placement.channel) {
                 return Some((at, to, Reason::Isolated));
             }
-            if gap <= scores[from] * TOLERANCE {
+            if gap <= scores[from] * self.tolerance {
                 continue;
             }
             let step = |worker| self.weigh(worker, Share { segments: 1, rows: placement.rows }, Share::default());

@@ -42,7 +42,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::{Clock, SystemClock};
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::replica::{self, Replica};
-use roost_core::config::SegmentPolicy;
+use roost_core::config::{LiveConfig, SegmentPolicy};
 use roost_core::nodes::proxy;
 use roost_core::state::View;
 use tokio::sync::{mpsc, oneshot};
@@ -56,8 +56,6 @@ pub use node::{NodeError, connect};
 pub use order::Order;
 pub use request::index_info;
 
-/// How long a load may make no progress before it is given up (Milvus: queryCoord.loadTimeoutSeconds).
-const STALLED_WAIT: Duration = Duration::from_secs(600);
 /// For this time after an election, a load that the previous leader ordered may still reach a delegator.
 const LATE_LOADS_WAIT: Duration = Duration::from_secs(300);
 
@@ -71,11 +69,7 @@ pub struct ServingTask {
     pub cluster: String,
     /// The prefix of all paths in the object store (Milvus: minio.rootPath).
     files: String,
-    /// The policy until an operator chooses another one.
-    configured: SegmentPolicy,
-    /// Whether JSON statistics are in use (Milvus: common.enabledJSONShredding).
-    json_shredding: bool,
-    stalled_wait: Duration,
+    pub(super) config: LiveConfig,
     late_loads_wait: Duration,
     /// The way to the loop of the latest term.
     questions: Mutex<Option<mpsc::Sender<Question>>>,
@@ -84,14 +78,7 @@ pub struct ServingTask {
 
 impl ServingTask {
     /// `root` is Milvus' etcd.rootPath, `cluster` is the cluster's name in Milvus, and `files` is minio.rootPath.
-    pub fn new(
-        replica: Arc<dyn Replica>,
-        root: &str,
-        cluster: &str,
-        files: &str,
-        configured: SegmentPolicy,
-        json_shredding: bool,
-    ) -> Arc<Self> {
+    pub fn new(replica: Arc<dyn Replica>, root: &str, cluster: &str, files: &str, config: LiveConfig) -> Arc<Self> {
         Arc::new(ServingTask {
             replica,
             clock: Arc::new(SystemClock::default()),
@@ -99,9 +86,7 @@ impl ServingTask {
             place: proxy::SessionFolder::under(root),
             cluster: cluster.to_owned(),
             files: files.to_owned(),
-            configured,
-            json_shredding,
-            stalled_wait: STALLED_WAIT,
+            config,
             late_loads_wait: LATE_LOADS_WAIT,
             questions: Mutex::default(),
             metrics: metrics::Metrics::default(),
@@ -115,7 +100,7 @@ impl ServingTask {
     /// Returns the policy in use, and whether moves for balance are suspended.
     pub(super) fn balance(&self, view: &View<'_>) -> io::Result<(SegmentPolicy, bool)> {
         let chosen = view.balance()?;
-        Ok((chosen.policy.parse().unwrap_or(self.configured), chosen.suspended))
+        Ok((chosen.policy.parse().unwrap_or(self.config.get().query.balancer), chosen.suspended))
     }
 
     /// Runs a short function in the leader's loop, and returns its result.

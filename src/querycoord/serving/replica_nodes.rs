@@ -23,12 +23,14 @@ pub struct ReplicaNodes {
 type Nodes = LiteMap<i64, NodeView>;
 
 /// Assigns the nodes to replicas. A node stays with its replica, unless another replica would have two nodes fewer.
-/// `homes` contains the resource group of each node.
+/// `homes` contains the resource group of each node. With `is_strict`, replicas use only the streaming nodes of their
+/// own groups, and those without a label are in the default group.
 pub fn replica_nodes(
     load: &store::Load,
     recorded: &store::Serving,
     nodes: &Nodes,
     homes: &LiteMap<i64, String>,
+    is_strict: bool,
 ) -> Vec<ReplicaNodes> {
     let of = |kind: fn(&NodeView) -> bool| {
         let mut ids = Vec::with_capacity(nodes.len());
@@ -47,10 +49,11 @@ pub fn replica_nodes(
     // Streaming nodes need no group. A node with a group serves others only if these have no other node.
     let own = |id: i64, at: usize| match homes.get(&id) {
         Some(home) => group(at) == Some(home),
+        None if is_strict => group(at) == Some(DEFAULT_GROUP),
         None => isolated.get(at) != Some(&true),
     };
     let alone: Vec<bool> = (0..load.replicas.len()).map(|at| !streamers.iter().any(|id| own(*id, at))).collect();
-    let answers = |id: i64, at: usize| own(id, at) || alone.get(at) == Some(&true);
+    let answers = |id: i64, at: usize| own(id, at) || (!is_strict && alone.get(at) == Some(&true));
     if let [replica] = load.replicas.as_slice() {
         let mut home = seeker(homes.iter().map(|(id, home)| (*id, home)));
         let workers = workers.into_iter().filter(|id| fits(*id, home(*id), 0)).collect();

@@ -6,6 +6,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::named_collection;
 use roost_core::cluster::metastore::reply;
+use roost_core::config::Streaming;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, RenameCollectionRequest,
@@ -35,10 +36,11 @@ impl Catalog {
         revision: Option<u64>,
         origin: Origin,
     ) -> Result<(), CallError> {
-        let limits = &self.metastore.limits;
+        let config = self.metastore.config();
+        let limits = &config.limits;
         let database = asked.database(&asked.message.db_name);
         let declared = schema::declared(&asked.message, schema::decoded(&asked.message.schema)?, limits, origin)?;
-        let wanted = match schema::completed(&asked.message, declared, limits) {
+        let wanted = match schema::completed(&asked.message, declared, limits, &config.milvus.default_partition_name) {
             Ok(wanted) => wanted,
             Err(refusal) => {
                 // Milvus looks up the database before these checks.
@@ -50,6 +52,7 @@ impl Catalog {
             self.require_database(&asked.call, database).await?;
             return self.judged(&asked.call, Err(refusal)).await;
         }
+        self.set_channels(&asked.call, &config.streaming).await?;
         let command = CreateCollection {
             database: database.to_owned(),
             name: wanted.name,
@@ -59,7 +62,7 @@ impl Catalog {
             properties: wanted.properties,
             partitions: wanted.partition_names,
             ts: self.metastore.timestamp(&asked.call).await?,
-            limits: state::Limits::from(limits.as_ref()),
+            limits: state::Limits::from(limits),
         };
         let done = reply!(Reply::CollectionCreated { .. } => ());
         let command = at_revision(revision, ConditionalChange::Create(command));
@@ -73,6 +76,15 @@ impl Catalog {
                 other => other,
             })
         })
+    }
+
+    /// The first collection fixes the channels, and may come before the balancer has set them.
+    async fn set_channels(&self, call: &Call, settings: &Streaming) -> Result<(), CallError> {
+        let Some(command) = settings.channel_change(&store::Streaming::default()) else { return Ok(()) };
+        if self.metastore.now()?.channels_are_fixed()? {
+            return Ok(());
+        }
+        self.metastore.propose(call, Command::PChannel(command), reply!(Reply::PChannel(_) => ())).await
     }
 
     /// Must run on the leader. Dropping a missing collection is a success.
@@ -161,7 +173,7 @@ impl Catalog {
             loaded: view.load(row.id)?.is_some(),
             indexed_vector: vectors.clone().find(is_indexed).map(|field| field.name.as_str()),
         };
-        Ok(schema::check_alteration(request, &altered, &self.metastore.limits)?)
+        Ok(schema::check_alteration(request, &altered, &self.metastore.config().limits)?)
     }
 
     /// Reads the current row and schema of a collection.
@@ -194,13 +206,14 @@ impl Catalog {
             return Err(Rejection::invalid(detail).into());
         }
         schema::collection_name(&request.new_name)?;
+        self.check_new_name("collection", &request.new_name)?;
         let command = RenameCollection {
             database: old_database.to_owned(),
             name: request.old_name.clone(),
             new_database: request.new_db_name.clone(),
             new_name: request.new_name.clone(),
             ts: self.metastore.timestamp(&asked.call).await?,
-            limits: state::Limits::from(self.metastore.limits.as_ref()),
+            limits: state::Limits::from(&self.metastore.config().limits),
         };
         let renamed = self.change_collection(&asked.call, CollectionChange::Rename(command)).await;
         renamed.map_err(|error| {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use roost_core::cluster::leader::clock::Clock;
+use roost_core::config::LiveConfig;
 
 use super::operation::Outcome;
 
@@ -102,16 +103,16 @@ impl Interceptor for Audit {
 
 /// Limits how many channels are moved for balance per second. Channels without a live owner are never delayed.
 pub struct RateLimit {
-    per_s: f64,
+    config: LiveConfig,
     clock: Arc<dyn Clock>,
     bucket: Mutex<(f64, u64)>,
 }
 
 impl RateLimit {
-    /// `per_s` must be above 0. At least one move is always allowed at once.
-    pub fn new(per_s: f64, clock: Arc<dyn Clock>) -> Self {
-        let bucket = Mutex::new((per_s.max(1.0), clock.monotonic_ms()));
-        RateLimit { per_s, clock, bucket }
+    /// The bucket begins full, whatever its size is. At least one move is always allowed at once.
+    pub fn new(config: LiveConfig, clock: Arc<dyn Clock>) -> Self {
+        let bucket = Mutex::new((f64::INFINITY, clock.monotonic_ms()));
+        RateLimit { config, clock, bucket }
     }
 }
 
@@ -121,15 +122,16 @@ impl Interceptor for RateLimit {
     }
 
     fn before(&self, intended: &Intended, dry: bool) -> Result<(), String> {
-        if !intended.for_balance {
+        let per_s = self.config.get().streaming.balancer_moves_per_s;
+        if !intended.for_balance || per_s <= 0.0 {
             return Ok(());
         }
         let mut bucket = self.bucket.lock();
         let now_ms = self.clock.monotonic_ms();
         let passed_s = now_ms.saturating_sub(bucket.1) as f64 / 1000.0;
-        let tokens = (bucket.0 + passed_s * self.per_s).min(self.per_s.max(1.0));
+        let tokens = (bucket.0 + passed_s * per_s).min(per_s.max(1.0));
         if tokens < 1.0 {
-            return Err(format!("the limit of {} moves for balance per second is reached", self.per_s));
+            return Err(format!("the limit of {per_s} moves for balance per second is reached"));
         }
         if !dry {
             *bucket = (tokens - 1.0, now_ms);
@@ -143,6 +145,7 @@ impl Interceptor for RateLimit {
 #[cfg(test)]
 mod tests {
     use roost_core::cluster::leader::clock::fake::FakeClock;
+    use roost_core::config::Config;
 
     use super::*;
 
@@ -160,13 +163,19 @@ mod tests {
         fn after(&self, _: &str, _: i64, _: i64, _: &Outcome, _: Duration) {}
     }
 
+    fn moving(per_s: f64) -> Config {
+        let mut config = Config::default();
+        config.streaming.balancer_moves_per_s = per_s;
+        config
+    }
+
     fn intended(channel: &str, for_balance: bool) -> Intended {
         Intended { channel: channel.into(), from: Some(1), to: 2, reason: "test".into(), for_balance }
     }
 
     #[test]
     fn the_first_rejection_counts() {
-        let limit = RateLimit::new(1.0, FakeClock::at(0));
+        let limit = RateLimit::new(LiveConfig::new(moving(1.0)), FakeClock::at(0));
         let all = Interceptors::new(vec![Arc::new(limit), Arc::new(Audit)]);
         all.add(Arc::new(No));
         assert_eq!(all.before(&intended("kept", true), false), Err("no: it stays".into()));
@@ -177,7 +186,7 @@ mod tests {
     #[test]
     fn moves_for_balance_are_bounded_and_others_are_not() {
         let clock = FakeClock::at(0);
-        let limit = RateLimit::new(2.0, clock.clone());
+        let limit = RateLimit::new(LiveConfig::new(moving(2.0)), clock.clone());
         for _ in 0..9 {
             assert_eq!(limit.before(&intended("a", false), false), Ok(()));
             assert_eq!(limit.before(&intended("a", true), true), Ok(()), "a dry run costs nothing");
@@ -188,5 +197,7 @@ mod tests {
         clock.pass(500);
         assert!(limit.before(&intended("a", true), false).is_ok());
         assert!(limit.before(&intended("a", true), false).is_err());
+        limit.config.replace(moving(0.0));
+        assert!(limit.before(&intended("a", true), false).is_ok(), "there is no limit any more");
     }
 }

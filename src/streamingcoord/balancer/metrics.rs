@@ -34,6 +34,8 @@ pub enum Cause {
     Operator,
     /// The check interval has passed.
     Timer,
+    /// The settings have changed.
+    Settings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -86,6 +88,7 @@ impl Cause {
             Cause::Retry => "retry",
             Cause::Operator => "operator",
             Cause::Timer => "timer",
+            Cause::Settings => "settings",
         }
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! - `control_loop`: the main loop; `control_loop/reconcile`: health checks; `control_loop/names`: names of channels;
 //!   `control_loop/returns`: channels that return to a previous owner; `control_loop/events`: reasons to plan;
+//!   `control_loop/settings`: changes of the settings;
 //! - `snapshot`: the policy's input; `planning`: turns its plan into orders; `report`: plans for operators;
 //! - `channel_collections`: the collections of each channel; `previous_owners`; `health`: the state of the nodes;
 //! - `operation`: one assignment on the nodes; `failures`: recent failures;
@@ -43,7 +44,7 @@ use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::loads::Loads;
 use roost_core::cluster::relay::Relay;
 use roost_core::cluster::replica::{self, Replica};
-use roost_core::config;
+use roost_core::config::LiveConfig;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::nodes::wal_kind;
@@ -68,7 +69,7 @@ pub struct Parts {
     /// The load that nodes reported to this leader.
     pub loads: Arc<Loads>,
     pub assignments: Arc<Assignments>,
-    pub config: Arc<config::Streaming>,
+    pub config: LiveConfig,
     /// The prefix of new channels' names.
     pub channel_prefix: String,
     /// Milvus' etcd.rootPath, below which streaming nodes keep their recovery state.
@@ -84,7 +85,7 @@ pub struct Balancer {
     nodes: Arc<Nodes>,
     loads: Arc<Loads>,
     assignments: Arc<Assignments>,
-    config: Arc<config::Streaming>,
+    config: LiveConfig,
     channel_prefix: String,
     root: Arc<str>,
     policies: Registry,
@@ -99,12 +100,8 @@ pub struct Balancer {
 impl Balancer {
     pub fn new(parts: Parts) -> Arc<Self> {
         let Parts { replica, relay, clock, nodes, loads, assignments, config, channel_prefix, root, policies } = parts;
-        let mut built_in: Vec<Arc<dyn Interceptor>> = Vec::new();
-        if config.balancer_moves_per_s > 0.0 {
-            built_in.push(Arc::new(RateLimit::new(config.balancer_moves_per_s, clock.clone())));
-        }
-        built_in.push(Arc::new(Audit));
-        let interceptors = Interceptors::new(built_in);
+        let rate_limit = RateLimit::new(config.clone(), clock.clone());
+        let interceptors = Interceptors::new(vec![Arc::new(rate_limit), Arc::new(Audit)]);
         Arc::new(Balancer {
             replica,
             relay,
@@ -240,9 +237,10 @@ impl LeaderTask for Balancer {
             // Subscribe before the tables are read, so that no change is missed.
             let changes = leader.changes();
             let running = async {
+                let settings = self.config.changes();
                 let mut state = LeaderState::begin(self, leader).await?;
                 *self.asks.lock() = Some(sender);
-                state.run(changes, asks).await
+                state.run(changes, settings, asks).await
             };
             let ended = tokio::select! {
                 () = is_closed(&mut closed) => break,

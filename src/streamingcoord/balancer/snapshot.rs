@@ -7,7 +7,7 @@ use std::time::Instant;
 use roost_core::cluster::loads::Loads;
 use roost_core::config;
 use roost_core::pb::store::{self, PChannelState, WorkerRole};
-use roost_core::state::View;
+use roost_core::state::{DEFAULT_GROUP, View, group_label};
 
 use super::channel_collections::ChannelCollections;
 use super::failures::Failures;
@@ -59,10 +59,11 @@ pub fn streaming_nodes(view: &View<'_>, exited: &BTreeSet<i64>) -> io::Result<BT
 impl ClusterSnapshot {
     /// `rows` contains all channels, sorted by name.
     pub fn take(view: &View<'_>, rows: Vec<store::PChannel>, known: &Known<'_>) -> io::Result<Self> {
-        let workers = streaming_nodes(view, known.exited)?;
+        let mut workers = streaming_nodes(view, known.exited)?;
+        drain_other_groups(&mut workers, &known.config.primary_resource_group);
         let common = view.streaming()?;
         let suspicions = suspicions(&workers, known);
-        let no_rebalance = no_rebalance(&rows, &common);
+        let no_rebalance = no_rebalance(&rows, &common, known.config);
         let weights = weights(&workers, known.loads);
         let nodes = workers.values().map(|worker| NodeView {
             id: worker.id,
@@ -86,6 +87,23 @@ impl ClusterSnapshot {
         };
         let view = ClusterView { nodes, channels, now_ms: known.now_ms };
         Ok(ClusterSnapshot { view, settings, terms, suspicions, no_rebalance, notes })
+    }
+}
+
+/// Makes the nodes outside the primary resource group give their channels away. While that group has no node, the one
+/// with most nodes takes its place, and of equal ones that with the newest node.
+fn drain_other_groups(workers: &mut BTreeMap<i64, store::Worker>, primary: &str) {
+    if primary.is_empty() {
+        return;
+    }
+    let mut groups = BTreeMap::<&str, Vec<i64>>::new();
+    for worker in workers.values().filter(|worker| !worker.draining) {
+        groups.entry(group_label(worker).unwrap_or(DEFAULT_GROUP)).or_default().push(worker.id);
+    }
+    let chosen = groups.into_iter().max_by_key(|(name, ids)| (*name == primary, ids.len(), ids.last().copied()));
+    let chosen = chosen.map(|(_, ids)| ids).unwrap_or_default();
+    for worker in workers.values_mut() {
+        worker.draining |= !chosen.contains(&worker.id);
     }
 }
 
@@ -148,7 +166,10 @@ fn suspicions(workers: &BTreeMap<i64, store::Worker>, known: &Known<'_>) -> BTre
 }
 
 /// While channels are being assigned, no others are moved for balance: the result is not known yet.
-fn no_rebalance(rows: &[store::PChannel], common: &store::Streaming) -> Option<String> {
+fn no_rebalance(rows: &[store::PChannel], common: &store::Streaming, config: &config::Streaming) -> Option<String> {
+    if !config.auto_balance {
+        return Some("streaming.auto_balance is false".to_owned());
+    }
     let assigning = rows.iter().filter(|row| row.state() == PChannelState::Assigning).count();
     match (common.rebalance_off, assigning) {
         (true, _) => Some("an operator turned it off".to_owned()),

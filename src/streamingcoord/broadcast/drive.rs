@@ -9,7 +9,7 @@ use futures::{StreamExt, TryFutureExt, stream};
 use prost::Message as _;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::config;
+use roost_core::config::{self, LiveConfig};
 use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::process::backoff::Backoff;
@@ -34,7 +34,7 @@ pub(super) struct Shared {
     pub(super) producers: Producers,
     pub(super) board: Arc<BroadcastProgress>,
     pub(super) metrics: Arc<BroadcastMetrics>,
-    pub(super) settings: Arc<config::Broadcast>,
+    pub(super) config: LiveConfig,
     /// Limits the broadcasts that append at the same time.
     pub(super) rounds: Semaphore,
     /// Limits the bytes of copies in flight.
@@ -203,7 +203,7 @@ impl Shared {
     async fn abandon_if_stuck(&self, task: &store::BroadcastTask, stopped: &Stopped, waited: Duration) -> bool {
         let id = task.id;
         let attempts = self.board.failed(id, stopped.to_string());
-        let config::Broadcast { max_retries, timeout_ms, .. } = *self.settings;
+        let config::Broadcast { max_retries, timeout_ms, .. } = self.config.get().broadcast;
         let too_often = max_retries > 0 && attempts > max_retries;
         let too_long = timeout_ms > 0 && waited > Duration::from_millis(timeout_ms);
         if task.begun || task.own || !(too_often || too_long) {

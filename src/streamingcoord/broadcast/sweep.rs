@@ -1,32 +1,39 @@
 //! Deletes finished broadcasts after their retention time, and the oldest ones if there are too many.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::Cleanup;
-use roost_core::config;
+use roost_core::cluster::leader::{Leader, LeaderTask};
+use roost_core::config::{self, LiveConfig};
 use roost_core::pb::store::BroadcastState;
 use roost_core::state::limits::MAX_NAMED_BROADCASTS;
 use roost_core::state::{BroadcastCommand, Command};
 
 /// Periodically deletes old broadcasts while this node leads.
 pub struct Sweeper {
-    pub settings: Arc<config::Broadcast>,
+    pub config: LiveConfig,
 }
 
 #[tonic::async_trait]
-impl Cleanup for Sweeper {
+impl LeaderTask for Sweeper {
     fn name(&self) -> &'static str {
         "broadcast sweeper"
     }
 
-    fn interval(&self) -> Duration {
-        Duration::from_millis(self.settings.sweep_interval_ms)
+    async fn run(&self, leader: &Leader) {
+        let mut changes = self.config.changes();
+        loop {
+            if let Err(error) = self.clean(leader).await {
+                tracing::warn!(term = leader.term(), %error, "could not delete old broadcasts; retrying");
+            }
+            let interval = Duration::from_millis(self.config.get().broadcast.sweep_interval_ms);
+            let _ = tokio::time::timeout(interval, changes.changed()).await;
+        }
     }
+}
 
+impl Sweeper {
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let mut after = None;
         loop {
@@ -42,14 +49,12 @@ impl Cleanup for Sweeper {
             tokio::task::yield_now().await;
         }
     }
-}
 
-impl Sweeper {
     /// Returns the old broadcasts of the next page, and the last id on that page.
     fn old(&self, leader: &Leader, after: Option<i64>) -> io::Result<(Vec<i64>, Option<i64>)> {
         let view = leader.view()?;
         let (broadcasts, now_ms) = (view.broadcasts(), view.clock_ms()?);
-        let config::Broadcast { tombstone_max_count, tombstone_lifetime_ms, .. } = *self.settings;
+        let config::Broadcast { tombstone_max_count, tombstone_lifetime_ms, .. } = self.config.get().broadcast;
         let mut too_many = broadcasts.totals()?.tombstones.saturating_sub(tombstone_max_count);
         let ids = broadcasts.ids(BroadcastState::Tombstone, after, MAX_NAMED_BROADCASTS)?;
         let last = ids.last().copied();
@@ -67,9 +72,10 @@ impl Sweeper {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
     use roost_core::cluster::proposer::Proposer;
-    use roost_core::cluster::replica::Replica;
     use roost_core::state::broadcast::{Acked, Submit};
     use roost_core::state::{BroadcastReply, Reply};
     use roost_core::testing::SoloReplica;
@@ -85,8 +91,8 @@ mod tests {
         }
     }
 
-    /// Sweeps six broadcasts, of which 0 to 4 are finished. Returns all ids and those that are left.
-    async fn swept(settings: config::Broadcast) -> (Vec<i64>, Vec<i64>) {
+    /// Returns a leader with six broadcasts, of which 0 to 4 are finished, and their ids.
+    async fn six_broadcasts() -> (Leader, Vec<i64>) {
         let replica = SoloReplica::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         clock.settled_for(1);
@@ -112,18 +118,33 @@ mod tests {
             let checkpoints = vec![(VCHANNEL.to_owned(), Vec::new())];
             propose(&proposer, BroadcastCommand::Acked(Acked { id, checkpoints, finish: true })).await;
         }
-        let sweeper = Sweeper { settings: Arc::new(settings) };
-        sweeper.clean(&Leader::new(proposer, 1)).await.unwrap();
-        let view = replica.view().unwrap();
-        let left = view.broadcasts().tasks(None, usize::MAX).unwrap();
-        (ids, left.into_iter().map(|row| row.id).collect())
+        (Leader::new(proposer, 1), ids)
+    }
+
+    fn left(leader: &Leader) -> Vec<i64> {
+        let rows = leader.view().unwrap().broadcasts().tasks(None, usize::MAX).unwrap();
+        rows.into_iter().map(|row| row.id).collect()
     }
 
     #[tokio::test]
-    async fn excess_broadcasts_are_deleted_and_pending_ones_stay() {
-        let (ids, left) = swept(config::Broadcast { tombstone_max_count: 2, ..Default::default() }).await;
-        assert_eq!(left, ids[3..]);
-        let (ids, left) = swept(config::Broadcast::default()).await;
-        assert_eq!(left, ids);
+    async fn excess_broadcasts_are_deleted_when_the_limit_falls_and_pending_ones_stay() {
+        let (leader, ids) = six_broadcasts().await;
+        let sweeper = Sweeper { config: LiveConfig::default() };
+        sweeper.clean(&leader).await.unwrap();
+        assert_eq!(left(&leader), ids);
+        let lowered = async {
+            let mut lower = config::Config::default();
+            lower.broadcast.tombstone_max_count = 2;
+            sweeper.config.replace(lower);
+            while left(&leader) != ids[3..] {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        // The sweeper goes to sleep first, and its interval is longer than this test waits.
+        tokio::select! {
+            biased;
+            () = sweeper.run(&leader) => panic!("the sweeper has ended"),
+            waited = tokio::time::timeout(Duration::from_secs(30), lowered) => waited.unwrap(),
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::replica::Change;
-use roost_core::config;
+use roost_core::config::LiveConfig;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::store::BroadcastState;
 use roost_core::state::Event;
@@ -29,7 +29,7 @@ const BROADCASTS_AT_ONCE: usize = 64;
 pub struct Broadcaster {
     pub board: Arc<BroadcastProgress>,
     pub metrics: Arc<BroadcastMetrics>,
-    pub settings: Arc<config::Broadcast>,
+    pub config: LiveConfig,
     /// Connections to streaming nodes.
     pub nodes: Arc<Nodes>,
 }
@@ -94,7 +94,7 @@ impl<'t> LeaderState<'t> {
             producers,
             board: task.board.clone(),
             metrics: task.metrics.clone(),
-            settings: task.settings.clone(),
+            config: task.config.clone(),
             rounds: Semaphore::new(BROADCASTS_AT_ONCE),
             bytes: Semaphore::new(limits::BROADCAST_COPY_BYTES_AT_ONCE),
         });

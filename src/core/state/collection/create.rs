@@ -17,7 +17,7 @@ use crate::state::limits::Limits;
 use crate::state::property::{self, Properties};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
-use crate::state::{TIME_ZONE, alias, database, id, name, partition, schema, totals};
+use crate::state::{TIME_ZONE, alias, database, id, name, partition, pchannel, schema, totals};
 
 /// Idempotent: creating an identical collection succeeds, creating a different one with the same name does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +55,7 @@ const LIMITS_FIRST_SINCE: u32 = 9;
 impl CreateCollection {
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         let (declared, mut properties) = self.check(ctx.apply_version)?;
+        self.check_channels(ctx)?;
         let database = database::find(ctx, &self.database)?;
         let partitions = self.partitions.len() as u64;
         if ctx.apply_version >= LIMITS_FIRST_SINCE {
@@ -127,6 +128,18 @@ impl CreateCollection {
         self.check_partitions()?;
         let declared = schema::check(&self.schema, &self.name)?;
         Ok((declared, property::stored(&self.properties, apply_version)?))
+    }
+
+    /// Each shard needs its own pchannel.
+    fn check_channels(&self, ctx: &CommandContext<'_, '_>) -> Result<(), Refusal> {
+        let shards = self.shards;
+        // Every cluster has one, so most creations read nothing.
+        let channels = if shards > 1 { pchannel::count(ctx.txn)? } else { 1 };
+        if shards > u32::from(channels) {
+            let detail = format!("shard num ({shards}) exceeds max configuration ({channels})");
+            return Err(Rejection::invalid(detail).into());
+        }
+        Ok(())
     }
 
     fn check_partitions(&self) -> Result<(), Rejection> {

@@ -22,7 +22,7 @@ use crate::pb::store::{self, LoadType};
 use crate::state::vector::is_vector_field;
 
 pub(super) use replicas::change_replicas;
-pub use settings::{LoadSettings, SKIP_LOAD, usual_fields};
+pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, usual_fields};
 pub(super) use settings::{configure, follow, preload};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
@@ -32,6 +32,9 @@ pub enum LoadCommand {
     Partitions(LoadPartitions),
     ReleaseCollection(ReleaseCollection),
     ReleasePartitions(ReleasePartitions),
+    /// Like `Collection` and `Partitions`, for a request that has named the number of replicas.
+    NumberedCollection(LoadCollection),
+    NumberedPartitions(LoadPartitions),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -90,8 +93,8 @@ impl LoadCommand {
     /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
-            LoadCommand::Collection(_) => "load_collection",
-            LoadCommand::Partitions(_) => "load_partitions",
+            LoadCommand::Collection(_) | LoadCommand::NumberedCollection(_) => "load_collection",
+            LoadCommand::Partitions(_) | LoadCommand::NumberedPartitions(_) => "load_partitions",
             LoadCommand::ReleaseCollection(_) => "release_collection",
             LoadCommand::ReleasePartitions(_) => "release_partitions",
         }
@@ -99,8 +102,10 @@ impl LoadCommand {
 
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
-            LoadCommand::Collection(command) => command.apply(ctx),
-            LoadCommand::Partitions(command) => command.apply(ctx),
+            LoadCommand::Collection(command) => command.apply(ctx, false),
+            LoadCommand::Partitions(command) => command.apply(ctx, false),
+            LoadCommand::NumberedCollection(command) => command.apply(ctx, true),
+            LoadCommand::NumberedPartitions(command) => command.apply(ctx, true),
             LoadCommand::ReleaseCollection(command) => command.apply(ctx),
             LoadCommand::ReleasePartitions(command) => command.apply(ctx),
         }
@@ -109,12 +114,13 @@ impl LoadCommand {
 }
 
 impl LoadCollection {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<LoadReply, Refusal> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
         let old = LOADS.get(ctx.txn, &collection.id)?;
         let base = store::Load {
             r#type: LoadType::Collection.into(),
             partitions: Vec::new(),
+            numbered,
             ..old.clone().unwrap_or_default()
         };
         load(
@@ -128,7 +134,7 @@ impl LoadCollection {
 }
 
 impl LoadPartitions {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<LoadReply, Refusal> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
         let wanted = existing(ctx.txn, collection.id, &self.partitions)?;
         let old = LOADS.get(ctx.txn, &collection.id)?;
@@ -143,6 +149,7 @@ impl LoadPartitions {
             .into());
         }
         let mut base = old.clone().unwrap_or(store::Load { r#type: LoadType::Partitions.into(), ..Default::default() });
+        base.numbered |= numbered;
         let listed = base.partitions.iter().copied().collect::<BTreeSet<i64>>();
         base.partitions = match base.r#type() {
             LoadType::Collection => listed.difference(&wanted).copied().collect(),
@@ -349,10 +356,12 @@ impl store::Load {
 impl fmt::Display for LoadCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LoadCommand::Collection(LoadCollection { collection_id, replicas, .. }) => {
+            LoadCommand::Collection(LoadCollection { collection_id, replicas, .. })
+            | LoadCommand::NumberedCollection(LoadCollection { collection_id, replicas, .. }) => {
                 write!(f, "load collection={collection_id} replicas={}", replicas.len())
             }
-            LoadCommand::Partitions(LoadPartitions { collection_id, partitions, replicas, .. }) => {
+            LoadCommand::Partitions(LoadPartitions { collection_id, partitions, replicas, .. })
+            | LoadCommand::NumberedPartitions(LoadPartitions { collection_id, partitions, replicas, .. }) => {
                 write!(f, "load collection={collection_id} partitions={partitions:?} replicas={}", replicas.len())
             }
             LoadCommand::ReleaseCollection(ReleaseCollection { collection_id }) => {

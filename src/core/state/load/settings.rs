@@ -10,7 +10,7 @@ use crate::state::context::{CommandContext, Refusal};
 use crate::state::limits::MAX_REPLICAS;
 use crate::state::property::{Properties, switch};
 use crate::state::system_field::FIRST_USER_ID;
-use crate::state::tables::{COLLECTIONS, DATABASES, LOADS};
+use crate::state::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
 use crate::state::{DEFAULT_GROUP, LOGICAL_BITS, serving};
 
 /// The first apply version in which properties change loads.
@@ -27,6 +27,48 @@ pub const SKIP_LOAD: &str = "field.skipLoad";
 pub struct LoadSettings {
     pub replicas: i32,
     pub groups: Vec<String>,
+}
+
+/// The replicas that the cluster's settings ask for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterReplicas {
+    pub settings: LoadSettings,
+    /// Whether they replace what requests and properties name.
+    pub forced: bool,
+}
+
+impl ClusterReplicas {
+    /// Returns the settings that a leader has applied last.
+    pub fn applied(row: store::Balance) -> Self {
+        let settings = LoadSettings { replicas: row.replicas, groups: row.resource_groups };
+        ClusterReplicas { settings, forced: row.replicas_forced }
+    }
+
+    /// Whether there are a number and groups that fit together. As in Milvus, only such settings change loaded
+    /// collections or are forced.
+    pub fn is_complete(&self) -> bool {
+        self.settings.replicas > 0 && !self.settings.groups.is_empty() && self.settings.resolve(&[]).is_ok()
+    }
+
+    pub fn overrides(&self) -> bool {
+        self.forced && self.is_complete()
+    }
+
+    /// Returns the settings of a load. A request without number and groups gets each from the properties of the
+    /// collection, or else from those of its database, or else from the cluster.
+    pub fn choose(&self, given: LoadSettings, row: &store::Collection, database: &store::Database) -> LoadSettings {
+        if self.overrides() {
+            return self.settings.clone();
+        }
+        if given != LoadSettings::default() {
+            return given;
+        }
+        let own = LoadSettings::of(row, database);
+        LoadSettings {
+            replicas: if own.replicas > 0 { own.replicas } else { self.settings.replicas },
+            groups: if own.groups.is_empty() { self.settings.groups.clone() } else { own.groups },
+        }
+    }
 }
 
 fn value<'p>(properties: &'p [store::Property], key: &str) -> Option<&'p str> {
@@ -124,12 +166,13 @@ pub(in crate::state) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::C
     if !is_wanted || LOADS.get(ctx.txn, &row.id)?.is_some() {
         return Ok(());
     }
-    let settings = LoadSettings::of(row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
+    let cluster = ClusterReplicas::applied(BALANCE.get_or_default(ctx.txn, &())?);
+    let settings = cluster.choose(LoadSettings::default(), row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
     let known = serving::groups(ctx.txn)?;
     let Ok(replicas) = settings.resolve(&[]).and_then(|groups| existing(groups, &known)) else { return Ok(()) };
     let fields = usual_fields(&row.decoded_schema()?).map(|field| field.field_id).collect();
     let load = LoadCollection { collection_id: row.id, replicas, fields, ts: ctx.now_ms << LOGICAL_BITS };
-    match load.apply(ctx) {
+    match load.apply(ctx, false) {
         // An index is still missing. That is checked before anything is written.
         Ok(_) | Err(Refusal::Rejected(_)) => Ok(()),
         Err(failure) => Err(failure),

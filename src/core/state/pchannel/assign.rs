@@ -8,7 +8,7 @@ use super::command::{AssignOrder, PChannelReply};
 use super::read::{find, streaming, streaming_node};
 use crate::error::Rejection;
 use crate::pb::store::{self, PChannelState};
-use crate::state::channel::{self, ChannelNames};
+use crate::state::channel::{self, ChannelNames, PCHANNELS};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::journal;
@@ -73,6 +73,42 @@ pub(super) fn set_prefix(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> Answ
     common.generation = GENERATION;
     publish(ctx, &mut common, false);
     Ok(PChannelReply::Founded { changed: true })
+}
+
+/// Sets the pchannels of a cluster that has used none yet. Later, a cluster with topics gets those that it lacks.
+pub(super) fn set_channels(ctx: &mut CommandContext<'_, '_>, count: u16, topics: &[String]) -> Answer {
+    bounded(topics.len(), MAX_PCHANNELS_ADDED)?;
+    if !(1..=PCHANNELS).contains(&count) {
+        return Err(Rejection::invalid(format!("a cluster begins with 1 to {PCHANNELS} pchannels, not {count}")).into());
+    }
+    if let Some(topic) = topics.iter().find(|topic| !ChannelNames::is_topic(topic)) {
+        return Err(Rejection::invalid(format!("{} is no name of a pchannel", shown(topic))).into());
+    }
+    let old = streaming(ctx.txn)?;
+    let mut common = old.clone();
+    if channel::are_fixed(ctx.txn)? {
+        if !common.topics.is_empty() {
+            add_missing(&mut common.topics, topics);
+        }
+    } else {
+        common.topics.clear();
+        add_missing(&mut common.topics, topics);
+        let named = u32::try_from(common.topics.len()).ok().filter(|named| *named > 0);
+        common.initial_pchannels = named.unwrap_or(count.into());
+    }
+    let changed = common != old;
+    if changed {
+        publish(ctx, &mut common, true);
+    }
+    Ok(PChannelReply::Founded { changed })
+}
+
+fn add_missing(present: &mut Vec<String>, topics: &[String]) {
+    for topic in topics {
+        if present.len() < MAX_PCHANNELS_ADDED && !present.contains(topic) {
+            present.push(topic.clone());
+        }
+    }
 }
 
 pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, orders: &[AssignOrder]) -> Answer {

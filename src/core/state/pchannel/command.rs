@@ -39,6 +39,12 @@ pub enum PChannelCommand {
         /// The part of the name before `_` and the number.
         prefix: String,
     },
+    /// Sets the pchannels with which a cluster begins: these topics, or else `count` with the usual names. Once a
+    /// pchannel is in use, it only adds topics to a cluster that has some. Idempotent.
+    SetChannels {
+        count: u16,
+        topics: Vec<String>,
+    },
 }
 
 /// Assigns one pchannel to one node.
@@ -100,6 +106,7 @@ impl PChannelCommand {
             PChannelCommand::SetPolicy(_) => "set_wal_balance_policy",
             PChannelCommand::Pin { .. } => "pin_pchannel",
             PChannelCommand::SetPrefix { .. } => "name_pchannels",
+            PChannelCommand::SetChannels { .. } => "set_pchannels",
         }
     }
 
@@ -112,6 +119,7 @@ impl PChannelCommand {
             PChannelCommand::SetPolicy(change) => policy::set(ctx, change),
             PChannelCommand::Pin { name, node } => policy::pin(ctx, name, *node),
             PChannelCommand::SetPrefix { prefix } => assign::set_prefix(ctx, prefix),
+            PChannelCommand::SetChannels { count, topics } => assign::set_channels(ctx, *count, topics),
         }
         .map(Reply::PChannel)
     }
@@ -141,6 +149,9 @@ impl fmt::Display for PChannelCommand {
                 write!(f, "pin pchannel {} node={node}", name.escape_debug())
             }
             PChannelCommand::SetPrefix { prefix } => write!(f, "name pchannels {}", prefix.escape_debug()),
+            PChannelCommand::SetChannels { count, topics } => {
+                write!(f, "set pchannels count={count} topics={}", topics.len())
+            }
             PChannelCommand::Pin { name, node: None } => write!(f, "unpin pchannel {}", name.escape_debug()),
         }
     }

@@ -5,7 +5,6 @@ use std::io;
 use roost_raft::kv::Read;
 
 use crate::pb::store;
-use crate::state::channel::PCHANNELS;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNELS, PCHANNEL_TERMS_KEPT, scaled};
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::worker;
@@ -44,10 +43,9 @@ pub(in crate::state) fn streaming(read: &dyn Read) -> io::Result<store::Streamin
     STREAMING.get_or_default(read, &())
 }
 
-/// Returns the number of pchannels that carry collections: the initial and the added ones.
+/// Returns the number of pchannels that carry collections.
 pub(in crate::state) fn count(read: &dyn Read) -> io::Result<u16> {
-    let added = u16::try_from(streaming(read)?.pchannels).unwrap_or(u16::MAX);
-    Ok(added.max(PCHANNELS))
+    Ok(streaming(read)?.carrying_pchannels())
 }
 
 /// Whether a node may have requested the collections of one of these pchannels since this time. Only the node that

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::context::{CommandContext, Outcome, Refusal};
 use super::event::Event;
 use super::journal;
-use super::load::{self, LoadSettings};
+use super::load::{self, ClusterReplicas, LoadSettings};
 use super::reply::Reply;
 use super::tables::{BALANCE, LOADS, SERVINGS};
 use crate::pb::store;
@@ -59,6 +59,8 @@ pub enum ServingCommand {
         policy: Option<String>,
         suspended: Option<bool>,
     },
+    /// Proposed by the leader when the loaded collections follow these settings. Loads by `preload` use them too.
+    SetClusterReplicas(ClusterReplicas),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -121,6 +123,7 @@ impl ServingCommand {
             ServingCommand::ChangeReplicas(_) => "change_replicas",
             ServingCommand::ConfigureLoads { .. } => "configure_loads",
             ServingCommand::SetBalance { .. } => "set_balance",
+            ServingCommand::SetClusterReplicas(_) => "set_cluster_replicas",
         }
     }
 
@@ -137,6 +140,7 @@ impl ServingCommand {
                 load::configure(ctx, collections, settings.as_ref()).map(|changed| ServingReply::Recorded { changed })
             }
             ServingCommand::SetBalance { policy, suspended } => set_balance(ctx, policy.as_ref(), *suspended),
+            ServingCommand::SetClusterReplicas(replicas) => set_cluster_replicas(ctx, replicas),
         }
         .map(Reply::Serving)
     }
@@ -148,10 +152,22 @@ fn set_balance(
     suspended: Option<bool>,
 ) -> Result<ServingReply, Refusal> {
     let old = BALANCE.get_or_default(ctx.txn, &())?;
-    let new =
-        store::Balance { policy: policy.unwrap_or(&old.policy).clone(), suspended: suspended.unwrap_or(old.suspended) };
+    let policy = policy.unwrap_or(&old.policy).clone();
+    let new = store::Balance { policy, suspended: suspended.unwrap_or(old.suspended), ..old.clone() };
     BALANCE.put(ctx.txn, &(), &new);
     ctx.events.push(Event::ServingChanged { collection_id: 0 });
+    Ok(ServingReply::Recorded { changed: new != old })
+}
+
+fn set_cluster_replicas(ctx: &mut CommandContext<'_, '_>, wanted: &ClusterReplicas) -> Result<ServingReply, Refusal> {
+    let old = BALANCE.get_or_default(ctx.txn, &())?;
+    let new = store::Balance {
+        replicas: wanted.settings.replicas,
+        resource_groups: wanted.settings.groups.clone(),
+        replicas_forced: wanted.forced,
+        ..old.clone()
+    };
+    BALANCE.put(ctx.txn, &(), &new);
     Ok(ServingReply::Recorded { changed: new != old })
 }
 
@@ -241,6 +257,9 @@ impl fmt::Display for ServingCommand {
             ServingCommand::ConfigureLoads { collections, .. } => write!(f, "configure {} loads", collections.len()),
             ServingCommand::SetBalance { policy, suspended } => {
                 write!(f, "balance policy={policy:?} suspended={suspended:?}")
+            }
+            ServingCommand::SetClusterReplicas(ClusterReplicas { settings, forced }) => {
+                write!(f, "cluster replicas={} groups={} forced={forced}", settings.replicas, settings.groups.len())
             }
             ServingCommand::ChangeReplicas(ChangeReplicas { collection_id, groups, .. }) => {
                 write!(f, "change replicas collection={collection_id} replicas={}", groups.len())

@@ -42,3 +42,25 @@ fn one_command_configures_several_loads_or_none() {
     world.run(configure(DEFAULT_GROUP));
     assert_eq!(ids.map(|id| replicas(&world, id)), [2, 2]);
 }
+
+#[test]
+fn a_preloaded_collection_gets_the_replicas_of_the_cluster() {
+    let mut world = World::default();
+    let cluster = ClusterReplicas { settings: LoadSettings { replicas: 2, groups: Vec::new() }, forced: false };
+    world.run(Command::Serving(ServingCommand::SetClusterReplicas(cluster)));
+    world.run(Command::Serving(ServingCommand::SetBalance { policy: None, suspended: Some(true) }));
+    let id = preloaded(&mut world, "c");
+    assert_eq!(replicas(&world, id), 2);
+}
+
+#[test]
+fn a_load_remembers_whether_its_last_request_named_the_number() {
+    let mut world = World::default();
+    let id = preloaded(&mut world, "c");
+    let mut is_numbered_after = |command| {
+        world.run(Command::Load(command));
+        world.view().load(id).unwrap().unwrap().numbered
+    };
+    assert!(is_numbered_after(LoadCommand::NumberedCollection(load_of(id))));
+    assert!(!is_numbered_after(LoadCommand::Collection(load_of(id))));
+}

@@ -242,6 +242,7 @@ fn commands_keep_their_bytes() {
         ..config(1, 2)
     };
     let settings = Some(LoadSettings { replicas: 2, groups: vec!["g".into()] });
+    let cluster = ClusterReplicas { settings: LoadSettings { replicas: 2, groups: vec!["g".into()] }, forced: true };
     let commands = [
         ("record serving", ServingCommand::Record(record)),
         ("create group", create("g", full)),
@@ -252,6 +253,7 @@ fn commands_keep_their_bytes() {
         ("change replicas", ServingCommand::ChangeReplicas(replicas)),
         ("configure loads", ServingCommand::ConfigureLoads { collections: vec![300], settings }),
         ("set balance", ServingCommand::SetBalance { policy: Some("p".into()), suspended: Some(true) }),
+        ("set cluster replicas", ServingCommand::SetClusterReplicas(cluster)),
     ];
     let entries: Vec<_> = commands
         .into_iter()
@@ -277,4 +279,5 @@ const GOLDEN: &[(&str, &str)] = &[
     ("change replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a34303030301606fb580201016701"),
     ("configure loads", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160701fb58020104010167"),
     ("set balance", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016080101700101"),
+    ("set cluster replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016090401016701"),
 ];

@@ -10,6 +10,7 @@ use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, Ser
 
 use super::super::layout::Share;
 use super::super::node_data::Ids;
+use super::super::order::{Order, Purpose};
 use super::super::plan::{Pins, Plan, PlanInput, plan};
 use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
 use super::super::target::{Change, Target};
@@ -84,6 +85,11 @@ impl LeaderState<'_> {
         self.count(id, made.shares());
         self.show_workers(id, &replica_nodes, &made);
         self.give(id, target.version, &made.orders);
+        let is_for_balance = |order: &Order| matches!(order, Order::Load { purpose: Purpose::Balance, .. });
+        if self.config.query.balance_interval_ms > 0 && made.orders.iter().any(is_for_balance) {
+            self.balanced_at = Some(began);
+            self.review_balance();
+        }
         self.give_upkeep(id, target.version, &made.upkeep);
         task.board.set_wait(id, self.awaited(id, &made));
         if made.lost_route {
@@ -189,7 +195,7 @@ impl LeaderState<'_> {
             task.board.set_settled(id, true);
             return Ok(None);
         }
-        let facts = Arc::new(Facts::read(&view, &row, load, task.json_shredding)?);
+        let facts = Arc::new(Facts::read(&view, &row, load, self.config.compaction.json_shredding)?);
         let target = self.renew_target(&view, id, &facts)?;
         if target.is_none() {
             self.wait_for(id, "no streaming node has reported a position of the collection in its log yet");
@@ -259,7 +265,9 @@ impl LeaderState<'_> {
         let id = facts.load.collection_id;
         let known = self.known.get(&id);
         let pins = known.and_then(|known| known.pins.as_ref()).map(|(pins, _)| pins);
-        let replica_nodes = replica_nodes(&facts.load, &facts.recorded, &self.views, &self.homes);
+        let settings = &self.config.query;
+        let is_strict = settings.strict_group_isolation;
+        let replica_nodes = replica_nodes(&facts.load, &facts.recorded, &self.views, &self.homes, is_strict);
         let made = plan(&PlanInput {
             target,
             replica_nodes: &replica_nodes,
@@ -272,6 +280,7 @@ impl LeaderState<'_> {
             busy: &self.runs.busy(id),
             pins: pins.unwrap_or(&Pins::default()),
             policy,
+            settings,
             balances: balances && pins.is_none() && !self.runs.holds_up(id, target) && !self.runs.is_retrying(id),
         });
         (replica_nodes, made)

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::replica::Change;
-use roost_core::config::SegmentPolicy;
+use roost_core::config::{Config, SegmentPolicy};
 use roost_core::pb::common::LoadPriority;
 use roost_core::state::Event;
 use roost_core::state::tables::LOADS;
@@ -61,6 +61,8 @@ pub type Question = Box<dyn FnOnce(&mut LeaderState<'_>) + Send>;
 pub struct LeaderState<'t> {
     task: &'t ServingTask,
     leader: &'t Leader,
+    /// The settings as of their last change.
+    config: Arc<Config>,
     began: Instant,
     nodes: BTreeMap<i64, Node>,
     /// The same for the planner, as of this turn.
@@ -74,6 +76,8 @@ pub struct LeaderState<'t> {
     is_suspended: bool,
     /// Why nothing moves for balance.
     balance_waits: Option<&'static str>,
+    /// When segments last began to move for balance.
+    balanced_at: Option<Instant>,
     /// Loaded collections.
     known: BTreeMap<i64, Known>,
     /// Collections whose last load has ended and still has data on nodes that answer.
@@ -120,6 +124,7 @@ impl Drop for CloseOnDrop<'_> {
 pub(super) async fn run(task: &ServingTask, leader: &Leader) {
     let _closing = CloseOnDrop(&task.board);
     let mut changes = leader.changes();
+    let mut settings = task.config.changes();
     let (asking, mut questions) = mpsc::channel(QUESTIONS_MAX);
     *task.questions.lock() = Some(asking);
     // Changes that another leader acknowledged must be applied here before nodes release anything.
@@ -142,6 +147,7 @@ pub(super) async fn run(task: &ServingTask, leader: &Leader) {
         tokio::select! {
             change = changes.next() => state.handle(change),
             Some(ended) = state.calls.join_next() => state.end(ended),
+            Ok(()) = settings.changed() => state.adopt_settings(),
             Some(asked) = questions.recv() => question = Some(asked),
             // A timer would round up to the next millisecond.
             () = async { if due > Instant::now() { tokio::time::sleep_until(due.into()).await } } => {}
@@ -162,15 +168,17 @@ impl<'t> LeaderState<'t> {
         LeaderState {
             task,
             leader,
+            config: task.config.get(),
             began: now,
             nodes: BTreeMap::new(),
             views: LiteMap::new(),
             homes: LiteMap::new(),
             totals: LiteMap::new(),
             sessions_changed: true,
-            policy: task.configured,
+            policy: task.config.get().query.balancer,
             is_suspended: false,
             balance_waits: None,
+            balanced_at: None,
             known: BTreeMap::new(),
             releasing: BTreeSet::new(),
             agenda: Agenda::default(),
@@ -230,10 +238,13 @@ impl<'t> LeaderState<'t> {
     /// Decides whether data may move for balance, and begins a round when it may again.
     fn review_balance(&mut self) {
         let is_recovering = self.recoveries.any(State::Planning) || self.recoveries.any(State::Executing);
+        let interval = Duration::from_millis(self.config.query.balance_interval_ms);
         let reasons = [
+            (!self.config.query.auto_balance, "query.auto_balance is false"),
             (self.is_suspended, "an operator has suspended it"),
             (!self.has_seen_all, "the new leader has not checked all collections yet"),
             (is_recovering, "a query node is being replaced"),
+            (self.balanced_at.is_some_and(|at| at.elapsed() < interval), "query.balance_interval_ms has not passed"),
         ];
         let waits = reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason));
         if std::mem::replace(&mut self.balance_waits, waits).is_some() && waits.is_none() && !self.nodes.is_empty() {
@@ -264,6 +275,13 @@ impl<'t> LeaderState<'t> {
         self.sessions_changed = true;
         self.known.values_mut().for_each(Known::outdate);
         self.round_at = Instant::now();
+    }
+
+    fn adopt_settings(&mut self) {
+        let old = std::mem::replace(&mut self.config, self.task.config.get());
+        if old.query != self.config.query || old.compaction.json_shredding != self.config.compaction.json_shredding {
+            self.check_everything();
+        }
     }
 
     fn handle(&mut self, change: Change) {

@@ -210,8 +210,8 @@ impl LeaderState<'_> {
         self.agenda.changed.extend(self.runs.confirm(id, asked));
         // A node with much data takes long to report it, and must not do that all the time.
         let rest = |times: u32| ((now - asked) * times).min(DISTRIBUTION_INTERVAL_MAX);
-        let interval =
-            if node.last.has_unready { limits::DISTRIBUTION_INTERVAL_AWAITED } else { limits::DISTRIBUTION_INTERVAL };
+        let usual = Duration::from_millis(self.config.query.report_interval_ms);
+        let interval = if node.last.has_unready { limits::DISTRIBUTION_INTERVAL_AWAITED } else { usual };
         // Requests to many nodes at the same moment would delay the calls of proxies.
         let interval = interval.mul_f64(rand::random_range(0.8..1.2));
         node.rested_at = now + rest(1);

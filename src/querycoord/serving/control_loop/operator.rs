@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::config::SegmentPolicy;
+use roost_core::config::{Query, SegmentPolicy};
 use roost_core::error::Rejection;
 use roost_core::pb::serving::{PlanLoadResponse, Recovery};
 use roost_core::pb::store::{self, LoadType};
@@ -73,8 +73,8 @@ impl LeaderState<'_> {
         let view = self.leader.view()?;
         let (load, policy) = (view.load(row.id)?, policy.unwrap_or(self.policy));
         let loaded = load.is_some();
-        let load = load.map_or_else(|| usual_load(&view, row), Ok)?;
-        let facts = Facts::read(&view, row, load, self.task.json_shredding)?;
+        let load = load.map_or_else(|| usual_load(&view, row, &self.config.query), Ok)?;
+        let facts = Facts::read(&view, row, load, self.config.compaction.json_shredding)?;
         let target = match self.task.board.target(row.id) {
             Some(target) => Some(target),
             None => facts.target(&view, None, &self.task.board.of(row.id))?.map(Arc::new),
@@ -117,8 +117,9 @@ impl LeaderState<'_> {
         let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
         let members =
             |nodes: ReplicaNodes| (nodes.replica, if channels.is_empty() { nodes.workers } else { nodes.streamers });
-        let mut all =
-            replica_nodes(&load, &view.serving(*collection)?, &self.views, &self.homes).into_iter().map(members);
+        let is_strict = self.config.query.strict_group_isolation;
+        let all = replica_nodes(&load, &view.serving(*collection)?, &self.views, &self.homes, is_strict);
+        let mut all = all.into_iter().map(members);
         let (replica, mut nodes) = all.find(|(_, nodes)| nodes.contains(source)).unwrap_or_default();
         let is_meant = |node: &i64| node != source && (targets.is_empty() || targets.contains(node));
         nodes.retain(|node| is_meant(node) && self.views.get(node).is_some_and(NodeView::is_open));
@@ -132,8 +133,9 @@ impl LeaderState<'_> {
 }
 
 /// Returns the load that a request without parameters would create. Its replicas are numbered from 1.
-fn usual_load(view: &View<'_>, row: &store::Collection) -> Result<store::Load, CallError> {
-    let groups = LoadSettings::of(row, &view.database_by_id(row.database_id)?.unwrap_or_default()).resolve(&[])?;
+fn usual_load(view: &View<'_>, row: &store::Collection, settings: &Query) -> Result<store::Load, CallError> {
+    let database = view.database_by_id(row.database_id)?.unwrap_or_default();
+    let groups = settings.cluster_replicas().choose(LoadSettings::default(), row, &database).resolve(&[])?;
     let replicas = (1..).zip(groups).map(|(id, resource_group)| store::Replica { id, resource_group }).collect();
     Ok(store::Load { collection_id: row.id, r#type: LoadType::Collection.into(), replicas, ..Default::default() })
 }

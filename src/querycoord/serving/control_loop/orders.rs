@@ -8,7 +8,7 @@ use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
 
 use super::super::node::{self, Node, NodeError};
 use super::super::order::{Lack, Order};
-use super::super::request::{self, Call, Frame, Stamp};
+use super::super::request::{self, Call, Frame, Stamp, Urgency};
 use super::super::target::Target;
 use super::{Ended, LeaderState};
 use crate::limits;
@@ -17,8 +17,6 @@ use crate::limits;
 const RELEASES_AT_ONCE: usize = 256;
 /// Upkeep is ordered later while its node has this many loads, so that it cannot crowd out new segments.
 const UPKEEP_BACKLOG_MAX: usize = 256;
-/// How long a query node without free memory or disk gets no new data (Milvus: resourceExhaustionPenaltyDuration).
-const SERVING_AVOIDED: Duration = Duration::from_secs(30);
 
 impl LeaderState<'_> {
     /// Queues the loads of a plan, and sends its other orders.
@@ -86,7 +84,8 @@ impl LeaderState<'_> {
         else {
             return Ok(Vec::new());
         };
-        let frame = Frame::read(&view, &row, &load, &target, orders, &task.files, task.board.urgency(id))?;
+        let urgency = Urgency { forced: self.config.query.forced_priority(), ..task.board.urgency(id) };
+        let frame = Frame::read(&view, &row, &load, &target, orders, &task.files, urgency)?;
         let switches = orders.iter().any(|order| matches!(order, Order::Sync { .. }));
         let loading = if switches { self.runs.loading_through(id) } else { BTreeSet::new() };
         let is_new = self.began.elapsed() < task.late_loads_wait;
@@ -197,7 +196,7 @@ impl LeaderState<'_> {
                 && !order.is_upkeep()
                 && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
             {
-                node.avoided_until = Some(Instant::now() + SERVING_AVOIDED);
+                node.avoided_until = Some(Instant::now() + Duration::from_millis(self.config.query.exhausted_pause_ms));
             }
             // The segment's files are deleted, or the node may already have a newer schema.
             if code == SEGMENT_NOT_FOUND || code == INTERNAL {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use roost_core::state::{Command, LoadCommand, ReleaseCollection, ReleasePartitions};
 
@@ -32,7 +32,7 @@ impl LeaderState<'_> {
             known.done = made.done;
             known.moved_at = Instant::now();
         }
-        if known.moved_at.elapsed() < self.task.stalled_wait {
+        if known.moved_at.elapsed() < Duration::from_millis(self.config.query.load_timeout_ms) {
             return Ok(());
         }
         let Some(release) = self.release_of(facts, target)? else { return Ok(()) };

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use litemap::LiteMap;
-use roost_core::config::SegmentPolicy;
+use roost_core::config::{Query, SegmentPolicy};
 use roost_core::pb::store;
 
 use super::layout::{Layout, Share};
@@ -83,6 +83,7 @@ pub struct PlanInput<'s> {
     pub busy: &'s BTreeMap<OrderKey, Option<i64>>,
     pub pins: &'s Pins,
     pub policy: SegmentPolicy,
+    pub settings: &'s Query,
     /// Whether completely served data may be moved for balance. It must not while other moves are open.
     pub balances: bool,
 }
@@ -197,8 +198,11 @@ fn plan_own(scene: &PlanInput<'_>) -> Plan {
     planner.define_late_index();
     planner.judge();
     for (lanes, mut layout) in replicas {
-        if scene.balances && planner.plan.settled && !planner.follow_logs(&lanes) {
-            planner.balance(&lanes, &mut layout);
+        if scene.balances && planner.plan.settled {
+            let moves_channels = scene.settings.auto_balance_channels && planner.follow_logs(&lanes);
+            if !moves_channels {
+                planner.balance(&lanes, &mut layout);
+            }
         }
         planner.plan.layouts.push(layout);
     }

@@ -10,9 +10,6 @@ use super::super::seek::seeker;
 use super::super::target::{Channel, Sealed};
 use super::{Planner, ReplicaShard, Restart};
 
-/// Maximum number of segments of one replica that move at once (Milvus: collectionBalanceSegmentBatchSize).
-const MOVES_MAX: usize = 5;
-
 impl Planner<'_> {
     /// Returns the workers of a replica, still without its segments.
     pub(super) fn layout(&self, nodes: &ReplicaNodes) -> Layout {
@@ -24,8 +21,8 @@ impl Planner<'_> {
             others.add(counted(*id).unwrap_or_default(), -1);
             Worker { id: *id, view: view(id).copied().unwrap_or_default(), others, ..Worker::default() }
         };
-        let mut layout =
-            Layout::new(scene.policy, scene.target.channels.len(), nodes.workers.iter().map(worker).collect());
+        let workers = nodes.workers.iter().map(worker).collect();
+        let mut layout = Layout::new(scene.policy, scene.settings, scene.target.channels.len(), workers);
         layout.placements.reserve(scene.target.channels.values().map(|channel| channel.sealed.len()).sum());
         layout
     }
@@ -196,7 +193,7 @@ impl Planner<'_> {
 
     /// Moves the segments whose moves are worth most.
     pub(super) fn balance(&mut self, lanes: &[ReplicaShard<'_>], layout: &mut Layout) {
-        for _ in 0..MOVES_MAX {
+        for _ in 0..self.scene.settings.balance_max_moves {
             let Some((at, worker, reason)) = layout.best_move() else { return };
             let Placement { segment, channel, .. } = layout.placements[at];
             let (lane, to) = (lanes[channel], &layout.workers[worker]);

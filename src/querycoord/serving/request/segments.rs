@@ -20,6 +20,8 @@ pub struct Urgency {
     pub requested: LoadPriority,
     /// Whether a caller waits for new segments.
     pub is_refreshing: bool,
+    /// The priority that the settings give to all loads.
+    pub forced: Option<LoadPriority>,
 }
 
 impl Urgency {
@@ -91,6 +93,7 @@ impl Frame<'_> {
 
     /// Returns the data that a worker needs to load a segment.
     pub(super) fn load_info(&self, segment: i64, channel: &str, priority: LoadPriority) -> Option<SegmentLoadInfo> {
+        let priority = self.urgency.forced.unwrap_or(priority);
         let info = self.files.get(&segment)?;
         let at = self.target.channels.get(channel)?.info.seek_position.clone();
         let built = self.built.get(&segment).map(Vec::as_slice).unwrap_or_default();

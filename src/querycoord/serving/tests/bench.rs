@@ -13,10 +13,12 @@ use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
+use roost_core::config::{Config, LiveConfig, Query};
 use roost_core::pb::common::{SegmentLevel, SegmentState, WalName};
 use roost_core::pb::etcd::api::PutRequest;
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::rpc::component::Component;
 use roost_core::state::keyspace::KeyspaceCommand;
 use roost_core::state::testing::{create_collection, index_of, load_of};
 use roost_core::state::worker::{SessionValue, role_name};
@@ -74,15 +76,19 @@ impl Bench {
         let proposer = Proposer::new(replica.clone(), clock.clone());
         clock.settled_for(1);
         replica.lead(1);
-        let mut task = ServingTask::new(replica.clone(), ROOT, ROOT, "files", Default::default(), true);
-        let waits = Arc::get_mut(&mut task).unwrap();
-        (waits.stalled_wait, waits.late_loads_wait) = (stalled_wait, late_loads_wait);
+        let mut config = Config::default();
+        config.query.load_timeout_ms = u64::try_from(stalled_wait.as_millis()).unwrap_or(u64::MAX);
+        let config = LiveConfig::new(config);
+        let mut task = ServingTask::new(replica.clone(), ROOT, ROOT, "files", config.clone());
+        Arc::get_mut(&mut task).unwrap().late_loads_wait = late_loads_wait;
         let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
         let extender = WindowExtender::new(oracle.clone(), clocks);
-        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Default::default());
-        let querycoord = QueryCoord { metastore, serving: task.clone(), operations: Operations::new(replica.clone()) };
-        let tasks: Vec<Arc<dyn LeaderTask>> = vec![task, Arc::new(extender)];
+        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, config);
+        let operations = Operations::new(replica.clone(), Arc::new(Peers::new(None)));
+        let querycoord = QueryCoord { metastore, serving: task, operations };
+        let mut tasks: Vec<Arc<dyn LeaderTask>> = querycoord.leader_tasks();
+        tasks.push(Arc::new(extender));
         let leading = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), tasks));
         let (nodes, running, collection) = (Arc::default(), BTreeMap::new(), store::Collection::default());
         let mut bench = Bench { replica, clock, term: 1, proposer, nodes, running, collection, querycoord, leading };
@@ -115,6 +121,14 @@ impl Bench {
         bench.start(2, false).await;
         bench.start(3, false).await;
         bench
+    }
+
+    /// Changes the settings of the running leader.
+    pub fn configure(&self, change: impl FnOnce(&mut Query)) {
+        let live = &self.querycoord.serving.config;
+        let mut config = Config::clone(&live.get());
+        change(&mut config.query);
+        live.replace(config);
     }
 
     pub fn vchannel(&self) -> String {

@@ -11,6 +11,7 @@ mod node;
 mod over_sockets;
 mod policies;
 mod progress;
+mod settings;
 mod upkeep;
 
 use litemap::LiteMap;
@@ -256,7 +257,7 @@ fn nodes_stay_with_their_replica_and_are_shared_evenly() {
     let mut told = store::Serving::default();
     let workers = |told: &mut store::Serving, nodes: &LiteMap<i64, NodeView>| {
         let homes = nodes.iter().filter(|(_, place)| !place.leaving).map(|(id, _)| (*id, "g".to_owned())).collect();
-        let replica_nodes = replica_nodes(&load, told, nodes, &homes);
+        let replica_nodes = replica_nodes(&load, told, nodes, &homes, false);
         told.replicas =
             replica_nodes.iter().map(|nodes| store::ServingReplica::from(&nodes.served(Vec::new()))).collect();
         replica_nodes.into_iter().map(|nodes| nodes.workers).collect::<Vec<_>>()
@@ -280,9 +281,10 @@ fn a_group_with_its_own_streaming_node_uses_no_other() {
     let replicas = vec![store::Replica { id: 7, resource_group: "g".into() }];
     let load = store::Load { replicas, ..Default::default() };
     let homes = [(2, "g".to_owned())].into_iter().collect();
-    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [2]);
+    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes, false)[0].streamers, [2]);
     nodes.insert(2, NodeView { leaving: true, ..streamer });
-    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes)[0].streamers, [1, 2]);
+    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes, false)[0].streamers, [1, 2]);
+    assert_eq!(replica_nodes(&load, &store::Serving::default(), &nodes, &homes, true)[0].streamers, [2]);
 }
 
 fn deeds() -> impl Strategy<Value = Vec<(Deed, u64)>> {

@@ -230,7 +230,7 @@ impl World {
         self.nodes.iter().for_each(|(id, node)| distribution.replace(*id, node.distribution.clone()));
         let homes = nodes.iter().filter(|(_, place)| place.is_worker && !place.leaving);
         let homes = homes.map(|(id, _)| (*id, "g".to_owned())).collect();
-        let replica_nodes = replica_nodes(&self.load, &self.recorded, &nodes, &homes);
+        let replica_nodes = replica_nodes(&self.load, &self.recorded, &nodes, &homes, false);
         let owners = self.logs.keys().map(|name| (name.clone(), name.parse::<i64>().unwrap() + 1)).collect();
         let scene = PlanInput {
             target: &target,
@@ -244,6 +244,7 @@ impl World {
             busy: &self.busy,
             pins: &self.pins,
             policy: self.policy,
+            settings: &roost_core::config::Query::default(),
             balances: self.busy.is_empty(),
         };
         let made = plan(&scene);

@@ -2,6 +2,7 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use roost_core::config::Query;
 use roost_core::config::SegmentPolicy::{self, *};
 
 use super::super::layout::{Layout, Placement, Reason, Share, Worker};
@@ -9,9 +10,13 @@ use super::super::plan::NodeView;
 
 /// Returns workers with this memory, and segments given as worker, vchannel and rows.
 fn layout(policy: SegmentPolicy, memory_mb: &[u32], segments: &[(usize, usize, i64)]) -> Layout {
+    tuned(policy, &Query::default(), memory_mb, segments)
+}
+
+fn tuned(policy: SegmentPolicy, settings: &Query, memory_mb: &[u32], segments: &[(usize, usize, i64)]) -> Layout {
     let worker =
         |(id, &memory_mb)| Worker { id, view: NodeView { memory_mb, ..NodeView::default() }, ..Worker::default() };
-    let mut layout = Layout::new(policy, 2, (0..).zip(memory_mb).map(worker).collect());
+    let mut layout = Layout::new(policy, settings, 2, (0..).zip(memory_mb).map(worker).collect());
     for (segment, &(worker, channel, rows)) in (0..).zip(segments) {
         let worker = Some(worker % memory_mb.len());
         layout.push(Placement { segment, channel, rows, route: None, worker, reason: Reason::Loaded });
@@ -74,6 +79,24 @@ fn vchannels_get_their_own_workers_if_there_are_enough() {
     let mut layout = layout(ChannelLevelScore, &[1; 6], &segments);
     assert_eq!(balance(&mut layout), [2; 6]);
     assert!(layout.placements.iter().all(|one| layout.workers[one.worker.unwrap()].channel == Some(one.channel)));
+}
+
+#[test]
+fn the_settings_change_tolerance_scores_and_division() {
+    let uneven = [(0, 0, 100), (0, 0, 100), (1, 0, 10)];
+    let tolerant = Query { balance_tolerance: 0.96, ..Query::default() };
+    assert_eq!(tuned(RowCount, &tolerant, &[1, 1], &uneven).best_move(), None);
+
+    let mut alone = tuned(Score, &Query { global_row_factor: 0.0, ..Query::default() }, &[1, 1], &[(0, 0, 100)]);
+    alone.workers[1].others = Share { segments: 1, rows: 10_000 };
+    assert_eq!(alone.best(0, |_| true), Some(1));
+
+    for (nodes_per_channel, is_divided) in [(1, true), (2, false)] {
+        let settings = Query { nodes_per_channel, ..Query::default() };
+        let mut layout = tuned(ChannelLevelScore, &settings, &[1, 1], &uneven);
+        layout.divide();
+        assert_eq!(layout.workers[0].channel.is_some(), is_divided);
+    }
 }
 
 proptest! {

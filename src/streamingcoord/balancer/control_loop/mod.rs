@@ -6,6 +6,7 @@ mod names;
 mod reachable;
 mod reconcile;
 mod returns;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,16 +16,17 @@ use std::time::{Duration, Instant};
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::replica::{Change, ChangeFeed};
+use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::NodeError;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::{self, PChannelState};
-use roost_core::state::limits::{MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED};
+use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
 use roost_core::state::{Command, PChannelCommand, PChannelReply, Reply, quarantine};
 use roost_raft::mutation;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
-use tokio::time::{MissedTickBehavior, interval, sleep_until};
+use tokio::time::sleep_until;
 use tracing::Instrument;
 
 use super::channel_collections::ChannelCollections;
@@ -55,6 +57,8 @@ pub(super) struct PlanOrder {
 pub(super) struct LeaderState<'b> {
     balancer: &'b Balancer,
     leader: &'b Leader,
+    /// The settings as of their last change, and the policy that they name.
+    config: Arc<Config>,
     policy: Arc<dyn Policy>,
     collections: ChannelCollections,
     failures: Failures,
@@ -77,7 +81,8 @@ pub(super) struct LeaderState<'b> {
     vchannels_at: Option<Instant>,
     /// Since when the channels of a plan are being assigned.
     moving_since: Option<Instant>,
-    /// Whether the names of channels are settled.
+    /// Whether the prefix of channels is settled, and whether their topics and their number are too.
+    has_prefix: bool,
     named: bool,
 }
 
@@ -95,12 +100,12 @@ impl Drop for Running {
 impl<'b> LeaderState<'b> {
     /// Creates the state, and reads the collections of all channels.
     pub(super) async fn begin(balancer: &'b Balancer, leader: &'b Leader) -> Result<Self, CallError> {
-        let unknown = || Rejection::Internal { detail: format!("no policy `{}`", balancer.config.balancer_policy) };
-        let policy = balancer.policies.get(&balancer.config.balancer_policy).ok_or_else(unknown)?;
+        let config = balancer.config.get();
         let mut state = LeaderState {
             balancer,
             leader,
-            policy,
+            policy: settings::policy(balancer, &config),
+            config,
             collections: ChannelCollections::default(),
             failures: Failures::default(),
             former: PreviousOwners::default(),
@@ -115,6 +120,7 @@ impl<'b> LeaderState<'b> {
             retry_at: None,
             vchannels_at: None,
             moving_since: None,
+            has_prefix: false,
             named: false,
         };
         state.read_collections().await?;
@@ -124,10 +130,10 @@ impl<'b> LeaderState<'b> {
     pub(super) async fn run(
         &mut self,
         mut changes: ChangeFeed,
+        mut settings: watch::Receiver<()>,
         mut asks: mpsc::Receiver<PlanOrder>,
     ) -> Result<(), CallError> {
-        let mut check = interval(Duration::from_millis(self.balancer.config.balancer_check_interval_ms));
-        check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut check = self.check_interval();
         loop {
             self.advance().await?;
             let (retry_at, vchannels_at) = (self.retry_at, self.vchannels_at);
@@ -137,6 +143,7 @@ impl<'b> LeaderState<'b> {
                     Change::Reset => self.read_collections().await?,
                 },
                 Some(ended) = self.operations.join_next(), if !self.operations.is_empty() => self.ended(ended),
+                Ok(()) = settings.changed() => self.adopt_settings(&mut check),
                 Some(ask) = asks.recv() => self.answer(ask).await?,
                 answer = self.health.answer() => self.examine(answer).await?,
                 () = self.exits.changed() => { self.due.insert(Cause::Nodes); }
@@ -216,22 +223,6 @@ impl<'b> LeaderState<'b> {
         Ok(Some(planned))
     }
 
-    /// Creates the configured channels once there is a node for them. Returns whether there are any channels.
-    async fn add_channels(&mut self) -> Result<bool, CallError> {
-        let (missing, any, known) = {
-            let view = self.leader.view()?;
-            let there = view.streaming()?.pchannels;
-            let wanted = u32::from(self.balancer.config.pchannels);
-            let any_node = there > 0 || !streaming_nodes(&view, &self.balancer.nodes.exited())?.is_empty();
-            (if any_node { there..wanted } else { 0..0 }, any_node, view.channel_names()?)
-        };
-        let names: Vec<String> = missing.filter_map(|number| Some(known.of(u16::try_from(number).ok()?))).collect();
-        for chunk in names.chunks(MAX_PCHANNELS_ADDED) {
-            self.propose(PChannelCommand::Add { names: chunk.to_vec() }).await?;
-        }
-        Ok(any)
-    }
-
     fn picture(&mut self, force: bool, now: Instant) -> io::Result<ClusterSnapshot> {
         let view = self.leader.view()?;
         let rows = view.pchannels()?;
@@ -249,7 +240,7 @@ impl<'b> LeaderState<'b> {
             running: &running,
             lagging: self.health.lagging(),
             loads: &self.balancer.loads,
-            config: &self.balancer.config,
+            config: &self.config.streaming,
             now_ms: self.balancer.clock.wall_ms(),
             now,
             force,
@@ -261,9 +252,8 @@ impl<'b> LeaderState<'b> {
     fn start_operations(&mut self) -> io::Result<()> {
         let (rows, workers) = {
             let view = self.leader.view()?;
-            if self.balancer.config.fail_over_on_exit {
-                self.exits.watch(self.balancer, view.workers()?);
-            }
+            let watched = if self.config.streaming.fail_over_on_exit { view.workers()? } else { Vec::new() };
+            self.exits.watch(self.balancer, watched);
             (view.pchannels_assigning()?, streaming_nodes(&view, &self.balancer.nodes.exited())?)
         };
         let lives = |row: &store::PChannel| row.node.as_ref().is_some_and(|node| workers.contains_key(&node.server_id));
@@ -293,7 +283,7 @@ impl<'b> LeaderState<'b> {
             nodes: self.balancer.nodes.clone(),
             replica: self.leader.replica().clone(),
             root: self.balancer.root.clone(),
-            wait: Duration::from_millis(self.balancer.config.balancer_operation_timeout_ms),
+            wait: Duration::from_millis(self.config.streaming.balancer_operation_timeout_ms),
             row,
         };
         let task = self.operations.spawn(operation.run().instrument(span));

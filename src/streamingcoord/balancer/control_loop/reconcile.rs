@@ -37,7 +37,7 @@ impl LeaderState<'_> {
 
     pub(super) async fn examine(&mut self, answer: Answer) -> Result<(), CallError> {
         let rows = self.leader.view()?.pchannels()?;
-        let findings = self.health.take(&answer, &rows, self.balancer.config.balancer_max_recovery_lag_ms);
+        let findings = self.health.take(&answer, &rows, self.config.streaming.balancer_max_recovery_lag_ms);
         self.balancer.metrics.nodes_silent.set(i64::try_from(self.health.silent()).unwrap_or(i64::MAX));
         let node = answer.node;
         match answer.result {

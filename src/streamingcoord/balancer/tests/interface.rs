@@ -9,7 +9,7 @@ use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::relay::Relay;
-use roost_core::cluster::replica;
+use roost_core::cluster::replica::{self, Replica};
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::streaming::PChannelInfo;
 use roost_core::process::metrics::Metrics;
@@ -50,7 +50,7 @@ impl Leader {
             nodes: Arc::new(Nodes::new("by-dev".into())),
             loads,
             assignments: assignments.clone(),
-            config: Arc::new(config::Streaming::default()),
+            config: config::LiveConfig::default(),
             channel_prefix: "by-dev-rootcoord-dml".into(),
             root: "by-dev".into(),
             policies: Registry::default(),
@@ -167,6 +167,27 @@ async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
     leader.replica.lead(2);
     tokio::time::sleep(limits::BALANCER_RETRY * 2).await;
     assert!(leader.balancer.trigger().is_err());
+    running.abort();
+}
+
+#[tokio::test]
+async fn the_running_balancer_follows_its_settings() {
+    let leader = Leader::new().await;
+    let configure = |pchannels, policy: &str| {
+        let streaming = config::Streaming { pchannels, balancer_policy: policy.into(), ..Default::default() };
+        leader.balancer.config.replace(config::Config { streaming, ..Default::default() });
+    };
+    let stored = || leader.replica.view().unwrap().streaming().unwrap();
+    let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
+    let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
+    until(|| stored().generation > 0).await;
+    configure(2, "vchannelFair");
+    until(|| stored().first_pchannels() == 2).await;
+    leader.join().await;
+    until(|| stored().pchannels == 2).await;
+    configure(3, "pchannelCountFair");
+    until(|| stored().pchannels == 3).await;
+    assert_eq!(leader.balancer.plan(&call(), true).await.unwrap().policy, "pchannelCountFair");
     running.abort();
 }
 

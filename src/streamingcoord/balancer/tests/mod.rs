@@ -27,6 +27,7 @@ struct Cluster {
     tables: MemTables,
     failures: Failures,
     running: BTreeSet<(String, i64)>,
+    config: config::Streaming,
     force: bool,
     now: Instant,
 }
@@ -39,6 +40,7 @@ impl Cluster {
             tables: MemTables::default(),
             failures: Failures::default(),
             running: BTreeSet::from([("b".to_owned(), 3)]),
+            config: config::Streaming::default(),
             force: false,
             now: Instant::now(),
         };
@@ -70,7 +72,7 @@ impl Cluster {
             running: &running,
             lagging: &BTreeSet::new(),
             loads: &Loads::default(),
-            config: &config::Streaming::default(),
+            config: &self.config,
             now_ms: NOW_MS,
             now: self.now,
             force: self.force,
@@ -106,6 +108,28 @@ fn put_channel(txn: &mut Txn<'_>, name: &str, term: i64, node: i64, state: PChan
         ..Default::default()
     };
     PCHANNEL_ROWS.put(txn, &name.to_owned(), &row);
+}
+
+#[test]
+fn only_nodes_of_the_primary_group_keep_channels_or_else_those_of_the_largest() {
+    let mut cluster = Cluster::new();
+    let labels = [("RESOURCE_GROUP".to_owned(), "logs".to_owned())].into();
+    cluster.write(|txn| put_worker(txn, &store::Worker { labels, ..worker(3) }));
+    for (primary, expected) in [("", vec![]), ("logs", vec![1, 2]), ("missing", vec![3])] {
+        cluster.config.primary_resource_group = primary.into();
+        let nodes = cluster.picture().view.nodes;
+        let draining: Vec<i64> = nodes.iter().filter(|node| node.draining).map(|node| node.id).collect();
+        assert_eq!(draining, expected, "{primary}");
+    }
+}
+
+#[test]
+fn the_settings_can_turn_the_balance_off() {
+    let mut cluster = Cluster::new();
+    cluster.write(|txn| put_channel(txn, "b", 3, 2, PChannelState::Assigned));
+    assert!(cluster.picture().settings.allow_rebalance);
+    cluster.config.auto_balance = false;
+    assert!(!cluster.picture().settings.allow_rebalance);
 }
 
 #[test]

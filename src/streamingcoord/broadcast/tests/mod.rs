@@ -18,7 +18,6 @@ use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
 use roost_core::config;
-use roost_core::limits::Limits;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey as WireKey};
 use roost_core::pb::store::{self, WorkerRole};
@@ -56,7 +55,7 @@ impl World {
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(replica.clone(), clock.clone());
         let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
-        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Limits::default());
+        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Default::default());
         let board = Arc::<BroadcastProgress>::default();
         let service = BroadcastService { metastore, replica: replica.clone(), board, cluster: "by-dev".into() };
         let leading = tokio::spawn(async {});
@@ -77,7 +76,7 @@ impl World {
         let broadcaster = Arc::new(Broadcaster {
             board: self.service.board.clone(),
             metrics,
-            settings: Arc::new(self.settings),
+            config: config::LiveConfig::new(config::Config { broadcast: self.settings, ..Default::default() }),
             nodes: Arc::new(Nodes::new("by-dev".into())),
         });
         let tasks: Vec<Arc<dyn LeaderTask>> = vec![broadcaster];

@@ -20,6 +20,43 @@ fn create_sharded(world: &mut World, name: &str, shards: u32) -> Vec<String> {
     world.view().collection(1, name).unwrap().unwrap().pchannels
 }
 
+fn set_channels(world: &mut World, count: u16, topics: &[&str]) -> bool {
+    let topics = topics.iter().map(ToString::to_string).collect();
+    let reply = world.run(Command::PChannel(PChannelCommand::SetChannels { count, topics }));
+    let Reply::PChannel(PChannelReply::Founded { changed }) = reply else { panic!("{reply:?}") };
+    changed
+}
+
+#[test]
+fn a_new_cluster_may_have_fewer_channels_and_then_fewer_shards() {
+    let mut world = World::default();
+    assert!(set_channels(&mut world, 2, &[]));
+    for name in ["a", "b"] {
+        assert_eq!(create_sharded(&mut world, name, 2), [pchannel_name(0), pchannel_name(1)]);
+    }
+    let three = CreateCollection { shards: 3, ..create_collection("", "c") };
+    let refused = world.rejected(Command::CreateCollection(three)).reason();
+    assert!(refused.starts_with("shard num (3) exceeds max configuration (2)"), "{refused}");
+    assert!(!set_channels(&mut world, 1, &[]) && !set_channels(&mut world, 2, &["t"]), "the channels are in use");
+    add(&mut world, 0, 3);
+    assert_eq!(create_sharded(&mut world, "c", 3)[0], pchannel_name(2));
+}
+
+#[test]
+fn channels_have_the_names_of_topics_that_were_made_in_advance() {
+    let mut world = World::default();
+    for (count, topic) in [(0, "a"), (17, "a"), (16, "a_v"), (16, "a b")] {
+        world.rejected(Command::PChannel(PChannelCommand::SetChannels { count, topics: vec![topic.into()] }));
+    }
+    assert!(set_channels(&mut world, 16, &["red", "green_1", "red"]));
+    assert_eq!(create_sharded(&mut world, "a", 2), ["red", "green_1"]);
+    world.rejected(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] }));
+    assert!(set_channels(&mut world, 16, &["blue", "red"]));
+    world.run(Command::PChannel(PChannelCommand::Add { names: ["red", "green_1", "blue"].map(Into::into).into() }));
+    assert_eq!(create_sharded(&mut world, "b", 3), ["blue", "red", "green_1"]);
+    assert_eq!(world.view().streaming().unwrap().control_channel, "red");
+}
+
 /// Returns the order in the index.
 fn order(world: &World) -> Vec<(u64, u16)> {
     let rows = tables::CHANNELS_BY_USE.page(&world.tables, &(), None, usize::MAX).unwrap();

@@ -8,6 +8,7 @@ use crate::state::tests::golden::check;
 
 #[test]
 fn entries() {
+    let Command::Load(LoadCommand::Partitions(partitions)) = load_partitions(100, &[101], 1) else { panic!("no load") };
     let found: Vec<_> = [
         ("create index", create(index_of(100, 101, "i"))),
         ("alter index", alter_index(100, 102, &[("k", "v")], &["d"])),
@@ -16,6 +17,8 @@ fn entries() {
         ("load partitions", load_partitions(100, &[101], 1)),
         ("release collection", release(100)),
         ("release partitions", release_partitions(100, &[101])),
+        ("numbered collection", Command::Load(LoadCommand::NumberedCollection(load_of(100)))),
+        ("numbered partitions", Command::Load(LoadCommand::NumberedPartitions(partitions))),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, command).encode().unwrap()))
@@ -62,6 +65,7 @@ fn keys_and_rows() {
         partitions: vec![101],
         fields: vec![100, 101],
         replicas: vec![store::Replica { id: 103, resource_group: "g".into() }],
+        numbered: false,
         created_ts: TS,
         updated_ts: TS + 1,
     };
@@ -87,6 +91,8 @@ const ENTRIES: &[(&str, &str)] = &[
     ("load partitions", "01010004726f6f740f3132372e302e302e313a34303030300e01c801ca01016702c8cafd0000600e7e474d06"),
     ("release collection", "01010004726f6f740f3132372e302e302e313a34303030300e02c8"),
     ("release partitions", "01010004726f6f740f3132372e302e302e313a34303030300e03c801cafd0100600e7e474d06"),
+    ("numbered collection", "01010004726f6f740f3132372e302e302e313a34303030300e04c801016702c8cafd0000600e7e474d06"),
+    ("numbered partitions", "01010004726f6f740f3132372e302e302e313a34303030300e05c801ca01016702c8cafd0000600e7e474d06"),
 ];
 
 const REPLIES: &[(&str, &str)] = &[

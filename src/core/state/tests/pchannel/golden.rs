@@ -24,6 +24,7 @@ fn entries() {
         ("pin", PChannelCommand::Pin { name: "a".into(), node: Some(300) }),
         ("unpin", PChannelCommand::Pin { name: "a".into(), node: None }),
         ("found", PChannelCommand::SetPrefix { prefix: "a".into() }),
+        ("set channels", PChannelCommand::SetChannels { count: 4, topics: vec!["a".into()] }),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, Command::PChannel(command)).encode().unwrap()))
@@ -103,6 +104,7 @@ const ENTRIES: &[(&str, &str)] = &[
     ("pin", "01010004726f6f740f3132372e302e302e313a34303030301205016101fb5802"),
     ("unpin", "01010004726f6f740f3132372e302e302e313a34303030301205016100"),
     ("found", "01010004726f6f740f3132372e302e302e313a343030303012060161"),
+    ("set channels", "01010004726f6f740f3132372e302e302e313a3430303030120704010161"),
 ];
 
 const REPLIES: &[(&str, &str)] = &[

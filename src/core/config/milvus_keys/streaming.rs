@@ -1,0 +1,163 @@
+//! The keys of Milvus' StreamingCoord and streaming nodes, and those that choose the channels and their log.
+
+use super::{Form, Key, Lookup};
+
+const BACKOFF: &str = "Roost retries each channel by itself, after 10 ms to 5 s";
+
+pub(super) const KEYS: &[Key] = &[
+    // The channels and their log.
+    Key::same("rootCoord.dmlChannelNum", "16", "streaming.pchannels"),
+    Key::taken("common.preCreatedTopic.names", "", "streaming.topics", Form::Computed(topics_by_names)),
+    Key::taken("common.preCreatedTopic.enabled", "false", "streaming.topics", Form::Computed(topics_by_switch)),
+    Key::unused("common.preCreatedTopic.timeticker", "", "Milvus 2.6 does not read it either"),
+    Key::unused("common.topicNames", "", "Milvus 2.6 does not read it either: the key is common.preCreatedTopic.names"),
+    Key::taken("mq.type", "default", "streaming.wal", Form::Computed(wal)),
+    // Resource groups.
+    Key::same("streaming.primaryResourceGroup", "", "streaming.primary_resource_group"),
+    Key::same("streaming.strictResourceGroupIsolation.enabled", "false", "query.strict_group_isolation"),
+    // The balancer.
+    Key::unused(
+        "streaming.walBalancer.triggerInterval",
+        "1m",
+        "Roost plans after each event, and checks nodes more often: streaming.balancer_check_interval_ms",
+    ),
+    Key::unused("streaming.walBalancer.backoffInitialInterval", "10ms", BACKOFF),
+    Key::unused("streaming.walBalancer.backoffMultiplier", "2", BACKOFF),
+    Key::unused("streaming.walBalancer.backoffMaxInterval", "5s", BACKOFF),
+    Key::taken(
+        "streaming.walBalancer.operationTimeout",
+        "30m",
+        "streaming.balancer_operation_timeout_ms",
+        Form::Duration,
+    ),
+    Key::unused(
+        "streaming.walBalancer.expectedInitialStreamingNodeNum",
+        "0",
+        "it serves upgrades from Milvus 2.5, whose nodes Roost does not support",
+    ),
+    Key::same("streaming.walBalancer.balancePolicy.name", "vchannelFair", "streaming.balancer_policy"),
+    Key::same("streaming.walBalancer.balancePolicy.allowRebalance", "true", "streaming.auto_balance"),
+    Key::taken(
+        "streaming.walBalancer.balancePolicy.minRebalanceIntervalThreshold",
+        "5m",
+        "streaming.balancer_min_interval_ms",
+        Form::Duration,
+    ),
+    Key::taken(
+        "streaming.walBalancer.balancePolicy.allowRebalanceRecoveryLagThreshold",
+        "1s",
+        "streaming.balancer_max_recovery_lag_ms",
+        Form::Duration,
+    ),
+    Key::same(
+        "streaming.walBalancer.balancePolicy.vchannelFair.pchannelWeight",
+        "0.4",
+        "streaming.balancer_weights.pchannels",
+    ),
+    Key::same(
+        "streaming.walBalancer.balancePolicy.vchannelFair.vchannelWeight",
+        "0.3",
+        "streaming.balancer_weights.vchannels",
+    ),
+    Key::same(
+        "streaming.walBalancer.balancePolicy.vchannelFair.antiAffinityWeight",
+        "0.01",
+        "streaming.balancer_weights.affinity",
+    ),
+    Key::same(
+        "streaming.walBalancer.balancePolicy.vchannelFair.rebalanceTolerance",
+        "0.01",
+        "streaming.balancer_rebalance_threshold",
+    ),
+    Key::same("streaming.walBalancer.balancePolicy.vchannelFair.rebalanceMaxStep", "3", "streaming.balancer_max_step"),
+    // Broadcasts.
+    Key::unused("streaming.walBroadcaster.concurrencyRatio", "4", "Roost needs no thread for each broadcast"),
+    Key::taken("streaming.walBroadcaster.tombstone.checkInternal", "5m", "broadcast.sweep_interval_ms", Form::Duration),
+    Key::same("streaming.walBroadcaster.tombstone.maxCount", "8192", "broadcast.tombstone_max_count"),
+    Key::taken(
+        "streaming.walBroadcaster.tombstone.maxLifetime",
+        "24h",
+        "broadcast.tombstone_lifetime_ms",
+        Form::Duration,
+    ),
+    // Streaming nodes, and proxies that receive a replication.
+    Key::for_nodes("streaming.delegator.emptyTimeTick.maxFilterInterval", "2s"),
+    Key::for_nodes("streaming.flush.emptyTimeTick.maxFilterInterval", "1s"),
+    Key::for_nodes("streaming.flush.growingSegmentBytesHwmThreshold", "0.2"),
+    Key::for_nodes("streaming.flush.growingSegmentBytesLwmThreshold", "0.1"),
+    Key::for_nodes("streaming.flush.l0.maxLifetime", "10m"),
+    Key::for_nodes("streaming.flush.l0.maxRowNum", "500000"),
+    Key::for_nodes("streaming.flush.l0.maxSize", "32m"),
+    Key::for_nodes("streaming.flush.memoryThreshold", "0.6"),
+    Key::for_nodes("streaming.logging.appendSlowThreshold", "1s"),
+    Key::for_nodes("streaming.replication.skipMessageTypes", "AlterResourceGroup,DropResourceGroup"),
+    Key::for_nodes("streaming.replication.useLocalReplicaConfig", "true"),
+    Key::for_nodes("streaming.txn.defaultKeepaliveTimeout", "10s"),
+    Key::for_nodes("streaming.walReadAheadBuffer.length", "128"),
+    Key::for_nodes("streaming.walRecovery.gracefulCloseTimeout", "3s"),
+    Key::for_nodes("streaming.walRecovery.maxDirtyMessage", "100"),
+    Key::for_nodes("streaming.walRecovery.persistInterval", "10s"),
+    Key::for_nodes("streaming.walRecovery.schemaExpirationTolerance", "24h"),
+    Key::for_nodes("streaming.walScanner.oldVersionLastConfirmedWindowSize", "30"),
+    Key::for_nodes("streaming.walScanner.pauseConsumption", "false"),
+    Key::for_nodes("streaming.walWriteAheadBuffer.capacity", "64m"),
+    Key::for_nodes("streaming.walWriteAheadBuffer.keepalive", "30s"),
+];
+
+fn topics_by_names(names: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
+    topics(&other("common.preCreatedTopic.enabled"), names)
+}
+
+fn topics_by_switch(enabled: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
+    topics(enabled, &other("common.preCreatedTopic.names"))
+}
+
+/// The names count only while the switch is on.
+fn topics(enabled: &str, names: &str) -> Result<Option<String>, String> {
+    if enabled != "true" {
+        return Ok(Some("[]".to_owned()));
+    }
+    let names: Vec<&str> = names.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
+    if names.is_empty() {
+        return Err("common.preCreatedTopic is enabled, but has no names".to_owned());
+    }
+    Ok(Some(serde_json::Value::from(names).to_string()))
+}
+
+/// With `default`, the settings of each streaming node choose the log.
+fn wal(value: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    Ok(Some(if value == "default" { String::new() } else { value.to_owned() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::config::{Config, Overrides, Sources};
+
+    fn resolved(keys: &[(&str, &str)]) -> Result<Config, String> {
+        let milvus: BTreeMap<_, _> = keys.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        let sources = Sources::of(Config::dev(Some("/var/lib/roost".into())).unwrap());
+        let resolved = sources.resolve(&Overrides { milvus, ..Overrides::default() });
+        resolved.map(|resolved| resolved.config).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn topics_count_only_while_they_are_enabled() {
+        let enabled = ("common.preCreatedTopic.enabled", "true");
+        let names = ("common.preCreatedTopic.names", "red, green");
+        assert_eq!(resolved(&[enabled, names]).unwrap().streaming.topics, ["red", "green"]);
+        assert!(resolved(&[names]).unwrap().streaming.topics.is_empty());
+        assert!(resolved(&[enabled]).unwrap_err().contains("has no names"));
+        assert!(resolved(&[enabled, (names.0, "a_dev")]).unwrap_err().contains("virtual channel"));
+    }
+
+    #[test]
+    fn channels_and_their_log_have_the_meaning_of_milvus() {
+        let streaming = resolved(&[("rootCoord.dmlChannelNum", "4"), ("mq.type", "kafka")]).unwrap().streaming;
+        assert_eq!((streaming.pchannels, streaming.wal.as_str()), (4, "kafka"));
+        assert_eq!(resolved(&[("mq.type", "default")]).unwrap().streaming.wal, "");
+        assert!(resolved(&[("mq.type", "nats")]).unwrap_err().contains("woodpecker"));
+        assert!(resolved(&[("rootCoord.dmlChannelNum", "0")]).is_err());
+    }
+}
