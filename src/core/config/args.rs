@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 
 /// The coordinator of a Milvus cluster as one Raft-replicated state machine.
 ///
@@ -13,38 +13,64 @@ use clap::Parser;
 #[allow(rustdoc::invalid_html_tags, reason = "the comment is the text of --help")]
 pub struct Args {
     /// Configuration file (YAML).
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
+    /// Milvus' own configuration: its folder, one of its files, or a ConfigMap. Milvus' environment variables are then
+    /// read too. Roost's own settings win (milvus.config_dir).
+    #[arg(long, global = true, value_name = "DIR")]
+    pub milvus_config: Option<PathBuf>,
+
     /// Run one node on loopback without a configuration file. Uses a temporary directory unless --data-dir is given.
-    #[arg(long, conflicts_with = "config")]
+    #[arg(long, global = true, conflicts_with = "config")]
     pub dev: bool,
 
     /// Id of this node, 1 or more; never reused in a cluster (node.id).
-    #[arg(long, value_name = "N")]
+    #[arg(long, global = true, value_name = "N")]
     pub node_id: Option<u64>,
 
     /// Data directory of this node (node.data_dir).
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
     /// Address for Milvus clients (listen.client).
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, global = true, value_name = "IP:PORT")]
     pub listen_client: Option<String>,
 
     /// Address for Milvus nodes and roostctl (listen.internal).
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, global = true, value_name = "IP:PORT")]
     pub listen_internal: Option<String>,
 
     /// Address for the other nodes of this cluster (listen.peer).
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, global = true, value_name = "IP:PORT")]
     pub listen_peer: Option<String>,
 
     /// Address for /metrics, /livez, /readyz and /healthz (listen.http).
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, global = true, value_name = "IP:PORT")]
     pub listen_http: Option<String>,
 
     /// Log level: error, warn, info, debug, trace, or tracing directives such as info,roost_raft=debug (log.level).
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, global = true, value_name = "LEVEL")]
     pub log_level: Option<String>,
+
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+/// What to do instead of running a node.
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum Command {
+    /// Check or print the configuration, without starting a node.
+    #[command(subcommand)]
+    Config(ConfigCommand),
+}
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Say what becomes of each changed key of Milvus, and list warnings and errors. Exits with 2 for errors.
+    Check,
+    /// Print all settings as YAML, with their origins and without secrets.
+    Print,
+    /// Print a file for a cluster of three nodes.
+    Example,
 }

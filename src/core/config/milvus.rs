@@ -1,12 +1,16 @@
 //! The cluster's name for its Milvus processes, and the addresses of their proxies. The values must match milvus.yaml:
 //! `msgChannel.chanNamePrefix.*` and `proxy.port`.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 
 use super::Config;
 use super::address::HostPort;
 use super::validate::Problems;
 use crate::limits::PROXIES_MAX;
+use crate::state::DEFAULT_PARTITION;
+use crate::state::name::partition_name;
 use crate::state::worker::{VersionRange, parse_version};
 
 /// Milvus' default.
@@ -15,17 +19,24 @@ const CLUSTER: &str = "by-dev";
 const OLDEST_SUPPORTED: [u32; 3] = [2, 6, 14];
 /// With the `v`, YAML takes it for text and not for a number.
 const NEWEST_TESTED: &str = "v2.6";
+/// Leaves room for the numbers of the partitions of a partition key.
+const PARTITION_BYTES_MAX: usize = 240;
 
 /// Settings shared with Milvus' processes. They must be the same on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Milvus {
+    /// Milvus' own configuration, from which settings are taken: its folder, one of its files, or a ConfigMap.
+    pub config_dir: Option<PathBuf>,
     /// `cluster`: processes reject calls that name another cluster. Defaults to `etcd.root_path`, as both have the same
     /// default in Milvus.
     pub cluster_name: Option<String>,
     /// `rootCoordDml`: the part of a physical channel's name between the cluster's name and the number. Existing
     /// channels keep their names.
     pub dml_channel_prefix: String,
+    /// `common.defaultPartitionName`: the first partition of a new collection, to which proxies send rows that name no
+    /// partition. With a partition key it is the prefix of all partitions.
+    pub default_partition_name: String,
     /// Addresses of the proxies for clients. If empty, the registered hosts are used with `proxy_client_port`.
     pub proxy_addresses: Vec<HostPort>,
     /// `proxy.port` of the registered proxies.
@@ -39,8 +50,10 @@ pub struct Milvus {
 impl Default for Milvus {
     fn default() -> Self {
         Milvus {
+            config_dir: None,
             cluster_name: None,
             dml_channel_prefix: "rootcoord-dml".to_owned(),
+            default_partition_name: DEFAULT_PARTITION.to_owned(),
             proxy_addresses: Vec::new(),
             proxy_client_port: 19530,
             refuse_unsupported_versions: None,
@@ -67,6 +80,11 @@ impl Milvus {
                 "must have 1 to 64 letters, digits, `-`, `_` and `.`, because topic names contain it".to_owned()
             });
         }
+        let partition = &self.default_partition_name;
+        let is_partition = partition.len() <= PARTITION_BYTES_MAX && partition_name(partition).is_ok();
+        found.check(is_partition, "milvus.default_partition_name", || {
+            format!("must have 1 to {PARTITION_BYTES_MAX} letters, digits, `_` and `-`, and not begin with `-`")
+        });
         found.check(*proxy_client_port != 0, "milvus.proxy_client_port", || "must not be 0".to_owned());
         found.check(proxy_addresses.len() <= PROXIES_MAX, "milvus.proxy_addresses", || {
             format!("{} addresses, at most {} are allowed", proxy_addresses.len(), PROXIES_MAX)

@@ -1,0 +1,241 @@
+//! Tests of the table, of the manual's copy of it, and of Milvus' rules for files and variables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use super::built_in::BUILT_IN;
+use super::convert::{converted, default_of};
+use super::*;
+use crate::config::{Args, Config, Overrides, Problem, Sources};
+
+type Pairs<'a> = &'a [(&'a str, &'a str)];
+
+fn map(pairs: Pairs) -> BTreeMap<String, String> {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Reads `path` in a folder with these files.
+fn read_at(path: &str, files: Pairs, variables: Pairs) -> Result<MilvusConfig, String> {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        fs::write(folder.path().join(name), text).unwrap();
+    }
+    MilvusConfig::read(&folder.path().join(path), &map(variables)).map_err(|error| error.to_string())
+}
+
+fn user(text: &str, variables: Pairs) -> MilvusConfig {
+    read_at("", &[("user.yaml", text)], variables).unwrap()
+}
+
+fn setting(translated: &Translated, key: &str) -> Option<String> {
+    translated.given.iter().find(|given| given.key == key).map(|given| given.text.clone())
+}
+
+#[track_caller]
+fn assert_one(problems: &[Problem], parts: &[&str]) {
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    assert!(parts.iter().all(|part| problems[0].to_string().contains(part)), "{problems:?}");
+}
+
+#[test]
+fn each_key_has_one_row() {
+    let mut names = BTreeSet::new();
+    let repeated: Vec<&str> = all().map(|key| key.name).filter(|name| !names.insert(normalized(name))).collect();
+    assert!(repeated.is_empty(), "{repeated:?}");
+    for (name, value) in BUILT_IN {
+        assert!(find(name).is_some_and(|key| key.name == *name && key.shipped != *value), "{name}");
+    }
+    assert_eq!(find("MINIO_BUCKET_NAME").unwrap().name, "minio.bucketName");
+    assert_eq!(find("common/chanNamePrefix/cluster").unwrap().name, "msgChannel.chanNamePrefix.cluster");
+    assert_eq!(find("kafka.producer.linger.ms").unwrap().name, "kafka.producer.*");
+}
+
+#[test]
+fn shipped_values_give_the_defaults() {
+    let shipped = |name: &str| find(name).map_or("", |key| key.shipped).to_owned();
+    let sections = serde_json::to_value(Config::default()).unwrap();
+    let mut own = BTreeMap::new();
+    for key in all() {
+        let Effect::Taken { setting, form } = key.effect else { continue };
+        assert!(sections.pointer(&format!("/{}", setting.replace('.', "/"))).is_some(), "{}: no {setting}", key.name);
+        let text = converted(key, setting, form, key.shipped, &shipped).unwrap_or_else(|why| panic!("{key:?}: {why}"));
+        if let Some(text) = text.filter(|_| group_prefix(key).is_none() && !default_of(setting).is_null()) {
+            let other = own.insert(setting.to_owned(), text.clone());
+            assert!(other.is_none_or(|other| other == text), "two rows differ about {setting}");
+        }
+    }
+    let base = Config::dev(None).unwrap();
+    let overrides = Overrides { own, ..Overrides::default() };
+    let config = Sources::of(base.clone()).resolve(&overrides).unwrap().config;
+    let defaults = base.settings();
+    let mut differing = config.settings();
+    differing.retain(|key, value| defaults.get(key) != Some(&*value));
+    assert_eq!(differing, BTreeMap::new());
+    assert_eq!(config.object_storage, base.object_storage, "with its secrets");
+}
+
+#[test]
+fn later_files_win_and_variables_win_over_all() {
+    let files = [
+        ("milvus.yaml", "minio: {bucketName: a, region: a, rootPath: a, iamEndpoint: a, cloudProvider: gcp}"),
+        ("_test.yaml", "minio: {bucketName: b, region: b, rootPath: b, iamEndpoint: b}"),
+        ("default.yaml", "MINIO: {bucket_name: c, region: c, rootPath: c}"),
+        ("user.yaml", "minio.bucketName: d\nminio/region: d"),
+    ];
+    let config = read_at("", &files, &[("MINIO_BUCKETNAME", "e"), ("PATH", "/bin")]).unwrap();
+    for (name, value, source) in [
+        ("minio.cloudProvider", "gcp", "milvus.yaml"),
+        ("minio.iamEndpoint", "b", "_test.yaml"),
+        ("minio.rootPath", "c", "default.yaml"),
+        ("minio.region", "d", "user.yaml"),
+        ("minio.bucketName", "e", "MINIO_BUCKETNAME"),
+    ] {
+        let found = config.value(name).unwrap();
+        assert!(found.0 == value && found.1.ends_with(source), "{name}: {found:?}");
+    }
+    assert_eq!(config.value("PATH"), None);
+    let both = user("", &[("MILVUS_CONF_MINIO_REGION", "a"), ("MINIO_REGION", "b")]).settings();
+    assert_eq!(setting(&both, "object_storage.region").unwrap(), "a");
+    assert_one(&both.warnings, &["MILVUS_CONF_MINIO_REGION", "differs from the variable MINIO_REGION"]);
+}
+
+#[test]
+fn a_milvus_yaml_of_ones_own_leaves_the_built_in_values() {
+    let text = "minio: {address: store}";
+    let own = read_at("", &[("milvus.yaml", text)], &[]).unwrap().settings();
+    assert_eq!(setting(&own, "object_storage.root_path").unwrap(), "");
+    assert_one(&own.warnings, &["minio.rootPath", "user.yaml"]);
+    assert_eq!(setting(&user(text, &[]).settings(), "object_storage.root_path"), None);
+}
+
+#[test]
+fn an_older_name_counts_while_the_key_has_its_default() {
+    let name = |text: &str| setting(&user(text, &[]).settings(), "milvus.cluster_name").unwrap();
+    assert_eq!(name("etcd.rootPath: other"), "by-dev", "the name does not follow the root path");
+    assert_eq!(name("common.chanNamePrefix.cluster: old\nmsgChannel.chanNamePrefix.cluster: by-dev"), "old");
+    assert_eq!(name("common.chanNamePrefix.cluster: old\nmsgChannel.chanNamePrefix.cluster: new"), "new");
+}
+
+#[test]
+fn the_address_gets_its_port_as_in_milvus() {
+    let address = |translated: &Translated| setting(translated, "object_storage.address").unwrap();
+    assert_eq!(address(&user("minio: {address: s3, port: 443}", &[]).settings()), "s3:443");
+    let ignored = user("minio: {address: 's3:80', port: 443}", &[]).settings();
+    assert_eq!(address(&ignored), "s3:80");
+    assert_one(&ignored.warnings, &["minio.port", "ignores"]);
+    let linked = user("minio: {address: minio}", &[("MINIO_PORT", "tcp://10.0.0.7:9000")]).settings();
+    assert_eq!(address(&linked), "minio:9000");
+    assert_one(&linked.warnings, &["MINIO_PORT", "enableServiceLinks"]);
+}
+
+#[test]
+fn what_milvus_would_misread_is_reported() {
+    for (text, parts) in [
+        ("minio.useSSL: 'yes'", ["minio.useSSL", "user.yaml", "as false"]),
+        ("minio.requestTimeoutMs: 10s", ["minio.requestTimeoutMs", "\"10s\"", "as 0"]),
+        ("minio.address: https://s3", ["minio.address", "user.yaml", "no URL"]),
+        ("minio.region: a\nminio: {region: b}", ["minio.region", "user.yaml", "by chance"]),
+        ("common.security.internaltlsEnabled: on", ["internaltlsEnabled", "refused", "without TLS"]),
+    ] {
+        assert_one(&user(text, &[]).settings().errors, &parts);
+    }
+    for (text, parts) in [
+        ("minio.secretAccessKey: 0123", ["minio.secretAccessKey", "(secret)", "in quotes"]),
+        ("minio: {region: a}\nminio: {useSSL: true}", ["minio", "user.yaml", "twice"]),
+        ("pulsar.maxMessageSize: 5MB", ["pulsar.maxMessageSize", "user.yaml", "as 0"]),
+        ("minio.region: a\nbucketName: b", ["bucketName", "no such key", "minio.bucketName?"]),
+        ("minio.region: a\n---\nminio.region: b", ["user.yaml", "---", "one document"]),
+    ] {
+        let translated = user(text, &[]).settings();
+        assert!(translated.errors.is_empty(), "{text}");
+        assert_one(&translated.warnings, &parts);
+    }
+}
+
+#[test]
+fn keys_of_the_cluster_give_only_the_settings_that_they_affect() {
+    let config = user("minio: {address: s3, bucketName: b}", &[]);
+    let changed = config.overridden(&map(&[("minioport", "443"), ("unknown", "1")]));
+    assert_eq!(changed.given.len(), 1);
+    assert_eq!(setting(&changed, "object_storage.address").unwrap(), "s3:443");
+    assert_one(&MilvusConfig::default().overridden(&map(&[("minio/useSSL", "maybe")])).errors, &["minio.useSSL"]);
+    assert!(MilvusConfig::default().settings().given.is_empty());
+}
+
+#[test]
+fn a_config_map_is_found_among_manifests() {
+    let rendered = "---\n# nothing\n---\napiVersion: v1\nkind: ConfigMap\ndata: {other.conf: a}\n---\n\
+        apiVersion: v1\nkind: ConfigMap\ndata:\n  user.yaml: 'minio: {bucketName: b}'\n  default.yaml: |+\n    \
+        minio: {bucketName: a, useSSL: yes}\n---\napiVersion: apps/v1\nkind: Deployment\n\
+        spec: {template: {spec: {containers: [{args: [milvus, run], env: [{name: MINIO_ACCESS_KEY_ID}]}]}}}\n";
+    let read = |variables: Pairs| read_at("all.yaml", &[("all.yaml", rendered)], variables).unwrap().settings();
+    let translated = read(&[]);
+    assert_eq!(setting(&translated, "object_storage.bucket").unwrap(), "b");
+    assert_eq!(setting(&translated, "object_storage.ssl").unwrap(), "true");
+    assert_one(&translated.warnings, &["MINIO_ACCESS_KEY_ID", "same variable"]);
+    assert!(read(&[("MINIO_ACCESS_KEY_ID", "key")]).warnings.is_empty());
+}
+
+#[test]
+fn other_files_are_refused_with_the_way_out() {
+    assert!(read_at("", &[], &[]).unwrap_err().contains("none of Milvus' files"));
+    assert!(read_at("missing", &[], &[]).unwrap_err().contains("missing"));
+    for (text, part) in [
+        ("extraConfigFiles: {user.yaml: ''}", "helm template"),
+        ("apiVersion: milvus.io/v1beta1\nkind: Milvus", "kubectl get configmap"),
+        ("node: {id: 1}", "no key of Milvus"),
+        ("minio:\n\taddress: a", "line 2"),
+    ] {
+        let error = read_at("file.yaml", &[("file.yaml", text)], &[]).unwrap_err();
+        assert!(error.contains(part) && error.contains("file.yaml"), "{error}");
+    }
+}
+
+#[test]
+fn a_node_gets_the_settings_of_milvus() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = "minio: {rootPath: /a//b/, accessKeyID: '', secretAccessKey: hidden}\netcd: {rootPath: eu/}\n\
+                common: {security: {superUsers: [ann, bob]}}";
+    fs::write(folder.path().join("user.yaml"), text).unwrap();
+    let args = Args { dev: true, milvus_config: Some(folder.path().to_owned()), ..Args::default() };
+    let sources = Sources::read(&args, &BTreeMap::new()).unwrap();
+    let config = sources.resolve(&Overrides::default()).unwrap().config;
+    let sent = config.object_storage.to_wire();
+    assert_eq!([sent.root_path, sent.access_key_id, sent.secret_access_key], ["a/b", "", "hidden"]);
+    assert_eq!(config.etcd.root_path, "eu");
+    assert_eq!(config.names().channels, "by-dev-rootcoord-dml");
+    assert_eq!(config.security.super_users, ["ann", "bob"]);
+    assert!(!format!("{sources:?} {:?}", sources.milvus().changed()).contains("hidden"));
+}
+
+/// Neighbours with the same effect share a line.
+fn table_of_the_manual() -> String {
+    let mut rows: Vec<(Vec<&str>, String)> = Vec::new();
+    for key in all() {
+        let effect = match key.effect {
+            Effect::Taken { setting, .. } => format!("`{setting}`"),
+            Effect::ForNodes => continue,
+            Effect::Unused(reason) => format!("No effect: {reason}"),
+            Effect::Refused(reason) => format!("A change is refused: {reason}"),
+        };
+        match rows.last_mut() {
+            Some((names, last)) if *last == effect => names.push(key.name),
+            _ => rows.push((vec![key.name], effect)),
+        }
+    }
+    rows.iter().map(|(names, effect)| format!("| {} | {effect} |\n", names.join(", ").replace('*', "\\*"))).collect()
+}
+
+#[test]
+fn the_manual_has_the_table() {
+    const HEAD: &str = "| Milvus' key | In Roost |\n| --- | --- |\n";
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/milvus-yaml.md");
+    let page = fs::read_to_string(&path).unwrap();
+    let (rules, table) = page.split_once(HEAD).unwrap();
+    if std::env::var_os("UPDATE_MANUAL").is_some() {
+        fs::write(&path, format!("{rules}{HEAD}{}", table_of_the_manual())).unwrap();
+    } else {
+        assert!(table == table_of_the_manual(), "run this test with UPDATE_MANUAL=1 to rewrite {}", path.display());
+    }
+}

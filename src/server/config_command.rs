@@ -1,0 +1,221 @@
+//! `roostd config`: checks and prints the configuration without starting a node. It opens no port and no data
+//! directory, so it does not know the settings that a running cluster has replicated.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::process::ExitCode;
+
+use roost_core::config::milvus_keys::{Changed, Outcome};
+use roost_core::config::{Args, ConfigCommand, ConfigError, Origin, Overrides, Problem, Resolved, Sources, is_secret};
+use serde_json::{Map, Value};
+
+use super::Extensions;
+use super::process::EXIT_CONFIG;
+use crate::settings::Base;
+
+const EXAMPLE: &str = r#"# One of three nodes of Roost. Start it with `roostd --config FILE`.
+node:
+  id: 1                           # 2 and 3 on the other nodes, or use --node-id
+  data_dir: /var/lib/roost
+listen:
+  client: 0.0.0.0:19530           # Milvus' clients; also the etcd.endpoints of Milvus' processes
+  internal: 0.0.0.0:22125         # Milvus' processes and roostctl
+  peer: 0.0.0.0:23125             # the other nodes
+cluster:
+  secret: choose-your-own-secret  # or ROOST_CLUSTER_SECRET; Milvus' etcd.auth.password, for the user root
+  trusted_networks: [10.0.0.0/8]  # the addresses of Milvus' processes, which can act as root
+  initial_members:
+    - { id: 1, peer: "roost-1:23125", client: "roost-1:19530", internal: "roost-1:22125" }
+    - { id: 2, peer: "roost-2:23125", client: "roost-2:19530", internal: "roost-2:22125" }
+    - { id: 3, peer: "roost-3:23125", client: "roost-3:19530", internal: "roost-3:22125" }
+milvus:
+  config_dir: /etc/milvus/configs # the files of Milvus' nodes; all other settings come from there
+"#;
+
+const WITHOUT_NODE: &str = "No node is configured, so its id, folder and addresses are those of --dev.";
+const HEADINGS: [&str; 5] =
+    ["Taken by Roost", "Overridden by Roost's own settings", "For Milvus' nodes only", "Without effect", "Refused"];
+
+/// What a command prints, and why it fails.
+struct Report {
+    text: String,
+    error: Option<ConfigError>,
+}
+
+pub(super) fn run(command: ConfigCommand, args: &Args, extensions: &Extensions) -> ExitCode {
+    let variables = std::env::vars_os();
+    let environment = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let Report { text, error } = report(command, args, &environment.collect(), extensions);
+    // A reader such as `head` may close the pipe early.
+    let written = std::io::stdout().write_all(text.as_bytes());
+    match (error, written) {
+        (Some(error), _) => {
+            eprintln!("roostd: {error}");
+            ExitCode::from(EXIT_CONFIG)
+        }
+        (None, Err(error)) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            eprintln!("roostd: cannot print: {error}");
+            ExitCode::FAILURE
+        }
+        (None, _) => ExitCode::SUCCESS,
+    }
+}
+
+fn report(
+    command: ConfigCommand,
+    args: &Args,
+    environment: &BTreeMap<String, String>,
+    extensions: &Extensions,
+) -> Report {
+    let has_node = args.config.is_some() || args.dev || environment.contains_key("ROOST_CLUSTER_INITIAL_MEMBERS");
+    let read = || Sources::read(&Args { dev: args.dev || !has_node, ..args.clone() }, environment);
+    let report = match command {
+        ConfigCommand::Example => return Report { text: EXAMPLE.to_owned(), error: None },
+        ConfigCommand::Check => read().map(|sources| check(&Base { sources, extensions: extensions.clone() })),
+        ConfigCommand::Print => read()
+            .and_then(|sources| sources.resolve(&Overrides::default()))
+            .map(|resolved| Report { text: print(&resolved), error: None }),
+    };
+    match report {
+        Ok(report) if has_node => report,
+        Ok(report) => Report { text: format!("# {WITHOUT_NODE}\n{}", report.text), ..report },
+        Err(error) => Report { text: String::new(), error: Some(error) },
+    }
+}
+
+fn check(base: &Base) -> Report {
+    let milvus = base.sources.milvus();
+    let (origins, mut warnings, error) = match base.resolve(&Overrides::default()) {
+        Ok(Resolved { origins, warnings, .. }) => (origins, warnings, None),
+        Err(error) => (BTreeMap::new(), milvus.settings().warnings, Some(error)),
+    };
+    let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
+    for changed in milvus.changed() {
+        let (group, line) = describe(&changed, &origins);
+        groups[group].push(line);
+    }
+    let mut text: String = HEADINGS.iter().zip(&groups).map(|(heading, lines)| section(heading, lines)).collect();
+    let listed = milvus.without_effect();
+    warnings.retain(|warning| !listed.contains(warning));
+    text += &section("Warnings", &warnings.iter().map(Problem::to_string).collect::<Vec<_>>());
+    if error.is_none() {
+        text += "The configuration is valid.\n";
+    }
+    Report { text, error }
+}
+
+/// Returns the position of the key's heading, and its line.
+fn describe(changed: &Changed, origins: &BTreeMap<String, Origin>) -> (usize, String) {
+    let Changed { name, value, source, outcome } = changed;
+    let key = match value {
+        Some(value) => format!("{name} = {value} ({source})"),
+        None => format!("{name} ({source})"),
+    };
+    match outcome {
+        Outcome::Taken(setting) => match origins.get(*setting) {
+            None | Some(Origin::Milvus { .. }) => (0, format!("{key}: {setting}")),
+            Some(origin) => (1, format!("{key}: {setting} comes from {origin}")),
+        },
+        Outcome::ForNodes => (2, key),
+        Outcome::WithoutEffect(reason) => (3, format!("{key}: {reason}")),
+        Outcome::Refused => (4, key),
+    }
+}
+
+fn section(heading: &str, lines: &[String]) -> String {
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("{heading}:\n  {}\n\n", lines.join("\n  "))
+}
+
+fn print(resolved: &Resolved) -> String {
+    let mut lines: Vec<String> = resolved.warnings.iter().map(|warning| format!("# Warning: {warning}")).collect();
+    // Plain data always converts to JSON.
+    if let Ok(Value::Object(sections)) = serde_json::to_value(&resolved.config) {
+        print_keys(&sections, &[], &resolved.origins, &mut lines);
+    }
+    lines.iter().map(|line| line.replace('\n', " ") + "\n").collect()
+}
+
+/// Values are written as JSON, which is YAML too. Secrets are comments, so that their placeholder is never read as one.
+fn print_keys(keys: &Map<String, Value>, above: &[&str], origins: &BTreeMap<String, Origin>, lines: &mut Vec<String>) {
+    let indentation = "  ".repeat(above.len());
+    for (key, value) in keys {
+        let path = [above, &[key.as_str()]].concat();
+        let setting = path.join(".");
+        let origin = origins.get(&setting).map(|origin| format!("  # {origin}")).unwrap_or_default();
+        let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let key = if is_plain { key.clone() } else { Value::from(key.as_str()).to_string() };
+        match value {
+            Value::Object(below) if !below.is_empty() => {
+                lines.push(format!("{indentation}{key}:{origin}"));
+                print_keys(below, &path, origins, lines);
+            }
+            Value::Null => lines.push(format!("{indentation}# {key}: not set{origin}")),
+            _ if is_secret(&setting) => lines.push(format!("{indentation}# {key}: (secret){origin}")),
+            _ => lines.push(format!("{indentation}{key}: {value}{origin}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use clap::Parser;
+    use roost_core::config::{Command, Config};
+
+    use super::*;
+
+    /// Runs a command line with this `user.yaml` of Milvus.
+    fn command(folder: &Path, user: &str, words: &[&str]) -> Report {
+        fs::write(folder.join("user.yaml"), user).unwrap();
+        let line = [&["roostd", "config"], words, &["--milvus-config", folder.to_str().unwrap()]].concat();
+        let args = Args::try_parse_from(line).unwrap();
+        let Some(Command::Config(command)) = args.command else { panic!("no command") };
+        report(command, &args, &BTreeMap::new(), &Extensions::default())
+    }
+
+    #[test]
+    fn the_check_sorts_changed_keys_by_their_effect() {
+        let folder = tempfile::tempdir().unwrap();
+        let own = folder.path().join("roost.yaml");
+        fs::write(&own, format!("{EXAMPLE}object_storage: {{ region: west }}\n")).unwrap();
+        let user = "minio: { bucketName: b, region: east, useSSL: false, secretAccessKey: hidden, bucketNam: c }\n\
+                    pulsar: { tenant: t }\n";
+        let Report { text, error } = command(folder.path(), user, &["check", "--config", own.to_str().unwrap()]);
+        assert!(error.is_none(), "{error:?}");
+        let under = |heading: &str| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
+        assert!(under("Taken").contains("minio.bucketName = \"b\""), "{text}");
+        assert!(under("Taken").contains(": object_storage.bucket"), "{text}");
+        assert!(under("Overridden").contains("minio.region"), "{text}");
+        assert!(under("For Milvus' nodes").contains("pulsar.tenant"), "{text}");
+        assert!(under("Without effect").contains("did you mean minio.bucketName?"), "{text}");
+        assert!(!text.contains("hidden") && !text.contains("minio.useSSL ="), "{text}");
+    }
+
+    #[test]
+    fn the_check_needs_no_file_of_roost_and_fails_only_for_errors() {
+        let folder = tempfile::tempdir().unwrap();
+        let error = |user: &str| command(folder.path(), user, &["check"]).error.map(|error| error.to_string());
+        assert_eq!(error("minio: { bucketName: b, unheardOf: 1 }"), None);
+        assert!(error("minio: { useSSL: 'yes' }").unwrap().contains("minio.useSSL"));
+        let index = r#"autoIndex.params.build: '{"index_type": "NONE", "metric_type": "L2"}'"#;
+        assert!(error(index).unwrap().contains("index.auto_float"));
+    }
+
+    #[test]
+    fn printed_settings_have_origins_and_can_be_read_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let Report { text, error } =
+            command(folder.path(), "minio: { bucketName: b, secretAccessKey: hidden }", &["print"]);
+        assert!(error.is_none() && !text.contains("hidden"), "{error:?} {text}");
+        assert!(text.lines().any(|line| line.starts_with("  bucket: \"b\"  # ") && line.contains("minio.bucketName")));
+        let own = folder.path().join("roost.yaml");
+        fs::write(&own, text).unwrap();
+        let config = Config::resolve(&Args { config: Some(own), ..Args::default() }, &BTreeMap::new()).unwrap();
+        assert_eq!(config.object_storage.bucket, "b");
+    }
+}
