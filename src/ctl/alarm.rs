@@ -6,11 +6,12 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::output::Report;
+use super::output::{Report, warn};
 use super::view::{AlarmView, alarm_table, views};
 use roost_core::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
 
 const JSON: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
+const KINDS: [&str; 3] = ["NOSPACE", "CORRUPT", "INVARIANT"];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -44,11 +45,14 @@ async fn list(context: &Context) -> Result<(), Failure> {
 }
 
 async fn disarm(context: &Context, kind: Option<String>, node: Option<u64>) -> Result<(), Failure> {
+    let kind = kind.map(|kind| kind.to_ascii_uppercase());
+    if let Some(kind) = kind.as_deref().filter(|kind| !KINDS.contains(kind)) {
+        warn(&format!("--kind {kind} is unknown; known are {}", KINDS.join(", ")));
+    }
     let what = kind.as_deref().unwrap_or("every");
     let whose = node.map_or_else(String::new, |node| format!(" of node {node}"));
     confirm(context.yes, &format!("Clear {what} alarm{whose}? Writes that it blocked will resume."))?;
-    let request =
-        AlarmDisarmRequest { kind: kind.unwrap_or_default().to_ascii_uppercase(), node_id: node.unwrap_or_default() };
+    let request = AlarmDisarmRequest { kind: kind.unwrap_or_default(), node_id: node.unwrap_or_default() };
     let rpc =
         context.dialer.on_leader(request, |mut client, request| async move { client.alarm_disarm(request).await });
     let alarms = Alarms { alarms: views(rpc.await?.alarms) };

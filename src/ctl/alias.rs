@@ -6,10 +6,11 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::output::{Done, Report, facts};
+use super::output::{Done, Report, facts, warn};
 use roost_core::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DropAliasRequest, ListAliasesRequest,
 };
+use roost_core::state::DEFAULT_DATABASE;
 
 const LIST_JSON: &str = "JSON: {\"aliases\": [name]}";
 const DESCRIBE_JSON: &str = "JSON: {\"alias\", \"database\", \"collection\"}";
@@ -68,6 +69,15 @@ pub struct DatabaseArg {
     /// The database of the collection
     #[arg(long, value_name = "DATABASE", default_value = "default")]
     pub db: String,
+}
+
+impl DatabaseArg {
+    /// Warns about a `--db` that only says where `--collection` is, if there is no such option.
+    pub fn warn_if_unused(&self, collection: Option<&str>) {
+        if collection.is_none() && self.db != DEFAULT_DATABASE {
+            warn("--db has no effect without --collection: the command covers all databases");
+        }
+    }
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {

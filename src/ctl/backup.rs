@@ -2,7 +2,7 @@
 //! `backup.url` themselves and need no cluster.
 
 use std::hash::{BuildHasher, RandomState};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -14,10 +14,11 @@ use super::confirm::confirm;
 use super::data::time;
 use super::exit::{Failure, one_line};
 use super::limits;
-use super::output::{Done, Report, facts, note, table};
+use super::node_config::ConfigFiles;
+use super::output::{Done, Report, facts, table, warn};
 use super::session::Secured;
 use super::snapshot_restore::{self, NodeArgs};
-use roost_core::config::{self, Config};
+use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
 use roost_core::pb::backup::*;
 use roost_core::pb::store::Backup;
@@ -28,9 +29,11 @@ const NOW_JSON: &str = "\
 Waits until the backup is verified. --timeout limits each wait for the leader, not the whole backup.
 JSON: one of the backups of `backup list`";
 const LIST_JSON: &str = "\
+With a node's configuration, it lists all backups at its backup.url instead (offline).
 JSON: {\"backups\": [{\"name\", \"time_ms\", \"bytes\", \"index\", \"cluster_id\", \"node_id\", \"missing\": bool}]}
       the newest first";
 const VERIFY_JSON: &str = "\
+With a node's configuration, it works here, in TMPDIR (offline).
 The exit code is 1 if the backup cannot be restored, or if a file is missing.
 JSON: {\"name\", \"collections\", \"segments\", \"files\", \"missing_files\", \"examples\": [file]}";
 const RESTORE_JSON: &str = "\
@@ -47,18 +50,16 @@ pub enum Command {
     /// List the backups that the cluster keeps
     #[command(after_help = LIST_JSON)]
     List {
-        /// List all backups at the backup.url of this node's configuration instead (offline)
-        #[arg(long, value_name = "FILE")]
-        config: Option<PathBuf>,
+        #[command(flatten)]
+        files: ConfigFiles,
     },
     /// Restore a backup into a scratch folder, and check that the object store has its files
     #[command(after_help = VERIFY_JSON)]
     Verify {
         /// The backup; the newest without it
         name: Option<String>,
-        /// Do it here, in TMPDIR, with this node's configuration (offline)
-        #[arg(long, value_name = "FILE")]
-        config: Option<PathBuf>,
+        #[command(flatten)]
+        files: ConfigFiles,
     },
     /// Create the data of one member of a new cluster from a backup (offline)
     #[command(after_help = RESTORE_JSON)]
@@ -76,18 +77,20 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Now => context.output.print(&now(context).await?),
-        Command::List { config: None } => {
+        Command::List { files } if !files.are_given() => {
             let ListBackupsResponse { backups, missing, .. } = kept(context).await?;
             let line = |backup: Backup| Line { missing: missing.contains(&backup.name), ..Line::from(backup) };
             context.output.print(&List { backups: backups.into_iter().map(line).collect() })
         }
-        Command::List { config: Some(file) } => {
-            let (backups, unreadable) = open(&load(file)?).await?.backups().await.map_err(failed)?;
-            unreadable.iter().for_each(|why| note(&format!("roostctl: warning: {}", one_line(why))));
+        Command::List { files } => {
+            let (backups, unreadable) = open(&files.load(None, None)?).await?.backups().await.map_err(failed)?;
+            unreadable.iter().for_each(|why| warn(why));
             context.output.print(&List { backups: backups.into_iter().map(Line::from).collect() })
         }
-        Command::Verify { name, config: None } => report(context, verify_on_leader(context, name).await?),
-        Command::Verify { name, config: Some(file) } => report(context, verify_here(&load(file)?, name).await?),
+        Command::Verify { name, files } if !files.are_given() => {
+            report(context, verify_on_leader(context, name).await?)
+        }
+        Command::Verify { name, files } => report(context, verify_here(&files.load(None, None)?, name).await?),
         Command::Restore { name, node } => restore(context, name, &node).await,
         Command::Remove { name } => {
             confirm(context.yes, &format!("Remove backup {}?", one_line(&name)))?;
@@ -188,10 +191,6 @@ fn report(context: &Context, found: Verification) -> Result<(), Failure> {
     }
 }
 
-fn load(file: PathBuf) -> Result<Config, Failure> {
-    snapshot_restore::load(&config::Args { config: Some(file), ..config::Args::default() })
-}
-
 async fn open(config: &Config) -> Result<Vault, Failure> {
     Vault::open(config).await.map_err(failed)
 }
@@ -208,7 +207,9 @@ async fn find(vault: &Vault, name: Option<String>) -> Result<Backup, Failure> {
 }
 
 async fn restore(context: &Context, name: Option<String>, node: &NodeArgs) -> Result<(), Failure> {
-    let (target, vault) = (node.target()?, open(&node.configuration()?).await?);
+    let config = node.configuration()?;
+    let target = node.target_in(&config)?;
+    let vault = open(&config).await?;
     let found = find(&vault, name).await?;
     target.confirm(context)?;
     let scratch = scratch_in(&target.data_dir)?;

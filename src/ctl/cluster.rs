@@ -3,16 +3,15 @@
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::cluster_recover::{self, RecoverArgs};
 use super::confirm::confirm;
 use super::exit::{Failure, one_line};
 use super::member::MemberArg;
 use super::output::{Report, facts, or_dash, table};
-use super::view::{AlarmView, MemberView, alarm_table, hex, node_state, views};
+use super::view::{AlarmView, MemberView, hex, node_state, views};
+use super::{Context, cluster_health};
 use roost_core::pb::admin::{
-    ClusterStatusRequest, ClusterStatusResponse, HealthRequest, HealthResponse, InitRequest, InitResponse,
-    MemberReport, NodeStatus, Verdict,
+    ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
 };
 
 const STATUS_JSON: &str = "\
@@ -25,11 +24,6 @@ JSON: {\"cluster_id\", \"asked_node\", \"leader\": id or null, \"term\", \"nodes
              \"first_log_index\", \"last_log_index\", \"committed_index\", \"applied_index\", \"snapshot_index\",
              \"state_hash\", \"state_hash_index\", \"apply_version\", \"apply_version_supported\", \"wal_sync_p99_us\",
              \"uptime_ms\", \"version\", \"incarnation\", \"alarms\": [{\"kind\", \"node_id\", \"message\"}]}}]}";
-const HEALTH_JSON: &str = "\
-JSON: {\"verdict\": healthy|degraded|unhealthy, \"reasons\": [text], \"alarms\": [...], \"leader\": id or null,
-       \"term\", \"voters\", \"voters_reachable\"}
-healthy: no problems. degraded: writes are served, but something needs attention. unhealthy: writes are not served.
-The exit code is 6 unless healthy (with --allow-degraded: only when unhealthy).";
 const INIT_JSON: &str = "JSON: {\"cluster_id\"}";
 
 #[derive(Debug, Subcommand)]
@@ -38,7 +32,7 @@ pub enum Command {
     #[command(after_help = STATUS_JSON)]
     Status,
     /// Check the cluster's health; the exit code reflects the result
-    #[command(after_help = HEALTH_JSON)]
+    #[command(after_help = cluster_health::HELP)]
     Health {
         /// Treat a degraded cluster as healthy
         #[arg(long)]
@@ -59,7 +53,7 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Status => status(context).await,
-        Command::Health { allow_degraded } => health(context, allow_degraded).await,
+        Command::Health { allow_degraded } => cluster_health::run(context, allow_degraded).await,
         Command::Init { members } => init(context, &members).await,
         Command::Recover(args) => cluster_recover::run(context, args),
     }
@@ -71,14 +65,6 @@ async fn status(context: &Context) -> Result<(), Failure> {
         .call(ClusterStatusRequest {}, |mut client, request| async move { client.cluster_status(request).await });
     let cluster = Cluster::from(rpc.await?);
     context.output.print(&cluster)
-}
-
-async fn health(context: &Context, allow_degraded: bool) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.call(HealthRequest {}, |mut client, request| async move { client.health(request).await });
-    let health = Health::from(rpc.await?);
-    context.output.print(&health)?;
-    health.judge(allow_degraded)
 }
 
 async fn init(context: &Context, members: &[MemberArg]) -> Result<(), Failure> {
@@ -243,64 +229,6 @@ impl Node {
 }
 
 #[derive(Debug, Serialize)]
-struct Health {
-    verdict: &'static str,
-    reasons: Vec<String>,
-    alarms: Vec<AlarmView>,
-    leader: Option<u64>,
-    term: u64,
-    voters: u32,
-    voters_reachable: u32,
-}
-
-impl From<HealthResponse> for Health {
-    fn from(health: HealthResponse) -> Self {
-        Health {
-            verdict: match health.verdict() {
-                Verdict::Healthy => "healthy",
-                Verdict::Degraded => "degraded",
-                // Treat a verdict that this binary does not support as unhealthy.
-                Verdict::Unhealthy | Verdict::Unspecified => "unhealthy",
-            },
-            reasons: health.reasons,
-            alarms: views(health.alarms),
-            leader: health.leader,
-            term: health.term,
-            voters: health.voters,
-            voters_reachable: health.voters_reachable,
-        }
-    }
-}
-
-impl Report for Health {
-    fn table(&self) -> String {
-        let mut text = facts(&[
-            ("verdict", self.verdict.to_owned()),
-            ("leader", or_dash(self.leader)),
-            ("term", self.term.to_string()),
-            ("voters", format!("{} of {} reachable", self.voters_reachable, self.voters)),
-        ]);
-        for reason in &self.reasons {
-            text.push_str(&format!("\n- {}", one_line(reason)));
-        }
-        if !self.alarms.is_empty() {
-            text.push_str(&format!("\n\n{}", alarm_table(&self.alarms)));
-        }
-        text
-    }
-}
-
-impl Health {
-    fn judge(&self, allow_degraded: bool) -> Result<(), Failure> {
-        match self.verdict {
-            "healthy" => Ok(()),
-            "degraded" if allow_degraded => Ok(()),
-            verdict => Err(Failure::Unhealthy(verdict.to_owned())),
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
 struct Initialized {
     cluster_id: String,
 }
@@ -320,7 +248,7 @@ impl Report for Initialized {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use roost_core::pb::admin::{Address, Alarm, Member, NodeState, Role};
+    use roost_core::pb::admin::{Address, Member, NodeState, Role};
 
     fn report(id: u64, status: Option<NodeStatus>) -> MemberReport {
         let address = Address { client: format!("h:{id}"), internal: format!("h:1{id}"), ..Default::default() };
@@ -372,34 +300,5 @@ mod tests {
         for field in status.keys() {
             assert!(STATUS_JSON.contains(&format!("\"{field}\"")), "{field} is not documented");
         }
-    }
-
-    #[test]
-    fn health_decides_the_exit_code() {
-        let judged = |verdict: i32, lenient| {
-            let health = Health::from(HealthResponse { verdict, ..Default::default() });
-            health.judge(lenient).map_err(|failure| failure.exit_code())
-        };
-        assert_eq!(judged(Verdict::Healthy.into(), false), Ok(()));
-        assert_eq!(judged(Verdict::Degraded.into(), false), Err(6));
-        assert_eq!(judged(Verdict::Degraded.into(), true), Ok(()));
-        assert_eq!(judged(Verdict::Unhealthy.into(), true), Err(6));
-        assert_eq!(judged(77, true), Err(6));
-    }
-
-    #[test]
-    fn health_lists_reasons_and_alarms() {
-        let alarm = Alarm { kind: "NOSPACE".into(), node_id: 3, message: "below 512 MiB".into(), ..Default::default() };
-        let health = Health::from(HealthResponse {
-            verdict: Verdict::Degraded.into(),
-            reasons: vec!["node 3 does not answer".into()],
-            alarms: vec![alarm],
-            voters: 3,
-            voters_reachable: 2,
-            ..Default::default()
-        });
-        let text = health.table();
-        assert!(text.contains("\n- node 3 does not answer\n\nKIND"), "{text}");
-        assert!(text.contains("2 of 3 reachable"), "{text}");
     }
 }

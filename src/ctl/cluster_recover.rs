@@ -7,11 +7,10 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
+use super::node_config::{self, ConfigFiles};
 use super::output::{Report, facts};
-use super::snapshot_restore::load;
 use roost_core::cluster::data_dir::{self, Replaced};
 use roost_core::cluster::recover::{Recovered, recover};
-use roost_core::config;
 
 pub const HELP: &str = "\
 Use it only if a majority of the voters is lost for good, and only on one node: the survivor with the newest log. Stop
@@ -24,21 +23,20 @@ JSON: {\"data_dir\", \"node_id\", \"old_cluster_id\", \"applied_index\": before 
 
 #[derive(clap::Args, Debug)]
 pub struct RecoverArgs {
-    /// The node's configuration file. With the ROOST_* variables, it gives the data directory
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    files: ConfigFiles,
     /// The node's data directory (node.data_dir)
-    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = node_config::OPTIONS)]
     data_dir: Option<PathBuf>,
 }
 
 impl RecoverArgs {
     /// Returns the data directory, and the node that the configuration expects there.
     fn node(self) -> Result<(PathBuf, Option<u64>), Failure> {
-        match (self.config, self.data_dir) {
-            (None, Some(dir)) => Ok((dir, None)),
-            (config, data_dir) => {
-                let node = load(&config::Args { config, data_dir, ..config::Args::default() })?.node;
+        match self.data_dir {
+            Some(dir) if !self.files.are_given() => Ok((dir, None)),
+            data_dir => {
+                let node = self.files.load(None, data_dir)?.node;
                 Ok((node.data_dir, Some(node.id)))
             }
         }

@@ -1,22 +1,18 @@
 //! `roostctl collection list|describe|create|alter|drop`; `undrop` has the commands about dropped ones.
 
-use std::path::PathBuf;
-
 use clap::{ArgGroup, Subcommand};
-use prost::Message;
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
+use super::collection_create::{self, CreateArgs};
 use super::collection_report::Collection;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, table};
 use super::tso::given_at;
 use super::{Context, property, schema_file, undrop};
-use roost_core::pb::catalog::{
-    AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
-};
-use roost_core::pb::common::{ConsistencyLevel, KeyValuePair};
+use roost_core::pb::catalog::{AlterCollectionRequest, DropCollectionRequest, InspectCollectionRequest};
+use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::ShowCollectionsRequest;
 
 const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
@@ -54,27 +50,7 @@ pub enum Command {
     },
     /// Create a collection from a schema file; succeeds if an identical one exists
     #[command(after_help = schema_file::FORM)]
-    Create {
-        name: String,
-        /// File with the schema as JSON
-        #[arg(long, value_name = "FILE")]
-        schema: PathBuf,
-        #[arg(long, default_value_t = 1)]
-        shards: i32,
-        /// Strong, Session, Bounded or Eventually
-        #[arg(long, value_name = "LEVEL", default_value = "Bounded", value_parser = consistency)]
-        consistency: ConsistencyLevel,
-        /// Number of partitions for a partition key; 0: the default number
-        #[arg(long, value_name = "COUNT", default_value_t = 0)]
-        partitions: i64,
-        /// An initial property; repeat the option for more
-        #[arg(long = "property", value_name = "KEY=VALUE", value_parser = property::parse)]
-        properties: Vec<KeyValuePair>,
-        #[command(flatten)]
-        place: DatabaseArg,
-        #[command(flatten)]
-        condition: Condition,
-    },
+    Create(CreateArgs),
     /// Set or delete properties of a collection
     #[command(after_help = DONE_JSON, group = ArgGroup::new("change").required(true))]
     Alter {
@@ -117,40 +93,20 @@ pub enum Command {
 pub struct Condition {
     /// Proceed only if the collection has this revision (see `collection describe`); 0: only if it does not exist
     #[arg(long, value_name = "N")]
-    if_revision: Option<u64>,
-}
-
-fn consistency(name: &str) -> Result<ConsistencyLevel, String> {
-    let known = ConsistencyLevel::from_str_name(name).filter(|level| *level != ConsistencyLevel::Customized);
-    known.ok_or_else(|| format!("'{name}' is not Strong, Session, Bounded or Eventually"))
+    pub if_revision: Option<u64>,
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { place } => list(context, place.db).await,
         Command::Describe { name, id, place } => describe(context, place.db, name, id).await,
-        Command::Create { name, schema, shards, consistency, partitions, properties, place, condition } => {
-            if condition.if_revision.is_some_and(|revision| revision != 0) {
-                let text = "a new collection has no revision yet: --if-revision can only be 0";
-                return Err(Failure::Usage(text.to_owned()));
-            }
-            let request = CreateCollectionRequest {
-                db_name: place.db,
-                collection_name: name.clone(),
-                if_revision: condition.if_revision,
-                schema: schema_file::read(&schema, &name)?.encode_to_vec(),
-                shards_num: shards,
-                consistency_level: consistency.into(),
-                properties,
-                num_partitions: partitions,
-            };
-            let session = context.dialer.with_leader().await?;
-            session
-                .catalog(request, |mut client, request| async move { client.create_collection(request).await })
-                .await?;
-            done(context, &name, "created")
+        Command::Create(args) => {
+            collection_create::create(context, &args).await?;
+            done(context, &args.name, "created")
         }
-        Command::Alter { name, set: properties, unset: delete_keys, place, condition } => {
+        Command::Alter { name, set, unset, place, condition } => {
+            let properties = property::prepared(set);
+            let delete_keys = property::deleted(unset);
             let (db_name, collection_name, if_revision) = (place.db, name.clone(), condition.if_revision);
             let request = AlterCollectionRequest { db_name, collection_name, if_revision, properties, delete_keys };
             let session = context.dialer.with_leader().await?;

@@ -3,11 +3,11 @@
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::alias::DatabaseArg;
 use super::data::{Selection, ask, client, continued, present, set, text_or_dash, time_or_dash};
 use super::exit::Failure;
 use super::output::{Report, facts, or_dash, table};
+use super::{Context, option};
 use roost_core::client::data::{
     Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse,
     RunCompactionRequest, RunCompactionResponse,
@@ -31,7 +31,7 @@ pub enum Command {
         #[arg(long, requires = "collection", conflicts_with = "requested")]
         partition: Option<String>,
         /// Only those in this state; completed and failed need --requested
-        #[arg(long, value_parser = ["waiting", "running", "completed", "failed"])]
+        #[arg(long, ignore_case = true, value_parser = option::word(&["waiting", "running", "completed", "failed"]))]
         state: Option<String>,
         /// List the requests of users instead, including those that ended in the last day
         #[arg(long)]

@@ -13,8 +13,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::exit::{self, Failure};
-use super::limits;
 use super::session::{self, Client, Session};
+use super::{limits, option};
 use roost_core::cluster::peers::Peers;
 use roost_core::config::unquoted;
 use roost_core::pb::admin::{LeaderShowRequest, LeaderShowResponse};
@@ -48,7 +48,7 @@ pub struct ConnectArgs {
     )]
     pub secret: Option<String>,
 
-    /// How long to wait for a connection and for replies: 10, 10s or 500ms
+    /// How long to wait for a connection and for replies: seconds, or a time such as 500ms or 5m
     #[arg(long, value_name = "TIME", global = true, default_value = "10s", value_parser = parse_timeout)]
     pub timeout: Duration,
 }
@@ -62,14 +62,24 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, String> {
         // A variable may still have its quotes, and a list of addresses is split before this.
-        let text = text.trim().trim_matches(['"', '\'']);
-        let bare = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+        let text = text.trim().trim_matches(['"', '\'']).trim();
+        if text.is_empty() {
+            return Err("the address is empty; check the option or ROOSTCTL_ENDPOINTS, and their commas".to_owned());
+        }
+        if text.contains('@') {
+            return Err("an address is HOST:PORT, without a user or a password".to_owned());
+        }
+        let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+        match scheme.to_ascii_lowercase().as_str() {
+            "http" | "tcp" | "grpc" => {}
+            "https" => return Err(format!("'{text}' is not HOST:PORT: roostctl does not use TLS")),
+            _ => return Err(format!("'{text}' is not HOST:PORT")),
+        }
+        let bare = rest.trim_end_matches('/');
         let authority: http::uri::Authority = bare.parse().map_err(|_| format!("'{text}' is not HOST:PORT"))?;
         match authority.port_u16() {
-            Some(port) if port > 0 && !authority.host().is_empty() && !bare.contains('@') => {
-                Ok(Endpoint(bare.to_owned()))
-            }
-            _ => Err(format!("'{text}' is not HOST:PORT")),
+            Some(port) if port > 0 && !authority.host().is_empty() => Ok(Endpoint(bare.to_owned())),
+            _ => Err(format!("'{text}' is not HOST:PORT: it needs a host, and a port from 1 to 65535")),
         }
     }
 }
@@ -85,18 +95,13 @@ pub fn parse_secret(text: &str) -> Result<String, Infallible> {
     Ok(unquoted(text).to_owned())
 }
 
-/// Parses seconds without a unit, or a time with the unit `s` or `ms`.
+/// Parses a time with a unit, or seconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let (digits, unit_ms) = match text.strip_suffix("ms") {
-        Some(digits) => (digits, 1.0),
-        None => (text.strip_suffix('s').unwrap_or(text), 1000.0),
-    };
-    let amount: f64 = digits.trim().parse().map_err(|_| format!("'{text}' is not a time: 10, 10s or 500ms"))?;
-    let time_ms = amount * unit_ms;
-    if !(time_ms >= 1.0 && time_ms <= CTL_TIMEOUT_MAX.as_millis() as f64) {
-        return Err(format!("'{text}' is not between 1ms and {} s", CTL_TIMEOUT_MAX.as_secs()));
+    let time = option::duration(text, Duration::from_secs(1))?;
+    if !(Duration::from_millis(1)..=CTL_TIMEOUT_MAX).contains(&time) {
+        return Err(format!("not between 1ms and {} s", CTL_TIMEOUT_MAX.as_secs()));
     }
-    Ok(Duration::from_micros((time_ms * 1000.0) as u64))
+    Ok(time)
 }
 
 /// Opens sessions with nodes.
@@ -237,6 +242,9 @@ mod tests {
         for good in ["127.0.0.1:22125", "node-1.example:1", "[::1]:22125", "http://a:1", " a:1/ "] {
             assert!(good.parse::<Endpoint>().is_ok(), "{good}");
         }
+        for written in ["http://a:1/", "HTTP://a:1", "tcp://a:1", "\"a:1\"\r"] {
+            assert_eq!(written.parse(), Ok(Endpoint("a:1".to_owned())), "{written}");
+        }
         for bad in ["", "host", ":22125", "host:0", "host:99999", "a b:1", "u@h:1", "https://a:1"] {
             assert!(bad.parse::<Endpoint>().is_err(), "{bad}");
         }
@@ -247,7 +255,9 @@ mod tests {
         assert_eq!(parse_timeout("10").unwrap(), Duration::from_secs(10));
         assert_eq!(parse_timeout("2.5s").unwrap(), Duration::from_millis(2500));
         assert_eq!(parse_timeout("500ms").unwrap(), Duration::from_millis(500));
-        for bad in ["", "x", "0", "-1", "NaN", "inf", "1e30", "10m", "0.1ms"] {
+        assert_eq!(parse_timeout("1ms").unwrap(), Duration::from_millis(1));
+        assert_eq!(parse_timeout("5m").unwrap(), Duration::from_secs(300));
+        for bad in ["", "x", "0", "-1", "NaN", "inf", "1e30", "25h", "0.1ms"] {
             assert!(parse_timeout(bad).is_err(), "{bad}");
         }
     }

@@ -33,6 +33,7 @@ pub struct Selection {
 
 impl Selection {
     pub fn filter(self, partition: Option<String>, state: Option<String>) -> Filter {
+        self.place.warn_if_unused(self.collection.as_deref());
         Filter {
             db_name: self.place.db,
             collection: self.collection.unwrap_or_default(),

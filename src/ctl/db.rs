@@ -54,8 +54,10 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List => list(context).await,
         Command::Describe { name } => describe(context, name).await,
-        Command::Create { name, properties } => create(context, &name, properties).await,
-        Command::Alter { name, set, unset } => alter(context, &name, set, unset).await,
+        Command::Create { name, properties } => create(context, &name, property::prepared(properties)).await,
+        Command::Alter { name, set, unset } => {
+            alter(context, &name, property::prepared(set), property::deleted(unset)).await
+        }
         Command::Drop { name } => drop(context, &name).await,
     }
 }

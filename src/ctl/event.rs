@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use clap::{Subcommand, value_parser};
 
-use super::Context;
 use super::data::time;
 use super::exit::{Failure, one_line};
 use super::output::{Report, note};
+use super::{Context, option};
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
 use roost_core::state::journal::KINDS;
@@ -23,7 +23,7 @@ pub enum Command {
     #[command(after_help = JSON)]
     List {
         /// Only events of these kinds
-        #[arg(long, value_delimiter = ',', value_parser = KINDS)]
+        #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = option::word(&KINDS))]
         kind: Vec<String>,
         /// Number of the newest events to show
         #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20, conflicts_with = "after")]

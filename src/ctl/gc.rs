@@ -1,9 +1,10 @@
 //! `roostctl gc list|show|run|pause|resume|release`: the deletion of files that are no longer needed.
 
-use clap::{Subcommand, value_parser};
+use std::time::Duration;
+
+use clap::Subcommand;
 use tokio::time::sleep;
 
-use super::Context;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::data::{ask, client, set, time, time_or_dash};
@@ -11,6 +12,7 @@ use super::exit::{Failure, one_line};
 use super::limits;
 use super::output::{Done, Report, facts, table};
 use super::session::Session;
+use super::{Context, option};
 use roost_core::client::data::{
     DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, ListGarbageRunsResponse,
     PauseGarbageCollectionRequest, ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest,
@@ -49,9 +51,9 @@ pub enum Command {
     Pause {
         #[command(flatten)]
         scope: Scope,
-        /// How long
-        #[arg(long, value_name = "COUNT", default_value_t = 60, value_parser = value_parser!(u32).range(1..=525_600))]
-        minutes: u32,
+        /// How long: minutes, or a time such as 2h
+        #[arg(long = "minutes", value_name = "TIME", default_value = "60", value_parser = parse_pause)]
+        length: Duration,
     },
     /// End a pause; succeeds if there is none
     #[command(after_help = DONE_JSON)]
@@ -88,6 +90,15 @@ impl Scope {
     }
 }
 
+fn parse_pause(text: &str) -> Result<Duration, String> {
+    const DAYS_MAX: u64 = 365;
+    let length = option::duration(text, Duration::from_secs(60))?;
+    if !(1..=DAYS_MAX * 86_400).contains(&length.as_secs()) {
+        return Err(format!("not between a second and {DAYS_MAX} days"));
+    }
+    Ok(length)
+}
+
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List => {
@@ -112,9 +123,10 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             }
             context.output.print(&run)
         }
-        Command::Pause { scope, minutes } => {
-            let (name, seconds) = (scope.name(), u64::from(minutes) * 60);
+        Command::Pause { scope, length } => {
+            let (name, seconds) = (scope.name(), length.as_secs());
             let Scope { collection, place, ticket } = scope;
+            place.warn_if_unused(collection.as_deref());
             let (db_name, collection) = (place.db, collection.unwrap_or_default());
             let asked = PauseGarbageCollectionRequest { db_name, collection, ticket, seconds };
             let session = context.dialer.with_leader().await?;
@@ -126,6 +138,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Resume { scope } => {
             let name = scope.name();
             let Scope { collection, place, ticket } = scope;
+            place.warn_if_unused(collection.as_deref());
             let (db_name, collection) = (place.db, collection.unwrap_or_default());
             let asked = ResumeGarbageCollectionRequest { db_name, collection, ticket };
             let session = context.dialer.with_leader().await?;

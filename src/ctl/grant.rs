@@ -1,5 +1,6 @@
 //! `roostctl grant list|add|remove|condition|explain`.
 
+use std::convert::Infallible;
 use std::fmt;
 
 use clap::Subcommand;
@@ -47,7 +48,7 @@ pub enum Command {
         #[command(flatten)]
         what: GrantArgs,
         /// Collection, Global or User, if the grant was created for an object type
-        #[arg(long = "type", default_value = "")]
+        #[arg(long = "type", default_value = "", value_parser = parse_object_type)]
         object_type: String,
         condition: String,
     },
@@ -85,6 +86,12 @@ impl fmt::Display for GrantArgs {
         let GrantArgs { role, privilege, database, collection } = self;
         write!(f, "{privilege} on {database}.{collection} to {role}")
     }
+}
+
+/// Returns Milvus' spelling of an object type. The server reports a grant that does not exist.
+fn parse_object_type(text: &str) -> Result<String, Infallible> {
+    let known = ["Collection", "Global", "User"].into_iter().find(|known| known.eq_ignore_ascii_case(text));
+    Ok(known.unwrap_or(text).to_owned())
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use super::exit::{Failure, one_line};
 use super::output::{Done, Report, table};
 use super::query::{DONE_JSON, coordinator, listed};
 use super::replica::TransferArgs;
-use super::{Context, property};
+use super::{Context, option, property};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::{
     CreateResourceGroupRequest, DropResourceGroupRequest, ListResourceGroupsRequest, TransferNodeRequest,
@@ -52,10 +52,10 @@ pub struct GroupArgs {
     #[arg(long, value_name = "NODES")]
     limits: Option<i32>,
     /// The groups from which it prefers to take
-    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',')]
+    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',', value_parser = option::trimmed)]
     transfer_from: Option<Vec<String>>,
     /// The groups to which it prefers to give
-    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',')]
+    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',', value_parser = option::trimmed)]
     transfer_to: Option<Vec<String>>,
     /// It accepts only nodes with these labels
     #[arg(long, value_name = "KEY=VALUE", num_args = 0.., value_parser = property::parse)]

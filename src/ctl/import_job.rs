@@ -3,11 +3,11 @@
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::confirm::confirm;
 use super::data::{Selection, ask, client, continued, text_or_dash, time, time_or_dash};
 use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, table};
+use super::{Context, option};
 use roost_core::client::data::{
     AbortImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile, ImportJob,
     ListImportJobsResponse,
@@ -32,7 +32,8 @@ pub enum Command {
         #[arg(long, requires = "collection")]
         partition: Option<String>,
         /// Only those in this state
-        #[arg(long, value_parser = ["announced", "scanning", "writing", "building", "completed", "failed"])]
+        #[arg(long, ignore_case = true)]
+        #[arg(value_parser = option::word(&["announced", "scanning", "writing", "building", "completed", "failed"]))]
         state: Option<String>,
     },
     /// Show one bulk import with its files

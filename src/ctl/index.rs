@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::alias::DatabaseArg;
 use super::data::{Selection, ask, continued, text_or_dash};
 use super::exit::{Failure, one_line};
 use super::output::{Report, facts, table};
+use super::{Context, option};
 use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause, ListIndexesResponse};
 
 const LIST_JSON: &str = "\
@@ -29,7 +29,7 @@ pub enum Command {
         #[command(flatten)]
         selection: Selection,
         /// Only those in this state
-        #[arg(long, value_parser = ["building", "finished", "failed"])]
+        #[arg(long, ignore_case = true, value_parser = option::word(&["building", "finished", "failed"]))]
         state: Option<String>,
     },
     /// Show one index with its parameters

@@ -12,10 +12,13 @@ mod broadcast;
 mod channel;
 mod channel_plan;
 mod cluster;
+mod cluster_health;
 mod cluster_recover;
 mod collection;
+mod collection_create;
 mod collection_report;
 mod compaction;
+mod config;
 mod confirm;
 mod connect;
 mod data;
@@ -36,6 +39,8 @@ mod load;
 mod log;
 mod member;
 mod node;
+mod node_config;
+mod option;
 mod output;
 mod partition;
 mod property;
@@ -79,6 +84,7 @@ struct Cli {
 
     /// table for people, json for programs (documented in each command's --help)
     #[arg(short = 'o', long = "output", value_name = "FORMAT", global = true, default_value = "table")]
+    #[arg(ignore_case = true)]
     format: Format,
 
     /// Confirm a destructive command without a prompt
@@ -121,7 +127,10 @@ enum Noun {
     /// Compare the members' replicated state
     #[command(subcommand)]
     State(state::Command),
-    /// Show committed log entries
+    /// Show and change the settings of the running cluster
+    #[command(subcommand)]
+    Config(config::Command),
+    /// Show committed log entries, or change what the nodes log
     #[command(subcommand)]
     Log(log::Command),
     /// List and clear alarms
@@ -194,7 +203,10 @@ enum Noun {
     #[command(subcommand)]
     Export(etcd::Export),
     /// Print a shell completion script; to load it: source <(roostctl completion bash)
-    Completion { shell: Shell },
+    Completion {
+        #[arg(ignore_case = true)]
+        shell: Shell,
+    },
 }
 
 /// The context of every verb, in addition to its own arguments.
@@ -213,12 +225,15 @@ fn main() -> ExitCode {
 fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
-        Err(answer) => {
+        Err(mut answer) => {
+            option::hide_credentials(&mut answer);
             // --help and --version also end here. A closed stdout or stderr does not matter.
             let _ = answer.print();
             return ExitCode::from(if answer.use_stderr() { 2 } else { 0 });
         }
     };
+    let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    option::unknown_variables(variables).iter().for_each(|warning| output::warn(warning));
     let outcome = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -247,6 +262,7 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
         Noun::Snapshot(command) => snapshot::run(&context, command).await,
         Noun::Tso(command) => tso::run(&context, command).await,
         Noun::State(command) => state::run(&context, command).await,
+        Noun::Config(command) => config::run(&context, command).await,
         Noun::Log(command) => log::run(&context, command).await,
         Noun::Alarm(command) => alarm::run(&context, command).await,
         Noun::Db(command) => db::run(&context, command).await,

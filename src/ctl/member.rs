@@ -116,10 +116,10 @@ impl FromStr for MemberArg {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (mut id, mut peer, mut client, mut internal) = (None, None, None, None);
-        for part in text.split(',') {
+        for part in text.trim().trim_end_matches(',').split(',') {
             let (key, value) = part.split_once('=').ok_or_else(|| format!("'{part}' is not key=value"))?;
             let address = || value.parse::<Endpoint>();
-            let repeated = match key.trim() {
+            let repeated = match key.trim().to_ascii_lowercase().as_str() {
                 "id" => {
                     let number: u64 = value.trim().parse().map_err(|_| format!("'{value}' is not a node id"))?;
                     id.replace(number).is_some()

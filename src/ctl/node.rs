@@ -35,7 +35,7 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         /// Only nodes with this role
-        #[arg(long)]
+        #[arg(long, ignore_case = true)]
         role: Option<RoleArg>,
     },
     /// Show one node, with every role of its server id

@@ -75,6 +75,11 @@ pub fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
+/// Writes a warning to stderr: the command goes on.
+pub fn warn(text: &str) {
+    note(&format!("roostctl: warning: {}", one_line(text)));
+}
+
 /// Returns a table without borders and with a header in capitals, so that `awk` can read it as well.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use clap::{Subcommand, value_parser};
 use serde::Serialize;
 
-use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::{Report, table};
 use super::query::{CollectionArg, DONE_JSON, coordinator, listed};
+use super::{Context, option};
 use roost_core::pb::milvus::{GetReplicasRequest, ReplicaInfo};
 use roost_core::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
 
@@ -43,7 +43,7 @@ pub struct ReplicaArgs {
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(i32).range(1..))]
     replicas: Option<i32>,
     /// One resource group for all replicas, or one for each
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = option::trimmed)]
     group: Vec<String>,
 }
 

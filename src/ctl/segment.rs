@@ -3,10 +3,10 @@
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::data::{Causes, Selection, ask, continued, present, set, text_or_dash, time_or_dash};
 use super::exit::Failure;
 use super::output::{Report, facts, or_dash, table};
+use super::{Context, option};
 use roost_core::client::data::{
     DescribeSegmentRequest, DescribeSegmentResponse, ListSegmentsResponse, Segment, SegmentIndex, Task,
 };
@@ -33,7 +33,8 @@ pub enum Command {
         #[arg(long, requires = "collection")]
         partition: Option<String>,
         /// Only those in this state
-        #[arg(long, value_parser = ["growing", "sealed", "flushing", "flushed", "dropped", "importing"])]
+        #[arg(long, ignore_case = true)]
+        #[arg(value_parser = option::word(&["growing", "sealed", "flushing", "flushed", "dropped", "importing"]))]
         state: Option<String>,
     },
     /// Show one segment, its indexes, and its tasks on data nodes

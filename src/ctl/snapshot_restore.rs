@@ -12,6 +12,7 @@ use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::member::{MemberArg, check_distinct};
+use super::node_config::{self, ConfigFiles};
 use super::output::{Report, facts};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::restore::{self, Restore};
@@ -20,19 +21,19 @@ use roost_core::config::{self, Config};
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]
 pub struct NodeArgs {
-    /// The node's configuration file. With the ROOST_* variables, it gives what the other options do not
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
+    #[command(flatten)]
+    files: ConfigFiles,
     /// The node's data directory (node.data_dir)
-    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = node_config::OPTIONS)]
     pub data_dir: Option<PathBuf>,
     /// Id of the node that will use the directory; one of the members (node.id)
-    #[arg(long, value_name = "NODE_ID", required_unless_present = "config")]
+    #[arg(long, value_name = "NODE_ID", required_unless_present_any = node_config::OPTIONS)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub node_id: Option<u64>,
     /// A voter of the new cluster; repeat the option for each, with the same list for every node
     /// (cluster.initial_members)
-    #[arg(long = "member", value_name = "id=N,peer=H:P,client=H:P,internal=H:P", required_unless_present = "config")]
+    #[arg(long = "member", value_name = "id=N,peer=H:P,client=H:P,internal=H:P")]
+    #[arg(required_unless_present_any = node_config::OPTIONS)]
     pub members: Vec<MemberArg>,
 }
 
@@ -47,23 +48,28 @@ pub struct Target {
 impl NodeArgs {
     /// Reads the configuration as the node does.
     pub fn configuration(&self) -> Result<Config, Failure> {
-        let (config, node_id, data_dir) = (self.config.clone(), self.node_id, self.data_dir.clone());
-        load(&config::Args { config, node_id, data_dir, ..config::Args::default() })
+        self.files.load(self.node_id, self.data_dir.clone())
     }
 
+    /// Returns the node that the options name, or else the configuration.
     pub fn target(&self) -> Result<Target, Failure> {
+        match (&self.data_dir, self.node_id) {
+            (Some(data_dir), Some(node_id)) if !self.files.are_given() => self.among(&[], data_dir.clone(), node_id),
+            _ => self.target_in(&self.configuration()?),
+        }
+    }
+
+    /// Returns the node of its [`Self::configuration`].
+    pub fn target_in(&self, config: &Config) -> Result<Target, Failure> {
+        self.among(&config.cluster.initial_members, config.node.data_dir.clone(), config.node.id)
+    }
+
+    fn among(&self, configured: &[config::Member], data_dir: PathBuf, node_id: u64) -> Result<Target, Failure> {
         check_distinct(&self.members)?;
         let mut members: BTreeMap<u64, Member> = self.members.iter().map(MemberArg::to_entry).collect();
-        let (data_dir, node_id) = match (&self.config, &self.data_dir, self.node_id) {
-            (None, Some(data_dir), Some(node_id)) => (data_dir.clone(), node_id),
-            _ => {
-                let config = self.configuration()?;
-                if members.is_empty() {
-                    members = config.cluster.initial_members.iter().map(entry).collect();
-                }
-                (config.node.data_dir, config.node.id)
-            }
-        };
+        if members.is_empty() {
+            members = configured.iter().map(entry).collect();
+        }
         if members.is_empty() {
             let text = "the configuration has no cluster.initial_members: add them, or name each voter with --member";
             return Err(Failure::Usage(text.to_owned()));
@@ -73,11 +79,6 @@ impl NodeArgs {
         }
         Ok(Target { data_dir, node_id, members })
     }
-}
-
-/// Reads a node's configuration, with the variables of this process.
-pub fn load(args: &config::Args) -> Result<Config, Failure> {
-    Config::load(args).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 fn entry(listed: &config::Member) -> (u64, Member) {

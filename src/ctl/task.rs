@@ -3,11 +3,11 @@
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::confirm::confirm;
 use super::data::{Selection, ask, client, continued, present, set, time};
 use super::exit::{Failure, one_line};
 use super::output::{Done, Report, or_dash, table};
+use super::{Context, option};
 use roost_core::client::data::{CancelTaskRequest, ListedTask, Task};
 
 const LIST_JSON: &str = "\
@@ -27,7 +27,7 @@ pub enum Command {
         #[arg(long, requires = "collection")]
         partition: Option<String>,
         /// Only those in this state
-        #[arg(long, value_parser = ["waiting", "running"])]
+        #[arg(long, ignore_case = true, value_parser = option::word(&["waiting", "running"]))]
         state: Option<String>,
     },
     /// Take a task from its data node; a compaction fails, and any other task begins again

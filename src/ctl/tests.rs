@@ -51,6 +51,12 @@ fn every_documented_verb_parses() {
         "state hash --all",
         "log tail -n 5 -f",
         "log tail --from 0",
+        "log level roost_raft=debug --for 10m --node 2",
+        "log level --reset",
+        "config show quota --changed --node 2",
+        "config diff",
+        "config set limits.max_partitions=8 proxy.maxShardNum=4",
+        "config unset log.level --milvus",
         "alarm list",
         "alarm disarm --kind NOSPACE --node 1",
         "db list",
@@ -188,6 +194,54 @@ fn wrong_usage_is_refused() {
         let error = parse(line).err().unwrap_or_else(|| panic!("'{line}' was accepted"));
         assert!(error.use_stderr(), "{line}");
     }
+}
+
+#[test]
+fn values_are_taken_as_people_type_them() {
+    for line in [
+        "collection create c --schema f --consistency strong --timeout 5m -o JSON",
+        "cluster status --endpoint http://a:1/",
+        "cluster init --member ID=1,Peer=h:1,client=http://h:2,internal=h:3/,",
+        "node list --role QueryNode",
+        "gc pause --minutes 2h",
+        "completion Bash",
+        "backup list --milvus-config d",
+        "backup verify --config f --milvus-config d",
+        "backup restore --config f --milvus-config d",
+        "snapshot restore f --milvus-config d",
+        "cluster recover --milvus-config d",
+    ] {
+        assert!(parse(line).is_ok(), "{line}: {}", parse(line).unwrap_err());
+    }
+    for (line, sent) in [
+        ("segment list --state Flushed", r#"state: Some("flushed")"#),
+        ("event list --kind NODE,Load", r#"kind: ["node", "load"]"#),
+        ("gc pause --minutes 5", "length: 300s"),
+        ("grant condition r Search --type global true", r#"object_type: "Global""#),
+    ] {
+        let parsed = format!("{:?}", parse(line).unwrap().noun);
+        assert!(parsed.contains(sent), "{parsed}");
+    }
+}
+
+#[test]
+fn every_choice_of_words_ignores_the_case() {
+    let mut commands = vec![Cli::command()];
+    while let Some(command) = commands.pop() {
+        for arg in command.get_arguments().filter(|arg| arg.get_action().takes_values()) {
+            let is_choice = !arg.get_possible_values().is_empty();
+            assert!(!is_choice || arg.is_ignore_case_set(), "{} {}", command.get_name(), arg.get_id());
+        }
+        commands.extend(command.get_subcommands().cloned());
+    }
+}
+
+#[test]
+fn a_password_in_an_address_is_not_printed() {
+    let mut error = parse("cluster status --endpoint http://root:hunter2@a:1").unwrap_err();
+    option::hide_credentials(&mut error);
+    let text = error.to_string();
+    assert!(text.contains("***@a:1") && text.contains("without a user") && !text.contains("hunter2"), "{text}");
 }
 
 #[test]

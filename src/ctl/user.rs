@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::output::{Done, Report, facts, named, or_dash};
+use super::output::{Done, Report, facts, named, or_dash, warn};
 use roost_core::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
 use roost_core::pb::internal::CredentialInfo;
 use roost_core::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
@@ -152,7 +152,11 @@ fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
         "-" => first_line(io::stdin().lock()),
         path => fs::File::open(path).and_then(|file| first_line(io::BufReader::new(file))),
     };
-    let password = password.map_err(|error| Failure::io("the password", &error))?;
+    let password =
+        password.map_err(|error| Failure::io(format_args!("the password in {}", from.password_file), &error))?;
+    if password.trim() != password {
+        warn("the password begins or ends with white space, which is part of it");
+    }
     if !BCRYPT_BYTES.contains(&password.len()) {
         let (least, most) = (BCRYPT_BYTES.start(), BCRYPT_BYTES.end());
         return Err(Failure::Usage(format!("a password must have {least} to {most} bytes")));
@@ -161,9 +165,11 @@ fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
 }
 
 fn first_line(from: impl BufRead) -> io::Result<String> {
-    let mut line = String::new();
-    from.take(PASSWORD_BYTES_MAX).read_line(&mut line)?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let mut bytes = Vec::new();
+    from.take(PASSWORD_BYTES_MAX).read_until(b'\n', &mut bytes)?;
+    let line = String::from_utf8(bytes).map_err(|_| io::Error::other("it is not UTF-8; save it as UTF-8"))?;
+    // Editors on Windows begin a file with a byte order mark.
+    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[derive(Debug, Serialize)]
@@ -193,6 +199,8 @@ mod tests {
     #[test]
     fn a_password_is_the_first_line() {
         assert_eq!(first_line("p@ss word\r\nmore".as_bytes()).unwrap(), "p@ss word");
+        assert_eq!(first_line("\u{feff}secret\r\n".as_bytes()).unwrap(), "secret");
+        assert!(first_line(&b"\xff\xfes\0e\0"[..]).unwrap_err().to_string().contains("save it as UTF-8"));
         assert_eq!(first_line("".as_bytes()).unwrap(), "");
         assert_eq!(first_line("x".repeat(5000).as_bytes()).unwrap().len(), PASSWORD_BYTES_MAX as usize);
     }

@@ -245,6 +245,16 @@ async fn two_operators_who_read_the_same_revision_cannot_both_change_it() {
     let last = now["revision"].to_string();
     assert_eq!(json(&cluster, &[&drop[..], &[&last]].concat()).await["done"], "dropped");
 
+    // A request of the REST API also declares indexes. A word without an effect is named on stderr.
+    let request = r#"{"collectionName": "other", "dimension": 8.0, "metricType": "L2", "params": {"shardsNum": 2}}"#;
+    std::fs::write(file, request).unwrap();
+    let ttl = "collection.ttl.seconds = 1h";
+    let ran = cluster.ctl(&["collection", "create", "sheets", "--schema", file, "--property", ttl]).await;
+    assert!(ran.code == 0 && ran.stderr.contains("collectionName: has no effect"), "{ran:?}");
+    let sheets = json(&cluster, &["collection", "describe", "sheets"]).await;
+    assert_eq!((&sheets["shards"], &sheets["indexes"][0]), (&2.into(), &"vector".into()));
+    assert_eq!(sheets["properties"]["collection.ttl.seconds"], "3600");
+
     // Each of these calls is in the audit log of the node that received it.
     let logs: Vec<String> = cluster.ids().into_iter().map(|id| cluster.log_of(id)).collect();
     let audited = |method: &str, outcome: &str| {

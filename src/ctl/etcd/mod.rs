@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::Context;
 use super::connect::{Endpoint, parse_secret};
 use super::exit::Failure;
-use super::output::{Report, facts};
+use super::output::{Report, facts, warn};
 use copy::Copy;
 use store::{Credentials, Store};
 
@@ -111,6 +111,9 @@ pub struct Options {
 
 impl EtcdArgs {
     fn store(self, context: &Context) -> Store {
+        if self.user.is_none() && self.password.as_ref().is_some_and(|password| !password.is_empty()) {
+            warn("the password for the etcd has no effect without --user");
+        }
         let credentials = self.user.zip(self.password).map(|(name, password)| Credentials { name, password });
         Store::new("etcd", "--user and --password", self.endpoints, credentials, context.dialer.timeout)
     }

@@ -1,0 +1,116 @@
+//! `roostctl cluster health`: the verdict on the members, and the exit code that follows from it.
+
+use serde::Serialize;
+
+use super::Context;
+use super::exit::{Failure, one_line};
+use super::output::{Report, facts, or_dash};
+use super::view::{AlarmView, alarm_table, views};
+use roost_core::pb::admin::{HealthRequest, HealthResponse, Verdict};
+
+pub const HELP: &str = "\
+JSON: {\"verdict\": healthy|degraded|unhealthy, \"reasons\": [text], \"alarms\": [...], \"leader\": id or null,
+       \"term\", \"voters\", \"voters_reachable\"}
+healthy: no problems. degraded: writes are served, but something needs attention. unhealthy: writes are not served.
+The exit code is 6 unless healthy (with --allow-degraded: only when unhealthy).";
+
+pub async fn run(context: &Context, allow_degraded: bool) -> Result<(), Failure> {
+    let session = context.dialer.any().await?;
+    let rpc = session.call(HealthRequest {}, |mut client, request| async move { client.health(request).await });
+    let health = Health::from(rpc.await?);
+    context.output.print(&health)?;
+    health.judge(allow_degraded)
+}
+
+#[derive(Debug, Serialize)]
+struct Health {
+    verdict: &'static str,
+    reasons: Vec<String>,
+    alarms: Vec<AlarmView>,
+    leader: Option<u64>,
+    term: u64,
+    voters: u32,
+    voters_reachable: u32,
+}
+
+impl From<HealthResponse> for Health {
+    fn from(health: HealthResponse) -> Self {
+        Health {
+            verdict: match health.verdict() {
+                Verdict::Healthy => "healthy",
+                Verdict::Degraded => "degraded",
+                // Treat a verdict that this binary does not support as unhealthy.
+                Verdict::Unhealthy | Verdict::Unspecified => "unhealthy",
+            },
+            reasons: health.reasons,
+            alarms: views(health.alarms),
+            leader: health.leader,
+            term: health.term,
+            voters: health.voters,
+            voters_reachable: health.voters_reachable,
+        }
+    }
+}
+
+impl Report for Health {
+    fn table(&self) -> String {
+        let mut text = facts(&[
+            ("verdict", self.verdict.to_owned()),
+            ("leader", or_dash(self.leader)),
+            ("term", self.term.to_string()),
+            ("voters", format!("{} of {} reachable", self.voters_reachable, self.voters)),
+        ]);
+        for reason in &self.reasons {
+            text.push_str(&format!("\n- {}", one_line(reason)));
+        }
+        if !self.alarms.is_empty() {
+            text.push_str(&format!("\n\n{}", alarm_table(&self.alarms)));
+        }
+        text
+    }
+}
+
+impl Health {
+    fn judge(&self, allow_degraded: bool) -> Result<(), Failure> {
+        match self.verdict {
+            "healthy" => Ok(()),
+            "degraded" if allow_degraded => Ok(()),
+            verdict => Err(Failure::Unhealthy(verdict.to_owned())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use roost_core::pb::admin::Alarm;
+
+    #[test]
+    fn health_decides_the_exit_code() {
+        let judged = |verdict: i32, lenient| {
+            let health = Health::from(HealthResponse { verdict, ..Default::default() });
+            health.judge(lenient).map_err(|failure| failure.exit_code())
+        };
+        assert_eq!(judged(Verdict::Healthy.into(), false), Ok(()));
+        assert_eq!(judged(Verdict::Degraded.into(), false), Err(6));
+        assert_eq!(judged(Verdict::Degraded.into(), true), Ok(()));
+        assert_eq!(judged(Verdict::Unhealthy.into(), true), Err(6));
+        assert_eq!(judged(77, true), Err(6));
+    }
+
+    #[test]
+    fn health_lists_reasons_and_alarms() {
+        let alarm = Alarm { kind: "NOSPACE".into(), node_id: 3, message: "below 512 MiB".into(), ..Default::default() };
+        let health = Health::from(HealthResponse {
+            verdict: Verdict::Degraded.into(),
+            reasons: vec!["node 3 does not answer".into()],
+            alarms: vec![alarm],
+            voters: 3,
+            voters_reachable: 2,
+            ..Default::default()
+        });
+        let text = health.table();
+        assert!(text.contains("\n- node 3 does not answer\n\nKIND"), "{text}");
+        assert!(text.contains("2 of 3 reachable"), "{text}");
+    }
+}
