@@ -15,7 +15,7 @@ use crate::cluster::peers::Peers;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::Relay;
 use crate::cluster::replica::Replica;
-use crate::config::{Config, LiveConfig, Quota, Security};
+use crate::config::{Config, LiveConfig, Security};
 use crate::process::metrics::Metrics;
 use crate::proxies::ProxyStatuses;
 use crate::quota::load::NodeLoads;
@@ -38,7 +38,6 @@ pub struct Services {
     /// The loads that the leader collects for quotas.
     pub node_loads: Arc<NodeLoads>,
     pub proxies: Arc<ProxyStatuses>,
-    pub quota: Arc<Quota>,
     pub security: Arc<Security>,
     pub strictness: Arc<Strictness>,
     /// Hashes new passwords.
@@ -59,12 +58,11 @@ impl Services {
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
         let oracle = Oracle::new(replica.clone(), clock.clone(), config.tso.window_ms);
         let proposer = Proposer::new(replica.clone(), clock.clone());
-        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), config.limits.clone());
+        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle.clone(), live.clone());
         let requests = Requests::new(replica.node_id(), boot);
         let lessor = Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
         let loads = Arc::<Loads>::default();
         let node_loads = Arc::<NodeLoads>::default();
-        let quota = Arc::new(config.quota.clone());
         let security = Arc::new(config.security.clone());
         let hasher = Hasher::new(security.bcrypt_cost);
         Services {
@@ -80,9 +78,9 @@ impl Services {
             proxies: Arc::default(),
             strictness: Strictness::new(replica.clone(), config),
             accounts: Accounts::new(metastore.clone(), hasher.clone(), security.clone()),
-            policy: PolicyCache::new(replica.clone()),
-            health: Health::new(replica.clone(), peers.clone(), quota.clone(), node_loads.clone(), &security),
-            operations: Operations::new(replica.clone()),
+            policy: PolicyCache::new(replica.clone(), security.privilege_groups.clone()),
+            health: Health::new(replica.clone(), peers.clone(), live.clone(), node_loads.clone(), &security),
+            operations: Operations::new(replica.clone(), peers.clone()),
             replica,
             config: live,
             peers,
@@ -94,7 +92,6 @@ impl Services {
             lessor,
             loads,
             node_loads,
-            quota,
             security,
             hasher,
             metrics,

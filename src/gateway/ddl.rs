@@ -5,10 +5,10 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AlterAliasRequest, AlterCollectionFieldRequest, AlterCollectionRequest,
-    AlterDatabaseRequest, CreateAliasRequest, CreatePartitionRequest, DescribeAliasRequest, DescribeAliasResponse,
-    DropPartitionRequest, HasPartitionRequest, ListAliasesRequest, ListAliasesResponse, RenameCollectionRequest,
-    ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse, ShowType,
-    TruncateCollectionRequest, TruncateCollectionResponse,
+    AlterDatabaseRequest, CreateAliasRequest, CreateIndexRequest, CreatePartitionRequest, CreateResourceGroupRequest,
+    DescribeAliasRequest, DescribeAliasResponse, DropPartitionRequest, HasPartitionRequest, ListAliasesRequest,
+    ListAliasesResponse, RenameCollectionRequest, ShowCollectionsRequest, ShowCollectionsResponse,
+    ShowPartitionsRequest, ShowPartitionsResponse, ShowType, TruncateCollectionRequest, TruncateCollectionResponse,
 };
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
@@ -185,6 +185,19 @@ impl Gateway {
         let collection_name = self.own_name(asked, db_name, collection_name).await?;
         let message = ListAliasesRequest { collection_name, ..asked.message.clone() };
         self.catalog.list_aliases(&asked.about(message)).await
+    }
+
+    pub(super) async fn create_index(&self, asked: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
+        self.catalog.check_new_name("index", &asked.message.index_name)?;
+        self.datacoord.create_index(asked).await
+    }
+
+    pub(super) async fn create_resource_group(
+        &self,
+        asked: &CallContext<CreateResourceGroupRequest>,
+    ) -> Result<(), CallError> {
+        self.catalog.check_new_name("resource group", &asked.message.resource_group)?;
+        self.querycoord.create_named_group(asked).await
     }
 
     pub(super) async fn alter_database(&self, asked: &CallContext<AlterDatabaseRequest>) -> Result<(), CallError> {

@@ -72,12 +72,11 @@ pub struct Gateway {
     pub health: Arc<Health>,
     pub operations: Arc<Operations>,
     pub replication: Replication,
-    /// `None` if quotas are off.
-    pub gate: Option<Arc<Gate>>,
+    pub gate: Arc<Gate>,
 }
 
 impl Gateway {
-    pub fn new(rootcoord: &RootCoordService, replication: Replication, gate: Option<Arc<Gate>>) -> Self {
+    pub fn new(rootcoord: &RootCoordService, replication: Replication, gate: Arc<Gate>) -> Self {
         let RootCoordService { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, .. } =
             rootcoord.clone();
         Gateway { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, replication, gate }
@@ -85,9 +84,7 @@ impl Gateway {
 
     /// Must run on the leader, which counts all flushes.
     async fn counted_flush(&self, asked: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
-        if let Some(gate) = &self.gate {
-            gate.admit_flush(asked).await?;
-        }
+        self.gate.admit_flush(asked).await?;
         self.datacoord.flush(asked).await
     }
 
@@ -284,7 +281,7 @@ impl MilvusService for Gateway {
             |this, asked| this.accounts.operate_privilege_group(asked);
 
         // Indexes.
-        create_index(CreateIndexRequest) -> common::Status = |this, asked| this.datacoord.create_index(asked);
+        create_index(CreateIndexRequest) -> common::Status = |this, asked| this.create_index(asked);
         alter_index(AlterIndexRequest) -> common::Status = |this, asked| this.datacoord.alter_index(asked);
         drop_index(DropIndexRequest) -> common::Status = |this, asked| this.datacoord.drop_index(asked);
         describe_index(DescribeIndexRequest) -> DescribeIndexResponse =
@@ -341,7 +338,7 @@ impl MilvusService for Gateway {
             |this, asked| this.import_tasks(asked);
         load_balance(LoadBalanceRequest) -> common::Status = |this, asked| this.querycoord.load_balance(asked);
         create_resource_group(CreateResourceGroupRequest) -> common::Status =
-            |this, asked| this.querycoord.create_named_group(asked);
+            |this, asked| this.create_resource_group(asked);
         drop_resource_group(DropResourceGroupRequest) -> common::Status =
             |this, asked| this.querycoord.drop_group(asked);
         update_resource_groups(UpdateResourceGroupsRequest) -> common::Status =

@@ -21,6 +21,7 @@ impl Catalog {
         let CreateAliasRequest { db_name, collection_name, alias, .. } = &asked.message;
         let (alias, collection) = (alias.trim().to_owned(), collection_name.trim().to_owned());
         schema::alias_name(&alias)?;
+        self.check_new_name("alias", &alias)?;
         let command = AliasCommand::Create { database: asked.database(db_name).to_owned(), alias, collection };
         let done = reply!(Reply::AliasSet { .. } => ());
         self.metastore.propose(&asked.call, Command::Alias(command), done).await

@@ -61,6 +61,11 @@ impl Catalog {
         }
     }
 
+    /// Checks the name of a new object of this kind against `limits.max_name_bytes`.
+    pub fn check_new_name(&self, kind: &str, name: &str) -> Result<(), Rejection> {
+        roost_core::schema::new_name(kind, name, &self.metastore.config().limits)
+    }
+
     /// Must precede every change that brings fields. Asks a node whether their analyzers are valid.
     pub(super) async fn check_analyzers(&self, call: &Call, fields: &[FieldSchema]) -> Result<(), CallError> {
         validate_analyzers(&self.metastore, &self.cluster, call, analyzers_of(fields)).await

@@ -25,7 +25,6 @@ impl RootCoordService {
         let quota = QuotaReports::new(
             services.metastore.clone(),
             services.replica.clone(),
-            services.quota.clone(),
             services.proxies.clone(),
             services.node_loads.clone(),
         );

@@ -21,11 +21,12 @@ impl Catalog {
     pub async fn create_database(&self, asked: &CallContext<CreateDatabaseRequest>) -> Result<(), CallError> {
         let CreateDatabaseRequest { db_name, properties, .. } = &asked.message;
         schema::database_name(db_name)?;
+        self.check_new_name("database", db_name)?;
         let command = CreateDatabase {
             name: db_name.clone(),
             properties: schema::new_database_properties(properties)?,
             ts: self.metastore.timestamp(&asked.call).await?,
-            limits: state::Limits::from(self.metastore.limits.as_ref()),
+            limits: state::Limits::from(&self.metastore.config().limits),
         };
         let done = reply!(Reply::DatabaseCreated { .. } => ());
         self.metastore.propose(&asked.call, Command::CreateDatabase(command), done).await

@@ -23,12 +23,13 @@ impl Catalog {
     pub async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<i64, CallError> {
         let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         state::name::padded_partition_name(partition_name)?;
+        self.check_new_name("partition", partition_name.trim())?;
         let command = CreatePartition {
             database: asked.database(db_name).to_owned(),
             name: partition_name.clone(),
             collection: collection_name.clone(),
             ts: self.metastore.timestamp(&asked.call).await?,
-            limits: state::Limits::from(self.metastore.limits.as_ref()),
+            limits: state::Limits::from(&self.metastore.config().limits),
         };
         let done = reply!(Reply::PartitionCreated { partition_id, .. } => partition_id);
         self.metastore.propose(&asked.call, Command::CreatePartition(command), done).await
@@ -37,6 +38,11 @@ impl Catalog {
     /// Must run on the leader. Dropping a missing partition is a success.
     pub async fn drop_partition(&self, asked: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
         let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
+        // Apply knows no settings, and protects only the usual name.
+        let default = self.metastore.config().milvus.default_partition_name.clone();
+        if *partition_name == default && default != DEFAULT_PARTITION {
+            return Err(Rejection::invalid("default partition cannot be deleted").into());
+        }
         let command = DropPartition {
             database: asked.database(db_name).to_owned(),
             name: partition_name.clone(),
@@ -101,7 +107,8 @@ impl Catalog {
         let GetPartitionStatisticsRequest { db_name, collection_name, partition_name, .. } = &asked.message;
         let view = self.metastore.view(&asked.call).await?;
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
-        let wanted = if partition_name.is_empty() { DEFAULT_PARTITION } else { partition_name };
+        let config = self.metastore.config();
+        let wanted = if partition_name.is_empty() { &config.milvus.default_partition_name } else { partition_name };
         let missing = || Rejection::PartitionNotFound { partition: partition_name.clone() };
         let found = view.partition(row.id, wanted)?.ok_or_else(missing)?;
         let stats = row_count(view.segments().rows(row.id, &[found.id])?);

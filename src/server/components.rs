@@ -165,18 +165,18 @@ pub(super) struct MilvusProxies {
 
 impl MilvusProxies {
     pub(super) fn new(services: &Services, config: &Config, etcd: &EtcdSettings) -> Self {
-        let Services { replica, quota, node_loads, .. } = services;
+        let Services { replica, config: live, node_loads, .. } = services;
         let root = &config.etcd.root_path;
         let cluster = config.names().cluster;
         let clock = Arc::new(SystemClock::default());
         let mut tasks: Vec<Arc<dyn LeaderTask>> = vec![
-            Collector::new(clock, quota.clone(), root, &cluster, node_loads.clone()),
-            Arc::new(IgnoredQuotas { quota: quota.clone() }),
+            Collector::new(clock, live.clone(), root, &cluster, node_loads.clone()),
+            Arc::new(IgnoredQuotas { config: live.clone() }),
         ];
         let departed = etcd.guard.is_some().then(Arc::<DroppedNames>::default);
         if let Some(departed) = departed.clone() {
             let shared = proxies::Shared { oracle: services.oracle.clone(), departed, cluster };
-            tasks.push(ProxyTask::new(shared, root, quota.clone(), services.proxies.clone(), node_loads.clone()));
+            tasks.push(ProxyTask::new(shared, root, live.clone(), services.proxies.clone(), node_loads.clone()));
         }
         let sessions = etcd.guard.is_some().then(|| SessionFolder::under(root));
         let data_plane = DataPlane::new(Proxies::new(replica.clone(), sessions, etcd.proxies.clone()));

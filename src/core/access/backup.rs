@@ -31,8 +31,8 @@ impl Accounts {
             return Ok(());
         }
         let mut restore = Restore {
-            max_users: self.metastore.limits.max_users,
-            max_roles: self.metastore.limits.max_roles,
+            max_users: self.metastore.config().limits.max_users,
+            max_roles: self.metastore.config().limits.max_roles,
             users: Vec::new(),
             roles: Vec::new(),
             grants: Vec::new(),
@@ -56,7 +56,7 @@ impl Accounts {
             restore.grants.push(grants::restored(entity)?);
         }
         for UserInfo { user, password, roles } in &meta.users {
-            names::user(user, &self.metastore.limits)?;
+            names::user(user, &self.metastore.config().limits)?;
             restore.users.push(RestoredUser {
                 name: user.clone(),
                 password_hash: bcrypt_hash(password)?.to_owned(),

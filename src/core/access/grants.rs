@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::built_in::{BuiltInGroup, legacy_group};
-use super::groups::{every_group, is_defined};
+use super::groups::{every_group, is_defined, members_by_group};
 use super::judge::{Operation, require_role};
 use super::policy::{Entry, Groups, entries};
 use super::privilege::Privilege;
@@ -153,10 +153,12 @@ impl Accounts {
     /// Returns every user's roles and every grant to proxies, as lines of their policy engine. The engine does not
     /// support conditions, so grants with a condition are left out and proxies deny them.
     pub async fn list_policy(&self, asked: &CallContext<ListPolicyRequest>) -> Result<ListPolicyResponse, CallError> {
-        let read = |view: AccessView<'_>| {
-            let (status, privilege_groups) = (Some(common::Status::default()), every_group(view)?);
+        let security = self.security.clone();
+        let read = move |view: AccessView<'_>| {
+            let status = Some(common::Status::default());
+            let privilege_groups = every_group(view, &security.privilege_groups)?;
             let mut reply = ListPolicyResponse { status, privilege_groups, ..ListPolicyResponse::default() };
-            let groups = view.groups()?.into_iter().map(|(name, row)| (name, row.privileges)).collect();
+            let groups = members_by_group(view, &security.privilege_groups)?;
             for (role, _) in super::roles::all_roles(view)? {
                 let mut lines = BTreeSet::new();
                 without_condition(view, &role)?.for_each(|(key, _)| lines.extend(policy_infos(&key, &groups)));

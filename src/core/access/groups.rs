@@ -1,10 +1,12 @@
 //! Privilege groups: the custom groups of users, and the built-in groups in listings.
 
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
+use super::policy::Groups;
 use super::privilege::Privilege;
 use super::{Accounts, names};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
+use crate::config::PrivilegeGroups;
 use crate::error::Rejection;
 use crate::pb::common::{self, ErrorCode};
 use crate::pb::milvus::{
@@ -24,6 +26,7 @@ impl Accounts {
     ) -> Result<(), CallError> {
         let name = &asked.message.group_name;
         names::group(name)?;
+        crate::schema::new_name("privilege group", name, &self.metastore.config().limits)?;
         let context = (ErrorCode::CreatePrivilegeGroupFailure, "failed to check if privilege group creatable");
         if is_reserved(name) {
             let refusal = Rejection::invalid(format!(
@@ -108,15 +111,31 @@ impl Accounts {
         &self,
         asked: &CallContext<ListPrivilegeGroupsRequest>,
     ) -> Result<ListPrivilegeGroupsResponse, CallError> {
-        let privilege_groups = self.read(&asked.call, every_group).await?;
+        let security = self.security.clone();
+        let privilege_groups =
+            self.read(&asked.call, move |view| every_group(view, &security.privilege_groups)).await?;
         Ok(ListPrivilegeGroupsResponse { status: Some(common::Status::default()), privilege_groups })
     }
 }
 
 /// The custom groups, followed by the built-in ones.
-pub(super) fn every_group(view: AccessView<'_>) -> Result<Vec<PrivilegeGroupInfo>, CallError> {
-    let built_in = BUILT_IN_GROUPS.iter().map(|group| info(group.name.to_owned(), group.privileges()));
+pub(super) fn every_group(
+    view: AccessView<'_>,
+    settings: &PrivilegeGroups,
+) -> Result<Vec<PrivilegeGroupInfo>, CallError> {
+    let overrides: Groups = settings.overrides().collect();
+    let built_in = BUILT_IN_GROUPS.iter().map(|group| match overrides.get(group.name) {
+        Some(privileges) => info(group.name.to_owned(), privileges.iter().map(String::as_str)),
+        None => info(group.name.to_owned(), group.privileges()),
+    });
     Ok(custom_groups(view)?.into_iter().chain(built_in).collect())
+}
+
+/// Returns the groups with which grants are compiled.
+pub(super) fn members_by_group(view: AccessView<'_>, settings: &PrivilegeGroups) -> std::io::Result<Groups> {
+    // Only the settings may override a built-in group, never a row.
+    let custom = view.groups()?.into_iter().filter(|(name, _)| !is_defined(name));
+    Ok(custom.map(|(name, row)| (name, row.privileges)).chain(settings.overrides()).collect())
 }
 
 pub(super) fn custom_groups(view: AccessView<'_>) -> Result<Vec<PrivilegeGroupInfo>, CallError> {

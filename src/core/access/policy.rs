@@ -15,7 +15,7 @@ use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PrivilegeLevel};
 /// Users with more roles get a merged table; with fewer, the roles are checked one by one.
 const ROLES_ASKED_ONE_BY_ONE: usize = 8;
 
-/// Custom groups: their members by the group's name.
+/// The members of custom groups, and of the built-in ones that the settings override, by the API's name of the group.
 pub type Groups = BTreeMap<String, Vec<String>>;
 
 /// A privilege on an object, as a check needs it.
@@ -227,12 +227,10 @@ pub fn entries<'a>(key: &'a GrantKey, groups: &Groups) -> Vec<Entry<'a>> {
         ANY => vec![of_type(*object_type, object, PrivilegeSet::ALL)],
         // For these groups Milvus checks only the database.
         "PrivilegeAll" => of_every_type(ANY, PrivilegeSet::ALL),
-        "PrivilegeGroupAdmin" => of_every_type(ANY, legacy_group(privilege).unwrap_or_default()),
-        "PrivilegeGroupReadOnly" | "PrivilegeGroupReadWrite" => {
-            of_every_type(object, legacy_group(privilege).unwrap_or_default())
-        }
+        "PrivilegeGroupAdmin" => of_every_type(ANY, legacy_set(privilege, groups)),
+        "PrivilegeGroupReadOnly" | "PrivilegeGroupReadWrite" => of_every_type(object, legacy_set(privilege, groups)),
         name => match (BuiltInGroup::stored(name), Privilege::stored(name)) {
-            (Some(group), _) => by_type(group.set(), database, object),
+            (Some(group), _) => by_type(built_in_set(group, groups), database, object),
             (None, Some(one)) => vec![of_type(*object_type, object, one.with_implied())],
             (None, None) => {
                 let mut entries = by_type(members(name, groups), database, object);
@@ -241,6 +239,20 @@ pub fn entries<'a>(key: &'a GrantKey, groups: &Groups) -> Vec<Entry<'a>> {
             }
         },
     }
+}
+
+fn built_in_set(group: &BuiltInGroup, groups: &Groups) -> PrivilegeSet {
+    overridden(group.name, groups).unwrap_or_else(|| group.set())
+}
+
+fn legacy_set(stored_name: &str, groups: &Groups) -> PrivilegeSet {
+    let configured = Privilege::stored(stored_name).and_then(|group| overridden(group.name(), groups));
+    configured.or_else(|| legacy_group(stored_name)).unwrap_or_default()
+}
+
+fn overridden(name: &str, groups: &Groups) -> Option<PrivilegeSet> {
+    let names: Vec<&str> = groups.get(name)?.iter().map(String::as_str).collect();
+    Some(PrivilegeSet::of(&names))
 }
 
 /// Splits a set by object type and adds implied privileges.
@@ -262,7 +274,7 @@ fn members(group: &str, groups: &Groups) -> PrivilegeSet {
         }
         for member in groups.get(name).into_iter().flatten() {
             match (BuiltInGroup::named(member), Privilege::named(member)) {
-                (Some(group), _) => all = all.union(group.set()),
+                (Some(group), _) => all = all.union(built_in_set(group, groups)),
                 (None, Some(one)) => all = all.union(PrivilegeSet::only(one)),
                 (None, None) => open.push(member),
             }

@@ -13,8 +13,10 @@ use parking_lot::{Mutex, RwLock};
 
 use super::aliases::Aliases;
 use super::condition::Condition;
+use super::groups::members_by_group;
 use super::policy::{Groups, RolePolicy, UserPolicy};
 use crate::cluster::replica::{Change, ChangeFeed, Replica};
+use crate::config::PrivilegeGroups;
 use crate::pb::store;
 use crate::process::shutdown::Shutdown;
 use crate::state::Event;
@@ -46,6 +48,7 @@ impl Policy {
 /// Compiles the policy from the tables and keeps it up to date.
 pub struct PolicyCache {
     replica: Arc<dyn Replica>,
+    settings: PrivilegeGroups,
     current: ArcSwap<Policy>,
     aliases: RwLock<Aliases>,
     feed: Mutex<Feed>,
@@ -87,7 +90,7 @@ impl Changes {
 
 impl PolicyCache {
     /// Creates an empty cache; the first [`PolicyCache::current`] reads the tables.
-    pub fn new(replica: Arc<dyn Replica>) -> Arc<Self> {
+    pub fn new(replica: Arc<dyn Replica>, settings: PrivilegeGroups) -> Arc<Self> {
         let feed = Mutex::new(Feed { changes: replica.changes(), stale: true });
         let nothing = Policy {
             users: HashMap::new(),
@@ -95,7 +98,8 @@ impl PolicyCache {
             groups: Arc::default(),
             public: Arc::new(RolePolicy::compile(PUBLIC, Vec::new(), &Groups::new())),
         };
-        Arc::new(PolicyCache { replica, current: ArcSwap::from_pointee(nothing), aliases: RwLock::default(), feed })
+        let current = ArcSwap::from_pointee(nothing);
+        Arc::new(PolicyCache { replica, settings, current, aliases: RwLock::default(), feed })
     }
 
     /// Returns the policy with every entry that this node has applied.
@@ -121,8 +125,8 @@ impl PolicyCache {
             changes.aliases.iter().try_for_each(|event| aliases.record(&view, event))?;
         }
         let policy = match changes.everything {
-            true => read(view.access())?,
-            false => amended(view.access(), &self.current.load(), changes)?,
+            true => read(view.access(), &self.settings)?,
+            false => amended(view.access(), &self.settings, &self.current.load(), changes)?,
         };
         let policy = Arc::new(policy);
         self.current.store(policy.clone());
@@ -151,8 +155,8 @@ impl PolicyCache {
 }
 
 /// Reads the whole policy from the tables.
-fn read(view: AccessView<'_>) -> io::Result<Policy> {
-    let groups = groups(view)?;
+fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> {
+    let groups = Arc::new(members_by_group(view, settings)?);
     let mut roles = HashMap::new();
     for (name, _) in view.roles(None, usize::MAX)? {
         roles.insert(name.as_str().into(), role(view, &name, &groups)?);
@@ -167,10 +171,10 @@ fn read(view: AccessView<'_>) -> io::Result<Policy> {
 
 /// Reads the changed roles and users again. If groups changed, the roles that have custom groups are recompiled from
 /// their cached grants.
-fn amended(view: AccessView<'_>, old: &Policy, changes: Changes) -> io::Result<Policy> {
+fn amended(view: AccessView<'_>, settings: &PrivilegeGroups, old: &Policy, changes: Changes) -> io::Result<Policy> {
     let Changes { users: mut touched, roles: changed, groups: regrouped, .. } = changes;
     let (mut users, mut roles) = (old.users.clone(), old.roles.clone());
-    let groups = if regrouped { groups(view)? } else { old.groups.clone() };
+    let groups = if regrouped { Arc::new(members_by_group(view, settings)?) } else { old.groups.clone() };
     let with_groups: Vec<RolePolicy> = match regrouped {
         true => roles.values().filter(|role| role.has_groups()).map(|role| role.recompiled(&groups)).collect(),
         false => Vec::new(),
@@ -194,11 +198,6 @@ fn amended(view: AccessView<'_>, old: &Policy, changes: Changes) -> io::Result<P
     }
     let public = public(&roles, &groups);
     Ok(Policy { users, roles, groups, public })
-}
-
-fn groups(view: AccessView<'_>) -> io::Result<Arc<Groups>> {
-    let groups: Groups = view.groups()?.into_iter().map(|(name, row)| (name, row.privileges)).collect();
-    Ok(Arc::new(groups))
 }
 
 fn public(roles: &HashMap<Box<str>, Arc<RolePolicy>>, groups: &Groups) -> Arc<RolePolicy> {

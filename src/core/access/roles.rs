@@ -20,8 +20,10 @@ impl Accounts {
     pub async fn create_role(&self, asked: &CallContext<CreateRoleRequest>) -> Result<(), CallError> {
         let RoleEntity { name, description } = asked.message.entity.clone().unwrap_or_default();
         names::role(&name)?;
+        let config = self.metastore.config();
+        crate::schema::new_name("role", &name, &config.limits)?;
         names::role_description(&description)?;
-        let max_roles = self.metastore.limits.max_roles;
+        let max_roles = config.limits.max_roles;
         let command = AccessCommand::CreateRole(CreateRole { name, description, max_roles });
         let context = (ErrorCode::CreateRoleFailure, "failed to check if create role");
         // Only the limit has the context; the other errors are about an existing role.
@@ -53,7 +55,7 @@ impl Accounts {
     /// Must run on the leader. Grants a role to a user or revokes it.
     pub async fn operate_user_role(&self, asked: &CallContext<OperateUserRoleRequest>) -> Result<(), CallError> {
         let OperateUserRoleRequest { username, role_name, r#type, .. } = asked.message.clone();
-        names::user(&username, &self.metastore.limits)?;
+        names::user(&username, &self.metastore.config().limits)?;
         names::role(&role_name)?;
         let code = ErrorCode::OperateUserRoleFailure;
         let bind = match OperateUserRoleType::try_from(r#type) {

@@ -20,11 +20,11 @@ impl Accounts {
     pub async fn create_credential(&self, asked: &CallContext<CreateCredentialRequest>) -> Result<(), CallError> {
         let CreateCredentialRequest { username, password, description, .. } = &asked.message;
         let username = username.trim();
-        names::user(username, &self.metastore.limits)?;
+        names::user(username, &self.metastore.config().limits)?;
         let description = description.clone().unwrap_or_default();
         names::user_description(&description)?;
         let plain = decoded(password, "decode password fail")?;
-        names::password(&plain, &self.metastore.limits)?;
+        names::password(&plain, &self.metastore.config().limits)?;
         let password_hash = self.hasher.hash(plain).await?;
         self.create_user(asked, username, password_hash, description).await
     }
@@ -33,7 +33,7 @@ impl Accounts {
     pub async fn create_hashed(&self, asked: &CallContext<CredentialInfo>) -> Result<(), CallError> {
         let CredentialInfo { username, encrypted_password, description, .. } = &asked.message;
         let username = username.trim();
-        names::user(username, &self.metastore.limits)?;
+        names::user(username, &self.metastore.config().limits)?;
         bcrypt_hash(encrypted_password)?;
         let description = description.clone().unwrap_or_default();
         self.create_user(asked, username, encrypted_password.clone(), description).await
@@ -46,7 +46,7 @@ impl Accounts {
         password_hash: String,
         description: String,
     ) -> Result<(), CallError> {
-        let max_users = self.metastore.limits.max_users;
+        let max_users = self.metastore.config().limits.max_users;
         let command = CreateUser { name: name.to_owned(), password_hash, description, max_users };
         let context = (ErrorCode::CreateCredentialFailure, "failed to check if add credential");
         // Only the limit has the context; the other errors are about an existing user.
@@ -66,7 +66,7 @@ impl Accounts {
         }
         let old = decoded(old_password, "decode old password failed")?;
         let new = decoded(new_password, "decode password failed")?;
-        names::password(&new, &self.metastore.limits)?;
+        names::password(&new, &self.metastore.config().limits)?;
         let known = match self.is_super_user(&asked.call.principal) {
             true => None,
             false => match self.known_password(asked, username, old).await? {
@@ -173,7 +173,7 @@ impl Accounts {
     pub async fn select_user(&self, asked: &CallContext<SelectUserRequest>) -> Result<SelectUserResponse, CallError> {
         let SelectUserRequest { user, include_role_info, .. } = &asked.message;
         if let Some(UserEntity { name }) = user {
-            names::user(name, &self.metastore.limits)?;
+            names::user(name, &self.metastore.config().limits)?;
         }
         let (name, with_roles) = (user.as_ref().map(|user| user.name.clone()), *include_role_info);
         let read = move |view: AccessView<'_>| {

@@ -138,7 +138,7 @@ mod tests {
         };
         let role = RolePolicy::compile("r", grants.iter().map(|grant| (key(grant), None)).collect(), &Groups::new());
         let replica = crate::testing::SoloReplica::new();
-        let policy = PolicyCache::new(replica).current().unwrap();
+        let policy = PolicyCache::new(replica, Default::default()).current().unwrap();
         Visibility::Of(policy, Arc::new(UserPolicy::new("".into(), 1, vec![Arc::new(role)])))
     }
 

@@ -11,7 +11,7 @@ use tonic::Request;
 
 use crate::cluster::peers::Peers;
 use crate::cluster::replica::Replica;
-use crate::config::{Quota, Security};
+use crate::config::{LiveConfig, Security};
 use crate::pb::common::{self, StateCode};
 use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, ComponentInfo, ComponentStates};
 use crate::pb::rootcoord::root_coord_client::RootCoordClient;
@@ -29,7 +29,7 @@ const OWN_ONLY: &str = "roost-own-health";
 pub struct Health {
     replica: Arc<dyn Replica>,
     peers: Arc<Peers>,
-    quota: Arc<Quota>,
+    config: LiveConfig,
     /// The loads that nodes reported. Only the leader has them.
     loads: Arc<NodeLoads>,
     stopping: AtomicBool,
@@ -45,14 +45,14 @@ impl Health {
     pub fn new(
         replica: Arc<dyn Replica>,
         peers: Arc<Peers>,
-        quota: Arc<Quota>,
+        config: LiveConfig,
         loads: Arc<NodeLoads>,
         security: &Security,
     ) -> Arc<Self> {
         let (stopping, unconfirmed) = (AtomicBool::new(false), watch::Sender::new(false));
         let lacks_root = AtomicBool::new(security.authorization_enabled);
         let paused = watch::Sender::new(false);
-        Arc::new(Health { replica, peers, quota, loads, stopping, unconfirmed, paused, lacks_root })
+        Arc::new(Health { replica, peers, config, loads, stopping, unconfirmed, paused, lacks_root })
     }
 
     /// Returns whether clients must log in and have no user to do so. The leader creates `root` in a new cluster.
@@ -137,7 +137,7 @@ impl Health {
     /// nodes.
     pub async fn check(&self, request: &Request<CheckHealthRequest>) -> CheckHealthResponse {
         let mut reply = self.check_reply();
-        if self.quota.lowers_rates()
+        if self.config.get().quota.lowers_rates()
             && !request.metadata().contains_key(OWN_ONLY)
             && let Some(leaders) = self.leaders_reply().await
         {
@@ -163,9 +163,10 @@ impl Health {
         let mut reasons = self.reasons();
         let is_healthy = reasons.is_empty();
         // As in Milvus, a cluster that denies some requests on purpose is healthy.
+        let config = self.config.get();
         // A node that cannot read its tables stops.
-        let in_force = self.replica.view().and_then(|view| self.quota.in_force(&view));
-        let mut denials = quota::in_cluster(in_force.as_deref().unwrap_or(&self.quota), self.replica.disk_full());
+        let in_force = self.replica.view().and_then(|view| config.quota.in_force(&view));
+        let mut denials = quota::in_cluster(in_force.as_deref().unwrap_or(&config.quota), self.replica.disk_full());
         denials.extend(self.loads.denials());
         reasons.extend(denials.iter().map(|denial| denial.reason().to_owned()));
         CheckHealthResponse {

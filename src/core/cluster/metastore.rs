@@ -10,8 +10,9 @@ use crate::cluster::change_barrier::{Change, ChangeBarrier};
 use crate::cluster::leader::tso::{self, Oracle};
 use crate::cluster::proposer::{Proposer, read_reply};
 use crate::cluster::replica::Replica;
+use crate::config::{Config, LiveConfig};
 use crate::error::Rejection;
-use crate::limits::{self, Limits};
+use crate::limits;
 use crate::process::backoff::Backoff;
 use crate::state::{Command, Reply, View};
 use std::time::Duration;
@@ -27,12 +28,17 @@ pub struct Metastore {
     proposer: Arc<Proposer>,
     oracle: Arc<Oracle>,
     change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
-    pub limits: Arc<Limits>,
+    config: LiveConfig,
 }
 
 impl Metastore {
-    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, limits: Limits) -> Self {
-        Metastore { replica, proposer, oracle, change_barrier: Arc::default(), limits: Arc::new(limits) }
+    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, config: LiveConfig) -> Self {
+        Metastore { replica, proposer, oracle, change_barrier: Arc::default(), config }
+    }
+
+    /// Returns the settings in force. Read them once for each call.
+    pub fn config(&self) -> Arc<Config> {
+        self.config.get()
     }
 
     /// Delays the answers to changes of the catalogue until the barrier lets them pass. This holds for all clones, and

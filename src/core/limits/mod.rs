@@ -41,9 +41,11 @@ pub struct Limits {
     pub max_varchar_length: i64,
     /// `max_length` of a Text field, in bytes (proxy.maxTextLength).
     pub max_text_length: i64,
-    /// `max_capacity` of an Array field.
+    /// `max_capacity` of an Array field (proxy.maxArrayCapacity).
     pub max_array_capacity: i64,
-    /// Bytes of a collection's description.
+    /// Bytes of a new name, at most [`MAX_NAME_BYTES`] (proxy.maxNameLength).
+    pub max_name_bytes: usize,
+    /// Bytes of a collection's description (proxy.maxCollectionDescriptionLength).
     pub max_description_bytes: usize,
     /// Partitions of a collection with a partition key whose request has no number.
     pub default_key_partitions: u64,
@@ -74,6 +76,7 @@ impl Default for Limits {
             max_varchar_length: 65_535,
             max_text_length: 2 * 1024 * 1024,
             max_array_capacity: 4096,
+            max_name_bytes: MAX_NAME_BYTES,
             max_description_bytes: 1024,
             default_key_partitions: 16,
             max_users: 100,
@@ -85,8 +88,8 @@ impl Default for Limits {
     }
 }
 
-/// Maximum bytes of any name: collection, database, partition, field, function. Equals Milvus' proxy.maxNameLength, but
-/// is fixed because table keys contain names.
+/// Maximum bytes of any name: collection, database, partition, field, function. It is fixed because table keys contain
+/// names.
 pub const MAX_NAME_BYTES: usize = 255;
 
 /// Maximum size of a serialized schema. 64 ordinary fields need about 10 KiB. A larger declaration would fill a message

@@ -23,8 +23,8 @@ use crate::nodes::proxy::Session;
 use crate::pb::common::{self, MsgBase, MsgType};
 use crate::pb::proxy::proxy_client::ProxyClient;
 use crate::pb::proxy::{
-    InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest,
-    RefreshPolicyInfoCacheRequest, SetRatesRequest,
+    InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest, Limiter,
+    LimiterNode, RefreshPolicyInfoCacheRequest, SetRatesRequest,
 };
 use crate::process::backoff::Backoff;
 
@@ -56,6 +56,8 @@ pub struct ProxyConnection {
 #[derive(Debug, Default)]
 struct State {
     rates_set: bool,
+    /// Whether the proxy is known to have none of the limits that any leader sent.
+    limits_lifted: bool,
     error: Option<String>,
     /// The time since which some invalidation has been pending.
     stale_since: Option<Instant>,
@@ -138,6 +140,14 @@ impl ProxyConnection {
     pub fn set_rates(&self, rates: Arc<SetRatesRequest>) {
         *self.rates.lock() = Some(rates);
         self.wake.notify_one();
+    }
+
+    /// Makes the proxy drop all rates and denials, unless it has done so. It then has the rates of its own settings.
+    pub fn lift_limits(&self) {
+        let is_lifted = self.state.lock().limits_lifted;
+        if !is_lifted {
+            self.set_rates(Arc::new(no_limits()));
+        }
     }
 
     pub fn line(&self) -> ProxyLine {
@@ -258,13 +268,20 @@ impl ProxyConnection {
     async fn send_rates(&self, client: &Client) -> Result<(), Error> {
         let Some(rates) = self.rates.lock().take() else { return Ok(()) };
         let mut client = client.clone();
-        let sent = answered(client.set_rates(Request::new(SetRatesRequest::clone(&rates)))).await;
+        self.state.lock().limits_lifted = false;
         // Failed rates are not sent again, because newer ones follow soon.
-        if sent.is_ok() {
-            self.state.lock().rates_set = true;
-        }
-        sent
+        answered(client.set_rates(Request::new(SetRatesRequest::clone(&rates)))).await?;
+        let mut state = self.state.lock();
+        state.limits_lifted = *rates == no_limits();
+        state.rates_set = !state.limits_lifted;
+        Ok(())
     }
+}
+
+/// A proxy resets every rate that a request leaves out.
+fn no_limits() -> SetRatesRequest {
+    let root = LimiterNode { limiter: Some(Limiter::default()), ..LimiterNode::default() };
+    SetRatesRequest { root_limiter: Some(root), ..SetRatesRequest::default() }
 }
 
 /// Expands `Everything` to all names in the tables and the latest dropped ones.

@@ -98,7 +98,6 @@ pub struct CountLine {
 pub struct QuotaReports {
     metastore: Metastore,
     replica: Arc<dyn Replica>,
-    quota: Arc<Quota>,
     statuses: Arc<ProxyStatuses>,
     loads: Arc<NodeLoads>,
 }
@@ -107,20 +106,21 @@ impl QuotaReports {
     pub fn new(
         metastore: Metastore,
         replica: Arc<dyn Replica>,
-        quota: Arc<Quota>,
         statuses: Arc<ProxyStatuses>,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        Arc::new(QuotaReports { metastore, replica, quota, statuses, loads })
+        Arc::new(QuotaReports { metastore, replica, statuses, loads })
     }
 
     pub async fn metrics(
         &self,
         asked: &CallContext<GetQuotaMetricsRequest>,
     ) -> Result<GetQuotaMetricsResponse, CallError> {
-        let limits = state::Limits::from(self.metastore.limits.as_ref());
-        let (most_users, most_roles) = (self.metastore.limits.max_users, self.metastore.limits.max_roles);
-        let mut report = self.without_tables(&*self.quota.in_force(&self.metastore.now()?)?);
+        let config = self.metastore.config();
+        let limits = state::Limits::from(&config.limits);
+        let most_users = config.limits.max_users;
+        let most_roles = config.limits.max_roles;
+        let mut report = self.without_tables(&*config.quota.in_force(&self.metastore.now()?)?);
         let full = self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
         let tables = self.metastore.list(&asked.call, move |view| {
             let mut counts = counts_of_cluster(view, &limits, most_users, most_roles)?;
@@ -172,7 +172,7 @@ impl QuotaReports {
         };
         Report {
             enabled: quota.is_on(),
-            collect_interval_ms: self.quota.collect_interval_ms,
+            collect_interval_ms: quota.collect_interval_ms,
             nodes,
             denials: denials.iter().map(|denial| DenialLine::of(denial, "")).collect(),
             rates: pairs.filter_map(rate).collect(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::changes::{changes_limits, is_irrelevant, stale_after};
 use super::connection::{ProxyConnection, Shared};
@@ -14,7 +14,7 @@ use super::invalidation::Invalidation;
 use super::statuses::ProxyStatuses;
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::replica::Change;
-use crate::config::Quota;
+use crate::config::{Config, LiveConfig};
 use crate::limits;
 use crate::nodes::proxy::{Session, SessionFolder};
 use crate::pb::proxy::SetRatesRequest;
@@ -26,7 +26,7 @@ use crate::state::Event;
 pub struct ProxyTask {
     shared: Arc<Shared>,
     place: SessionFolder,
-    quota: Arc<Quota>,
+    config: LiveConfig,
     statuses: Arc<ProxyStatuses>,
     /// The load of Milvus' nodes.
     loads: Arc<NodeLoads>,
@@ -37,11 +37,18 @@ impl ProxyTask {
     pub fn new(
         shared: Shared,
         root: &str,
-        quota: Arc<Quota>,
+        config: LiveConfig,
         statuses: Arc<ProxyStatuses>,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        Arc::new(ProxyTask { shared: Arc::new(shared), place: SessionFolder::under(root), quota, statuses, loads })
+        Arc::new(ProxyTask { shared: Arc::new(shared), place: SessionFolder::under(root), config, statuses, loads })
+    }
+
+    /// Returns the times at which rates are sent. The first one is now.
+    fn rounds(&self) -> Interval {
+        let mut rounds = interval(Duration::from_millis(self.config.get().quota.collect_interval_ms));
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        rounds
     }
 }
 
@@ -61,8 +68,8 @@ impl LeaderTask for ProxyTask {
         let mut changes = leader.changes();
         let mut questions = self.statuses.open();
         let mut state = LeaderState::new(self, leader);
-        let mut due = interval(Duration::from_millis(self.quota.collect_interval_ms));
-        due.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut reconfigured = self.config.changes();
+        let mut due = self.rounds();
         loop {
             if let Err(error) = state.find_sessions() {
                 tracing::error!(%error, "cannot read the proxies' sessions");
@@ -80,7 +87,12 @@ impl LeaderTask for ProxyTask {
                     // The caller may have stopped waiting.
                     let _ = question.send(state.links.values().map(|(link, _)| link.awaited()).collect());
                 }
-                _ = due.tick(), if has_proxies && self.quota.is_on() => state.update_rates().await,
+                _ = due.tick(), if has_proxies => state.update_rates().await,
+                _ = reconfigured.changed() => {
+                    // The settings decide which partitions and properties the catalogue holds.
+                    state.catalogue = None;
+                    due = self.rounds();
+                }
             }
         }
     }
@@ -191,30 +203,37 @@ impl<'t> LeaderState<'t> {
     }
 
     async fn update_rates(&mut self) {
-        if self.task.quota.lowers_rates() && self.task.loads.latest().is_none() {
+        let config = self.task.config.get();
+        if !config.quota.is_on() {
+            // This leader or an earlier one may have sent a denial, which a proxy would keep forever.
+            self.links.values().for_each(|(link, _)| link.lift_limits());
+            return;
+        }
+        if config.quota.lowers_rates() && self.task.loads.latest().is_none() {
             // The new leader has no load reports yet, and sending rates now could lift denials for a moment.
             return;
         }
-        if self.sends_rates().is_ok_and(|sends| !sends) {
+        if self.sends_rates(&config).is_ok_and(|sends| !sends) {
             return;
         }
-        match self.rates().await {
+        match self.rates(config).await {
             Ok(rates) => self.links.values().for_each(|(link, _)| link.set_rates(rates.clone())),
             Err(error) => tracing::error!(%error, "cannot read the limits"),
         }
     }
 
-    fn sends_rates(&self) -> io::Result<bool> {
-        self.task.quota.reaches_proxies(&self.leader.view()?)
+    fn sends_rates(&self, config: &Config) -> io::Result<bool> {
+        config.quota.reaches_proxies(&self.leader.view()?)
     }
 
     /// Computes each proxy's share of the rates.
-    async fn rates(&mut self) -> io::Result<Arc<SetRatesRequest>> {
-        let (replica, quota, known) = (self.leader.replica().clone(), self.task.quota.clone(), self.catalogue.clone());
+    async fn rates(&mut self, config: Arc<Config>) -> io::Result<Arc<SetRatesRequest>> {
+        let replica = self.leader.replica().clone();
+        let known = self.catalogue.clone();
         let (proxies, loads) = (self.links.len(), self.task.loads.latest());
         let building = tokio::task::spawn_blocking(move || {
             let view = replica.view()?;
-            let quota = quota.in_force(&view)?;
+            let quota = config.quota.in_force(&view)?;
             let catalogue = match known {
                 Some(known) => known,
                 None => Arc::new(tree::read(&view, &quota)?),

@@ -20,7 +20,7 @@ use crate::cluster::call::Call;
 use crate::cluster::leader::clock::Clock;
 use crate::cluster::method_table::{MethodTable, Row};
 use crate::cluster::replica::Replica;
-use crate::config::Quota;
+use crate::config::{LiveConfig, Quota};
 use crate::error::Rejection;
 use crate::limits::COLLECTIONS_PER_FLUSH;
 use crate::pb::internal::RateType;
@@ -57,7 +57,7 @@ struct Outcome {
 pub struct Gate {
     replica: Arc<dyn Replica>,
     clock: Arc<dyn Clock>,
-    quota: Arc<Quota>,
+    config: LiveConfig,
     methods: HashMap<String, Counted>,
     buckets: Mutex<Buckets>,
     outcomes: Family<Outcome, Counter>,
@@ -68,7 +68,7 @@ impl Gate {
     pub fn new(
         replica: Arc<dyn Replica>,
         clock: Arc<dyn Clock>,
-        quota: Arc<Quota>,
+        config: LiveConfig,
         table: &MethodTable,
         metrics: &Metrics,
     ) -> Result<Self, prost::DecodeError> {
@@ -92,12 +92,17 @@ impl Gate {
                 outcomes.clone(),
             );
         });
-        Ok(Gate { replica, clock, quota, methods, buckets: Mutex::default(), outcomes })
+        Ok(Gate { replica, clock, config, methods, buckets: Mutex::default(), outcomes })
     }
 
-    /// Returns how the method is counted, or `None` if it has no rate.
+    /// Returns how the method is counted, or `None` if it has no rate or quotas are off.
     pub fn counted(&self, path: &str) -> Option<&Counted> {
-        self.methods.get(path)
+        // Calls without a rate do not read the settings.
+        self.methods.get(path).filter(|_| self.is_on())
+    }
+
+    fn is_on(&self) -> bool {
+        self.config.get().quota.is_on()
     }
 
     /// Blocks until this node has applied everything that was acknowledged before the call. Changed denials then apply
@@ -110,7 +115,7 @@ impl Gate {
     /// Counts a client's flush. Must run on the leader.
     pub async fn admit_flush(&self, asked: &CallContext<FlushRequest>) -> Result<(), Rejection> {
         let flush = self.methods.values().find(|counted| counted.kind == RateType::DdlFlush);
-        let Some(counted) = flush else { return Ok(()) };
+        let Some(counted) = flush.filter(|_| self.is_on()) else { return Ok(()) };
         self.catch_up(&asked.call).await?;
         let db_name = asked.database(&asked.message.db_name).to_owned();
         let request = FlushRequest { db_name, ..asked.message.clone() };
@@ -135,12 +140,16 @@ impl Gate {
 
     fn check(&self, counted: &Counted, message: &[u8], headers: &HeaderMap) -> Result<(), Rejection> {
         let kind = counted.kind;
+        let config = self.config.get();
+        if !config.quota.is_on() {
+            return Ok(());
+        }
         let view = self.replica.view().map_err(unreadable)?;
-        let quota = self.quota.in_force(&view).map_err(unreadable)?;
+        let quota = config.quota.in_force(&view).map_err(unreadable)?;
         if let Some(denial) = deny::by_settings(&quota).into_iter().find(|denial| denial.what.covers(kind)) {
             return Err(denial.rejection());
         }
-        let scopes = self.scopes(&view, counted, message, headers).map_err(unreadable)?;
+        let scopes = Self::scopes(&view, &quota, counted, message, headers).map_err(unreadable)?;
         if let Some(denial) = scopes.denial {
             return Err(denial.rejection());
         }
@@ -161,7 +170,13 @@ impl Gate {
     }
 
     /// Returns the levels at which the call counts.
-    fn scopes(&self, view: &View<'_>, counted: &Counted, message: &[u8], headers: &HeaderMap) -> io::Result<Scopes> {
+    fn scopes(
+        view: &View<'_>,
+        quota: &Quota,
+        counted: &Counted,
+        message: &[u8],
+        headers: &HeaderMap,
+    ) -> io::Result<Scopes> {
         let mut scopes = Scopes { denial: None, ids: vec![(Level::Cluster, 0)] };
         // The handler will reject a request that cannot be decoded.
         let Ok(access) = AccessRequest::new(&counted.rule, message, headers) else { return Ok(scopes) };
@@ -178,7 +193,7 @@ impl Gate {
         scopes.denial =
             deny::in_database(&database.properties).into_iter().find(|denial| denial.what.covers(counted.kind));
         scopes.ids.push((Level::Database, database.id));
-        if let Some(field) = counted.collections.filter(|_| self.is_limited(counted.kind, Level::Collection)) {
+        if let Some(field) = counted.collections.filter(|_| limit(quota, counted.kind, Level::Collection).is_some()) {
             let mut names = texts(message, field).unwrap_or_default();
             names.sort_unstable();
             names.dedup();
@@ -192,10 +207,6 @@ impl Gate {
             }
         }
         Ok(scopes)
-    }
-
-    fn is_limited(&self, kind: RateType, level: Level) -> bool {
-        limit(&self.quota, kind, level).is_some()
     }
 }
 

@@ -1,30 +1,46 @@
 //! Warns about quotas that are set, in the configuration or as properties, while `quota.enabled` turns them off.
 
 use std::io;
-use std::sync::Arc;
 
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::replica::Change;
-use crate::config::Quota;
+use crate::config::{LiveConfig, Quota};
 use crate::state::Event;
 
 const WARNING: &str = "a quota has no effect until quota.enabled is true";
 
 /// The leader's task that logs the warnings.
 pub struct IgnoredQuotas {
-    pub quota: Arc<Quota>,
+    pub config: LiveConfig,
 }
 
 impl IgnoredQuotas {
-    fn check_settings(&self, leader: &Leader) -> io::Result<()> {
-        let in_force = self.quota.in_force(&leader.view()?)?;
-        if has_ignored_settings(&self.quota, &in_force) {
+    /// Warns about these settings, and then about properties. Never returns.
+    async fn watch(leader: &Leader, quota: &Quota) {
+        let mut changes = leader.changes();
+        // A node that cannot read its tables stops, and a missed event costs only a warning.
+        let _ = Self::check_settings(leader, quota);
+        let has_old_defaults = leader.view().and_then(|view| view.has_old_defaults());
+        if quota.enabled.unwrap_or_else(|| has_old_defaults.is_ok_and(|old| !old)) {
+            drop(changes);
+            return std::future::pending().await;
+        }
+        loop {
+            if let Change::Events(events) = changes.next().await {
+                _ = events.iter().try_for_each(|event| Self::check_properties(leader, quota, event));
+            }
+        }
+    }
+
+    fn check_settings(leader: &Leader, quota: &Quota) -> io::Result<()> {
+        let in_force = quota.in_force(&leader.view()?)?;
+        if has_ignored_settings(quota, &in_force) {
             tracing::warn!(section = "quota", "{WARNING}");
         }
         Ok(())
     }
 
-    fn check_properties(&self, leader: &Leader, event: &Event) -> io::Result<()> {
+    fn check_properties(leader: &Leader, quota: &Quota, event: &Event) -> io::Result<()> {
         let (name, properties) = match event {
             Event::DatabaseCreated { database_id, name } | Event::DatabaseAltered { database_id, name } => {
                 let row = leader.view()?.database_by_id(*database_id)?;
@@ -37,7 +53,7 @@ impl IgnoredQuotas {
             }
             _ => return Ok(()),
         };
-        let in_force = self.quota.in_force(&leader.view()?)?;
+        let in_force = quota.in_force(&leader.view()?)?;
         for property in properties.iter().flatten().filter(|property| is_ignored(&property.key, &in_force)) {
             tracing::warn!(of = name, property = property.key, "{WARNING}");
         }
@@ -52,17 +68,12 @@ impl LeaderTask for IgnoredQuotas {
     }
 
     async fn run(&self, leader: &Leader) {
-        let mut changes = leader.changes();
-        // A node that cannot read its tables stops, and a missed event costs only a warning.
-        let _ = self.check_settings(leader);
-        let has_old_defaults = leader.view().and_then(|view| view.has_old_defaults());
-        if self.quota.enabled.unwrap_or_else(|| has_old_defaults.is_ok_and(|old| !old)) {
-            drop(changes);
-            return std::future::pending().await;
-        }
+        let mut reconfigured = self.config.changes();
         loop {
-            if let Change::Events(events) = changes.next().await {
-                _ = events.iter().try_for_each(|event| self.check_properties(leader, event));
+            let config = self.config.get();
+            tokio::select! {
+                () = Self::watch(leader, &config.quota) => {}
+                _ = reconfigured.changed() => {}
             }
         }
     }

@@ -83,6 +83,7 @@ pub(super) fn check_loaded(schema: &CollectionSchema) -> Result<(), Rejection> {
 /// Checks the name and the parameters of a top-level field, like Milvus' proxy.
 pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
     names::field_name(&field.name)?;
+    names::new_name("field", field.name.trim(), limits)?;
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     let is_array = data_type == DataType::Array;
     if has_vectors(data_type) {

@@ -29,7 +29,6 @@ use crate::limits::{Limits, MAX_SCHEMA_BYTES};
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::milvus::CreateCollectionRequest;
 use crate::pb::schema::CollectionSchema;
-use crate::state::DEFAULT_PARTITION;
 
 pub use alterations::{
     Alteration, Altered, added_field, alteration, altered_field, changed_functions, check_alteration, named_function,
@@ -39,7 +38,7 @@ pub use analyzers::analyzers_of;
 pub use database::{
     altered_database_properties, check_database_alteration, database_without_replication, new_database_properties,
 };
-pub use names::{alias_name, collection_name, database_name, index_name, not_too_many, partition_name};
+pub use names::{alias_name, collection_name, database_name, index_name, new_name, not_too_many, partition_name};
 pub use normal::{client_schema, is_users_own};
 pub use params::switch;
 pub use properties::check_warmup;
@@ -56,7 +55,7 @@ pub struct NewCollection {
     pub consistency: i32,
     /// In the client's order, without duplicates.
     pub properties: Vec<(String, String)>,
-    /// `_default`, or `_default_0`, `_default_1`, ... with a partition key.
+    /// The default partition, such as `_default`, or `_default_0`, `_default_1`, ... with a partition key.
     pub partition_names: Vec<String>,
 }
 
@@ -98,6 +97,7 @@ pub fn declared(
     }
     fields::check_counts(&schema, limits)?;
     names::collection_name(&schema.name)?;
+    names::new_name("collection", &schema.name, limits)?;
     names::description(&schema.description, limits)?;
     keys::primary(&schema)?;
     fields::no_explicit_dynamic(&schema)?;
@@ -110,6 +110,7 @@ pub fn declared(
     keys::clustering(&schema)?;
     schema.fields.iter().try_for_each(|field| fields::check(field, &schema.name, limits))?;
     structs::check(&schema, limits)?;
+    schema.struct_array_fields.iter().try_for_each(|parent| names::new_name("field", &parent.name, limits))?;
     structs::lengthen(&mut schema);
     names::no_duplicate_fields(&schema)?;
     fields::check_loaded(&schema)?;
@@ -121,6 +122,7 @@ pub fn completed(
     req: &CreateCollectionRequest,
     declared: Declared,
     limits: &Limits,
+    default_partition: &str,
 ) -> Result<NewCollection, Rejection> {
     let Declared { mut schema, partitions } = declared;
     if req.collection_name != schema.name {
@@ -152,7 +154,7 @@ pub fn completed(
         shards: u32::try_from(req.shards_num).unwrap_or(0).max(1),
         consistency,
         properties,
-        partition_names: partition_names(partitions),
+        partition_names: partition_names(default_partition, partitions),
     })
 }
 
@@ -172,9 +174,9 @@ fn known_consistency(level: i32) -> Result<i32, Rejection> {
         .map_err(|_| Rejection::invalid(format!("unknown consistency level: {level}")))
 }
 
-fn partition_names(numbered: Option<u64>) -> Vec<String> {
+fn partition_names(default: &str, numbered: Option<u64>) -> Vec<String> {
     match numbered {
-        None => vec![DEFAULT_PARTITION.to_owned()],
-        Some(count) => (0..count).map(|index| format!("{DEFAULT_PARTITION}_{index}")).collect(),
+        None => vec![default.to_owned()],
+        Some(count) => (0..count).map(|index| format!("{default}_{index}")).collect(),
     }
 }

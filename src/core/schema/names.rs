@@ -99,6 +99,17 @@ pub(super) fn field_name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// Checks the name of a new object against the configured length. Objects that have longer names stay usable.
+pub fn new_name(kind: &str, name: &str, limits: &Limits) -> Result<(), Rejection> {
+    let most = limits.max_name_bytes;
+    // The rules of each kind reject what no setting allows, with their own texts.
+    if name.len() > most && name.len() <= MAX_NAME_BYTES {
+        let detail = format!("Invalid {kind} name: {name}. The length of a name must not exceed {most} characters");
+        return Err(Rejection::invalid(detail));
+    }
+    Ok(())
+}
+
 /// Limits the number of names in one request.
 pub fn not_too_many(names: &[String]) -> Result<(), Rejection> {
     match names.len() {

@@ -27,6 +27,7 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
     use DataType::{Array, ArrayOfStruct, ArrayOfVector, SparseFloatVector, VarChar};
     let name = &member.name;
     names::field_name(name)?;
+    names::new_name("field", name.trim(), limits)?;
     // The kinds of fields are already checked.
     let element = DataType::try_from(member.element_type).unwrap_or_default();
     if matches!(element, Array | ArrayOfStruct | ArrayOfVector) {

@@ -316,6 +316,7 @@ impl Invalidation {
             | Event::CheckpointsChanged { .. }
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
+            | Event::SettingChanged { .. }
             | Event::GarbageChanged
             | Event::ServingChanged { .. } => Invalidation::default(),
         }

@@ -22,7 +22,9 @@ impl Catalog {
     /// Must run on the leader. Adds a nullable field.
     pub async fn add_collection_field(&self, asked: &CallContext<AddCollectionFieldRequest>) -> Result<(), CallError> {
         let request = &asked.message;
-        let (database, limits) = (asked.database(&request.db_name), &self.metastore.limits);
+        let database = asked.database(&request.db_name);
+        let config = self.metastore.config();
+        let limits = &config.limits;
         let (row, schema) = self.schema(&asked.call, database, &request.collection_name).await?;
         let field = match schema::added_field(&request.schema, &row, &schema, limits) {
             Ok(field) => field,
@@ -37,7 +39,7 @@ impl Catalog {
             judged_id: row.id,
             field: field.encode_to_vec(),
             ts: self.metastore.timestamp(&asked.call).await?,
-            limits: FieldLimits::from(limits.as_ref()),
+            limits: FieldLimits::from(limits),
         };
         self.change_collection(&asked.call, CollectionChange::AddField(command)).await
     }
@@ -57,7 +59,7 @@ impl Catalog {
             set: request.properties.iter().map(pair).collect(),
             delete: request.delete_keys.clone(),
             ts: self.metastore.timestamp(&asked.call).await?,
-            limits: ParamLimits::from(self.metastore.limits.as_ref()),
+            limits: ParamLimits::from(&self.metastore.config().limits),
         };
         self.change_collection(&asked.call, CollectionChange::AlterField(command)).await
     }
@@ -147,7 +149,6 @@ mod tests {
     use roost_core::cluster::metastore::Metastore;
     use roost_core::cluster::peers::Peers;
     use roost_core::cluster::proposer::Proposer;
-    use roost_core::limits::Limits;
     use roost_core::pb::milvus::CreateCollectionRequest;
     use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
     use roost_core::testing::SoloReplica;
@@ -168,7 +169,7 @@ mod tests {
         let keeper = WindowExtender::new(oracle.clone(), clocks);
         tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
         let cache = MetadataCache::new(replica.clone(), &roost_core::config::Cache::default());
-        Catalog::new(Metastore::new(replica, proposer, oracle, Limits::default()), cache, "by-dev")
+        Catalog::new(Metastore::new(replica, proposer, oracle, Default::default()), cache, "by-dev")
     }
 
     fn asked<T>(sequence: u64, message: T) -> CallContext<T> {

@@ -1,5 +1,6 @@
 //! Rates and denials as a client of three servers sees them.
 
+use roost_core::limits::Limits;
 use roost_core::pb::internal::GetQuotaMetricsRequest;
 use roost_core::proxies::report::Report;
 
@@ -90,4 +91,57 @@ async fn the_leader_counts_the_flushes_through_all_nodes() {
     assert_eq!(codes, [0, 8, 8]);
     let report = report(&nodes[1]).await;
     assert!(report.enabled && report.rates.iter().all(|rate| rate.share == rate.limit), "{report:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_quotas_apply_to_the_next_call() {
+    let nodes = limited("{enabled: false, force_deny_ddl: true}").await;
+    let mut client = nodes[1].milvus().await;
+    for (enabled, code, states) in [(false, 0, 0), (true, 9, 1), (false, 0, 0)] {
+        reconfigure(&nodes, |config| config.quota.enabled = Some(enabled));
+        assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, code);
+        let health = client.check_health(CheckHealthRequest::default()).await.unwrap().into_inner();
+        assert_eq!(health.quota_states.len(), states);
+        assert_eq!(report(&nodes[2]).await.enabled, enabled);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_limits_apply_to_new_objects() {
+    let nodes = limited("{}").await;
+    let mut client = nodes[1].milvus().await;
+    assert_eq!(client.create_collection(new_collection("long_name")).await.unwrap().into_inner().code, 0);
+    reconfigure(&nodes, |config| config.limits.max_collections = 1);
+    assert_eq!(client.create_collection(new_collection("b")).await.unwrap().into_inner().code, 102);
+
+    reconfigure(&nodes, |config| config.limits = Limits { max_name_bytes: 6, ..Limits::default() });
+    assert_eq!(client.create_collection(new_collection("sixsix")).await.unwrap().into_inner().code, 0);
+    let database = CreateDatabaseRequest { db_name: "seven_7".into(), ..Default::default() };
+    let index = CreateIndexRequest { index_name: "seven_7".into(), ..Default::default() };
+    for refused in [
+        client.create_collection(new_collection("seven_7")).await,
+        client.create_database(database).await,
+        client.create_index(index).await,
+    ] {
+        let reason = refused.unwrap().into_inner().reason;
+        assert!(reason.contains("seven_7. The length of a name must not exceed 6 characters"), "{reason}");
+    }
+    let older = client.describe_collection(describe("long_name")).await.unwrap().into_inner();
+    assert_eq!(older.status.unwrap().code, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_partition_has_the_configured_name() {
+    let nodes = limited("{}").await;
+    reconfigure(&nodes, |config| config.milvus.default_partition_name = "main".to_owned());
+    let mut client = nodes[1].milvus().await;
+    assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
+    let all = ShowPartitionsRequest { collection_name: "c".into(), ..Default::default() };
+    assert_eq!(client.show_partitions(all).await.unwrap().into_inner().partition_names, ["main"]);
+    let unnamed = GetPartitionStatisticsRequest { collection_name: "c".into(), ..Default::default() };
+    assert_eq!(client.get_partition_statistics(unnamed).await.unwrap().into_inner().status.unwrap().code, 0);
+    let main =
+        DropPartitionRequest { collection_name: "c".into(), partition_name: "main".into(), ..Default::default() };
+    let refused = client.drop_partition(main).await.unwrap().into_inner();
+    assert!(refused.reason.starts_with("default partition cannot be deleted"), "{}", refused.reason);
 }

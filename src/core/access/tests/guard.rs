@@ -404,7 +404,7 @@ async fn a_dropped_role_is_revoked_from_all_users_at_once() {
     assert!(!fixture.may("alice", "Insert", insert("books")).await);
     assert!(fixture.may("user_1", "Insert", insert("books")).await);
     // A policy that is read from scratch agrees.
-    let read = PolicyCache::new(fixture.replica.clone()).current().unwrap();
+    let read = PolicyCache::new(fixture.replica.clone(), Default::default()).current().unwrap();
     assert!(!read.user("alice").unwrap().has_role("writer") && read.user("user_1").unwrap().has_role("writer"));
 }
 
@@ -545,4 +545,38 @@ async fn an_alias_is_its_collection() {
     assert!(!fixture.may("alice", "Insert", insert("latest")).await);
     run(Command::Alias(AliasCommand::Drop { database, alias })).await;
     assert!(!fixture.may("alice", "Insert", insert("latest")).await);
+}
+
+#[tokio::test]
+async fn settings_replace_the_members_of_built_in_groups() {
+    let mut security = secured();
+    security.privilege_groups.collection_read_only = vec!["Insert".to_owned()];
+    security.privilege_groups.read_only = vec!["Delete".to_owned()];
+    let fixture = fixture(security).await;
+    for (user, group) in [("alice", "CollectionReadOnly"), ("bob", "CollectionReadWrite")] {
+        fixture.user(user).await;
+        fixture.role(group.to_lowercase().as_str(), &[user]).await;
+        fixture.grant(&group.to_lowercase(), group, "default.c").await;
+    }
+    let query = || QueryRequest { collection_name: "c".into(), ..Default::default() };
+    assert!(fixture.may("alice", "Insert", insert("c")).await);
+    assert!(!fixture.may("alice", "Query", query()).await);
+    assert!(fixture.may("bob", "Query", query()).await, "the other groups stay as they are");
+
+    // Proxies learn the same.
+    let policy = fixture.accounts.list_policy(&asked(Default::default())).await.unwrap();
+    let lines: Vec<&String> = policy.policy_infos.iter().filter(|line| line.contains("collectionreadonly")).collect();
+    assert!(lines.len() == 1 && lines[0].contains("PrivilegeInsert"), "{lines:?}");
+    let listed = policy.privilege_groups.iter().find(|group| group.group_name == "CollectionReadOnly").unwrap();
+    assert_eq!(listed.privileges, [PrivilegeEntity { name: "Insert".into() }]);
+
+    let old = GrantKey {
+        role: "r".into(),
+        object_type: ObjectType::Collection,
+        database: "default".into(),
+        object: "c".into(),
+        privilege: "PrivilegeGroupReadOnly".into(),
+    };
+    let entries = crate::access::policy::entries(&old, fixture.book.current().unwrap().groups());
+    assert_eq!(entries[0].privileges, crate::access::privilege::PrivilegeSet::of(&["Delete"]));
 }

@@ -22,7 +22,6 @@ use crate::cluster::leader::tso::Oracle;
 use crate::cluster::proposer::Proposer;
 use crate::config::Security;
 use crate::error::Rejection;
-use crate::limits::Limits;
 use crate::pb::milvus::*;
 use crate::rpc::handler::CallContext;
 use crate::testing::SoloReplica;
@@ -47,10 +46,10 @@ pub async fn desk_on(replica: Arc<SoloReplica>, security: Security) -> Fixture {
     clock.settled_for(1);
     let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
     let proposer = Proposer::new(replica.clone(), clock);
-    let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Limits::default());
+    let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Default::default());
     let (hasher, security) = (Hasher::new(4), Arc::new(security));
     let accounts = Accounts::new(metastore, hasher.clone(), security.clone());
-    let book = PolicyCache::new(replica.clone());
+    let book = PolicyCache::new(replica.clone(), security.privilege_groups.clone());
     // A node may start before its cluster has any user.
     book.current().unwrap();
     let guard = Guard::new(replica.clone(), book.clone(), hasher.clone(), security.clone());

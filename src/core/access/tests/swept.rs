@@ -112,7 +112,7 @@ async fn follow(log: Vec<Op>) {
             // Commands on missing objects fail, which is fine here.
             let _ = fixture.proposer.propose_internal(1, command).await;
         }
-        let read = PolicyCache::new(fixture.replica.clone());
+        let read = PolicyCache::new(fixture.replica.clone(), Default::default());
         assert_eq!(allowed(&fixture.book), allowed(&read), "{op:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! The conditions that lower the rates of writes or stop them (limitWriting.*).
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::MIB;
 
@@ -15,10 +15,13 @@ pub struct Protections {
     /// (ttProtection)
     pub time_tick: TimeTickProtection,
     /// Deleted rows in the buffers of query nodes (deleteBufferRowCountProtection).
+    #[serde(deserialize_with = "deleted_rows")]
     pub deleted_rows: BufferProtection,
     /// Bytes of deleted rows in those buffers (deleteBufferSizeProtection).
+    #[serde(deserialize_with = "deleted_bytes")]
     pub deleted_bytes: BufferProtection,
     /// Deleted rows in level 0 segments that are not applied to other segments yet (l0SegmentsRowCountProtection).
+    #[serde(deserialize_with = "level0_rows")]
     pub level0_rows: BufferProtection,
     /// (diskProtection)
     pub disk: DiskProtection,
@@ -43,7 +46,7 @@ impl Protections {
     pub(super) fn is_any_enabled(&self) -> bool {
         let Protections { memory, growing_segments, time_tick, deleted_rows, deleted_bytes, level0_rows, disk } = self;
         let of_nodes = memory.enabled || growing_segments.enabled || time_tick.enabled;
-        let deletes = [deleted_rows, deleted_bytes, level0_rows].into_iter().any(|protection| protection.enabled);
+        let deletes = deleted_rows.enabled || deleted_bytes.enabled || level0_rows.enabled;
         of_nodes || deletes || disk.enabled
     }
 }
@@ -80,7 +83,7 @@ impl Default for Size {
 
 /// Uses the size of the segments' files in the object store. At its quota, a scope accepts no more inserts and imports.
 /// Deletes are still accepted. Properties of databases and collections override the quotas.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskProtection {
     pub enabled: bool,
@@ -106,12 +109,42 @@ impl Default for DiskProtection {
 
 /// Uses a sum for each collection, such as the size of its buffers on all nodes. Rates decrease from the low level, and
 /// writes are denied from the high level.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, Serialize)]
 pub struct BufferProtection {
     pub enabled: bool,
     pub low: u64,
     pub high: u64,
+}
+
+/// The keys of a [`BufferProtection`] that are set. The defaults of the others differ between the protections.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BufferKeys {
+    enabled: Option<bool>,
+    low: Option<u64>,
+    high: Option<u64>,
+}
+
+impl BufferKeys {
+    fn or(self, usual: BufferProtection) -> BufferProtection {
+        BufferProtection {
+            enabled: self.enabled.unwrap_or(usual.enabled),
+            low: self.low.unwrap_or(usual.low),
+            high: self.high.unwrap_or(usual.high),
+        }
+    }
+}
+
+fn deleted_rows<'de, D: Deserializer<'de>>(keys: D) -> Result<BufferProtection, D::Error> {
+    Ok(BufferKeys::deserialize(keys)?.or(Protections::default().deleted_rows))
+}
+
+fn deleted_bytes<'de, D: Deserializer<'de>>(keys: D) -> Result<BufferProtection, D::Error> {
+    Ok(BufferKeys::deserialize(keys)?.or(Protections::default().deleted_bytes))
+}
+
+fn level0_rows<'de, D: Deserializer<'de>>(keys: D) -> Result<BufferProtection, D::Error> {
+    Ok(BufferKeys::deserialize(keys)?.or(Protections::default().level0_rows))
 }
 
 /// Uses the fraction of a node's memory that is in use. Rates decrease from the low level, and writes are denied from

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use super::Usage;
 use super::usage::Stale;
 use crate::cluster::replica::{Change, ChangeFeed, Replica};
-use crate::config::Quota;
+use crate::config::Protections;
 
 /// The usage of disk space during one term.
 pub struct Follower {
     replica: Arc<dyn Replica>,
-    quota: Arc<Quota>,
+    /// The settings from which the usage was calculated.
+    protections: Protections,
     changes: ChangeFeed,
     stale: Stale,
     usage: Usage,
@@ -20,11 +21,11 @@ pub struct Follower {
 
 impl Follower {
     /// The first update reads everything.
-    pub fn new(replica: Arc<dyn Replica>, quota: Arc<Quota>) -> Self {
+    pub fn new(replica: Arc<dyn Replica>) -> Self {
         // Subscribes before reading the tables, so that no event is missed.
         let changes = replica.changes();
         let stale = Stale { everything: true, ..Stale::default() };
-        Follower { replica, quota, changes, stale, usage: Usage::default() }
+        Follower { replica, protections: Protections::default(), changes, stale, usage: Usage::default() }
     }
 
     pub fn usage(&self) -> &Usage {
@@ -48,16 +49,20 @@ impl Follower {
         }
     }
 
-    /// Updates the usage with the recorded changes.
-    pub async fn update(&mut self) -> io::Result<()> {
+    /// Updates the usage with the recorded changes. Other quotas than before apply to all scopes.
+    pub async fn update(&mut self, protections: &Protections) -> io::Result<()> {
+        self.stale.everything |= self.protections.disk != protections.disk;
+        self.protections = protections.clone();
         let stale = std::mem::take(&mut self.stale);
         if stale.is_empty() {
             return Ok(());
         }
-        let (replica, quota, mut usage) = (self.replica.clone(), self.quota.clone(), std::mem::take(&mut self.usage));
+        let replica = self.replica.clone();
+        let protections = protections.clone();
+        let mut usage = std::mem::take(&mut self.usage);
         // Reading everything takes long.
         let reading = tokio::task::spawn_blocking(move || {
-            usage.update(replica.view()?.as_ref(), &stale, &quota.protections)?;
+            usage.update(replica.view()?.as_ref(), &stale, &protections)?;
             Ok::<_, io::Error>(usage)
         });
         let read = self.during(reading).await.unwrap_or_else(|error| Err(io::Error::other(error)));

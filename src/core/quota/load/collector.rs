@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use http::uri::PathAndQuery;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::client::Grpc;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
@@ -17,7 +18,7 @@ use super::node_loads::{LoadSnapshot, NodeLine, NodeLoads};
 use super::{Factors, NodeMetrics, WriteLimits, factors, has_loaded_all, lower_for_deletes, milvus, steady};
 use crate::cluster::leader::clock::Clock;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::config::Quota;
+use crate::config::{LiveConfig, Quota};
 use crate::limits;
 use crate::nodes::milvus_channel::{NodeChannel, dial};
 use crate::nodes::proxy::SessionFolder;
@@ -37,7 +38,7 @@ const ROUNDS_KEPT: u32 = 5;
 /// Collects the load of Milvus' nodes.
 pub struct Collector {
     clock: Arc<dyn Clock>,
-    quota: Arc<Quota>,
+    config: LiveConfig,
     place: SessionFolder,
     /// Milvus' name of the cluster, which its processes send with each call.
     cluster: String,
@@ -59,24 +60,45 @@ impl Collector {
     /// `root` is Milvus' etcd.rootPath.
     pub fn new(
         clock: Arc<dyn Clock>,
-        quota: Arc<Quota>,
+        config: LiveConfig,
         root: &str,
         cluster: &str,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
         let (place, cluster) = (SessionFolder::under(root), cluster.to_owned());
-        Arc::new(Collector { clock, quota, place, cluster, loads })
+        Arc::new(Collector { clock, config, place, cluster, loads })
+    }
+
+    /// Collects while any protection is on. Changed settings start a round at once.
+    async fn collect(&self, leader: &Leader, reconfigured: &mut watch::Receiver<()>) {
+        let _shown = ClearOnDrop(&self.loads);
+        let mut nodes = Nodes::new();
+        let mut last = Factors::new();
+        let mut disk = Follower::new(leader.replica().clone());
+        loop {
+            let config = self.config.get();
+            if !config.quota.lowers_rates() {
+                return;
+            }
+            let due = Instant::now() + Duration::from_millis(config.quota.collect_interval_ms);
+            match self.round(leader, &config.quota, &mut nodes, &mut disk, &last).await {
+                Ok(factors) => last = factors,
+                Err(error) => tracing::error!(%error, "cannot read the nodes' sessions or the sizes of segments"),
+            }
+            _ = disk.during(timeout_at(due, reconfigured.changed())).await;
+        }
     }
 
     async fn round(
         &self,
         leader: &Leader,
+        quota: &Quota,
         nodes: &mut Nodes,
         disk: &mut Follower,
         before: &Factors,
     ) -> io::Result<Factors> {
         self.find(leader, nodes)?;
-        let wait = Duration::from_millis(self.quota.collect_interval_ms).min(limits::PROXY_CALL_WAIT);
+        let wait = Duration::from_millis(quota.collect_interval_ms).min(limits::PROXY_CALL_WAIT);
         let ask = |((role, id), known): (&(WorkerRole, i64), &Known)| {
             let (key, channel) = ((*role, *id), known.channel.clone());
             async move {
@@ -92,7 +114,7 @@ impl Collector {
             let Some(known) = nodes.get_mut(&key) else { continue };
             known.record(answer);
         }
-        disk.update().await?;
+        disk.update(&quota.protections).await?;
         if self.loads.latest().is_none() && nodes.values().any(Known::is_pending) {
             // Publishing factors without the missing reports could lift denials that the previous leader sent to
             // proxies.
@@ -100,11 +122,11 @@ impl Collector {
         }
         let now_ms = self.clock.wall_ms();
         let reports = nodes.iter().filter_map(|((role, _), known)| Some((*role, known.last.as_ref()?)));
-        let protections = &self.quota.protections;
+        let protections = &quota.protections;
         let mut factors = factors(reports, protections, now_ms);
         self.remove_unknown(leader, &mut factors)?;
         lower_for_deletes(&mut factors, disk.usage(), protections);
-        let factors = steady(before, factors, self.quota.factor_change_threshold);
+        let factors = steady(before, factors, quota.factor_change_threshold);
         let mut full = disk.usage().full().clone();
         full.cluster |= has_loaded_all(nodes.values().filter_map(|known| known.last.as_ref()), protections);
         let nodes = nodes.iter().map(|((role, _), known)| known.line(*role, now_ms)).collect();
@@ -159,26 +181,15 @@ impl LeaderTask for Collector {
     }
 
     async fn run(&self, leader: &Leader) {
-        if !self.quota.lowers_rates() {
-            return std::future::pending().await;
-        }
-        let _shown = ClearOnDrop(&self.loads);
-        let mut nodes = Nodes::new();
-        let mut last = Factors::new();
-        let mut disk = Follower::new(leader.replica().clone(), self.quota.clone());
-        let mut due = interval(Duration::from_millis(self.quota.collect_interval_ms));
-        due.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut reconfigured = self.config.changes();
         loop {
-            disk.during(due.tick()).await;
-            match self.round(leader, &mut nodes, &mut disk, &last).await {
-                Ok(factors) => last = factors,
-                Err(error) => tracing::error!(%error, "cannot read the nodes' sessions or the sizes of segments"),
-            }
+            self.collect(leader, &mut reconfigured).await;
+            _ = reconfigured.changed().await;
         }
     }
 }
 
-/// Clears the published load when the term ends.
+/// Clears the published load when the term ends or the protections are turned off.
 struct ClearOnDrop<'b>(&'b NodeLoads);
 
 impl Drop for ClearOnDrop<'_> {

@@ -17,7 +17,7 @@ use crate::cluster::leader::clock::fake::FakeClock;
 use crate::cluster::method_table::{Api, MethodTable, Row};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::{Peer, Replica};
-use crate::config::{Quota, Rate};
+use crate::config::{Config, LiveConfig, Quota, Rate};
 use crate::pb::common::ErrorCode;
 use crate::pb::internal::RateType;
 use crate::pb::milvus::{
@@ -123,8 +123,8 @@ impl Site {
         replica.lead(1);
         *replica.members.lock() = (1..=3).map(|id| Peer { id, ..Peer::default() }).collect();
         let clock = FakeClock::at(1);
-        let gate =
-            Gate::new(replica.clone(), clock.clone(), Arc::new(settings(yaml)), &COUNTED, &Metrics::new()).unwrap();
+        let config = LiveConfig::new(Config { quota: settings(yaml), ..Config::default() });
+        let gate = Gate::new(replica.clone(), clock.clone(), config, &COUNTED, &Metrics::new()).unwrap();
         let site = Site { gate, clock, replica };
         let shelf = CreateDatabase { name: "shelf".into(), properties: vec![], ts: 1, limits: Limits::default() };
         site.propose(Command::CreateDatabase(shelf)).await;

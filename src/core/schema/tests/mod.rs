@@ -15,7 +15,7 @@ use crate::pb::schema::{
 use prost::Message;
 
 fn create_collection(req: &CreateCollectionRequest, limits: &Limits) -> Result<NewCollection, Rejection> {
-    completed(req, declared(req, decoded(&req.schema)?, limits, Origin::Client)?, limits)
+    completed(req, declared(req, decoded(&req.schema)?, limits, Origin::Client)?, limits, "_default")
 }
 
 fn pairs(given: &[(&str, &str)]) -> Vec<KeyValuePair> {

@@ -12,7 +12,6 @@ use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::proposer::Proposer;
-use roost_core::limits::Limits;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::*;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
@@ -45,7 +44,7 @@ async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: 
     let clocks = Arc::new(PeerClocks::new(replica.clone(), peers));
     let keeper = WindowExtender::new(oracle.clone(), clocks);
     tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
-    let metastore = Metastore::new(replica.clone(), proposer, oracle, Limits::default());
+    let metastore = Metastore::new(replica.clone(), proposer, oracle, Default::default());
     let cache = MetadataCache::new(replica.clone(), &settings);
     Fixture { tables, catalog: Catalog::new(metastore, cache.clone(), "by-dev"), cache }
 }

@@ -104,8 +104,13 @@ impl Proxy for FakeProxy {
     }
 
     async fn set_rates(&self, request: Request<SetRatesRequest>) -> Result<Response<common::Status>, Status> {
-        let answer = self.0.take(&request, "rates".to_owned()).await;
-        *self.0.rates.lock() = request.into_inner().root_limiter;
+        let tree = request.get_ref().root_limiter.clone();
+        // A tree without databases only lifts earlier limits.
+        let answer = match tree.as_ref().filter(|root| !root.children.is_empty()) {
+            Some(_) => self.0.take(&request, "rates".to_owned()).await,
+            None => Ok(Response::new(common::Status::default())),
+        };
+        *self.0.rates.lock() = tree;
         answer
     }
 }
@@ -381,4 +386,24 @@ async fn proxies_share_the_rates_and_learn_of_changes() {
     done(client.drop_collection(DropCollectionRequest { collection_name: "c".into(), ..Default::default() })).await;
     soon("a dropped collection", || rate(&told, &[1, id], RateType::DdlFlush).is_none()).await;
     assert!(proxies(&nodes[2]).await.iter().all(|line| line.rates_set));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxies_follow_the_main_switch_and_changed_rates() {
+    let nodes = without_quotas().await;
+    let (told, address) = serving().await;
+    register(&nodes[0], 53, &address).await;
+    let root = || told.rates.lock().clone().and_then(|root| root.limiter);
+    soon("the denials of an earlier leader are lifted", || root() == Some(Limiter::default())).await;
+
+    let set = |yaml: &str| reconfigure(&nodes, |config| config.quota = serde_yaml_ng::from_str(yaml).unwrap());
+    set("{collect_interval_ms: 100, force_deny_writing: true}");
+    soon("a denial", || root().is_some_and(|root| root.states == [i32::from(QuotaState::DenyToWrite)])).await;
+    set("{collect_interval_ms: 100, dql: {enabled: true, search: {cluster: 7}}}");
+    let is_search = |rate: &roost_core::pb::internal::Rate| rate.rt() == RateType::DqlSearch && rate.r == 7.0;
+    soon("a rate", || root().is_some_and(|root| root.states.is_empty() && root.rates.iter().any(is_search))).await;
+    set("{collect_interval_ms: 100, force_deny_reading: true}");
+    soon("another denial", || root().is_some_and(|root| !root.states.is_empty())).await;
+    set("{collect_interval_ms: 100, force_deny_reading: true, enabled: false}");
+    soon("no limits", || root() == Some(Limiter::default())).await;
 }

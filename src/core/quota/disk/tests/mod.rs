@@ -10,6 +10,7 @@ use super::*;
 use crate::cluster::leader::LeaderTask;
 use crate::cluster::leader::clock::fake::FakeClock;
 use crate::cluster::replica::Replica;
+use crate::config::{Config, LiveConfig};
 use crate::error::Rejection;
 use crate::pb::common::ErrorCode;
 use crate::pb::internal::RateType;
@@ -30,6 +31,10 @@ fn settings(disk: &str) -> Arc<Quota> {
          level0_rows: {{enabled: true, low: 100, high: 200}}}}}}"
     );
     Arc::new(serde_yaml_ng::from_str(&yaml).unwrap())
+}
+
+fn config(disk: &str) -> Config {
+    Config { quota: Quota::clone(&settings(disk)), ..Config::default() }
 }
 
 /// A change of the tables, with the event of the command that makes it.
@@ -236,7 +241,7 @@ async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
     let (replica, quota, loads) = (site(), settings("collection: 5"), Arc::<NodeLoads>::default());
     apply(&replica, &size(10, 100, 6));
     let clock = FakeClock::at(1);
-    let collector = Collector::new(clock, quota.clone(), "by-dev", "by-dev", loads.clone());
+    let collector = Collector::new(clock, LiveConfig::new(config("collection: 5")), "by-dev", "by-dev", loads.clone());
     let leader = replica.leader(1);
     let task = tokio::spawn(async move { collector.run(&leader).await });
     let now = || {
@@ -270,17 +275,45 @@ async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
 }
 
 #[tokio::test]
+async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
+    let replica = site();
+    apply(&replica, &size(10, 100, 6));
+    let changed = |disk: &str, enabled: bool| {
+        let mut config = config(disk);
+        config.quota.enabled = Some(enabled);
+        // Only the change itself can start a round.
+        config.quota.collect_interval_ms = 600_000;
+        config
+    };
+    let live = LiveConfig::new(changed("collection: 5", false));
+    let loads = Arc::<NodeLoads>::default();
+    let collector = Collector::new(FakeClock::at(1), live.clone(), "by-dev", "by-dev", loads.clone());
+    let leader = replica.leader(1);
+    let task = tokio::spawn(async move { collector.run(&leader).await });
+    tokio::task::yield_now().await;
+    live.replace(changed("collection: 5", true));
+    soon("a denial", || loads.denials() == [DISK_QUOTA_USED]).await;
+    live.replace(changed("collection: 7", true));
+    soon("more space", || loads.latest().is_some() && loads.denials().is_empty()).await;
+    live.replace(changed("database: 5", true));
+    soon("a full database", || loads.denials() == [DISK_QUOTA_USED]).await;
+    live.replace(changed("database: 5", false));
+    soon("no quotas", || loads.latest().is_none()).await;
+    task.abort();
+}
+
+#[tokio::test]
 async fn missed_changes_are_read_again() {
     let (replica, quota) = (site(), settings("collection: 5"));
-    let mut follower = Follower::new(replica.clone(), quota.clone());
-    follower.update().await.unwrap();
+    let mut follower = Follower::new(replica.clone());
+    follower.update(&quota.protections).await.unwrap();
     assert!(follower.usage().full().is_empty());
     // More changes than a subscriber may fall behind.
     for mib in 0..200 {
         apply(&replica, &size(10, 100, mib));
     }
     follower.during(ready(())).await;
-    follower.update().await.unwrap();
+    follower.update(&quota.protections).await.unwrap();
     assert_eq!(follower.usage(), &usage(&replica, &quota));
     assert!(follower.usage().full().collections.contains(&10));
     // A snapshot replaces rows without their events.
@@ -290,7 +323,7 @@ async fn missed_changes_are_read_again() {
     });
     replica.installed();
     follower.during(ready(())).await;
-    follower.update().await.unwrap();
+    follower.update(&quota.protections).await.unwrap();
     assert!(follower.usage().full().is_empty());
 }
 

@@ -1,0 +1,292 @@
+//! The keys of Milvus' RootCoord, of users and grants, and of the limits that its proxy checks for the catalogue.
+
+use super::{Form, Key, Lookup};
+use crate::config::validate::LIMIT_MAX;
+use crate::config::value;
+use crate::limits::BCRYPT_BYTES_MAX;
+
+/// A limit on a number of objects or bytes.
+const LIMIT: Form = Form::Computed(|text, _| Ok(Some(limit(text)?.to_string())));
+const GROUP: Form = Form::Computed(group);
+const OLD_GROUP: Form = Form::Computed(old_group);
+
+/// Stands for the privileges that a group has in Milvus' code.
+const BUILT_IN: &str = "(built in)";
+
+const FIXED_MESSAGES: &str = "Roost's servers and clients have fixed limits for messages";
+const FIXED_DESCRIPTION: &str = "Roost allows 1024 bytes";
+
+pub(super) const KEYS: &[Key] = &[
+    Key::taken("rootCoord.maxPartitionNum", "1024", "limits.max_partitions", LIMIT),
+    Key::taken("rootCoord.maxDatabaseNum", "64", "limits.max_databases", LIMIT),
+    Key::taken("rootCoord.maxGeneralCapacity", "65536", "limits.max_general_capacity", Form::Computed(capacity)),
+    Key::unused("rootCoord.minSegmentSizeToEnableIndex", "1024", "Milvus only shows it in its metrics"),
+    Key::unused("rootCoord.enableActiveStandby", "false", "every Roost node can take over"),
+    Key::unused("rootCoord.gracefulStopTimeout", "5", "Milvus 2.6 has no RootCoord of its own to stop"),
+    Key::unused("rootCoord.useLockScheduler", "true", "the Raft log orders all changes"),
+    Key::unused("rootCoord.defaultDBProperties", "{}", "set the default database's properties with AlterDatabase"),
+    Key::unused("rootCoord.ip", "", "Milvus' processes reach Roost at advertise.internal"),
+    Key::unused("rootCoord.port", "22125", "Roost listens at listen.internal, and publishes that port"),
+    Key::unused("rootCoord.grpc.serverMaxSendSize", "536870912", FIXED_MESSAGES),
+    Key::unused("rootCoord.grpc.serverMaxRecvSize", "268435456", FIXED_MESSAGES),
+    Key::for_nodes("rootCoord.grpc.clientMaxSendSize", "268435456"),
+    Key::for_nodes("rootCoord.grpc.clientMaxRecvSize", "536870912"),
+    Key::same("common.defaultPartitionName", "_default", "milvus.default_partition_name"),
+    Key::for_nodes("common.defaultIndexName", "_default_idx"),
+    Key::taken("common.entityExpiration", "-1", "compaction.default_ttl_ms", Form::Computed(expiration)),
+    Key::unused("common.namespace.enabled", "false", "Roost rejects collections with namespaces"),
+    Key::unused("common.cluster.name", "", "Milvus passes it to its catalogue, which ignores it"),
+    Key::unused("common.enablePosixMode", "false", "Roost does not delete the cache folders of departed nodes"),
+    Key::for_nodes("common.ttMsgEnabled", "true"),
+    Key::for_nodes("proxy.timeTickInterval", "200"),
+    // Limits
+    Key::taken("quotaAndLimits.limits.maxCollectionNum", "65536", "limits.max_collections", LIMIT),
+    Key::taken("quotaAndLimits.limits.maxCollectionNumPerDB", "65536", "limits.max_collections_per_database", LIMIT),
+    Key::unused("quotaAndLimits.limits.maxResourceGroupNumOfQueryNode", "1024", "Roost allows 1024 resource groups"),
+    Key::for_nodes("quotaAndLimits.limits.topK", "16384").or(&["common.topKLimit"]),
+    Key::for_nodes("quotaAndLimits.limits.largeTopK", "1000000"),
+    Key::for_nodes("quotaAndLimits.limits.nq", "16384"),
+    Key::for_nodes("quotaAndLimits.limits.maxQueryResultWindow", "16384"),
+    Key::for_nodes("quotaAndLimits.limits.largeMaxQueryResultWindow", "1000000"),
+    Key::for_nodes("quotaAndLimits.limits.maxOutputSize", "104857600"),
+    Key::for_nodes("quotaAndLimits.limits.maxInsertSize", "-1"),
+    Key::for_nodes("quotaAndLimits.limits.maxGroupSize", "10"),
+    Key::for_nodes("quotaAndLimits.limits.allocRetryTimes", "15"),
+    Key::for_nodes("quotaAndLimits.limits.allocWaitInterval", "1000"),
+    Key::for_nodes("quotaAndLimits.limits.complexDeleteLimitEnable", "false"),
+    Key::same("proxy.maxNameLength", "255", "limits.max_name_bytes"),
+    Key::taken("proxy.maxCollectionDescriptionLength", "1024", "limits.max_description_bytes", LIMIT),
+    Key::taken("proxy.maxFieldNum", "64", "limits.max_fields", LIMIT),
+    Key::taken("proxy.maxVectorFieldNum", "10", "limits.max_vector_fields", Form::Computed(vector_fields)),
+    Key::taken("proxy.maxShardNum", "16", "limits.max_shards", LIMIT),
+    Key::taken("proxy.maxDimension", "32768", "limits.max_dimension", LIMIT),
+    Key::taken("proxy.maxVarCharLength", "65535", "limits.max_varchar_length", LIMIT),
+    Key::taken("proxy.maxTextLength", "2097152", "limits.max_text_length", LIMIT),
+    Key::taken("proxy.maxArrayCapacity", "4096", "limits.max_array_capacity", Form::Computed(array_capacity)),
+    Key::taken("proxy.maxUserNum", "100", "limits.max_users", LIMIT),
+    Key::taken("proxy.maxRoleNum", "10", "limits.max_roles", LIMIT),
+    Key::same("proxy.maxUsernameLength", "32", "limits.max_username_bytes"),
+    Key::same("proxy.minPasswordLength", "6", "limits.min_password_bytes"),
+    Key::taken("proxy.maxPasswordLength", "72", "limits.max_password_bytes", Form::Computed(longest_password)),
+    Key::unused("proxy.maxUserDescriptionLength", "1024", FIXED_DESCRIPTION),
+    Key::unused("proxy.maxRoleDescriptionLength", "1024", FIXED_DESCRIPTION),
+    // Users, roles and grants
+    Key::same("common.security.authorizationEnabled", "false", "security.authorization_enabled"),
+    Key::same("common.security.superUsers", "", "security.super_users"),
+    Key::same("common.security.defaultRootPassword", "Milvus", "security.default_root_password"),
+    Key::same("common.security.rootShouldBindRole", "false", "security.root_should_bind_role"),
+    Key::same("common.security.enablePublicPrivilege", "true", "security.public_privileges_enabled")
+        .or(&["proxy.enablePublicPrivilege"]),
+    Key::for_nodes("common.security.exprEnabled", "false"),
+    Key::taken(
+        "common.security.rbac.cluster.readonly.privileges",
+        BUILT_IN,
+        "security.privilege_groups.cluster_read_only",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.cluster.readwrite.privileges",
+        BUILT_IN,
+        "security.privilege_groups.cluster_read_write",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.cluster.admin.privileges",
+        BUILT_IN,
+        "security.privilege_groups.cluster_admin",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.database.readonly.privileges",
+        BUILT_IN,
+        "security.privilege_groups.database_read_only",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.database.readwrite.privileges",
+        BUILT_IN,
+        "security.privilege_groups.database_read_write",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.database.admin.privileges",
+        BUILT_IN,
+        "security.privilege_groups.database_admin",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.collection.readonly.privileges",
+        BUILT_IN,
+        "security.privilege_groups.collection_read_only",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.collection.readwrite.privileges",
+        BUILT_IN,
+        "security.privilege_groups.collection_read_write",
+        GROUP,
+    ),
+    Key::taken(
+        "common.security.rbac.collection.admin.privileges",
+        BUILT_IN,
+        "security.privilege_groups.collection_admin",
+        GROUP,
+    ),
+    Key::taken("common.security.readonly.privileges", "", "security.privilege_groups.read_only", OLD_GROUP),
+    Key::taken("common.security.readwrite.privileges", "", "security.privilege_groups.read_write", OLD_GROUP),
+    Key::taken("common.security.admin.privileges", "", "security.privilege_groups.admin", OLD_GROUP),
+    Key::refused("builtinRoles.enable", "false", "Roost creates no roles from settings: create and grant them once"),
+    Key::unused("builtinRoles.roles", "{}", "it counts only with builtinRoles.enable"),
+];
+
+/// Operators write huge numbers for no limit. Roost's highest limit means the same.
+fn limit(text: &str) -> Result<i128, String> {
+    Ok(value::integer(text)?.min(LIMIT_MAX.into()))
+}
+
+fn capacity(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    Ok(Some(limit(text)?.max(512).to_string()))
+}
+
+/// More vector fields than fields cannot exist.
+fn vector_fields(text: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
+    let vectors = limit(text)?;
+    let fields = limit(&other("proxy.maxFieldNum")).unwrap_or(vectors);
+    Ok(Some(vectors.min(fields).to_string()))
+}
+
+fn array_capacity(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    let given = limit(text)?;
+    Ok(Some(if given > 0 { given } else { 4096 }.to_string()))
+}
+
+fn longest_password(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    let given = usize::try_from(value::integer(text)?).ok().filter(|bytes| (1..=BCRYPT_BYTES_MAX).contains(bytes));
+    Ok(Some(given.unwrap_or(BCRYPT_BYTES_MAX).to_string()))
+}
+
+/// Seconds. With 0 or less, rows never expire.
+fn expiration(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    let ms = value::integer(text)?.saturating_mul(1000);
+    Ok(Some(ms.clamp(0, i64::MAX.into()).to_string()))
+}
+
+fn group(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    match text.trim() {
+        BUILT_IN => Ok(Some(list(Vec::new()))),
+        // As a setting, the empty list would give the group all its usual privileges.
+        "" => Err("a built-in group needs at least one privilege".to_owned()),
+        names => Ok(Some(list(names.split(',').map(str::trim).collect()))),
+    }
+}
+
+/// The lists of the groups for grants by object type hold the stored names of privileges.
+fn old_group(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    let mut names = Vec::new();
+    for stored in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+        let name = stored.strip_prefix("Privilege");
+        names.push(name.ok_or_else(|| format!("`{stored}` is not a name such as PrivilegeSearch"))?);
+    }
+    Ok(Some(list(names)))
+}
+
+fn list(names: Vec<&str>) -> String {
+    serde_json::Value::from(names).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::config::{Config, Overrides, Sources};
+
+    /// Returns the settings with these keys of Milvus, or the error.
+    fn resolved(base: Config, keys: &[(&str, &str)]) -> Result<Value, String> {
+        let milvus = keys.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let resolved = Sources::of(base).resolve(&Overrides { milvus, ..Overrides::default() });
+        resolved.map(|resolved| serde_json::to_value(resolved.config).unwrap()).map_err(|error| error.to_string())
+    }
+
+    fn base() -> Config {
+        Config::dev(Some("/nowhere".into())).unwrap()
+    }
+
+    #[track_caller]
+    fn assert_gives(keys: &[(&str, &str)], pointer: &str, expected: Value) {
+        assert_eq!(resolved(base(), keys).unwrap().pointer(pointer), Some(&expected), "{keys:?}");
+    }
+
+    #[test]
+    fn limits_are_cleaned_as_in_milvus() {
+        for (name, value, pointer, expected) in [
+            ("rootCoord.maxGeneralCapacity", "7", "/limits/max_general_capacity", json!(512)),
+            ("rootCoord.maxPartitionNum", "9999999999", "/limits/max_partitions", json!(1 << 28)),
+            ("proxy.maxFieldNum", "8", "/limits/max_vector_fields", json!(8)),
+            ("proxy.maxPasswordLength", "256", "/limits/max_password_bytes", json!(72)),
+            ("proxy.maxArrayCapacity", "0", "/limits/max_array_capacity", json!(4096)),
+            ("common.entityExpiration", "60", "/compaction/default_ttl_ms", json!(60_000)),
+            ("common.entityExpiration", "-5", "/compaction/default_ttl_ms", json!(0)),
+        ] {
+            assert_gives(&[(name, value)], pointer, expected);
+        }
+    }
+
+    #[test]
+    fn quotas_are_cleaned_as_in_milvus() {
+        for (name, value, pointer, expected) in [
+            ("enabled", "true", "enabled", json!(null)),
+            ("enabled", "false", "enabled", json!(false)),
+            ("quotaCenterCollectInterval", "0.5", "collect_interval_ms", json!(3000)),
+            ("quotaCenterCollectInterval", "5", "collect_interval_ms", json!(5000)),
+            ("dml.insertRate.max", "8", "dml/insert/collection", json!(8.0)),
+            ("dml.insertRate.collection.min", "-1", "dml/insert_min", json!(0.0)),
+        ] {
+            assert_gives(&[(&format!("quotaAndLimits.{name}"), value)], &format!("/quota/{pointer}"), expected);
+        }
+        let above = [("quotaAndLimits.dml.insertRate.max", "8"), ("quotaAndLimits.dml.insertRate.collection.min", "9")];
+        assert_gives(&above, "/quota/dml/insert_min", json!(0.0));
+    }
+
+    #[test]
+    fn one_key_of_a_protection_is_enough() {
+        for (name, value, pointer, expected) in [
+            ("deleteBufferSizeProtection.enabled", "true", "deleted_bytes/high", json!(256 << 20)),
+            ("l0SegmentsRowCountProtection.lowWaterLevel", "60000000", "level0_rows/high", json!(60_000_001)),
+            ("memProtection.dataNodeMemoryLowWaterLevel", "85", "memory/data_node_low", json!(0.85)),
+            ("memProtection.dataNodeMemoryHighWaterLevel", "0.5", "memory/data_node_high", json!(0.95)),
+            ("memProtection.queryNodeMemoryLowWaterLevel", "1", "memory/query_node_high", json!(1.0)),
+            ("diskProtection.diskQuota", "100", "disk/database", json!(100.0)),
+            ("ttProtection.maxTimeTickDelay", "300", "time_tick/max_delay_ms", json!(300_000)),
+        ] {
+            let name = format!("quotaAndLimits.limitWriting.{name}");
+            assert_gives(&[(&name, value)], &format!("/quota/protections/{pointer}"), expected);
+        }
+    }
+
+    #[test]
+    fn a_key_leaves_a_setting_alone_that_it_does_not_change() {
+        let mut own = base();
+        own.limits.max_vector_fields = 4;
+        let settings = resolved(own, &[("proxy.maxFieldNum", "100")]).unwrap();
+        assert_eq!(settings["limits"]["max_vector_fields"], 4);
+    }
+
+    #[test]
+    fn groups_get_only_real_privileges() {
+        const GROUP: &str = "common.security.rbac.database.admin.privileges";
+        assert_gives(&[(GROUP, "Load, Flush")], "/security/privilege_groups/database_admin", json!(["Load", "Flush"]));
+        let old = [("common.security.readonly.privileges", "PrivilegeQuery")];
+        assert_gives(&old, "/security/privilege_groups/read_only", json!(["Query"]));
+        for (name, value, reason) in [
+            (GROUP, "", "at least one privilege"),
+            (GROUP, "Serch", "`Serch` is not a single privilege"),
+            (GROUP, "All", "`All` is not a single privilege"),
+            ("builtinRoles.enable", "true", "creates no roles"),
+            ("proxy.maxNameLength", "256", "must be at most 255"),
+            ("common.defaultPartitionName", "a b", "must have 1 to 240"),
+        ] {
+            let error = resolved(base(), &[(name, value)]).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}
