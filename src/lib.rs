@@ -34,12 +34,15 @@ pub use roost_streamingcoord as streamingcoord;
 
 pub mod limits;
 
+pub mod settings;
+
 pub mod monitor;
 
 pub mod etcd;
 
 pub mod dataplane;
 pub mod gateway;
+pub mod management;
 
 pub mod server;
 

@@ -1,5 +1,5 @@
 //! The HTTP listener, for monitoring: `/metrics`, and probes under the names that Milvus and Kubernetes use. Probes are
-//! at the client port too, with what etcd has there.
+//! at the client port too, with what etcd has there. `management` adds its routes to the listener.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::etcd::{CLUSTER_VERSION, VERSION};
 /// OpenMetrics, the format that Prometheus requests.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Returns a router with all paths of the listener.
+/// Returns a router with the paths that are open to all.
 pub fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
     probes(health).route("/metrics", get(async move || print(&metrics)))
 }

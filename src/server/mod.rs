@@ -9,6 +9,7 @@
 //! |          |                         |                            | Admin, DataCoord, QueryCoord, Data       |
 //! | peer     | the other nodes         | secret                     | Raft, and all of the above, forwarded    |
 //! | http     | monitoring              | none                       | metrics and probes                       |
+//! | http     | Milvus' tools           | trusted network, or secret | the routes below `/management`           |
 //!
 //! The first two also serve gRPC health and reflection. The secret is required beyond loopback, and with users on
 //! loopback too.
@@ -16,10 +17,12 @@
 mod admission;
 mod authority;
 mod components;
+mod config_command;
 mod etcd;
 pub mod http;
 pub mod ingress;
 mod listener;
+mod management;
 mod node;
 mod process;
 mod services;
@@ -142,6 +145,7 @@ pub async fn run(
     let client = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
     let internal = services::internal(&node, health)?;
+    let management = management::router(&node, internal.clone());
     let checks = ServiceBuilder::new().layer(node.internal_secret.clone()).layer(node.addressee.clone());
     let serving = builder().layer(checks.layer(ingress(Side::Internal)).into_inner()).add_routes(internal);
     let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
@@ -158,7 +162,8 @@ pub async fn run(
     let calls = demux(connections, raft.appends);
     let peer = raft_runtime.spawn(serving.serve_with_incoming_shutdown(calls, stopped(&peers_stop)));
 
-    let router = http::router(node.services.health.clone(), node.services.metrics.clone());
+    let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(management);
+    let router = router.into_make_service_with_connect_info::<management::Ends>();
     let probes = axum::serve(listeners.http, router).with_graceful_shutdown(stopped(&peers_stop));
     let http = tokio::spawn(probes.into_future());
     let tasks = tokio::spawn(leader::run(node.services.proposer.clone(), node.leader_tasks()));

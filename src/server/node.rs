@@ -27,10 +27,12 @@ use super::etcd::{Etcd, EtcdSettings};
 use super::ingress::{Denials, ForClients, Ingress, Methods, MethodsError};
 use crate::gateway::Gateway;
 use crate::monitor::Monitor;
+use crate::settings::{Base, Follower, Settings};
 
 /// The parts of a node that serve calls and run tasks.
 pub struct Node {
-    pub(super) services: Services,
+    pub(super) services: Arc<Services>,
+    pub(super) settings: Arc<Follower>,
     pub(super) components: Vec<Arc<dyn Component>>,
     /// This and `etcd` are the services of the client listener.
     pub(super) gateway: Gateway,
@@ -52,11 +54,12 @@ impl Node {
         config: &Config,
         etcd: EtcdSettings,
         host: Arc<dyn admin::Node>,
-        extensions: &Extensions,
+        base: &Base,
     ) -> Result<Self, MethodsError> {
+        let settings = Follower::new(&services, base.clone());
         let Services { replica, peers, metrics, .. } = &services;
         let (stop_calls, calls_stop) = shutdown::channel();
-        let (mut components, gateway) = coordinators(&services, config, host.clone(), extensions)?;
+        let (mut components, gateway) = coordinators(&services, config, host.clone(), &base.extensions, &settings)?;
         let logins = Logins::new(replica.clone(), peers.clone(), config.cluster.trusted_networks.clone());
         let proxies = Arc::new(MilvusProxies::new(&services, config, &etcd));
         let workers = Workers::new(&services, config, etcd.publish, calls_stop.clone());
@@ -76,7 +79,7 @@ impl Node {
         });
         let clients = ForClients {
             guard: guard(&services),
-            gate: gateway.gate.clone(),
+            gate: Some(gateway.gate.clone()),
             data_plane: Some(proxies.data_plane.clone()),
             health: Some(services.health.clone()),
             etcd: etcd.api.as_ref().map(|api| api.guard().clone()),
@@ -100,7 +103,8 @@ impl Node {
                 .except(exemptions),
             peer_secret: ClusterSecretLayer::new(secret).except(Arc::new(NoExemptions(Denials::default()))),
             addressee: AddresseeLayer::new(replica.clone(), config.names().cluster, &config.etcd.root_path),
-            services,
+            services: Arc::new(services),
+            settings,
             components,
             gateway,
             etcd,
@@ -128,6 +132,7 @@ fn coordinators(
     config: &Config,
     host: Arc<dyn admin::Node>,
     extensions: &Extensions,
+    settings: &Arc<Follower>,
 ) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodsError> {
     let streamingcoord = StreamingCoord::new(services, config, extensions);
     let datacoord = DataCoord::new(services, config, streamingcoord.writer());
@@ -136,7 +141,7 @@ fn coordinators(
     let backups = Backups::new(services, config);
     backups.take_from(host.clone());
     let admin = AdminService::new(host, Arc::new(MemberCalls::new(services.peers.clone())));
-    let monitor = Monitor::new(services, config, rootcoord.clone(), backups.clone(), admin.clone());
+    let monitor = Monitor::new(services, config, rootcoord.clone(), backups.clone(), admin.clone(), settings.clone());
     let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), gate(services)?);
     let components: Vec<Arc<dyn Component>> = vec![
         Arc::new(streamingcoord),
@@ -146,6 +151,7 @@ fn coordinators(
         Arc::new(backups),
         Arc::new(admin),
         Arc::new(monitor),
+        Arc::new(Settings::new(services, settings.clone())),
     ];
     Ok((components, gateway))
 }
@@ -157,14 +163,10 @@ pub(super) fn tables(components: &[Arc<dyn Component>]) -> Vec<MethodTable> {
     tables
 }
 
-/// Returns `None` if quotas are off.
-fn gate(services: &Services) -> Result<Option<Arc<Gate>>, prost::DecodeError> {
-    let Services { replica, quota, metrics, .. } = services;
-    if !quota.is_on() {
-        return Ok(None);
-    }
-    let gate = Gate::new(replica.clone(), Arc::new(SystemClock::default()), quota.clone(), &Gateway::METHODS, metrics)?;
-    Ok(Some(Arc::new(gate)))
+fn gate(services: &Services) -> Result<Arc<Gate>, prost::DecodeError> {
+    let Services { replica, config, metrics, .. } = services;
+    let clock = Arc::new(SystemClock::default());
+    Ok(Arc::new(Gate::new(replica.clone(), clock, config.clone(), &Gateway::METHODS, metrics)?))
 }
 
 /// Returns `None` if every client may do everything.

@@ -7,6 +7,7 @@
 mod ask;
 mod chunks;
 mod error;
+pub mod gc_ticket;
 mod health;
 mod host;
 mod invariant;
@@ -16,6 +17,7 @@ mod member;
 pub mod moved;
 mod node;
 pub mod operations;
+mod other_members;
 pub mod pages;
 pub mod readiness;
 mod replace;

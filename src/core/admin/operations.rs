@@ -2,15 +2,18 @@
 //! names of its channels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use arc_swap::ArcSwap;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::other_members;
 use super::pages::{PageRequest, bounded};
 use crate::cluster::call_error::CallError;
+use crate::cluster::peers::Peers;
 use crate::cluster::replica::Replica;
 use crate::error::Rejection;
 use crate::nodes::milvus_channel::dial;
@@ -40,24 +43,26 @@ const TIME_FORMAT: &str = "%Y-%m-%d %H:%M:%S%.6f +0000 UTC";
 /// The information that one node has about itself.
 pub struct Operations {
     replica: Arc<dyn Replica>,
-    settings: OnceLock<BTreeMap<String, String>>,
+    peers: Arc<Peers>,
+    settings: ArcSwap<BTreeMap<String, String>>,
     machine: Machine,
     started: SystemTime,
 }
 
 impl Operations {
-    pub fn new(replica: Arc<dyn Replica>) -> Arc<Self> {
+    pub fn new(replica: Arc<dyn Replica>, peers: Arc<Peers>) -> Arc<Self> {
         Arc::new(Operations {
             replica,
-            settings: OnceLock::new(),
+            peers,
+            settings: ArcSwap::default(),
             machine: Machine::default(),
             started: SystemTime::now(),
         })
     }
 
-    /// Sets the configuration of this node, by name. Later calls have no effect.
+    /// Replaces the settings in force on this node, by name.
     pub fn know(&self, settings: BTreeMap<String, String>) {
-        let _ = self.settings.set(settings);
+        self.settings.store(Arc::new(settings));
     }
 
     /// Returns the settings of this node whose name contains the pattern, ignoring case.
@@ -66,7 +71,8 @@ impl Operations {
         asked: &CallContext<ShowConfigurationsRequest>,
     ) -> Result<ShowConfigurationsResponse, CallError> {
         let pattern = asked.message.pattern.to_lowercase();
-        let wanted = self.settings.get().into_iter().flatten().filter(|(key, _)| key.to_lowercase().contains(&pattern));
+        let settings = self.settings.load_full();
+        let wanted = settings.iter().filter(|(key, _)| key.to_lowercase().contains(&pattern));
         let configuations =
             wanted.map(|(key, value)| KeyValuePair { key: key.clone(), value: value.clone() }).collect();
         Ok(ShowConfigurationsResponse { status: Some(common::Status::default()), configuations })
@@ -78,10 +84,15 @@ impl Operations {
         asked: &CallContext<GetMetricsRequest>,
     ) -> Result<GetMetricsResponse, CallError> {
         check_metric(&asked.message.request)?;
-        Ok(self.reply("mixcoord", &json!({ "nodes_info": self.topology().await? })))
+        let nodes = if PageRequest::parse(&asked.message.request)?.place == other_members::ALONE {
+            vec![json!({ "infos": self.infos(other_members::ROLE) })]
+        } else {
+            self.topology().await?
+        };
+        Ok(self.reply("mixcoord", &json!({ "nodes_info": nodes })))
     }
 
-    /// Returns this node as Milvus' three coordinators, and all workers with their own reports.
+    /// Returns this node as Milvus' three coordinators, and the other members and all workers with their own reports.
     async fn topology(&self) -> Result<Vec<Value>, CallError> {
         let mut workers = self.replica.view()?.workers()?;
         let reads: BTreeSet<i64> =
@@ -102,7 +113,9 @@ impl Operations {
             json!({ "identifier": id, "connected": edges, "infos": self.infos(role) })
         };
         let mut nodes: Vec<Value> = COORDINATORS.iter().map(coordinator).collect();
-        let infos = self.infos_of(&workers).await;
+        let others = other_members::nodes(self.replica.as_ref(), &self.peers);
+        let (others, infos) = futures::future::join(others, self.infos_of(&workers)).await;
+        nodes.extend(others);
         let node =
             |(worker, infos): (&Worker, Value)| json!({ "identifier": worker.id, "connected": [], "infos": infos });
         nodes.extend(workers.iter().zip(infos).map(node));
@@ -147,7 +160,7 @@ impl Operations {
     }
 
     async fn ask(&self, worker: &Worker, request: &str) -> Result<Value, String> {
-        let channel = dial(self.cluster(), worker.id, &worker.address, limits::PROXY_CALL_WAIT);
+        let channel = dial(&self.cluster(), worker.id, &worker.address, limits::PROXY_CALL_WAIT);
         let asking = load::answer(channel.map_err(|error| error.to_string())?, worker.role(), request);
         let text = timeout(limits::PROXY_CALL_WAIT, asking).await.map_err(|_| "no answer in time".to_owned())??;
         if text.is_empty() { Ok(Value::Null) } else { serde_json::from_str(&text).map_err(|error| error.to_string()) }
@@ -171,9 +184,9 @@ impl Operations {
     }
 
     /// Returns Milvus' name of the cluster.
-    fn cluster(&self) -> &str {
+    fn cluster(&self) -> String {
         let (setting, usual) = CLUSTER;
-        self.settings.get().and_then(|settings| settings.get(setting)).map_or(usual, String::as_str)
+        self.settings.load().get(setting).map_or(usual, String::as_str).to_owned()
     }
 
     /// Returns metrics in the form of DataCoord. `quota` holds the sizes on which other coordinators base their quotas.

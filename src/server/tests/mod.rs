@@ -14,12 +14,14 @@ mod index_calls;
 mod listeners;
 mod listings;
 mod locks;
+mod management;
 mod names;
 mod proxies;
 mod quota;
 mod replication;
 mod rootcoord;
 mod sessions;
+mod settings;
 mod streaming;
 mod timestamps;
 
@@ -32,7 +34,7 @@ use roost_core::admin::testing::MemoryNode;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::peers::secret_proof;
 use roost_core::cluster::replica::Peer;
-use roost_core::config::{Config, Quota, Secret, Security};
+use roost_core::config::{Config, LiveConfig, Quota, Secret, Security};
 use roost_core::nodes::Publish;
 use roost_core::pb::admin::admin_client::AdminClient;
 use roost_core::pb::common::{self, KeyValuePair};
@@ -55,11 +57,13 @@ use super::*;
 use crate::dataplane::ProxyAddresses;
 use crate::etcd::access::Guard;
 use crate::server::ingress::{Methods, MethodsError};
+use crate::settings::Base;
 
 const SECRET: &str = "one for all";
 
 struct Running {
     replica: Arc<SoloReplica>,
+    config: LiveConfig,
     client: String,
     internal: String,
     peer: String,
@@ -142,14 +146,13 @@ async fn cluster_before(
             proxies: proxies.clone(),
         };
         let services = Services::new(replica.clone(), &config, id);
-        let shown = [("raft.heartbeat_ms", "100"), ("rootCoord.maxPartitionNum", "1024")];
-        services.operations.know(shown.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
-        let node = Node::new(services, &config, etcd, admin.clone(), &Extensions::default()).unwrap();
+        let live = services.config.clone();
+        let node = Node::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
         let raft = RaftServices { calls: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
         let serving = tokio::spawn(async move { run(node, listeners, raft, &Handle::current(), &shutdown).await });
         let admin = admin.clone();
-        nodes.push(Running { replica, client, internal, peer, http, admin, trigger, serving });
+        nodes.push(Running { replica, config: live, client, internal, peer, http, admin, trigger, serving });
     }
     let members: Vec<Peer> = nodes
         .iter()
@@ -168,6 +171,10 @@ async fn cluster_before(
     nodes
 }
 
+fn base(config: &Config) -> Base {
+    Base { sources: roost_core::config::Sources::of(config.clone()), extensions: Extensions::default() }
+}
+
 /// Returns the tables of methods that a node has.
 pub(super) fn tables() -> Vec<MethodTable> {
     // Some callers have no runtime, and the others must not drop one.
@@ -176,13 +183,22 @@ pub(super) fn tables() -> Vec<MethodTable> {
     let _entered = RUNTIME.enter();
     let config = Config::default();
     let services = Services::new(SoloReplica::new(), &config, 1);
-    let built = Node::new(services, &config, EtcdSettings::default(), MemoryNode::leading(), &Extensions::default());
+    let built = Node::new(services, &config, EtcdSettings::default(), MemoryNode::leading(), &base(&config));
     super::node::tables(&built.unwrap().components)
 }
 
 impl Methods {
     pub(super) fn known() -> Result<Self, MethodsError> {
         Methods::new(&tables())
+    }
+}
+
+/// Changes the settings of running nodes.
+fn reconfigure(nodes: &[Running], change: impl Fn(&mut Config)) {
+    for node in nodes {
+        let mut config = Config::clone(&node.config.get());
+        change(&mut config);
+        node.config.replace(config);
     }
 }
 

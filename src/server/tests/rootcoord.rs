@@ -100,8 +100,8 @@ async fn a_node_shows_its_configuration() {
         assert_eq!(reply.status.unwrap().code, 0);
         reply.configuations.into_iter().map(|pair| (pair.key, pair.value)).collect::<Vec<_>>()
     };
-    assert_eq!(shown("").await.len(), 2);
-    assert_eq!(shown("MAXPARTITION").await, [("rootCoord.maxPartitionNum".to_owned(), "1024".to_owned())]);
+    assert_eq!(shown("").await.len(), Config::default().shown().len());
+    assert_eq!(shown("ROOTCOORD.MAXPARTITIONNUM").await, [("rootCoord.maxPartitionNum".to_owned(), "1024".to_owned())]);
     assert_eq!(shown("nothing").await, []);
 }
 
@@ -119,7 +119,7 @@ async fn a_node_reports_on_itself_and_its_machine() {
     let reply = nodes[2].milvus().await.get_metrics(request).await.unwrap().into_inner();
     let told: serde_json::Value = serde_json::from_str(&reply.response).unwrap();
     let kinds: Vec<_> = told["nodes_info"].as_array().unwrap().iter().map(|node| &node["infos"]["name"]).collect();
-    assert_eq!(kinds, ["proxy3", "rootcoord3", "datacoord3", "querycoord3"]);
+    assert_eq!(kinds, ["proxy3", "rootcoord3", "datacoord3", "querycoord3", "mixcoord1", "mixcoord2"]);
     let unknown = GetMetricsRequest { request: "{\"metric_type\":\"x\"}".into(), ..Default::default() };
     let refused = nodes[0].rootcoord().await.get_metrics(unknown).await.unwrap().into_inner().status.unwrap();
     assert_eq!((refused.code, refused.reason.as_str()), (1200, "metric not found[metric=x]"));

@@ -1,5 +1,6 @@
 //! Streaming nodes of a cluster of three whole servers: real manager services that share one log for each channel.
 
+mod management;
 mod triggers;
 mod unfenced;
 
