@@ -7,8 +7,6 @@ use tracing_subscriber::EnvFilter;
 
 use super::{Config, HostPort, Member, Problem};
 use crate::limits::{BCRYPT_BYTES_MAX, BCRYPT_COST, MAX_NAME_BYTES};
-use crate::state::PCHANNELS;
-use crate::state::limits::{MAX_PCHANNELS, MAX_TOMBSTONES, MAX_WORKER_LABELS};
 
 /// Shorter secrets can be guessed.
 const SECRET_BYTES_MIN: usize = 16;
@@ -31,17 +29,9 @@ const BATCH_COMMANDS: (usize, usize) = (1, 4096);
 /// RocksDB is very slow with less memory.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// Higher limits have no effect, because message sizes and memory are exhausted first.
-const LIMIT_MAX: u64 = 1 << 28;
+pub(super) const LIMIT_MAX: u64 = 1 << 28;
 /// Collecting more often costs more than it gains; rates older than minutes are useless.
-const COLLECT_INTERVAL_MS: (u64, u64) = (100, 600_000);
-/// Checking more often costs too much, and a channel that hangs for minutes is an outage. Recovering a long log,
-/// however, may take an hour.
-const BALANCER_MS: (u64, u64) = (50, 600_000);
-const OPERATION_MS: (u64, u64) = (50, 3_600_000);
-/// Weights are relative to each other, so a larger one is a mistake.
-const BALANCER_WEIGHT_MAX: f64 = 1000.0;
-/// Checking more often finds nothing new, and checking less often lets finished broadcasts accumulate.
-const SWEEP_INTERVAL_MS: (u64, u64) = (100, 3_600_000);
+pub(super) const COLLECT_INTERVAL_MS: (u64, u64) = (100, 600_000);
 /// A year. 0 means no limit.
 const CACHE_MS_MAX: u64 = 365 * 86_400_000;
 /// More threads would only wait for the same disk.
@@ -67,10 +57,12 @@ impl Config {
         self.check_limits(&mut found);
         self.check_quota(&mut found);
         self.milvus.check(&mut found);
-        self.check_streaming(&mut found);
-        self.check_broadcast(&mut found);
+        self.streaming.check(&mut found);
+        self.broadcast.check(&mut found);
+        self.query.check(&mut found);
         let backup = self.backup.faults(&self.object_storage, &self.node.data_dir);
-        for (key, reason) in self.object_storage.faults().into_iter().chain(self.compaction.faults()).chain(backup) {
+        let of_data = [self.compaction.faults(), self.tasks.faults(), self.index.faults()].concat();
+        for (key, reason) in self.object_storage.faults().into_iter().chain(of_data).chain(backup) {
             found.check(false, key, || reason);
         }
         self.check_security(&mut found);
@@ -276,14 +268,12 @@ impl Config {
                 format!("levels must be from 0 to 1, and the low one ({low}) below the high one ({high})")
             });
         }
-        for (levels, buffer) in [
-            ("quota.protections.deleted_rows", protections.deleted_rows),
-            ("quota.protections.deleted_bytes", protections.deleted_bytes),
-            ("quota.protections.level0_rows", protections.level0_rows),
+        for (levels, low, high) in [
+            ("quota.protections.deleted_rows", protections.deleted_rows.low, protections.deleted_rows.high),
+            ("quota.protections.deleted_bytes", protections.deleted_bytes.low, protections.deleted_bytes.high),
+            ("quota.protections.level0_rows", protections.level0_rows.low, protections.level0_rows.high),
         ] {
-            found.check(buffer.low < buffer.high, levels, || {
-                format!("the low level ({}) must be below the high one ({})", buffer.low, buffer.high)
-            });
+            found.check(low < high, levels, || format!("the low level ({low}) must be below the high one ({high})"));
         }
         for (key, part) in [
             ("quota.protections.growing_segments.min_ratio", growing.min_ratio),
@@ -293,48 +283,6 @@ impl Config {
         }
         let delay = protections.time_tick.max_delay_ms;
         found.check(delay > 0, "quota.protections.time_tick.max_delay_ms", || "must not be 0".to_owned());
-    }
-
-    fn check_streaming(&self, found: &mut Problems) {
-        let streaming = &self.streaming;
-        let most = u16::try_from(MAX_PCHANNELS).unwrap_or(u16::MAX);
-        found.check((PCHANNELS..=most).contains(&streaming.pchannels), "streaming.pchannels", || {
-            format!("{} must be from {PCHANNELS} to {most}", streaming.pchannels)
-        });
-        for (key, value, (min, max)) in [
-            ("streaming.balancer_check_interval_ms", streaming.balancer_check_interval_ms, BALANCER_MS),
-            ("streaming.balancer_operation_timeout_ms", streaming.balancer_operation_timeout_ms, OPERATION_MS),
-        ] {
-            found.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
-        }
-        for (key, value) in [
-            ("streaming.balancer_rebalance_threshold", streaming.balancer_rebalance_threshold),
-            ("streaming.balancer_moves_per_s", streaming.balancer_moves_per_s),
-        ] {
-            found.check(value.is_finite() && value >= 0.0, key, || format!("{value} must be a number of 0 or more"));
-        }
-        let most = BALANCER_WEIGHT_MAX;
-        for (name, weight) in streaming.balancer_weights.named() {
-            let key = format!("streaming.balancer_weights.{name}");
-            found.check((0.0..=most).contains(&weight), key, || format!("{weight} must be from 0 to {most}"));
-        }
-        let (labels, most) = (streaming.balancer_preferred_labels.len(), MAX_WORKER_LABELS);
-        found.check(labels <= most, "streaming.balancer_preferred_labels", || {
-            format!("{labels} labels, at most {most} are allowed")
-        });
-    }
-
-    fn check_broadcast(&self, found: &mut Problems) {
-        let broadcast = &self.broadcast;
-        let (min, max) = SWEEP_INTERVAL_MS;
-        let interval = broadcast.sweep_interval_ms;
-        found.check((min..=max).contains(&interval), "broadcast.sweep_interval_ms", || {
-            format!("{interval} must be from {min} to {max}")
-        });
-        let kept = broadcast.tombstone_max_count;
-        found.check(kept <= MAX_TOMBSTONES, "broadcast.tombstone_max_count", || {
-            format!("{kept} must be at most {MAX_TOMBSTONES}")
-        });
     }
 
     fn check_security(&self, found: &mut Problems) {
@@ -351,10 +299,13 @@ impl Config {
         found.check((least..=most).contains(&password), "security.default_root_password", || {
             format!("has {password} bytes, must have from {least} to {most}")
         });
-        let names = self.limits.max_username_bytes;
-        found.check(names <= MAX_NAME_BYTES, "limits.max_username_bytes", || {
-            format!("{names} must be at most {MAX_NAME_BYTES}")
-        });
+        for (key, bytes) in [
+            ("limits.max_username_bytes", self.limits.max_username_bytes),
+            ("limits.max_name_bytes", self.limits.max_name_bytes),
+        ] {
+            found.check(bytes <= MAX_NAME_BYTES, key, || format!("{bytes} must be at most {MAX_NAME_BYTES}"));
+        }
+        self.security.privilege_groups.check(found);
     }
 
     fn check_log(&self, found: &mut Problems) {
