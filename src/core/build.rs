@@ -71,6 +71,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for package in [".roost.monitor.v1", ".roost.serving.v1", ".roost.access.v1.CollectionUse"] {
         config.message_attribute(package, "#[derive(serde::Serialize)]");
     }
+    config.message_attribute(".roost.settings.v1", "#[derive(serde::Serialize)]");
     config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
     for (message, optional) in PRINTED_DATA {
         config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");

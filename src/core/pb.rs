@@ -21,6 +21,7 @@ pub use packages::roost::monitor::v1 as monitor;
 pub use packages::roost::relay::v1 as relay;
 pub use packages::roost::serving::v1 as serving;
 pub use packages::roost::session::v1 as session;
+pub use packages::roost::settings::v1 as settings;
 pub use packages::roost::sim::v1 as sim;
 pub use packages::roost::store::v1 as store;
 pub use packages::roost::streaming::v1 as roost_streaming;

@@ -1,14 +1,20 @@
-//! `roostctl log tail`: the committed entries, one per line.
+//! `roostctl log`: the committed entries, one per line, and the level of the nodes' own logs.
+
+use std::time::Duration;
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
+use super::config::{client, confirmations};
 use super::exit::{Failure, one_line};
+use super::option;
 use super::output::Report;
 use roost_core::pb::admin::{LogEntry, LogTailRequest};
+use roost_core::pb::settings::{SetLogLevelRequest, SetLogLevelResponse};
 
 const JSON: &str = "JSON: one object a line: {\"index\", \"term\", \"kind\": command|membership|blank|..., \"text\"}";
+const LEVEL_JSON: &str = "JSON: {\"confirmed\": [NODE], \"unconfirmed\": [{\"node\", \"reason\"}]}";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -25,10 +31,60 @@ pub enum Command {
         #[arg(short, long)]
         follow: bool,
     },
+    /// Add directives to log.level on the running nodes, in place of those that were added before
+    #[command(after_help = LEVEL_JSON)]
+    Level {
+        /// A level, or tracing directives such as roost::datacoord=debug
+        #[arg(required_unless_present = "reset")]
+        directives: Option<String>,
+        /// How long they hold, such as 10m; by default until the node restarts
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_time)]
+        time: Option<Duration>,
+        /// Only this member
+        #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+        node: Option<u64>,
+        /// Return to log.level
+        #[arg(long, conflicts_with_all = ["directives", "time"])]
+        reset: bool,
+    },
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
-    let Command::Tail { last, from, follow } = command;
+    match command {
+        Command::Tail { last, from, follow } => tail(context, last, from, follow).await,
+        Command::Level { directives, time, node, reset: _ } => {
+            let request = SetLogLevelRequest {
+                directives: directives.unwrap_or_default(),
+                duration_ms: time.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+                node: node.unwrap_or(0),
+                forwarded: false,
+            };
+            level(context, request).await
+        }
+    }
+}
+
+/// A bare number is seconds.
+fn parse_time(text: &str) -> Result<Duration, String> {
+    let time = option::duration(text, Duration::from_secs(1))?;
+    if time.as_millis() == 0 { Err("the time is shorter than 1ms".to_owned()) } else { Ok(time) }
+}
+
+async fn level(context: &Context, request: SetLogLevelRequest) -> Result<(), Failure> {
+    let session = context.dialer.any().await?;
+    let rpc = session.of(request, |channel, request| async move { client(channel).set_log_level(request).await });
+    let answer = rpc.await?;
+    context.output.print(&answer)?;
+    if answer.confirmed.is_empty() { Err(Failure::Failed("no node has changed its level".to_owned())) } else { Ok(()) }
+}
+
+impl Report for SetLogLevelResponse {
+    fn table(&self) -> String {
+        confirmations(&self.confirmed, &self.unconfirmed).join("\n")
+    }
+}
+
+async fn tail(context: &Context, last: u32, from: Option<u64>, follow: bool) -> Result<(), Failure> {
     if last == 0 && from.is_none() && !follow {
         return Ok(());
     }

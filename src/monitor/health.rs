@@ -82,6 +82,7 @@ impl Monitor {
         if let Some((problems, otherwise)) = self.backups.health()? {
             main.push(checked("cluster", "backups", unless(&problems, State::Degraded, &otherwise), Duration::ZERO));
         }
+        main.extend(self.settings().await?);
         let state = format!("{:?}", overall(&main, "parts").0);
         let checks = main.into_iter().chain(nodes).chain(collections).map(|(_, check)| check).collect();
         Ok(CheckHealthResponse { state, checks })
@@ -95,6 +96,15 @@ impl Monitor {
             }
             Err(status) => (State::Unhealthy, status.message().to_owned()),
         })
+    }
+
+    /// Returns a check only if a stored setting is not in force.
+    async fn settings(&self) -> Result<Option<Checked>, CallError> {
+        let ignored = self.settings.ignored().await?;
+        let problems: Vec<String> =
+            ignored.iter().map(|one| format!("{} is ignored: {}", one.key, one.reason)).collect();
+        let finding = (!problems.is_empty()).then(|| (State::Degraded, problems.join("; ")));
+        Ok(finding.map(|finding| checked("cluster", "settings", finding, Duration::ZERO)))
     }
 
     async fn catalogue<T>(&self, asked: &CallContext<T>) -> Result<Finding, CallError> {

@@ -35,6 +35,8 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use crate::settings::Follower;
+
 /// Maximum number of calls that wait for events on one node.
 const WAITING_MAX: usize = 256;
 
@@ -53,6 +55,7 @@ pub struct Monitor {
     root: String,
     /// Asks the members.
     admin: AdminService,
+    settings: Arc<Follower>,
     waiting: Arc<Semaphore>,
     /// Only one call at a time reads all tables.
     checking: Arc<Semaphore>,
@@ -65,6 +68,7 @@ impl Monitor {
         rootcoord: RootCoordService,
         backups: Backups,
         admin: AdminService,
+        settings: Arc<Follower>,
     ) -> Self {
         Monitor {
             replica: services.replica.clone(),
@@ -77,6 +81,7 @@ impl Monitor {
             strictness: services.strictness.clone(),
             root: config.etcd.root_path.clone(),
             admin,
+            settings,
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             checking: Arc::new(Semaphore::new(1)),
         }

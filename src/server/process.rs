@@ -10,7 +10,7 @@ use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
-use roost_core::config::{Args, Config, ConfigError, Listen};
+use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
 use roost_core::pb::admin;
 use roost_core::process::{boot_id, shutdown, telemetry};
 use roost_core::services::Services;
@@ -20,14 +20,16 @@ use roost_raft::error::StartError;
 use roost_raft::host::{BatchLimits, HostConfig};
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
 
 use super::ingress::MethodsError;
-use super::{Certificate, EtcdSettings, Extensions, Listeners, Node, RaftServices, TlsError};
+use super::{Certificate, EtcdSettings, Extensions, Listeners, Node, RaftServices, TlsError, config_command};
+use crate::settings::{Base, Follower, at_start, check_log, one_line};
 
 /// Exit code for a configuration that cannot be used.
-const EXIT_CONFIG: u8 = 2;
+pub(super) const EXIT_CONFIG: u8 = 2;
 /// How long the process waits for its last tasks.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,6 +38,9 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 enum Error {
     #[error("data directory: {0}")]
     Boot(std::io::Error),
+    /// The configuration contradicts what the cluster has stored.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
@@ -55,24 +60,29 @@ pub fn main() -> ExitCode {
 
 /// Runs `roostd`, with its flags and its configuration, and with a program's own balancer policies and interceptors.
 pub fn main_with(extensions: Extensions) -> ExitCode {
-    let config = match Config::load(&arguments()) {
-        Ok(config) => config,
-        Err(error) => return complain(&error, EXIT_CONFIG),
-    };
-    let mut problems = roost_datacoord::index_problems(&config.index);
-    problems.extend(extensions.problem(&config.streaming));
-    if !problems.is_empty() {
-        return complain(&ConfigError::Invalid { problems }, EXIT_CONFIG);
+    let args = arguments();
+    if let Some(Command::Config(command)) = args.command {
+        return config_command::run(command, &args, &extensions);
     }
-    if let Err(error) = telemetry::init(&config.log) {
-        return complain(&error, EXIT_CONFIG);
-    }
-    stop_when_raft_panics();
     let runtime = match tokio::runtime::Builder::new_multi_thread().thread_name("roost").enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return complain(&error, 1),
     };
-    let outcome = runtime.block_on(serve(&config, &extensions));
+    // From here on SIGHUP does not end the process, and one that comes during the start is not lost.
+    let hangups = match runtime.block_on(async { signal(SignalKind::hangup()) }) {
+        Ok(hangups) => hangups,
+        Err(error) => return complain(&Error::Signals(error), 1),
+    };
+    let (base, Resolved { config, warnings, .. }) = match configuration(&args, extensions) {
+        Ok(read) => read,
+        Err(error) => return complain(&error, EXIT_CONFIG),
+    };
+    if let Err(error) = telemetry::init(&config.log) {
+        return complain(&error, EXIT_CONFIG);
+    }
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    stop_when_raft_panics();
+    let outcome = runtime.block_on(serve(&config, &base, Reloads { args, hangups }));
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
     runtime.shutdown_timeout(END_TIMEOUT);
@@ -82,7 +92,35 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     }
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
+        Err(Error::Config(error)) => complain(&error, EXIT_CONFIG),
         Err(error) => complain(&error, 1),
+    }
+}
+
+fn configuration(args: &Args, extensions: Extensions) -> Result<(Base, Resolved), ConfigError> {
+    let base = Base { sources: Sources::of_process(args)?, extensions };
+    let resolved = base.resolve(&Overrides::default())?;
+    Ok((base, resolved))
+}
+
+/// What a node needs to read its files again.
+struct Reloads {
+    args: Args,
+    hangups: Signal,
+}
+
+impl Reloads {
+    async fn run(mut self, settings: Arc<Follower>) {
+        while self.hangups.recv().await.is_some() {
+            let args = self.args.clone();
+            let settings = settings.clone();
+            let reading = tokio::task::spawn_blocking(move || settings.reload(Sources::of_process(&args)?));
+            match reading.await {
+                Ok(Ok(())) => tracing::info!("SIGHUP: the configuration was read again"),
+                Ok(Err(error)) => tracing::error!(error = %one_line(&error), "SIGHUP: the settings stay as they are"),
+                Err(error) => tracing::error!(%error, "SIGHUP: the settings stay as they are"),
+            }
+        }
     }
 }
 
@@ -109,19 +147,22 @@ fn complain(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-async fn serve(config: &Config, extensions: &Extensions) -> Result<(), Error> {
+/// `config` is the node's own configuration, without the cluster's settings.
+async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Error> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
     let listeners = Listeners::bind(&config.listen).await?.offering(Certificate::of(&config.tls)?);
     let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
     let host = Host::start(host_config(config), Roost).await?;
-    let services = Services::new(Arc::new(HostReplica::new(host.clone())), config, boot);
+    let replica = Arc::new(HostReplica::new(host.clone()));
+    let config = &at_start(base, config, replica.as_ref());
+    check_log(replica.as_ref(), config)?;
+    let services = Services::new(replica, config, boot);
     services.metrics.register(|registry| host.register_metrics(registry));
-    services.operations.know(config.shown());
     let own = member(&config.this_member());
     let operated =
         Arc::new(HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone()));
-    let node = Node::new(services, config, EtcdSettings::of(config), operated.clone(), extensions)?;
+    let node = Node::new(services, config, EtcdSettings::of(config), operated.clone(), base)?;
     tracing::info!(
         node = config.node.id,
         version = VERSION,
@@ -134,12 +175,13 @@ async fn serve(config: &Config, extensions: &Extensions) -> Result<(), Error> {
         data = %config.node.data_dir.display(),
         "roostd serves"
     );
-    let mut about_membership = JoinSet::new();
-    about_membership.spawn(log_when_removed(host.clone()));
+    let mut background = JoinSet::new();
+    background.spawn(reloads.run(node.settings.clone()));
+    background.spawn(log_when_removed(host.clone()));
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
-    about_membership.spawn(check_own_addresses(config.listen.clone(), address.clone()));
+    background.spawn(check_own_addresses(config.listen.clone(), address.clone()));
     let configured = config.cluster.initial_members.iter().map(|listed| member(listed).peer).collect();
-    about_membership.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
+    background.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
     let raft = RaftServices { calls: Routes::new(host.peer_service()), appends: host.append_service() };
     let raft_runtime = host.runtime().clone();
     Ok(super::run(node, listeners, raft, &raft_runtime, &shutdown).await?)

@@ -28,6 +28,7 @@ mod recover;
 mod refusals;
 mod rows;
 mod sessions;
+mod settings;
 mod simulated_nodes;
 mod snapshot;
 mod storage_flags;

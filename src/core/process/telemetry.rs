@@ -2,9 +2,11 @@
 //! only from the configuration, not from `RUST_LOG`.
 
 use std::io::{self, IsTerminal};
+use std::sync::OnceLock;
 
 use thiserror::Error;
 use tracing_subscriber::filter::{EnvFilter, ParseError};
+use tracing_subscriber::reload;
 
 use crate::config::{Log, LogFormat};
 
@@ -29,7 +31,12 @@ const MOVED: &[(&str, &str)] = &[
     ("roost_datacoord::scalar", "roost_datacoord::index::scalar"),
 ];
 
-/// Logging could not start.
+type Reload = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
+
+/// Replaces the filter. Each statement caches whether it is disabled, so only enabled ones take the filter's lock.
+static RELOAD: OnceLock<Reload> = OnceLock::new();
+
+/// Logging could not be started or changed.
 #[derive(Debug, Error)]
 pub enum Error {
     /// `log.level` is neither a level nor a list of directives.
@@ -38,18 +45,38 @@ pub enum Error {
     /// Logging was already started in this process.
     #[error("cannot start logging: {0}")]
     Installed(Box<dyn std::error::Error + Send + Sync>),
+    /// The filter can no longer be reached.
+    #[error("cannot change the log level: {0}")]
+    Reload(#[from] reload::Error),
 }
 
 /// Starts logging for the whole process. Must be called only once.
 pub fn init(log: &Log) -> Result<(), Error> {
     let filter = filter(&log.level)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
-    match log.format {
-        // Colours are for terminals, not for files.
-        LogFormat::Text => builder.with_ansi(io::stderr().is_terminal()).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).with_current_span(true).try_init(),
-    }
-    .map_err(Error::Installed)
+    let reload: Reload = match log.format {
+        LogFormat::Text => {
+            // Colours are for terminals, not for files.
+            let builder = builder.with_ansi(io::stderr().is_terminal()).with_filter_reloading();
+            let handle = builder.reload_handle();
+            builder.try_init().map_err(Error::Installed)?;
+            Box::new(move |filter| handle.reload(filter))
+        }
+        LogFormat::Json => {
+            let builder = builder.json().flatten_event(true).with_current_span(true).with_filter_reloading();
+            let handle = builder.reload_handle();
+            builder.try_init().map_err(Error::Installed)?;
+            Box::new(move |filter| handle.reload(filter))
+        }
+    };
+    RELOAD.get_or_init(|| reload);
+    Ok(())
+}
+
+/// Replaces the directives of the log that [`init`] has started. A program with its own logging keeps its filter.
+pub fn set_level(directives: &str) -> Result<(), Error> {
+    let filter = filter(directives)?;
+    Ok(RELOAD.get().map_or(Ok(()), |reload| reload(filter))?)
 }
 
 /// Parses tracing directives. One for `roost::MODULE` also holds in the crate that defines the module, and one for a

@@ -64,6 +64,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::CheckpointsChanged { .. }
         | Event::TasksChanged { .. }
         | Event::ImportsChanged { .. }
+        | Event::SettingChanged { .. }
         | Event::GarbageChanged => Vec::new(),
     };
     Ok(things)
@@ -95,6 +96,7 @@ pub fn is_irrelevant(event: &Event) -> bool {
             | Event::CheckpointsChanged { .. }
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
+            | Event::SettingChanged { .. }
             | Event::GarbageChanged
     )
 }

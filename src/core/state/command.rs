@@ -24,6 +24,7 @@ pub use super::pchannel::PChannelCommand;
 pub use super::property::AlterCollectionProperties;
 pub use super::segment::SegmentCommand;
 pub use super::serving::ServingCommand;
+pub use super::settings::ChangeSettings;
 pub use super::task::TaskCommand;
 pub use super::tso::ExtendTso;
 pub use super::worker::WorkerCommand;
@@ -58,6 +59,7 @@ pub enum Command {
     Garbage(GarbageCommand),
     Disarm(Disarm),
     Backup(BackupCommand),
+    Settings(ChangeSettings),
 }
 
 impl Command {
@@ -91,6 +93,7 @@ impl Command {
             Command::Garbage(command) => command.name(),
             Command::Backup(command) => command.name(),
             Command::Disarm(_) => "disarm",
+            Command::Settings(_) => "change_settings",
         }
     }
 
@@ -124,6 +127,7 @@ impl Command {
             Command::Garbage(command) => command.apply(ctx),
             Command::Backup(command) => command.apply(ctx),
             Command::Disarm(command) => command.apply(ctx),
+            Command::Settings(command) => command.apply(ctx),
         }
     }
 }
@@ -159,6 +163,7 @@ impl fmt::Display for Command {
             Command::Garbage(command) => command.fmt(f),
             Command::Backup(command) => command.fmt(f),
             Command::Disarm(command) => command.fmt(f),
+            Command::Settings(command) => command.fmt(f),
         }
     }
 }

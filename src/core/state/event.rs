@@ -164,6 +164,11 @@ pub enum Event {
     ServingChanged {
         collection_id: i64,
     },
+    /// A setting of the cluster was set or removed, under Roost's name or as a key of Milvus.
+    SettingChanged {
+        name: String,
+        is_set: bool,
+    },
 }
 
 impl Event {

@@ -15,6 +15,8 @@ use crate::pb::{monitor, store};
 
 /// The first apply version that writes events.
 const SINCE: u32 = 9;
+/// The first apply version that writes events about settings.
+const SETTINGS_SINCE: u32 = 10;
 /// The number of events that are stored.
 pub const KEPT: u64 = 65_536;
 
@@ -28,8 +30,9 @@ pub const CHANNEL: &str = "channel";
 pub const NODE: &str = "node";
 pub const LOAD: &str = "load";
 pub const LEADER: &str = "leader";
-pub const KINDS: [&str; 10] =
-    [DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER];
+pub const SETTING: &str = "setting";
+pub const KINDS: [&str; 11] =
+    [DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING];
 
 /// An event that is not written yet.
 #[must_use]
@@ -98,6 +101,9 @@ pub(super) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) -> io::Res
     for at in before..ctx.events.len() {
         let draft = match &ctx.events[at] {
             Event::WorkerChanged { id } => Some(of_node(ctx, *id)?),
+            Event::SettingChanged { name, is_set } if ctx.apply_version >= SETTINGS_SINCE => {
+                Some(event(SETTING, if *is_set { "set" } else { "unset" }, name))
+            }
             change => of_catalogue(change),
         };
         draft.map_or(Ok(()), |draft| draft.write(ctx))?;

@@ -100,6 +100,7 @@ pub enum Reply {
     /// The alarm is cleared, or was not raised.
     Disarmed,
     Backup(BackupReply),
+    SettingsChanged,
 }
 
 impl Reply {

@@ -95,6 +95,10 @@ impl Node {
         self.signal("TERM");
     }
 
+    pub fn hang_up(&self) {
+        self.signal("HUP");
+    }
+
     fn signal(&self, name: &str) {
         let pid = self.child.as_ref().expect("the node is running").id().to_string();
         let done = Command::new("kill").args([&format!("-{name}"), &pid]).status().unwrap();

@@ -1,4 +1,4 @@
-//! Checks the stored replies, the events, the etcd key space, the workers and the backups.
+//! Checks the stored replies, the events, the etcd key space, the workers, the backups and the settings.
 
 use prost::Message;
 use roost_raft::kv::Space;
@@ -18,6 +18,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     keys(checker);
     workers(checker);
     backups(checker);
+    settings(checker);
 }
 
 fn replies(checker: &mut Checker<'_>) {
@@ -104,5 +105,18 @@ fn backups(checker: &mut Checker<'_>) {
     checker.only(&BACKUP_BOOK, |row, book| {
         row.counts("backups", book.count, backups);
         if book.writing.is_empty() { Ok(()) } else { row.needs(&BACKUPS, &book.writing) }
+    });
+}
+
+fn settings(checker: &mut Checker<'_>) {
+    let mut newest = 0;
+    let settings = checker.each(&SETTINGS, |_, _, setting| {
+        newest = newest.max(setting.revision);
+        Ok(())
+    });
+    checker.only(&SETTING_BOOK, |row, book| {
+        row.counts("settings", book.count, settings);
+        row.require(newest <= book.revision, "a setting is newer than the revision");
+        Ok(())
     });
 }

@@ -10,7 +10,7 @@ use super::lease;
 use super::query::QueryError;
 use super::rows::{self, key_space};
 use super::write::Writer;
-use crate::pb::etcd::api::PutRequest;
+use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::tables::LEASES;
@@ -50,6 +50,25 @@ pub fn put_all(
     let mut budget = Budget::of_command();
     for put in puts {
         writer.put(put, &mut budget)?;
+    }
+    writer.finish(events, now_ms)?;
+    Ok(())
+}
+
+/// Puts the keys that have a value and deletes the others, in one revision.
+pub fn change_all(
+    txn: &mut Txn<'_>,
+    events: &mut Vec<Event>,
+    now_ms: u64,
+    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+) -> Result<(), QueryError> {
+    let mut writer = Writer::new(txn)?;
+    let mut budget = Budget::of_command();
+    for (key, value) in changes {
+        match value {
+            Some(value) => _ = writer.put(PutRequest { key, value, ..Default::default() }, &mut budget)?,
+            None => _ = writer.delete_range(&DeleteRangeRequest { key, ..Default::default() }, &mut budget)?,
+        }
     }
     writer.finish(events, now_ms)?;
     Ok(())

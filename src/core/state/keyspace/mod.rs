@@ -16,7 +16,7 @@ mod write;
 pub use command::{KeysChanged, KeyspaceCommand, KeyspaceReply};
 pub use error::KeyspaceError;
 pub use history::skip_revisions;
-pub(in crate::state) use inside::{current, grant_new, put_all, revoke};
+pub(in crate::state) use inside::{change_all, current, grant_new, put_all, revoke};
 pub use query::{
     HashedKeys, Lease, QueryError, Revisions, changes, get, has_below, hash, lease, lease_keys, leases, range,
     read_txn, reads_only, revisions,

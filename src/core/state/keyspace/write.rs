@@ -19,7 +19,7 @@ use crate::pb::etcd::kv;
 use crate::pb::store;
 use crate::state::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EVENT_BYTES};
 use crate::state::tables::KEY_SPACE;
-use crate::state::{Event, worker};
+use crate::state::{Event, settings, worker};
 
 /// The changes of one main revision. Reads at earlier revisions do not see them. [`Writer::finish`] makes the revision
 /// current.
@@ -32,12 +32,15 @@ pub(super) struct Writer<'w, 't> {
     event_bytes: usize,
     /// Changed keys that may be sessions of worker nodes.
     sessions: Vec<Vec<u8>>,
+    /// Changed keys that may be settings of Milvus.
+    settings: Vec<Vec<u8>>,
 }
 
 impl<'w, 't> Writer<'w, 't> {
     pub fn new(txn: &'w mut Txn<'t>) -> io::Result<Self> {
         let space = key_space(txn)?;
-        Ok(Writer { txn, space, changed: 0, events: Some(Vec::new()), event_bytes: 0, sessions: Vec::new() })
+        let events = Some(Vec::new());
+        Ok(Writer { txn, space, changed: 0, events, event_bytes: 0, sessions: Vec::new(), settings: Vec::new() })
     }
 
     pub fn read(&self) -> &dyn Read {
@@ -52,7 +55,7 @@ impl<'w, 't> Writer<'w, 't> {
 
     /// Makes the changes the newest revision and emits their event. Returns the current revision.
     pub fn finish(self, events: &mut Vec<Event>, now_ms: u64) -> io::Result<i64> {
-        let Writer { txn, mut space, changed, events: changes, sessions, .. } = self;
+        let Writer { txn, mut space, changed, events: changes, sessions, settings, .. } = self;
         if changed > 0 {
             space.revision += 1;
             KEY_SPACE.put(txn, &(), &space);
@@ -62,13 +65,19 @@ impl<'w, 't> Writer<'w, 't> {
         if !sessions.is_empty() {
             worker::follow(txn, events, now_ms, &sessions)?;
         }
+        if !settings.is_empty() {
+            settings::follow(txn, events, &settings)?;
+        }
         Ok(space.revision)
     }
 
-    /// Records a key that may be a worker's session, so that the worker is updated.
+    /// Records a key that may be a worker's session or a setting, so that these follow the change.
     fn touch(&mut self, key: &[u8]) {
         if worker::may_be_session(key) {
             self.sessions.push(key.to_vec());
+        }
+        if settings::may_be_setting(key) {
+            self.settings.push(key.to_vec());
         }
     }
 

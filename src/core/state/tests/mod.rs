@@ -25,5 +25,6 @@ mod row_layout;
 mod segment;
 mod serving;
 mod session;
+mod settings;
 mod view;
 mod worker;

@@ -72,6 +72,7 @@ impl Model {
             Command::Alias(command) => self.alias(command),
             Command::Access(_) => unreachable!("access has a model of its own"),
             Command::Disarm(_) => unreachable!("the catalogue raises no alarms"),
+            Command::Settings(_) => unreachable!("settings are no part of the catalogue"),
             Command::Worker(_) => unreachable!("workers have a model of their own"),
             Command::Conditional(_) => unreachable!("a change or a refusal: collection/revision.rs has examples"),
             Command::PChannel(_) => unreachable!("pchannels have a model of their own"),

@@ -64,6 +64,11 @@ pub fn book(read: &dyn Read) -> io::Result<store::WorkerBook> {
     WORKER_BOOK.get_or_default(read, &())
 }
 
+/// Returns Milvus' root path, once a leader has set it.
+pub(super) fn root(read: &dyn Read) -> io::Result<Option<String>> {
+    Ok(session::root_of(&book(read)?.session_prefix).map(str::to_owned))
+}
+
 /// Returns the changes after the revision `after`. Revision 0 requests all workers.
 pub fn changes(read: &dyn Read, after: u64) -> io::Result<WorkerChanges> {
     let book = book(read)?;

@@ -52,6 +52,11 @@ pub fn folder(root: &str) -> String {
     format!("{root}{FOLDER}")
 }
 
+/// Returns the root path of a folder of sessions.
+pub(super) fn root_of(folder: &str) -> Option<&str> {
+    folder.strip_suffix(FOLDER)
+}
+
 /// Returns Milvus' name of a role, or an empty name for an unspecified role.
 pub fn role_name(role: WorkerRole) -> &'static str {
     ROLES.iter().find(|(known, _)| *known == role).map_or("", |(_, name)| name)

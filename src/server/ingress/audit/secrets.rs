@@ -1,5 +1,6 @@
 //! Makes callers' values fit for the log: without secrets, short, and on one line.
 
+use roost_core::config::milvus_keys;
 use serde_json::Value;
 
 const HIDDEN: &str = "(secret)";
@@ -24,7 +25,8 @@ impl Secrets {
             Value::Array(items) => items.iter_mut().for_each(|item| self.clean(item, text_bytes)),
             Value::Object(fields) => {
                 // An option is a pair of `key` and `value`.
-                let is_secret_option = fields.get("key").and_then(Value::as_str).is_some_and(is_secret);
+                let key = fields.get("key").and_then(Value::as_str);
+                let is_secret_option = key.is_some_and(|key| is_secret(key) || milvus_keys::is_secret(key));
                 for (name, field) in fields {
                     match is_secret(name) || is_secret_option && name != "key" {
                         true => self.hide(field),

@@ -1,4 +1,4 @@
-//! Random commands about the key space, workers, pchannels, broadcasts and backups.
+//! Random commands about the key space, workers, pchannels, broadcasts, backups and settings.
 
 use prost::Message;
 
@@ -9,6 +9,7 @@ use crate::pb::streaming::AckedCheckpoint;
 use crate::state::backup::{BACKUPS, BackupCommand};
 use crate::state::broadcast::{Acked, ResourceKey, Submit};
 use crate::state::keyspace::KeyspaceCommand;
+use crate::state::settings::ChangeSettings;
 use crate::state::tables::*;
 use crate::state::testing::*;
 use crate::state::tests::keyspace::support::{delete_command, delete_op, put_command, put_of, txn_command};
@@ -122,4 +123,11 @@ pub fn backups(dice: &mut Dice<'_>) -> Option<Command> {
         4 => BackupCommand::Remove { name: dice.row(&BACKUPS)?.0 },
         _ => BackupCommand::Keep(Backup { ended_ms: 1, ..dice.row(&BACKUPS)?.1 }.encode_to_vec()),
     }))
+}
+
+pub fn settings(dice: &mut Dice<'_>) -> Option<Command> {
+    let revision = dice.row(&SETTING_BOOK).map_or(0, |(_, book)| book.revision) + u64::from(dice.one_in(8));
+    let mut change = || (dice.name(&["a", "b", "c", "d"]), (!dice.one_in(3)).then(|| "v".to_owned()));
+    let own = vec![change(), change()];
+    Some(Command::Settings(ChangeSettings { revision, root: ROOT.into(), own, milvus: vec![change()] }))
 }

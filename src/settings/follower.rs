@@ -1,0 +1,171 @@
+//! Keeps the settings of one node equal to its files with the cluster's values above them.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use roost_core::admin::operations::Operations;
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::replica::Replica;
+use roost_core::config::{Config, ConfigError, LiveConfig, Overrides, Sources};
+use roost_core::error::Rejection;
+use roost_core::nodes::wal_kind;
+use roost_core::pb::settings::Ignored;
+use roost_core::process::shutdown::Shutdown;
+use roost_core::services::Services;
+use roost_core::state::Event;
+use roost_core::state::settings::{self, Stored};
+
+use super::log_level::LogLevel;
+use super::merge::{Base, Merged, one_line};
+use super::report;
+
+/// Keys of Milvus cause no event until a leader has stored the root path, so they are also read at this interval.
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The only writer of a node's [`LiveConfig`].
+pub struct Follower {
+    replica: Arc<dyn Replica>,
+    config: LiveConfig,
+    operations: Arc<Operations>,
+    pub(super) log_level: Arc<LogLevel>,
+    /// Is held from a read of the tables until its result is in force, so that an older one never replaces a newer one.
+    state: Mutex<State>,
+}
+
+/// What the settings in force were made of.
+pub(super) struct State {
+    pub base: Base,
+    pub stored: Stored,
+    pub merged: Merged,
+}
+
+/// Returns the configuration with which a node assembles its components. `own` is that of `base` alone.
+pub fn at_start(base: &Base, own: &Config, replica: &dyn Replica) -> Config {
+    let merged = read(replica, own).map_err(|error| error.to_string()).and_then(|stored| {
+        let merged = base.merge(&stored.values).map_err(|error| one_line(&error))?;
+        Ok(merged.config)
+    });
+    merged.unwrap_or_else(|error| {
+        tracing::error!(%error, "cannot read the cluster's settings; starting with this node's own");
+        own.clone()
+    })
+}
+
+/// Refuses a configuration that names another log than the cluster has used.
+pub fn check_log(replica: &dyn Replica, config: &Config) -> Result<(), ConfigError> {
+    match replica.view().and_then(|view| wal_kind::change_problem(view.as_ref(), config)) {
+        Ok(Some(problem)) => return Err(ConfigError::Invalid { problems: vec![problem] }),
+        Ok(None) => {}
+        Err(error) => tracing::error!(%error, "cannot read which log the cluster has used"),
+    }
+    Ok(())
+}
+
+fn read(replica: &dyn Replica, config: &Config) -> io::Result<Stored> {
+    settings::read(replica.view()?.as_ref(), &config.etcd.root_path)
+}
+
+impl Follower {
+    pub fn new(services: &Services, base: Base) -> Arc<Self> {
+        let running = services.config.get();
+        let merged = Merged { config: Config::clone(&running), ..Merged::default() };
+        let follower = Follower {
+            replica: services.replica.clone(),
+            config: services.config.clone(),
+            operations: services.operations.clone(),
+            log_level: LogLevel::new(services.config.clone()),
+            state: Mutex::new(State { base, stored: Stored::default(), merged }),
+        };
+        follower.operations.know(running.shown());
+        follower.log_level.apply();
+        // After an error the next read tries again, and reports it.
+        let stored = read(follower.replica.as_ref(), &running).unwrap_or_default();
+        follower.merge(&mut follower.state.lock(), stored);
+        Arc::new(follower)
+    }
+
+    /// Follows the tables until `shutdown` is requested.
+    pub(super) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        let mut changes = self.replica.changes();
+        let mut ticks = tokio::time::interval(READ_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let is_due = tokio::select! {
+                _ = shutdown.requested() => return,
+                _ = ticks.tick() => true,
+                change = changes.next() => change.may_include(|event| matches!(event, Event::SettingChanged { .. })),
+            };
+            if is_due {
+                // The conversion of an error has logged it.
+                let _ = self.with_state(|_, _| ()).await;
+            }
+        }
+    }
+
+    /// Puts what this node's tables hold in force, and then runs `work` on a thread that may block.
+    pub(super) async fn with_state<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&State, &Config) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        let follower = self.clone();
+        let working = tokio::task::spawn_blocking(move || -> io::Result<T> {
+            let mut state = follower.state.lock();
+            let stored = read(follower.replica.as_ref(), &follower.config.get())?;
+            if stored != state.stored {
+                follower.merge(&mut state, stored);
+            }
+            Ok(work(&state, &follower.config.get()))
+        });
+        let cut_off = |error| Rejection::Internal { detail: format!("the settings were not read: {error}") };
+        Ok(working.await.map_err(cut_off)??)
+    }
+
+    /// Returns the stored values that are not in force on this node.
+    pub async fn ignored(self: &Arc<Self>) -> Result<Vec<Ignored>, CallError> {
+        self.with_state(|state, _| state.merged.ignored.clone()).await
+    }
+
+    /// Takes files that were read again. After an error all settings stay as they are. Blocks.
+    pub fn reload(&self, sources: Sources) -> Result<(), ConfigError> {
+        let mut state = self.state.lock();
+        let base = Base { sources, extensions: state.base.extensions.clone() };
+        base.resolve(&Overrides::default())?.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let merged = base.merge(&state.stored.values)?;
+        check_log(self.replica.as_ref(), &merged.config)?;
+        state.base = base;
+        self.put_in_force(&mut state, merged);
+        Ok(())
+    }
+
+    fn merge(&self, state: &mut State, stored: Stored) {
+        match state.base.merge(&stored.values) {
+            Ok(merged) => self.put_in_force(state, merged),
+            Err(error) => tracing::error!(error = %one_line(&error), "cannot apply the cluster's settings"),
+        }
+        state.stored = stored;
+    }
+
+    fn put_in_force(&self, state: &mut State, merged: Merged) {
+        for Ignored { key, reason } in merged.ignored.iter().filter(|one| !state.merged.ignored.contains(one)) {
+            tracing::warn!(%key, %reason, "a setting of the cluster is ignored");
+        }
+        let running = self.config.get();
+        let next = running.with_live_settings_of(&merged.config);
+        let pending: Vec<String> = report::differences(&next, &merged.config).into_keys().collect();
+        if !pending.is_empty() {
+            tracing::warn!(keys = %pending.join(", "), "changed settings need a restart of this node");
+        }
+        let changed = report::differences(&running, &next);
+        for (key, value) in &changed {
+            tracing::info!(%key, ?value, "a setting has changed");
+        }
+        if !changed.is_empty() {
+            self.operations.know(next.shown());
+            self.config.replace(next);
+            self.log_level.apply();
+        }
+        state.merged = merged;
+    }
+}
