@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use http::Method;
+use http::{Method, StatusCode};
 use roost_core::config::milvus_keys::normalized;
 use roost_core::pb::settings::{
     Change, ChangeSettingsRequest, ChangeSettingsResponse, GetMilvusValuesRequest, GetMilvusValuesResponse, MilvusValue,
 };
+use roost_core::rpc::Proof;
 use serde_json::{Value, json};
 
 use super::request::Fields;
@@ -18,6 +19,11 @@ const GET_VALUES: &str = "/roost.settings.v1.Settings/GetMilvusValues";
 /// Takes a list `configs` of keys with values, or a single key. A key without a value is removed.
 pub(super) async fn alter(asked: &Asked<'_>) -> Answer {
     asked.require(&Method::POST)?;
+    // Settings can turn off the proxies' authorization, and make rows expire.
+    if asked.caller.proof == Proof::Address {
+        let reason = "a change of settings requires the cluster's secret (Authorization: Bearer)";
+        return Err(Failure::new(StatusCode::UNAUTHORIZED, reason));
+    }
     let request = ChangeSettingsRequest { changes: changes(&asked.json()?)?, milvus_names: true };
     let answer: ChangeSettingsResponse = asked.caller.call("alter configurations", CHANGE_SETTINGS, &request).await?;
     let mut body = super::done();

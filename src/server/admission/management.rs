@@ -50,10 +50,10 @@ impl ManagementGuard {
     }
 
     fn proof_of(&self, caller: IpAddr) -> Option<Proof> {
-        if self.networks.iter().any(|network| network.contains(caller)) {
-            return Some(Proof::Address);
+        if self.is_open_on_loopback && caller.is_loopback() {
+            return Some(Proof::None);
         }
-        (self.is_open_on_loopback && caller.is_loopback()).then_some(Proof::None)
+        self.networks.iter().any(|network| network.contains(caller)).then_some(Proof::Address)
     }
 
     /// Accepts the proof that Roost's programs send, and the secret itself, because a script cannot derive the proof.

@@ -128,3 +128,17 @@ async fn an_upgraded_cluster_and_its_restored_backup_warn_until_the_operator_swi
     ready(&cluster).await;
     assert_strict(&cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_is_not_enough_to_change_settings() {
+    let mut settings = secured();
+    settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into()));
+    let cluster = Cluster::start_with(1, settings).await;
+    let http = cluster.at(1).http;
+    let change = r#"{"key":"common.entityExpiration","value":"1"}"#;
+    let (status, answer) = post(&http, "/management/config/alter", "", change).await;
+    assert!(status == 401 && answer.contains("a change of settings requires"), "{status} {answer}");
+    let secret = format!("Bearer {SECRET}");
+    let is_accepted = async || post(&http, "/management/config/alter", &secret, change).await.0 == 200;
+    soon("the secret is enough", async || is_accepted().await.then_some(())).await;
+}
