@@ -64,7 +64,12 @@ pub fn check_log(replica: &dyn Replica, config: &Config) -> Result<(), ConfigErr
 }
 
 fn read(replica: &dyn Replica, config: &Config) -> io::Result<Stored> {
-    settings::read(replica.view()?.as_ref(), &config.etcd.root_path)
+    let view = replica.view()?;
+    // Older members ignore Milvus' keys, and all nodes must have the same settings.
+    if view.apply_version()? < settings::SINCE {
+        return Ok(Stored::default());
+    }
+    settings::read(view.as_ref(), &config.etcd.root_path)
 }
 
 impl Follower {

@@ -139,12 +139,15 @@ impl Compaction {
             ("compaction.full_ratio", self.full_ratio),
             ("compaction.expansion_ratio", self.expansion_ratio),
             ("compaction.rewrite_ratio", self.rewrite_ratio),
-            ("compaction.clustering_preferred_ratio", self.clustering_preferred_ratio),
-            ("compaction.clustering_max_ratio", self.clustering_max_ratio),
             ("compaction.data_node_memory_factor", self.data_node_memory_factor),
             ("compaction.query_node_memory_factor", self.query_node_memory_factor),
         ];
-        bounded.into_iter().filter_map(outside).chain(ratios.into_iter().filter_map(no_ratio)).collect()
+        let clustering = [
+            ("compaction.clustering_preferred_ratio", self.clustering_preferred_ratio),
+            ("compaction.clustering_max_ratio", self.clustering_max_ratio),
+        ];
+        let faults = bounded.into_iter().filter_map(outside).chain(ratios.into_iter().filter_map(no_ratio));
+        faults.chain(clustering.into_iter().filter_map(shreds)).collect()
     }
 }
 
@@ -156,6 +159,12 @@ pub(super) fn outside((key, value, range): (&'static str, u64, RangeInclusive<u6
 /// Returns the fault of a ratio that is negative or not finite.
 pub(super) fn no_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
     (!(0.0..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from 0 on")))
+}
+
+/// With a smaller part of a full segment, a clustering would make a segment for nearly every key.
+fn shreds((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
+    const LEAST: f64 = 0.01;
+    (!(LEAST..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from {LEAST} on")))
 }
 
 #[cfg(test)]

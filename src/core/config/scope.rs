@@ -53,9 +53,8 @@ const ROWS: &[Row] = &[
     row!(Restart, milvus.proxy_client_port),
     row!(Restart, milvus.refuse_unsupported_versions),
     row!(Restart, milvus.newest_version),
-    row!(Restart, security),
-    row!(Node, security.default_root_password),
-    row!(Node, security.strict),
+    // A new node would serve without passwords until it had learnt these.
+    row!(Node, security),
     row!(Restart, backup),
     row!(Node, backup.url),
     row!(Node, object_storage),
@@ -121,6 +120,7 @@ mod tests {
             assert!(!is_secret(key) || scope == Scope::Node, "{key}");
         }
         assert_eq!(Scope::of("logs.level"), None);
+        assert_eq!(Scope::of("security.authorization_enabled"), Some(Scope::Node));
     }
 
     #[test]

@@ -14,6 +14,16 @@ use super::{Args, Config, ConfigError, Given, HostPort, Listen, Origin, Problem,
 
 /// A node may report a file long after it has written it. A smaller number is probably Milvus' number of seconds.
 const MISSING_TOLERANCE_MS_LOW: u64 = 60 * 60 * 1000;
+/// Where Milvus' processes keep their data. Another value than theirs is dangerous even if theirs is the default.
+const PLACES: [&str; 7] = [
+    "etcd.root_path",
+    "milvus.cluster_name",
+    "milvus.dml_channel_prefix",
+    "object_storage.address",
+    "object_storage.bucket",
+    "object_storage.kind",
+    "object_storage.root_path",
+];
 
 /// The files, variables and flags of a node.
 #[derive(Clone, Debug)]
@@ -187,7 +197,8 @@ impl Sources {
             let Some(Entry { place, .. }) = layers.entries.get(key) else { continue };
             let is_own = matches!(place.origin, Origin::File(_) | Origin::Variable(_) | Origin::Flag(_));
             let value = weaker.get(key.as_str());
-            if is_own && value != defaults.get(key.as_str()) && value != stronger.get(key.as_str()) {
+            let matters = PLACES.contains(&key.as_str()) || value != defaults.get(key.as_str());
+            if is_own && matters && value != stronger.get(key.as_str()) {
                 let ours = quoted(key, &stronger_texts);
                 let other = quoted(key, &weaker_texts);
                 let reason = format!("{ours} from {place} overrides {other} from {}", overridden.place);

@@ -295,9 +295,10 @@ impl Config {
         found.check(least <= most && most <= BCRYPT_BYTES_MAX, "limits.max_password_bytes", || {
             format!("{most} must be from limits.min_password_bytes ({least}) to {BCRYPT_BYTES_MAX}")
         });
+        // As in Milvus, the limits hold only for passwords that clients set.
         let password = self.security.default_root_password.expose().len();
-        found.check((least..=most).contains(&password), "security.default_root_password", || {
-            format!("has {password} bytes, must have from {least} to {most}")
+        found.check((1..=BCRYPT_BYTES_MAX).contains(&password), "security.default_root_password", || {
+            format!("must have from 1 to {BCRYPT_BYTES_MAX} bytes")
         });
         for (key, bytes) in [
             ("limits.max_username_bytes", self.limits.max_username_bytes),

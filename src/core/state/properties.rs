@@ -85,7 +85,7 @@ fn properties(command: &Command) -> Properties {
         Command::AlterDatabase(_) => since(4).sent_to_secondaries(),
         Command::Disarm(_) => since(10).frees_space(),
         // A setting may be what lets the disks recover.
-        Command::Settings(_) => since(10).frees_space(),
+        Command::Settings(_) => since(super::settings::SINCE).frees_space(),
         Command::Keyspace(command) => keyspace(command),
         Command::Collection(command) => collection(command),
         Command::Conditional(command) => conditional(&command.change),

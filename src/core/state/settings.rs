@@ -18,6 +18,8 @@ use super::{Event, Reply, worker};
 use crate::error::Rejection;
 use crate::pb::store;
 
+/// The first apply version at which a cluster has settings.
+pub const SINCE: u32 = 10;
 /// What stands between Milvus' root path and the name of a setting.
 const FOLDER: &str = "/config/";
 /// Maximum number of changes in one command, and of events for one revision of the key space.

@@ -43,7 +43,7 @@ impl DataCoord {
         };
         let collection_id = param("collection_id").map(|text| number("collection id", text)).transpose()?;
         // A ticket names all collections by -1.
-        let collection_id = collection_id.unwrap_or(0).max(0);
+        let collection_id = collection_id.filter(|id| *id != -1).unwrap_or(0);
         let ticket = param("ticket").unwrap_or_default().to_owned();
         match GcCommand::try_from(*command) {
             Ok(GcCommand::Pause) => {

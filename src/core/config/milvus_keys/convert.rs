@@ -97,6 +97,11 @@ pub(super) fn number(value: &str) -> Option<f64> {
     value.parse::<f64>().ok().filter(|number| number.is_finite())
 }
 
+/// Accepts only what Milvus does, unlike Roost's own files.
+pub(super) fn integer(value: &str) -> Result<i128, String> {
+    value.parse::<i64>().map(i128::from).map_err(|_| NO_INTEGER.to_owned())
+}
+
 fn is_switch(key: &Key) -> bool {
     matches!(key.shipped, "true" | "false")
 }

@@ -4,8 +4,7 @@
 //! high one is put just above it.
 
 use super::quota::{fraction, number, ratio};
-use super::{Form, Key, Lookup};
-use crate::config::value;
+use super::{Form, Key, Lookup, convert};
 
 /// The watermarks that replace invalid ones.
 #[derive(Clone, Copy)]
@@ -189,7 +188,7 @@ fn high_level(text: &str, low_text: &str, usual: Watermarks) -> Result<Option<St
 }
 
 fn count(text: &str) -> Result<i128, String> {
-    Ok(value::integer(text)?.clamp(0, i64::MAX.into()))
+    Ok(convert::integer(text)?.clamp(0, i64::MAX.into()))
 }
 
 fn low_count(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {

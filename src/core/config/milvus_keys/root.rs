@@ -1,8 +1,7 @@
 //! The keys of Milvus' RootCoord, of users and grants, and of the limits that its proxy checks for the catalogue.
 
-use super::{Form, Key, Lookup};
+use super::{Form, Key, Lookup, convert};
 use crate::config::validate::LIMIT_MAX;
-use crate::config::value;
 use crate::limits::BCRYPT_BYTES_MAX;
 
 /// A limit on a number of objects or bytes.
@@ -141,7 +140,7 @@ pub(super) const KEYS: &[Key] = &[
 
 /// Operators write huge numbers for no limit. Roost's highest limit means the same.
 fn limit(text: &str) -> Result<i128, String> {
-    Ok(value::integer(text)?.min(LIMIT_MAX.into()))
+    Ok(convert::integer(text)?.min(LIMIT_MAX.into()))
 }
 
 fn capacity(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
@@ -161,13 +160,13 @@ fn array_capacity(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> 
 }
 
 fn longest_password(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    let given = usize::try_from(value::integer(text)?).ok().filter(|bytes| (1..=BCRYPT_BYTES_MAX).contains(bytes));
+    let given = usize::try_from(convert::integer(text)?).ok().filter(|bytes| (1..=BCRYPT_BYTES_MAX).contains(bytes));
     Ok(Some(given.unwrap_or(BCRYPT_BYTES_MAX).to_string()))
 }
 
 /// Seconds. With 0 or less, rows never expire.
 fn expiration(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    let ms = value::integer(text)?.saturating_mul(1000);
+    let ms = convert::integer(text)?.saturating_mul(1000);
     Ok(Some(ms.clamp(0, i64::MAX.into()).to_string()))
 }
 

@@ -152,13 +152,13 @@ fn etcd_root(value: &str, other: &Lookup<'_>) -> Setting {
     required(&format!("{start}{}", cleaned(value)), other)
 }
 
-/// The libraries stay at their levels, as they do in Milvus.
+/// The libraries stay at their levels, as they do in Milvus. The audit log stays on.
 fn log_level(value: &str, _: &Lookup<'_>) -> Setting {
     let directives = match value.to_lowercase().as_str() {
         "trace" | "debug" => "info,roost=debug,openraft=warn",
         "info" | "" => "info,openraft=warn",
-        "warn" | "warning" => "warn",
-        "error" | "dpanic" | "panic" | "fatal" => "error",
+        "warn" | "warning" => "warn,audit=info",
+        "error" | "dpanic" | "panic" | "fatal" => "error,audit=info",
         _ => return Err("must be debug, info, warn, error, panic or fatal".to_owned()),
     };
     Ok(Some(directives.to_owned()))

@@ -53,6 +53,10 @@ impl MilvusConfig {
         }
         let mut translated = config.translate(self, Some(OF_THE_CLUSTER));
         translated.given.retain(|given| !self.is_unaffected(given));
+        // Only in a file does `true` stand for the default: an operator has written this one.
+        for given in translated.given.iter_mut().filter(|given| given.key == "quota.enabled" && given.text.is_empty()) {
+            given.text = true.to_string();
+        }
         translated
     }
 

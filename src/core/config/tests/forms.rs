@@ -92,7 +92,7 @@ fn any_mix_of_forms_and_layers_gives_the_same_settings() {
 #[test]
 fn every_key_is_set_by_its_variable() {
     let member = "{id: 1, peer: 'a:1', client: 'a:2', internal: 'a:3'}";
-    let samples = ["77", "true", "false", "127.0.0.1:7", "10.0.0.0/8", "json", "local", "score", member];
+    let samples = ["77", "true", "false", "127.0.0.1:7", "10.0.0.0/8", "json", "local", "scorebased", member];
     let add = |layers: &mut Layers, key: &str, text: &str| {
         layers.add_variables(&environment(&[(&variable_of(key), text)]));
     };
@@ -144,7 +144,7 @@ fn digits_are_text_and_empty_values_are_unset() {
 #[test]
 fn an_empty_text_never_chooses_a_well_known_password() {
     let empty = refused(MINIMAL, &[("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD", "")], &[]);
-    assert_says(&empty, &["security.default_root_password: has 0 bytes"]);
+    assert_says(&empty, &["security.default_root_password: must have from 1 to 72 bytes"]);
     let comment = resolved(&format!("{MINIMAL}security:\n  default_root_password: #word\n"), &[], &[]).unwrap();
     assert_says(&warnings(&comment), &["security.default_root_password: has no value", "line 4"]);
     let anonymous = load(MINIMAL, &[("ROOST_OBJECT_STORAGE_ACCESS_KEY_ID", "")], &[]).unwrap();

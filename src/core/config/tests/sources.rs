@@ -58,6 +58,33 @@ fn overriding_a_changed_value_of_milvus_warns() {
 }
 
 #[test]
+fn another_bucket_than_the_default_of_milvus_warns() {
+    let file = format!("{MINIMAL}object_storage: {{ bucket: ours }}\n");
+    let sources = with_milvus("minio: { bucketName: a-bucket }\n", &file, &[]);
+    assert_says(&warnings(&sources.resolve(&Overrides::default()).unwrap()), &["`ours`", "overrides `a-bucket`"]);
+}
+
+#[test]
+fn a_key_of_the_cluster_keeps_quotas_on() {
+    let sources = with_milvus("minio: { port: 9000 }\n", &format!("{MINIMAL}quota: {{ enabled: true }}\n"), &[]);
+    let overrides = Overrides { milvus: environment(&[("quotaAndLimits.enabled", "true")]), ..Overrides::default() };
+    assert_eq!(sources.resolve(&overrides).unwrap().config.quota.enabled, Some(true));
+}
+
+#[test]
+fn an_expiration_that_milvus_reads_as_none_is_refused() {
+    let sources = with_milvus("common: { entityExpiration: '2.592e+06' }\n", MINIMAL, &[]);
+    let refusal = sources.resolve(&Overrides::default()).unwrap_err().to_string();
+    assert_says(&refusal, &["common.entityExpiration", "not a whole number"]);
+}
+
+#[test]
+fn longer_passwords_need_no_other_one_for_root() {
+    let sources = with_milvus("proxy: { minPasswordLength: 8 }\n", MINIMAL, &[]);
+    assert_eq!(sources.resolve(&Overrides::default()).unwrap().config.limits.min_password_bytes, 8);
+}
+
+#[test]
 fn with_milvus_a_node_listens_at_its_entry_in_the_list() {
     let resolve = |host: &str, variables: &[(&str, &str)]| {
         let file = format!(
