@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn quotas_are_cleaned_as_in_milvus() {
         for (name, value, pointer, expected) in [
-            ("enabled", "true", "enabled", json!(null)),
+            ("enabled", "true", "enabled", json!(true)),
             ("enabled", "false", "enabled", json!(false)),
             ("quotaCenterCollectInterval", "0.5", "collect_interval_ms", json!(3000)),
             ("quotaCenterCollectInterval", "5", "collect_interval_ms", json!(5000)),

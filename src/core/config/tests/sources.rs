@@ -72,6 +72,12 @@ fn a_key_of_the_cluster_keeps_quotas_on() {
 }
 
 #[test]
+fn the_shipped_switch_of_quotas_sets_nothing() {
+    let sources = with_milvus("quotaAndLimits: { enabled: true }\n", MINIMAL, &[]);
+    assert_eq!(sources.resolve(&Overrides::default()).unwrap().config.quota.enabled, None);
+}
+
+#[test]
 fn an_expiration_that_milvus_reads_as_none_is_refused() {
     let sources = with_milvus("common: { entityExpiration: '2.592e+06' }\n", MINIMAL, &[]);
     let refusal = sources.resolve(&Overrides::default()).unwrap_err().to_string();
