@@ -7,7 +7,8 @@ use rand::{Rng, SeedableRng};
 use super::{MINIMAL, assert_refused, assert_says, read, refused, resolved, warnings};
 use crate::config::ConfigError;
 
-const SECRET: &str = "Zq7Zq7Zq7Zq7Zq7Zq7";
+/// With `_`, no part of it can be in the random name of a temporary folder.
+const SECRET: &str = "Zq_Zq_Zq_Zq_Zq_Zq_";
 
 #[test]
 fn all_unknown_keys_and_bad_values_are_reported_together() {
@@ -115,10 +116,10 @@ fn a_secret_that_cannot_be_read_is_not_shown() {
         ("minio: { secretAccessKey: SECRET }", "`object_storage.secret_access_key`"),
     ] {
         let message = refused(&format!("{MINIMAL}{}\n", line.replace("SECRET", SECRET)), &[], &[]);
-        assert!(message.contains(cause) && !message.contains("Zq7"), "{line}: {message}");
+        assert!(message.contains(cause) && !message.contains("Zq_"), "{line}: {message}");
     }
     let message = refused(MINIMAL, &[("ROOST_CLUSTER_SECRT", SECRET)], &[]);
-    assert!(message.contains("ROOST_CLUSTER_SECRET") && !message.contains("Zq7"), "{message}");
+    assert!(message.contains("ROOST_CLUSTER_SECRET") && !message.contains("Zq_"), "{message}");
 }
 
 #[test]
@@ -137,12 +138,12 @@ fn no_slip_in_a_file_reveals_a_secret() {
         text.splice(at..at + random.random_range(0..2usize), slip);
         let text = String::from_iter(text).replace('@', SECRET);
         let outcome = read(&text, &[], &[]).and_then(|sources| {
-            assert!(!format!("{sources:?}").contains("Zq7"), "seed {seed}: {text}");
+            assert!(!format!("{sources:?}").contains("Zq_"), "seed {seed}: {text}");
             sources.resolve(&Default::default())
         });
         errors += usize::from(outcome.is_err());
         let told = outcome.map_or_else(|error| format!("{error} {error:?}"), |resolved| warnings(&resolved));
-        assert!(!told.contains("Zq7"), "seed {seed}: {text}\n{told}");
+        assert!(!told.contains("Zq_"), "seed {seed}: {text}\n{told}");
     }
     assert!((100..300).contains(&errors), "{errors}");
 }
