@@ -133,7 +133,7 @@ async fn an_upgraded_cluster_and_its_restored_backup_warn_until_the_operator_swi
 async fn an_address_is_not_enough_to_change_settings() {
     let mut settings = secured();
     settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into()));
-    let cluster = Cluster::start_with(1, settings).await;
+    let cluster = start(1, settings).await;
     let http = cluster.at(1).http;
     let change = r#"{"key":"common.entityExpiration","value":"1"}"#;
     let (status, answer) = post(&http, "/management/config/alter", "", change).await;
