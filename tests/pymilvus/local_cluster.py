@@ -19,6 +19,8 @@ PORTS = ((19530, 10), (22125, 10), (23125, 10), (9091, 1))
 # The ports of the simulated proxy, and of roost-sim.
 OTHER_PORTS = (19560, 22199)
 NODES = (1, 2, 3)
+# The offset of the clusters in tests/released. Nodes that start on their disks call these ports.
+RELEASED_OFFSET = 5000
 
 
 class LocalCluster:
@@ -116,11 +118,16 @@ def free_port_offset() -> int:
     """An offset whose ports are all free; below the range that outgoing connections take theirs from."""
     for _ in range(100):
         offset = random.randrange(100, 9000, 100)
-        ports = [first + step * index + offset for first, step in PORTS for index in range(len(NODES))]
-        ports += [port + offset for port in OTHER_PORTS]
-        if len(set(ports)) == len(ports) and all(is_free(port) for port in ports):
+        ports = ports_at(offset)
+        unreserved = set(ports) - set(ports_at(RELEASED_OFFSET))
+        if len(unreserved) == len(ports) and all(is_free(port) for port in ports):
             return offset
     raise RuntimeError("no free ports for three nodes")
+
+
+def ports_at(offset: int) -> list[int]:
+    ports = [first + step * index for first, step in PORTS for index in range(len(NODES))]
+    return [port + offset for port in (*ports, *OTHER_PORTS)]
 
 
 def is_free(port: int) -> bool:
