@@ -11,6 +11,13 @@ use serde_json::{Value, json};
 
 use super::*;
 
+/// Only a cluster whose members all know settings follows them.
+async fn upgraded_cluster() -> Vec<Running> {
+    let nodes = cluster().await;
+    nodes[0].replica.raise_apply_version(roost_core::state::settings::SINCE);
+    nodes
+}
+
 async fn set(node: &Running, pairs: &[(&str, &str)]) -> Result<ChangeSettingsResponse, tonic::Status> {
     let change = |(key, value): &(&str, &str)| Change { key: (*key).into(), value: Some((*value).into()) };
     let request = ChangeSettingsRequest { changes: pairs.iter().map(change).collect(), milvus_names: false };
@@ -32,7 +39,7 @@ async fn manage(node: &Running, method: &str, route: &str, body: &Value) -> (u16
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_in_force_on_all_nodes_when_the_call_returns() {
-    let nodes = cluster().await;
+    let nodes = upgraded_cluster().await;
     let answer = set(&nodes[2], &[("rootCoord.maxPartitionNum", "77"), ("tso.window_ms", "2s")]).await.unwrap();
     assert_eq!(answer.confirmed, [1, 2, 3], "{answer:?}");
     let window = answer.settings.iter().find(|setting| setting.key == "tso.window_ms").unwrap();
@@ -48,7 +55,7 @@ async fn a_change_is_in_force_on_all_nodes_when_the_call_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_changes_at_once_do_not_make_an_invalid_configuration() {
-    let nodes = cluster().await;
+    let nodes = upgraded_cluster().await;
     let raised = set(&nodes[1], &[("tso.window_ms", "40s")]);
     let lowered = set(&nodes[2], &[("tso.max_clock_ahead_ms", "20s")]);
     let (raised, lowered) = tokio::join!(raised, lowered);
@@ -57,7 +64,7 @@ async fn two_changes_at_once_do_not_make_an_invalid_configuration() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_of_the_etcd_api_take_effect_or_are_named() {
-    let nodes = cluster().await;
+    let nodes = upgraded_cluster().await;
     let mut changes = nodes[2].config.changes();
     let mut keys = KvClient::new(dial(&nodes[1].client).await);
     for (name, value) in [("minio/bucketName", "other"), ("rootCoord/maxPartitionNum", "55")] {
@@ -77,7 +84,7 @@ async fn keys_of_the_etcd_api_take_effect_or_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn milvus_routes_alter_and_get_settings() {
-    let nodes = cluster().await;
+    let nodes = upgraded_cluster().await;
     let configs = json!([{ "key": "proxy.maxShardNum", "value": "4" }, { "key": "kafka.saslPassword", "value": "p" }]);
     let (status, body) = manage(&nodes[1], "POST", "alter", &json!({ "configs": configs })).await;
     assert_eq!((status, &body["msg"]), (200, &json!("OK")), "{body}");
