@@ -1,9 +1,13 @@
-"""A cluster of real Milvus nodes with MinIO and authorization, under Roost or under Milvus' own coordinators.
+"""A cluster of real Milvus nodes with MinIO, under Roost or under Milvus' own coordinators.
 
-Its ports are fixed, so it needs the private network of scripts/lib/isolated. Apart from addresses, folders, the log,
-authorization and the manual's timeout of keep-alives, Milvus has the settings of its own milvus.yaml.
+Its ports are fixed, so it needs the private network of scripts/lib/isolated. Milvus' processes and Roost read the same
+folder of settings, and get the same variables. Those replace what belongs to a machine: addresses, ports, folders, the
+log and the login at the object store.
 """
 
+import json
+import secrets
+import shutil
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -24,11 +28,20 @@ PROXY_URI = f"http://127.0.0.1:{PROXY_PORT}"
 FIRST_PORT = 18100
 FIRST_MONITORING_PORT = 18200
 ROLES = ("streamingnode", "querynode", "datanode", "proxy")
-ROOST_SETTINGS = {
-    "ROOST_SECURITY_AUTHORIZATION_ENABLED": "true",
-    "ROOST_OBJECT_STORAGE_KIND": "remote",
-    "ROOST_OBJECT_STORAGE_ROOT_PATH": "files",
+SERVERS = {
+    "ETCD_USE_EMBED": "false",
+    "COMMON_STORAGETYPE": "remote",
+    "MINIO_ADDRESS": "localhost:9000",
+    "MINIO_ACCESSKEYID": "minioadmin",
+    "MINIO_SECRETACCESSKEY": "minioadmin",
+    "MINIO_USESSL": "false",
+    "MINIO_USEIAM": "false",
+    "MINIO_USEVIRTUALHOST": "false",
+    "KAFKA_BROKERLIST": servers.KAFKA,
+    "PROXY_PORT": str(PROXY_PORT),
 }
+# A user's configuration decides these itself. The timeout is the manual's.
+WITHOUT_CONFIGURATION = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "true", "GRPC_CLIENT_KEEPALIVETIMEOUT": "2000"}
 
 
 @dataclass(frozen=True)
@@ -39,7 +52,22 @@ class Milvus:
     configs: Path
     libraries: str
     log: str
-    settings: dict[str, str] = field(default_factory=dict)  # further environment variables
+    settings: dict[str, str] = field(default_factory=dict)  # further environment variables, which Roost gets too
+    configuration: Path | None = None  # a user's folder, whose files lie beside the shipped ones or replace them
+
+    def variables(self) -> dict[str, str]:
+        """Returns the variables that all processes have in common."""
+        chosen = {} if self.configuration else WITHOUT_CONFIGURATION
+        return SERVERS | {"MQ_TYPE": self.log} | chosen | self.settings
+
+    def configured_in(self, folder: Path) -> "Milvus":
+        """Puts the user's files and the shipped ones into one folder, as the Helm chart does."""
+        if not self.configuration:
+            return self
+        shutil.copytree(self.configs, folder)
+        for file in self.configuration.glob("*.yaml"):
+            shutil.copyfile(file, folder / file.name)
+        return replace(self, configs=folder)
 
 
 class Node(Process):
@@ -52,16 +80,12 @@ class Node(Process):
         self.query_port = self.port + 1
         monitoring_port = self._monitoring_port = FIRST_MONITORING_PORT + number
         name = f"{role}{number}"
-        settings = milvus.settings | {
+        settings = milvus.variables() | {
             "MILVUSCONF": str(milvus.configs),
             "LD_LIBRARY_PATH": milvus.libraries,
             "AWS_EC2_METADATA_DISABLED": "true",
-            "ETCD_USE_EMBED": "false",
             "ETCD_ENDPOINTS": etcd,
-            "COMMON_STORAGETYPE": "remote",
-            "COMMON_SECURITY_AUTHORIZATIONENABLED": "true",
-            "MQ_TYPE": milvus.log,
-            "GRPC_CLIENT_KEEPALIVETIMEOUT": "2000",
+            "LOG_FILE_ROOTPATH": "",
             "LOCALSTORAGE_PATH": str(home / name / "data"),
             "FUNCTION_ANALYZER_LOCAL_RESOURCE_PATH": str(home / name / "analyzer"),
             "METRICS_PORT": str(monitoring_port),
@@ -70,8 +94,6 @@ class Node(Process):
             "DATANODE_PORT": str(self.port),
             "QUERYNODE_PORT": str(self.query_port),
         }
-        if milvus.log == "kafka":
-            settings["KAFKA_BROKERLIST"] = servers.KAFKA
         command = [str(milvus.program), "run", role, "--alias", name]
         super().__init__(home / name, command, settings, lambda: answers(monitoring_port, "/healthz"))
 
@@ -84,7 +106,7 @@ class Deployment:
     def __init__(self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...]) -> None:
         """Starts the servers that the nodes need. `stack` ends them."""
         assert [name for _, name in socket.if_nameindex()] == ["lo"], "start these tests with scripts/test --milvus"
-        self.milvus = milvus
+        self.milvus = milvus.configured_in(home / "configs")
         self.home = home
         self.nodes: list[Node] = []
         self.uri = PROXY_URI
@@ -92,7 +114,9 @@ class Deployment:
         self._stack = stack
         self.store = servers.minio(home / "minio")
         self.serve(self.store)
-        servers.store().make_bucket(servers.BUCKET)
+        # Milvus' nodes create the bucket that a user's configuration names.
+        if not milvus.configuration:
+            servers.store().make_bucket(servers.BUCKET)
         if milvus.log == "kafka":
             self.serve(servers.kafka(home / "kafka"))
         ports = {FIRST_PORT + index: roles[index // 2] for index in range(2 * len(roles))}
@@ -118,12 +142,11 @@ class Deployment:
 
 class UnderRoost(Deployment):
     def start_roost(self, settings: dict[str, str]) -> None:
-        port = {"ROOST_MILVUS_PROXY_CLIENT_PORT": str(PROXY_PORT)}
-        self.roost = LocalCluster(self.home / "roost", **ROOST_SETTINGS, **port, **settings)
+        self.roost = LocalCluster(self.home / "roost", **self.milvus.variables(), **settings)
+        secret = configure(self.roost, self.milvus.configs)
         self._stack.callback(self.roost.command, "down")
         self.roost.command("up")
         self.roost.wait_for_apply_version()
-        secret = (self.roost.home / "secret").read_text().strip()
         login = {"ETCD_AUTH_ENABLED": "true", "ETCD_AUTH_USERNAME": "root", "ETCD_AUTH_PASSWORD": secret}
         self.milvus = replace(self.milvus, settings=self.milvus.settings | login)
         self.uri = self.roost.uri(NODES[0])
@@ -132,6 +155,30 @@ class UnderRoost(Deployment):
         """Waits until every node of Roost forwards calls to the proxy."""
         for node in NODES:
             eventually(f"node {node} finds the proxy", partial(forwards, self.roost.uri(node)))
+
+
+def configure(roost: LocalCluster, configs: Path) -> str:
+    """Writes files with only what is Raft's. Those of scripts/cluster would override Milvus'. Returns the secret."""
+    secret = secrets.token_hex(32)
+    listeners = ("client", "internal", "peer", "http")
+    listen = {
+        node: {name: f"127.0.0.1:{port}" for name, port in zip(listeners, roost.ports(node), strict=True)}
+        for node in NODES
+    }
+    members = [{"id": node} | {name: listen[node][name] for name in listeners[:3]} for node in NODES]
+    for node in NODES:
+        file = roost.config(node)
+        settings = {
+            "node": {"id": node, "data_dir": str(file.parent / "data")},
+            "listen": listen[node],
+            "cluster": {"secret": secret, "trusted_networks": ["127.0.0.1"], "initial_members": members},
+            "milvus": {"config_dir": str(configs)},
+        }
+        file.parent.mkdir(parents=True)
+        file.touch(0o600)
+        file.write_text(json.dumps(settings, indent=2))
+    (roost.home / "secret").write_text(secret)
+    return secret
 
 
 def forwards(uri: str) -> bool:
@@ -161,7 +208,7 @@ def under_mixcoord(milvus: Milvus, home: Path) -> Iterator[Deployment]:
         deployment = Deployment(milvus, home, stack, ROLES)
         deployment.serve(servers.etcd(home / "etcd"))
         # It may wait for a streaming node before it reports that it is healthy.
-        mixcoord = Node(milvus, home, "mixcoord", len(ROLES), servers.ETCD)
+        mixcoord = Node(deployment.milvus, home, "mixcoord", len(ROLES), servers.ETCD)
         stack.callback(mixcoord.kill)
         deployment.start_nodes(servers.ETCD)
         mixcoord.wait_until_ready()

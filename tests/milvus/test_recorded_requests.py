@@ -11,7 +11,7 @@ import differences
 import pytest
 from books import NAME
 from calls import Call, Connection
-from deployment import ROOST_SETTINGS, ROOT
+from deployment import ROOT
 from life import WAITING, Life
 from local_cluster import NODES, OTHER_PORTS, LocalCluster
 from object_stores import place
@@ -21,6 +21,11 @@ from pymilvus import MilvusClient
 
 SIM = "roost.sim.v1.Sim"
 SHOW_PARTITIONS = "milvus.proto.rootcoord.RootCoord/ShowPartitions"
+ROOST_SETTINGS = {
+    "ROOST_SECURITY_AUTHORIZATION_ENABLED": "true",
+    "ROOST_OBJECT_STORAGE_KIND": "remote",
+    "ROOST_OBJECT_STORAGE_ROOT_PATH": "files",
+}
 
 
 class SimulatedLife(Life):
