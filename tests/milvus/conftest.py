@@ -15,8 +15,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--milvus", help="the program")
     parser.addoption("--milvus-configs", help="the folder of its milvus.yaml")
     parser.addoption("--milvus-libraries", default="", help="its LD_LIBRARY_PATH")
+    parser.addoption("--milvus-backup", help="the program milvus-backup; without it, its test is skipped")
     parser.addoption("--log", default="woodpecker", choices=["woodpecker", "kafka"])
     parser.addoption("--record", action="store_true", help="keep the requests of Milvus' coordinators")
+    parser.addoption("--configuration", action="append", default=[], type=Path, help="a folder of Milvus' settings")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "configuration" in metafunc.fixturenames:
+        folders = metafunc.config.option.configuration
+        metafunc.parametrize("configuration", folders, ids=[folder.name for folder in folders])
 
 
 def pytest_configure() -> None:

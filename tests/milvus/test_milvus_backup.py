@@ -1,0 +1,147 @@
+"""milvus-backup saves and restores rows, indexes and grants, and pauses garbage collection while it copies files."""
+
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from threading import Thread
+
+import books
+import pytest
+import servers
+from books import NAME, book
+from deployment import ROOT, UnderRoost
+from life import WAITING
+from local_cluster import NODES
+from processes import PATIENCE_SECONDS
+from pymilvus import MilvusClient
+
+pytestmark = pytest.mark.real_nodes
+
+ROWS = 3000
+USER = "archivist"
+PASSWORD = "a password"
+ROLE = "archivists"
+
+
+def paused(cluster: UnderRoost) -> list[int]:
+    listed = json.loads(cluster.roost.command("ctl", "-o", "json", "gc", "list"))
+    return [int(pause["collection_id"]) for pause in listed["pauses"]]
+
+
+class Relay(HTTPServer):
+    """Passes the tool's requests to a node's management routes, and notes the paused collections after each."""
+
+    def __init__(self, cluster: UnderRoost) -> None:
+        super().__init__(("127.0.0.1", 0), Forwarder)
+        self.cluster = cluster
+        self.pauses: list[list[int]] = []
+
+
+class Forwarder(BaseHTTPRequestHandler):
+    server: Relay
+
+    def do_GET(self) -> None:
+        port = self.server.cluster.roost.ports(NODES[1])[-1]
+        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_SECONDS)) as connection:
+            connection.request("GET", self.path)
+            answer = connection.getresponse()
+            body = answer.read()
+        self.server.pauses.append(paused(self.server.cluster))
+        self.send_response(answer.status)
+        self.send_header("Content-Type", answer.getheader("Content-Type", ""))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+class Tool:
+    def __init__(self, program: Path, home: Path, relay: Relay) -> None:
+        self.program = program
+        self.home = home
+        self.relay = relay
+        user, password = ROOT.split(":")
+        port = relay.cluster.roost.ports(NODES[0])[0]
+        settings = {
+            "log": {"level": "info", "console": True},
+            "milvus": {"address": "127.0.0.1", "port": port, "user": user, "password": password},
+            "minio": {"bucketName": servers.BUCKET, "rootPath": "files", "backupRootPath": "backup"},
+            "backup": {"gcPause": {"enable": True, "address": f"http://127.0.0.1:{relay.server_port}"}},
+        }
+        (home / "backup.yaml").write_text(json.dumps(settings))
+
+    def run(self, *arguments: str) -> None:
+        """The command must succeed without a warning."""
+        command = [str(self.program), *arguments]
+        done = subprocess.run(command, cwd=self.home, env={}, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+        output = done.stdout + done.stderr
+        assert done.returncode == 0 and "[INFO]" in output, output
+        assert not re.findall(r".*\[(?:WARN|ERROR)\].*", output)
+
+
+@pytest.fixture(scope="session")
+def program(pytestconfig: pytest.Config) -> Path:
+    if not pytestconfig.option.milvus_backup:
+        pytest.skip("--milvus-backup names no program")
+    return Path(pytestconfig.option.milvus_backup)
+
+
+@pytest.fixture
+def tool(program: Path, cluster: UnderRoost, tmp_path: Path) -> Iterator[Tool]:
+    with Relay(cluster) as relay:
+        Thread(target=relay.serve_forever, daemon=True).start()
+        yield Tool(program, tmp_path, relay)
+        relay.shutdown()
+
+
+def fill(client: MilvusClient) -> set[int]:
+    """Returns the keys of the rows. The last insert and the deletes are left for the tool to flush."""
+    client.create_collection(NAME, schema=books.schema(), num_shards=2, num_partitions=2, **WAITING)
+    for index in books.INDEXES:
+        books.create_index(client, NAME, **index)
+    client.insert(NAME, [book(key) for key in range(ROWS - 100)], **WAITING)
+    client.flush(NAME, **WAITING)
+    client.insert(NAME, [book(key) for key in range(ROWS - 100, ROWS)], **WAITING)
+    deleted = range(0, ROWS, 50)
+    client.delete(NAME, ids=list(deleted), **WAITING)
+    return set(range(ROWS)) - set(deleted)
+
+
+def indexes(client: MilvusClient) -> dict[str, tuple[str, str]]:
+    described = [client.describe_index(NAME, name, **WAITING) for name in client.list_indexes(NAME, **WAITING)]
+    return {index["index_name"]: (index["field_name"], index["index_type"]) for index in described}
+
+
+def drop_user_and_role(client: MilvusClient) -> None:
+    client.drop_user(USER, **WAITING)
+    client.drop_role(ROLE, force_drop=True, **WAITING)
+
+
+@pytest.mark.parametrize("way", [[], ["--use_v2_restore"]], ids=["grpc", "rest"])
+def test_a_backup_returns_rows_indexes_and_grants(
+    tool: Tool, cluster: UnderRoost, client: MilvusClient, way: list[str]
+) -> None:
+    keys = fill(client)
+    client.create_user(USER, PASSWORD, **WAITING)
+    client.create_role(ROLE, **WAITING)
+    client.grant_role(USER, ROLE, **WAITING)
+    client.grant_privilege_v2(ROLE, "CollectionReadOnly", NAME, "default", **WAITING)
+    collection = client.describe_collection(NAME, **WAITING)["collection_id"]
+    saved_indexes = indexes(client)
+    name = f"of_{collection}"
+
+    tool.run("create", "--name", name, "--rbac")
+    assert tool.relay.pauses == [[collection], []]
+
+    client.drop_collection(NAME, **WAITING)
+    drop_user_and_role(client)
+    tool.run("restore", "--name", name, "--rebuild_index", "--rbac", *way)
+    assert indexes(client) == saved_indexes
+    client.load_collection(NAME, **WAITING)
+    reader = cluster.client(f"{USER}:{PASSWORD}")
+    assert books.search(reader) == books.expected_search(keys)
+    assert books.filter_rows(reader) == books.expected_filter(keys)
+    drop_user_and_role(client)
