@@ -21,6 +21,8 @@ const OLDEST_SUPPORTED: [u32; 3] = [2, 6, 14];
 const NEWEST_TESTED: &str = "v2.6";
 /// Leaves room for the numbers of the partitions of a partition key.
 const PARTITION_BYTES_MAX: usize = 240;
+/// Milvus has three bits for it.
+const CLUSTER_ID_MAX: u32 = 7;
 
 /// Settings shared with Milvus' processes. They must be the same on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -31,6 +33,8 @@ pub struct Milvus {
     /// `cluster`: processes reject calls that name another cluster. Defaults to `etcd.root_path`, as both have the same
     /// default in Milvus.
     pub cluster_name: Option<String>,
+    /// `common.clusterID`: keeps apart the primary keys that clusters generate.
+    pub cluster_id: u32,
     /// `rootCoordDml`: the part of a physical channel's name between the cluster's name and the number. Existing
     /// channels keep their names.
     pub dml_channel_prefix: String,
@@ -52,6 +56,7 @@ impl Default for Milvus {
         Milvus {
             config_dir: None,
             cluster_name: None,
+            cluster_id: 0,
             dml_channel_prefix: "rootcoord-dml".to_owned(),
             default_partition_name: DEFAULT_PARTITION.to_owned(),
             proxy_addresses: Vec::new(),
@@ -63,6 +68,11 @@ impl Default for Milvus {
 }
 
 impl Milvus {
+    /// Returns the bits that every generated primary key has: the cluster's id in reverse, after the sign.
+    pub fn key_prefix(&self) -> i64 {
+        (u64::from(self.cluster_id).reverse_bits() >> 1).cast_signed()
+    }
+
     pub fn supported_versions(&self) -> VersionRange {
         // The check of the settings rejects a version that cannot be read.
         let [major, minor, _] = parse_version(&self.newest_version).unwrap_or(OLDEST_SUPPORTED);
@@ -85,6 +95,8 @@ impl Milvus {
         found.check(is_partition, "milvus.default_partition_name", || {
             format!("must have 1 to {PARTITION_BYTES_MAX} letters, digits, `_` and `-`, and not begin with `-`")
         });
+        let is_id = self.cluster_id <= CLUSTER_ID_MAX;
+        found.check(is_id, "milvus.cluster_id", || format!("must be 0 to {CLUSTER_ID_MAX}"));
         found.check(*proxy_client_port != 0, "milvus.proxy_client_port", || "must not be 0".to_owned());
         found.check(proxy_addresses.len() <= PROXIES_MAX, "milvus.proxy_addresses", || {
             format!("{} addresses, at most {} are allowed", proxy_addresses.len(), PROXIES_MAX)

@@ -12,6 +12,9 @@ use crate::pb::index::StorageConfig;
 /// Running more often finds nothing new.
 const GC_INTERVAL_MS_MIN: u64 = 100;
 
+/// The placeholder for minio.ssl.tlsCACert in the shipped milvus.yaml.
+pub(super) const NO_CERTIFICATE: &str = "/path/to/public.crt";
+
 /// The location and the credentials of the storage.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -138,6 +141,11 @@ impl Default for ObjectStorage {
 }
 
 impl ObjectStorage {
+    /// Returns the file with the certificates that Roost trusts besides the system's.
+    pub(crate) fn ca_file(&self) -> Option<&str> {
+        Some(self.ssl_ca_cert.as_str()).filter(|file| !file.is_empty() && *file != NO_CERTIFICATE)
+    }
+
     /// Brings the settings into the one form that Roost uses and that it sends to nodes.
     pub(super) fn clean(&mut self) {
         self.cloud_provider = self.cloud_provider.trim().to_lowercase();

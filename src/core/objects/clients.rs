@@ -77,10 +77,7 @@ pub(super) fn secrets(settings: &ObjectStorage) -> Vec<Secret> {
 pub(super) fn options(settings: &ObjectStorage) -> Result<ClientOptions, String> {
     let wait = Duration::from_millis(settings.request_timeout_ms.max(1).into());
     let options = ClientOptions::new().with_allow_http(!settings.ssl).with_timeout(wait).with_connect_timeout(wait);
-    let file = &settings.ssl_ca_cert;
-    if file.is_empty() {
-        return Ok(options);
-    }
+    let Some(file) = settings.ca_file() else { return Ok(options) };
     let unusable = |error: &dyn std::fmt::Display| format!("object_storage.ssl_ca_cert: {file}: {error}");
     let text = std::fs::read(file).map_err(|error| unusable(&error))?;
     let certificates = Certificate::from_pem_bundle(&text).map_err(|error| unusable(&error))?;

@@ -21,13 +21,11 @@ use roost_core::state::segment::collection_of;
 use super::in_base_36;
 use crate::DataCoord;
 
-/// Milvus' common.clusterID.
-const CLUSTER_ID: &str = "0";
-
 /// The flush messages of all logs.
 pub(super) struct Written {
     /// The messages by pchannel.
     pub(super) messages: BTreeMap<String, ImmutableMessage>,
+    cluster_id: u32,
     control_channel: String,
     /// The greatest timestamp of the messages.
     pub(super) ts: u64,
@@ -36,7 +34,7 @@ pub(super) struct Written {
 impl Written {
     pub(super) fn cluster(&self) -> ClusterInfo {
         ClusterInfo {
-            cluster_id: CLUSTER_ID.to_owned(),
+            cluster_id: self.cluster_id.to_string(),
             cchannel: self.control_channel.clone(),
             pchannels: self.messages.keys().cloned().collect(),
         }
@@ -82,7 +80,8 @@ impl DataCoord {
         let message = |(vchannel, result): (String, ProduceMessageResponseResult)| {
             (message::pchannel_of(&vchannel).to_owned(), written(&properties, vchannel, result))
         };
-        Ok(Written { messages: results.into_iter().map(message).collect(), control_channel, ts })
+        let cluster_id = self.config.get().milvus.cluster_id;
+        Ok(Written { messages: results.into_iter().map(message).collect(), cluster_id, control_channel, ts })
     }
 
     /// Callers repeat this call until all vchannels are saved up to the flush of their logs.

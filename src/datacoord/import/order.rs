@@ -1,7 +1,7 @@
 //! The requests to a data node: to count the rows of files, and to write them.
 
 use prost::Message;
-use roost_core::config::{ObjectStorage, Tasks};
+use roost_core::config::{Config, ObjectStorage, Tasks};
 use roost_core::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::CollectionSchema;
@@ -41,9 +41,10 @@ pub(super) fn slots(subject: &Subject, settings: &Tasks) -> i64 {
     i64::try_from(of_memory.max(of_files).max(1)).unwrap_or(i64::MAX)
 }
 
-pub(super) fn order(subject: &Subject, slots: i64, cluster: &str, storage: &ObjectStorage) -> Order {
+pub(super) fn order(subject: &Subject, slots: i64, cluster: &str, config: &Config) -> Order {
+    let storage = &config.object_storage;
     let payload = match subject.task.writes {
-        true => write(subject, slots, cluster, storage).encode_to_vec(),
+        true => write(subject, slots, cluster, storage, config.milvus.key_prefix()).encode_to_vec(),
         false => scan(subject, slots, storage).encode_to_vec(),
     };
     Order { payload, properties: vec![("task_slot", slots.to_string())] }
@@ -66,8 +67,15 @@ pub(super) fn scan(subject: &Subject, slots: i64, storage: &ObjectStorage) -> Pr
     }
 }
 
-pub(super) fn write(subject: &Subject, slots: i64, cluster: &str, storage: &ObjectStorage) -> ImportRequest {
+pub(super) fn write(
+    subject: &Subject,
+    slots: i64,
+    cluster: &str,
+    storage: &ObjectStorage,
+    key_prefix: i64,
+) -> ImportRequest {
     let Subject { job, input, task } = subject;
+    let first_id = task.first_id | key_prefix;
     let segment = |(place, segment_id): (&store::ImportPlace, i64)| ImportRequestSegment {
         segment_id,
         partition_id: job.partitions.get(place.partition as usize).copied().unwrap_or_default(),
@@ -84,7 +92,7 @@ pub(super) fn write(subject: &Subject, slots: i64, cluster: &str, storage: &Obje
         files: files(subject),
         options: pairs(&input.options),
         ts: job.data_ts,
-        id_range: Some(IdRange { begin: task.first_id, end: task.first_id.saturating_add(task.ids) }),
+        id_range: Some(IdRange { begin: first_id, end: first_id.saturating_add(task.ids) }),
         request_segments: task.places.iter().zip(task.first_segment..).map(segment).collect(),
         storage_config: Some(storage.to_wire()),
         task_slot: slots,

@@ -44,11 +44,7 @@ pub(super) const KEYS: &[Key] = &[
     ),
     Key::unused("dataCoord.import.maxImportJobNum", "1024", "the limit of 1024 unfinished imports is fixed"),
     Key::unused("dataCoord.import.waitForIndex", "true", "an import always waits for its indexes"),
-    Key::unused(
-        "common.clusterID",
-        "0",
-        "proxies use it, but the primary keys that an import generates lack this prefix",
-    ),
+    Key::same("common.clusterID", "0", "milvus.cluster_id"),
     Key::unused("common.storage.useLoonFFI", "false", "nodes use it, but Roost's tasks never ask for this format"),
     Key::unused("dataCoord.import.scheduleInterval", "2", BY_EVENTS),
     Key::unused("dataCoord.import.checkIntervalHigh", "2", BY_EVENTS),

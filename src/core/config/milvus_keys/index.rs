@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::convert::default_of;
-use super::{Form, Key, Lookup};
+use super::{Form, Key, Lookup, diskann};
 
 const AUTO_FLOAT: &str = concat!(
     r#"{"M": 18, "efConstruction": 240, "index_type": "HNSW_SQ", "sq_type": "SQ4U", "refine": true, "#,
@@ -42,14 +42,25 @@ pub(super) const KEYS: &[Key] = &[
     Key::same("knowhere.*", "", "index.engine_params"),
     Key::same("common.DiskIndex.MaxDegree", "56", "index.diskann.max_degree"),
     Key::same("common.DiskIndex.SearchListSize", "100", "index.diskann.search_list_size"),
-    Key::same("common.DiskIndex.PQCodeBudgetGBRatio", "0.125", "index.diskann.pq_code_ratio"),
-    Key::same("common.DiskIndex.BuildNumThreadsRatio", "1", "index.diskann.build_threads_ratio"),
-    Key::same("common.DiskIndex.SearchCacheBudgetGBRatio", "0.1", "index.diskann.search_cache_ratio"),
-    Key::unused(
-        "autoIndex.params.extra",
-        "",
-        "nodes use it, but builds of DISKANN always get index.diskann.search_cache_ratio",
+    Key::taken(
+        "common.DiskIndex.PQCodeBudgetGBRatio",
+        "0.125",
+        "index.diskann.pq_code_ratio",
+        Form::Computed(diskann::pq_code_ratio),
     ),
+    Key::taken(
+        "common.DiskIndex.BuildNumThreadsRatio",
+        "1",
+        "index.diskann.build_threads_ratio",
+        Form::Computed(diskann::build_threads_ratio),
+    ),
+    Key::taken(
+        "common.DiskIndex.SearchCacheBudgetGBRatio",
+        "0.1",
+        "index.diskann.search_cache_ratio",
+        Form::Computed(diskann::search_cache_ratio),
+    ),
+    Key::taken("autoIndex.params.extra", "", "index.diskann.search_cache_ratio", Form::Computed(diskann::extra)),
     Key::for_nodes("common.DiskIndex.LoadNumThreadRatio", "8"),
     Key::for_nodes("common.DiskIndex.BeamWidthRatio", "4"),
     Key::for_nodes("autoIndex.optimize", "true"),

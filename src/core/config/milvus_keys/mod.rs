@@ -5,6 +5,7 @@ mod built_in;
 mod convert;
 mod data;
 mod data_tasks;
+mod diskann;
 mod files;
 mod index;
 mod key;

@@ -3,13 +3,13 @@
 
 use super::{Form, Key, Lookup};
 use crate::config::cloud::cleaned;
+use crate::config::object_storage::NO_CERTIFICATE;
 
 const IS_THE_STORE: &str = "Roost keeps the metadata itself";
 const OLD_CHANNEL: &str = "Roost writes only to the channels of rootCoordDml";
 const TO_STDERR: &str = "Roost logs to the standard error stream";
 const OF_THE_CHART: &str = "the Helm chart sets it, but Milvus 2.6 does not read it";
 const OF_PROXIES: &str = "only proxies have a second port";
-const NO_CERTIFICATE: &str = "/path/to/public.crt";
 
 pub(super) const KEYS: &[Key] = &[
     Key::same("common.storageType", "remote", "object_storage.kind"),
@@ -137,9 +137,11 @@ fn local_root(value: &str, other: &Lookup<'_>) -> Setting {
     Ok(is_local(other).then(|| value.to_owned()))
 }
 
-/// The shipped value names no file. Milvus then trusts the system's certificates.
-fn certificate(value: &str, _: &Lookup<'_>) -> Setting {
-    Ok(Some(if value == NO_CERTIFICATE { String::new() } else { value.to_owned() }))
+/// The shipped value names no file, but with TLS the nodes need it as it is: with an empty one, their engine would
+/// verify the store's certificate in Roost's tasks, and nowhere else.
+fn certificate(value: &str, other: &Lookup<'_>) -> Setting {
+    let is_idle = value == NO_CERTIFICATE && other("minio.useSSL") != "true";
+    Ok(Some(if is_idle { String::new() } else { value.to_owned() }))
 }
 
 fn tls_version(value: &str, _: &Lookup<'_>) -> Setting {

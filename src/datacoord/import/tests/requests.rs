@@ -1,7 +1,8 @@
 //! Requests that a coordinator of Milvus 2.6.20 sent for the same files.
 
 use prost::Message;
-use roost_core::config::Tasks;
+use roost_core::config::{Config, Tasks};
+use roost_core::pb::data::ImportRequest;
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
@@ -60,7 +61,7 @@ fn the_request_to_count_rows() {
 #[test]
 fn the_request_to_write_rows() {
     let subject = subject(true);
-    let request = order::write(&subject, order::slots(&subject, &Tasks::default()), "by-dev", &storage());
+    let request = order::write(&subject, order::slots(&subject, &Tasks::default()), "by-dev", &storage(), 0);
     assert_eq!((request.cluster_id.as_str(), request.task_slot, request.storage_version), ("by-dev", 1, 2));
     assert_eq!((request.ts, request.files.len()), (471220699877081106, 1));
     let ids = request.id_range.unwrap();
@@ -71,6 +72,17 @@ fn the_request_to_write_rows() {
         .map(|segment| (segment.segment_id, segment.partition_id, segment.vchannel.as_str()))
         .collect();
     assert_eq!(segments, [(243, 90, "v0"), (244, 88, "v1")]);
+}
+
+#[test]
+fn generated_keys_begin_with_the_id_of_the_cluster() {
+    for (cluster_id, prefix) in [(0, 0), (1, 0b100 << 60), (6, 0b011 << 60), (7, 0b111 << 60)] {
+        let mut config = Config::default();
+        config.milvus.cluster_id = cluster_id;
+        let order = order::order(&subject(true), 1, "by-dev", &config);
+        let ids = ImportRequest::decode(order.payload.as_slice()).unwrap().id_range.unwrap();
+        assert_eq!((ids.begin, ids.end), (prefix + 269, prefix + 35_339));
+    }
 }
 
 #[test]
