@@ -5,10 +5,28 @@ use std::thread::available_parallelism;
 
 use parking_lot::Mutex;
 
+/// One answer has the usage of several roles. Measured from one role to the next, it would be 0 or 100.
+const TICKS_MIN: u64 = 100;
+
 /// The host's statistics. CPU usage is measured between two calls.
 #[derive(Debug, Default)]
 pub struct Machine {
-    last: Mutex<CpuTime>,
+    last: Mutex<Measurement>,
+}
+
+#[derive(Debug, Default)]
+struct Measurement {
+    end: CpuTime,
+    percent: f64,
+}
+
+impl Measurement {
+    fn renew(&mut self, now: CpuTime) -> f64 {
+        if now.all.abs_diff(self.end.all) >= TICKS_MIN {
+            *self = Measurement { end: now, percent: busy_percent(self.end, now) };
+        }
+        self.percent
+    }
 }
 
 /// CPU time since the host started, in ticks of all cores.
@@ -24,11 +42,10 @@ impl Machine {
     }
 
     /// CPU usage of all cores since the previous call, from 0 to 100. The first call returns the usage since the host
-    /// started.
+    /// started, and one that follows another at once repeats its result.
     pub fn cpu_percent(&self) -> f64 {
         let now = fs::read_to_string("/proc/stat").ok().and_then(|text| cpu_time(&text)).unwrap_or_default();
-        let before = std::mem::replace(&mut *self.last.lock(), now);
-        busy_percent(before, now)
+        self.last.lock().renew(now)
     }
 
     /// The host's memory, or 0 if unknown.
@@ -79,6 +96,14 @@ mod tests {
         assert!(machine.cores() >= 1);
         assert!(machine.memory_bytes() > machine.used_bytes() && machine.used_bytes() > 1 << 20);
         assert!((0.0..=100.0).contains(&machine.cpu_percent()));
+    }
+
+    #[test]
+    fn calls_in_a_row_share_one_measurement() {
+        let mut last = Measurement::default();
+        assert_eq!(last.renew(CpuTime { idle: 80, all: 100 }), 20.0);
+        assert_eq!(last.renew(CpuTime { idle: 80, all: 101 }), 20.0);
+        assert_eq!(last.renew(CpuTime { idle: 130, all: 200 }), 50.0);
     }
 
     #[test]
