@@ -85,13 +85,13 @@ fn report(
 
 fn check(base: &Base) -> Report {
     let milvus = base.sources.milvus();
-    let (origins, mut warnings, error) = match base.resolve(&Overrides::default()) {
-        Ok(Resolved { origins, warnings, .. }) => (origins, warnings, None),
-        Err(error) => (BTreeMap::new(), milvus.settings().warnings, Some(error)),
+    let (mut warnings, error) = match base.resolve(&Overrides::default()) {
+        Ok(resolved) => (resolved.warnings, None),
+        Err(error) => (milvus.settings().warnings, Some(error)),
     };
     let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
     for changed in milvus.changed() {
-        let (group, line) = describe(&changed, &origins);
+        let (group, line) = describe(&changed, &base.sources);
         groups[group].push(line);
     }
     let mut text: String = HEADINGS.iter().zip(&groups).map(|(heading, lines)| section(heading, lines)).collect();
@@ -105,15 +105,15 @@ fn check(base: &Base) -> Report {
 }
 
 /// Returns the position of the key's heading, and its line.
-fn describe(changed: &Changed, origins: &BTreeMap<String, Origin>) -> (usize, String) {
+fn describe(changed: &Changed, sources: &Sources) -> (usize, String) {
     let Changed { name, value, source, outcome } = changed;
     let key = match value {
         Some(value) => format!("{name} = {value} ({source})"),
         None => format!("{name} ({source})"),
     };
     match outcome {
-        Outcome::Taken(setting) => match origins.get(*setting) {
-            None | Some(Origin::Milvus { .. }) => (0, format!("{key}: {setting}")),
+        Outcome::Taken(setting) => match sources.own_origin(setting) {
+            None => (0, format!("{key}: {setting}")),
             Some(origin) => (1, format!("{key}: {setting} comes from {origin}")),
         },
         Outcome::ForNodes => (2, key),
@@ -194,6 +194,20 @@ mod tests {
         assert!(under("For Milvus' nodes").contains("pulsar.tenant"), "{text}");
         assert!(under("Without effect").contains("did you mean minio.bucketName?"), "{text}");
         assert!(!text.contains("hidden") && !text.contains("minio.useSSL ="), "{text}");
+    }
+
+    #[test]
+    fn an_overridden_key_is_never_listed_as_taken() {
+        let folder = tempfile::tempdir().unwrap();
+        let own = folder.path().join("roost.yaml");
+        // An empty text stands for Roost's default.
+        for (lines, fails) in [("{ region: west, regoin: 1 }", true), ("{ region: '' }", false)] {
+            fs::write(&own, format!("{EXAMPLE}object_storage: {lines}\n")).unwrap();
+            let words = ["check", "--config", own.to_str().unwrap()];
+            let Report { text, error } = command(folder.path(), "minio: { region: east }", &words);
+            assert_eq!(error.is_some(), fails, "{error:?}");
+            assert!(text.starts_with("Overridden by Roost's own settings:\n  minio.region"), "{text}");
+        }
     }
 
     #[test]

@@ -23,9 +23,8 @@ const EMPTY_IS_A_VALUE: [&str; 9] = [
     "object_storage.access_key_id",
     "object_storage.secret_access_key",
     "object_storage.cloud_provider",
-    ROOT_PASSWORD,
+    "security.default_root_password",
 ];
-const ROOT_PASSWORD: &str = "security.default_root_password";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layers {
@@ -167,8 +166,8 @@ impl Layers {
             self.problems.push(place.problem(key, "is given twice"));
         }
         match (kind, node) {
-            (_, Node::Null) if key == ROOT_PASSWORD => {
-                let reason = "has no value and is not used; a password that begins with # or & needs quotes";
+            (_, Node::Null) if EMPTY_IS_A_VALUE.contains(&key) => {
+                let reason = "has no value and is not used; a value that begins with # or & needs quotes";
                 self.warnings.push(place.problem(key, reason));
             }
             (_, Node::Null) => {}

@@ -144,6 +144,11 @@ impl Sources {
         Ok(Resolved { config, origins, warnings: [layers.warnings, conflicts].concat() })
     }
 
+    /// Returns where the node's own file, variables or flags set a key, even if the configuration is invalid.
+    pub fn own_origin(&self, key: &str) -> Option<&Origin> {
+        self.own.entries.get(key).map(|entry| &entry.place.origin)
+    }
+
     fn layers(&self, overrides: &Overrides) -> Layers {
         let mut layers = self.of_milvus.clone().unwrap_or_default();
         layers.overlay(self.own.clone());

@@ -113,6 +113,9 @@ fn doubt(key: &Key, entry: &Entry) -> Option<&'static str> {
             Some("YAML has read it as a number or a switch, and changed it; put it in quotes to keep it as written")
         }
         _ if entry.value.is_empty() && key.shipped == "true" => Some("Milvus reads an empty switch as false"),
+        _ if entry.value.is_empty() && key.name == "minio.address" => {
+            Some("Milvus reads it as no address, but Roost keeps its default")
+        }
         Effect::ForNodes => convert::doubt(key, &entry.value),
         Effect::Taken { form: Form::Computed(_), .. } => None,
         Effect::Taken { .. } if entry.value.is_empty() && is_number => {

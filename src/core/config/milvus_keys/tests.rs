@@ -239,3 +239,40 @@ fn the_manual_has_the_table() {
         assert!(table == table_of_the_manual(), "run this test with UPDATE_MANUAL=1 to rewrite {}", path.display());
     }
 }
+
+#[test]
+fn an_empty_address_of_the_store_is_a_warning() {
+    let translated = user("minio:\n  address:\n", &[]).settings();
+    assert_eq!(setting(&translated, "object_storage.address"), None);
+    assert_one(&translated.warnings, &["minio.address", "no address"]);
+}
+
+#[test]
+fn the_placeholder_of_the_certificate_is_for_nodes_with_tls() {
+    let certificate = |text: &str| setting(&user(text, &[]).settings(), "object_storage.ssl_ca_cert");
+    assert_eq!(certificate("minio: {useSSL: false}"), None);
+    assert_eq!(certificate("minio: {useSSL: true, ssl: {tlsCACert: ''}}").unwrap(), "");
+    let mut storage = Config::default().object_storage;
+    storage.ssl_ca_cert = certificate("minio: {useSSL: true}").unwrap();
+    assert_eq!(storage.to_wire().ssl_ca_cert, "/path/to/public.crt");
+    assert_eq!(storage.ca_file(), None);
+}
+
+#[test]
+fn an_enabled_autoindex_has_its_own_ratios_for_diskann() {
+    let translated = |enable: &str, extra: &str| {
+        let variables = [("AUTOINDEX_ENABLE", enable), ("AUTOINDEX_PARAMS_EXTRA", extra)];
+        user("common: {DiskIndex: {SearchCacheBudgetGBRatio: 0.3}}", &variables).settings()
+    };
+    let ratios = |enable: &str, extra: &str| {
+        let translated = translated(enable, extra);
+        let names = ["pq_code_ratio", "build_threads_ratio", "search_cache_ratio"];
+        names.map(|name| setting(&translated, &format!("index.diskann.{name}")).unwrap_or_default())
+    };
+    let build = r#""build_ratio": "{\"pq_code_budget_gb\": 0.25, \"num_threads\": 2}""#;
+    let both = format!(r#"{{{build}, "prepare_ratio": "{{\"search_cache_budget_gb\": 0.5}}"}}"#);
+    assert_eq!(ratios("true", &both), ["0.25", "2", "0.5"]);
+    assert_eq!(ratios("true", &format!("{{{build}}}")), ["0.25", "2", "0.1"]);
+    assert_eq!(ratios("false", &both), ["", "", "0.3"]);
+    assert_one(&translated("true", r#"{"build_ratio": 1}"#).errors, &["autoIndex.params.extra", "object in JSON"]);
+}

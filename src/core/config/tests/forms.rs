@@ -142,6 +142,13 @@ fn digits_are_text_and_empty_values_are_unset() {
 }
 
 #[test]
+fn a_place_without_a_value_is_a_warning() {
+    let forgotten = resolved(&format!("{MINIMAL}object_storage:\n  bucket:\n  region:\n"), &[], &[]).unwrap();
+    assert_eq!(forgotten.warnings.len(), 1);
+    assert_says(&warnings(&forgotten), &["object_storage.bucket: has no value", "line 4"]);
+}
+
+#[test]
 fn an_empty_text_never_chooses_a_well_known_password() {
     let empty = refused(MINIMAL, &[("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD", "")], &[]);
     assert_says(&empty, &["security.default_root_password: must have from 1 to 72 bytes"]);
