@@ -33,6 +33,10 @@ async fn settings_change_while_the_nodes_run() {
     let answer = soon("the change is accepted", async || Some(cluster.ctl(&set).await).filter(|ran| ran.code == 0));
     assert_eq!(answer.await.json()["confirmed"], json!([1, 2, 3]));
     cluster.ctl(&["config", "set", "node.id=9"]).await.refused(1, "node.id can be set only");
+    let doubtful = ["rootCoord.port=1", "object_storage.gc_missing_tolerance_ms=1s"];
+    let warned = cluster.ctl(&["--timeout", "60s", "config", "set", doubtful[0], doubtful[1]]).await.ok().stderr;
+    assert!(warned.contains("warning: rootCoord.port has no effect on Roost"), "{warned}");
+    assert!(warned.contains("warning: object_storage.gc_missing_tolerance_ms: 1000 ms is less"), "{warned}");
     assert!(cluster.ctl(&["event", "list", "--kind", "setting"]).await.ok().stdout.contains("tso.window_ms"));
 
     let id = cluster.followers().await[0];

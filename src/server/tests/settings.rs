@@ -1,5 +1,7 @@
 //! Settings that change while the nodes run.
 
+use std::collections::BTreeSet;
+
 use roost_core::pb::etcd::api::PutRequest;
 use roost_core::pb::etcd::api::kv_client::KvClient;
 use roost_core::pb::internal::ShowConfigurationsRequest;
@@ -99,4 +101,40 @@ async fn milvus_routes_alter_and_get_settings() {
     assert_eq!(manage(&nodes[1], "POST", "alter", &json!({ "key": "mq.type", "value": "kafka" })).await.0, 400);
     assert_eq!(manage(&nodes[1], "POST", "alter", &json!({ "key": "proxy.maxShardNum" })).await.0, 200);
     assert_eq!(nodes[2].config.get().limits.max_shards, 16);
+}
+
+/// Older members ignore such keys, and all nodes must have the same settings.
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_of_the_etcd_api_wait_until_all_members_know_settings() {
+    let nodes = cluster().await;
+    let key = "by-dev/config/rootCoord/maxPartitionNum".into();
+    let put = PutRequest { key, value: "55".into(), ..Default::default() };
+    KvClient::new(dial(&nodes[1].client).await).put(put).await.unwrap();
+    // A node reads its tables before it shows its settings.
+    let in_force = async || {
+        let mut settings = SettingsClient::new(dial(&nodes[2].internal).await);
+        settings.show_settings(ShowSettingsRequest::default()).await.unwrap();
+        nodes[2].config.get().limits.max_partitions
+    };
+    assert_eq!(in_force().await, Config::default().limits.max_partitions);
+    nodes[0].replica.raise_apply_version(roost_core::state::settings::SINCE);
+    assert_eq!(in_force().await, 55);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_collection_fixes_a_lowered_number_of_channels() {
+    let nodes = upgraded_cluster().await;
+    let mut client = nodes[1].milvus().await;
+    let mut channel_of_new = async |name: &str| {
+        assert_eq!(client.create_collection(new_collection(name)).await.unwrap().into_inner().code, 0);
+        let described = client.describe_collection(describe(name)).await.unwrap().into_inner();
+        described.physical_channel_names[0].clone()
+    };
+    set(&nodes[2], &[("rootCoord.dmlChannelNum", "2")]).await.unwrap();
+    let mut used = BTreeSet::from([channel_of_new("first").await]);
+    set(&nodes[2], &[("rootCoord.dmlChannelNum", "1")]).await.unwrap();
+    for name in ["second", "third", "fourth"] {
+        used.insert(channel_of_new(name).await);
+    }
+    assert_eq!(used, [0, 1].map(roost_core::state::pchannel_name).into());
 }

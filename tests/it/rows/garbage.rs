@@ -184,3 +184,15 @@ async fn a_backup_whose_files_were_collected_is_not_released() {
     metric_is(&copy, "roost_gc_dropped_segments", |segments| segments > 0).await;
     release(&copy).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedule_changes_while_the_node_runs() {
+    let store = tempfile::tempdir().unwrap();
+    let cluster = started(on(store.path(), &[("ROOST_OBJECT_STORAGE_GC_ENABLED", "false")])).await;
+    let runs = async || run(&cluster, "gc list").await.json()["runs"].as_array().unwrap().clone();
+    run(&cluster, "config set object_storage.gc_interval_ms=1s object_storage.gc_scan_interval_ms=1s").await.ok();
+    assert!(runs().await.is_empty());
+    run(&cluster, "config set dataCoord.enableGarbageCollection=true").await.ok();
+    let is_scan = |run: &Value| run["scan"] == true && run["state"] == "completed";
+    soon("a scheduled scan is complete", async || runs().await.iter().any(is_scan).then_some(())).await;
+}

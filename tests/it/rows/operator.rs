@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use roost::pb::sim::Power;
 use roost::state::DEFAULT_GROUP;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::RECOVERY;
 use super::life::{Life, NAME};
+use crate::http::post;
 use crate::support::config::Settings;
 
 /// Longer than any wait of these tests, so that no session ends.
@@ -63,8 +64,13 @@ impl Life {
 async fn segments_and_replicas_move_as_an_operator_says() {
     let (mut life, plan) = (Life::on_two_nodes().await, format!("load plan {NAME}"));
     let mut nodes = holders(&life.until(&plan, |plan| holders(plan).len() == 2).await);
-    life.ctl(&format!("load move {NAME} --from {}", nodes.pop_first().unwrap())).await;
+    let emptied = nodes.pop_first().unwrap();
+    life.ctl(&format!("load move {NAME} --from {emptied}")).await;
     life.until(&plan, |plan| holders(plan) == nodes).await;
+    let back = json!({ "source_node_id": nodes.first(), "target_node_id": emptied }).to_string();
+    let (status, answer) = post(&life.cluster.at(1).http, "/management/batch/transfer", &back).await;
+    assert_eq!(status, 200, "{answer}");
+    life.until(&plan, |plan| holders(plan) == [emptied].into()).await;
     assert_eq!(life.ctl(&format!("{plan} --policy roundrobin")).await["policy"], "RoundRobinBalancer");
     assert_eq!(life.ctl("load balance").await["policy"], "ChannelLevelScoreBalancer");
 

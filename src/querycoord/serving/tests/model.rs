@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use litemap::LiteMap;
-use roost_core::config::SegmentPolicy;
+use roost_core::config::{Query, SegmentPolicy};
 use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
 
@@ -68,6 +68,7 @@ pub struct World {
     pub logs: BTreeMap<String, Log>,
     pub rows: i64,
     pub policy: SegmentPolicy,
+    pub settings: Query,
     pub pins: Pins,
     pub busy: BTreeMap<OrderKey, Option<i64>>,
     pub load: store::Load,
@@ -90,6 +91,7 @@ impl World {
             logs,
             rows: 0,
             policy: SegmentPolicy::default(),
+            settings: Query::default(),
             pins: Pins::default(),
             busy: BTreeMap::new(),
             load: store::Load::default(),
@@ -244,7 +246,7 @@ impl World {
             busy: &self.busy,
             pins: &self.pins,
             policy: self.policy,
-            settings: &roost_core::config::Query::default(),
+            settings: &self.settings,
             balances: self.busy.is_empty(),
         };
         let made = plan(&scene);

@@ -8,6 +8,7 @@ use roost_core::state::{ClusterReplicas, Command, DEFAULT_GROUP, GroupConfig, Se
 
 use super::bench::{Bench, until};
 use super::calls::ask;
+use super::model::World;
 
 fn groups(bench: &Bench) -> Vec<String> {
     let load = bench.view(|view| view.load(bench.collection.id).unwrap()).unwrap_or_default();
@@ -90,4 +91,20 @@ async fn a_forced_priority_replaces_that_of_the_request() {
     bench.load().await;
     until("loaded", || bench.search() == Some(10)).await;
     assert_eq!(bench.nodes.load_requests.lock()[0].infos[0].priority(), LoadPriority::Low);
+}
+
+#[test]
+fn a_delegator_follows_its_log_only_while_channels_are_balanced() {
+    let mut world = World::new(1, 2, 1);
+    world.settings.auto_balance_channels = false;
+    // Node 2 writes the log of vchannel 1, and cannot take its delegator at first.
+    world.nodes.get_mut(&2).unwrap().place.is_streamer = false;
+    world.settle();
+    let delegators = |world: &World| [1, 2].map(|id| world.nodes[&id].distribution.shards.len());
+    world.nodes.get_mut(&2).unwrap().place.is_streamer = true;
+    world.settle();
+    assert_eq!(delegators(&world), [2, 0]);
+    world.settings.auto_balance_channels = true;
+    world.settle();
+    assert_eq!(delegators(&world), [1, 1]);
 }
