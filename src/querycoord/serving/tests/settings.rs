@@ -8,7 +8,7 @@ use roost_core::state::{ClusterReplicas, Command, DEFAULT_GROUP, GroupConfig, Se
 
 use super::bench::{Bench, until};
 use super::calls::ask;
-use super::model::World;
+use super::model::{Deed, World};
 
 fn groups(bench: &Bench) -> Vec<String> {
     let load = bench.view(|view| view.load(bench.collection.id).unwrap()).unwrap_or_default();
@@ -105,6 +105,8 @@ fn a_delegator_follows_its_log_only_while_channels_are_balanced() {
     world.settle();
     assert_eq!(delegators(&world), [2, 0]);
     world.settings.auto_balance_channels = true;
+    // Time passes, so that the next delegator has a newer version.
+    world.happen(Deed::Nothing);
     world.settle();
     assert_eq!(delegators(&world), [1, 1]);
 }
