@@ -23,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "configuration" in metafunc.fixturenames:
-        folders = metafunc.config.option.configuration
+        folders = metafunc.config.option.configuration or [Path(__file__).parent / "configuration"]
         metafunc.parametrize("configuration", folders, ids=[folder.name for folder in folders])
 
 

@@ -14,12 +14,15 @@ Tree = dict[str, Any]
 TASKS = {
     "Compaction": "milvus.proto.data.CompactionPlan",
     "Index": "milvus.proto.index.CreateJobRequest",
+    "PreImport": "milvus.proto.data.PreImportRequest",
+    "Import": "milvus.proto.data.ImportRequest",
     "Stats": "milvus.proto.index.CreateStatsRequest",
 }
 # Bodies of messages in the log whose names do not follow from their type.
 BODIES = {
     "CreateCollection": "milvus.proto.msg.CreateCollectionRequest",
     "DropCollection": "milvus.proto.msg.DropCollectionRequest",
+    "Import": "milvus.proto.msg.ImportMsg",
 }
 # The end of a range of ids is no id.
 RANGES = [("begin", "end"), ("startLogID", "endLogID")]

@@ -32,6 +32,7 @@ SERVERS = {
     "ETCD_USE_EMBED": "false",
     "COMMON_STORAGETYPE": "remote",
     "MINIO_ADDRESS": "localhost:9000",
+    "MINIO_PORT": "9000",
     "MINIO_ACCESSKEYID": "minioadmin",
     "MINIO_SECRETACCESSKEY": "minioadmin",
     "MINIO_USESSL": "false",

@@ -2,7 +2,7 @@
 
 import re
 import tomllib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from calls import Call
@@ -34,6 +34,7 @@ class Accepted:
     milvus: list[str] = field(default_factory=list)
     roost: list[str] = field(default_factory=list)
     nodes: str = "any"
+    life: str = "any"
     timing: bool = False
 
     def covers(self, difference: Difference) -> bool:
@@ -83,10 +84,20 @@ def complaints(differences: list[Difference], accepted: list[Accepted]) -> list[
     return found + [f"differs no more: {entry.reason}" for entry in stale]
 
 
+def listed(nodes: str, life: str) -> list[Accepted]:
+    entries = tomllib.loads((RECORDED / "differences.toml").read_text(encoding="utf-8"))["difference"]
+    accepted = [Accepted(**entry) for entry in entries]
+    return [entry for entry in accepted if entry.nodes in ("any", nodes) and entry.life in ("any", life)]
+
+
 def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str) -> None:
     """`nodes` says what Roost's requests went to: real or simulated."""
-    listed = tomllib.loads((RECORDED / "differences.toml").read_text(encoding="utf-8"))["difference"]
-    accepted = [Accepted(**entry) for entry in listed]
-    differences = compare(milvus_calls, roost_calls, exact_rows=nodes == "real")
-    found = complaints(differences, [entry for entry in accepted if entry.nodes in ("any", nodes)])
+    found = complaints(compare(milvus_calls, roost_calls, exact_rows=nodes == "real"), listed(nodes, "long"))
     assert not found, f"{len(found)} entries of differences.toml are missing or stale:\n" + "\n".join(found)
+
+
+def check_short_life(milvus_calls: list[Call], roost_calls: list[Call]) -> None:
+    """The configuration decides which entries are needed, so none is stale."""
+    accepted = [replace(entry, timing=True) for entry in listed("real", "short")]
+    found = complaints(compare(milvus_calls, roost_calls, exact_rows=True), accepted)
+    assert not found, f"{len(found)} differences have no entry in differences.toml:\n" + "\n".join(found)

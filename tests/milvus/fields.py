@@ -4,6 +4,7 @@ Ids become what they identify, such as `<segment>`. Times become their unit, and
 """
 
 import re
+import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
@@ -31,6 +32,8 @@ LARGE = 10**9
 # Milliseconds since 1970, for the years 2023 to 2036.
 PRESENT_DAY = range(1_700_000_000_000, 2_100_000_000_000)
 UNITS = {"seconds": 1e-3, "milliseconds": 1, "nanoseconds": 1e6, "timestamp": 2**18}
+# The higher bits of a generated primary key come from common.clusterID.
+KEY_BITS = 60
 
 
 def leaves(value: Any, name: str = "") -> Iterator[tuple[str, Any]]:
@@ -59,6 +62,12 @@ def row_counts(requests: list[Request]) -> set[int]:
     return {int(value) for name, value in found if value and ROW_FIELD.fullmatch(name)}
 
 
+def label(element: dict[str, Any]) -> str:
+    """A rate without a limit has its own label, so that it can be accepted without accepting a limit."""
+    name = next((element[key] or 0 for key in NAMING_FIELDS if key in element), "each")
+    return f"{name} unlimited" if element.get("r") == sys.float_info.max else str(name)
+
+
 class Collector:
     def __init__(self, requests: list[Request], other_rows: set[int] | None) -> None:
         """`other_rows` are the numbers of rows in the other cluster. Without them, all such numbers count as equal."""
@@ -79,8 +88,7 @@ class Collector:
         elif isinstance(value, list) and value and isinstance(value[0], dict):
             self.values[field].add(PRESENT)
             for item in value:
-                label = next((item[key] or 0 for key in NAMING_FIELDS if key in item), "each")
-                self._add((*field, self._text(str(label))), name, item)
+                self._add((*field, self._text(label(item))), name, item)
         else:
             self.values[field].add(self._shown(name, value))
 
@@ -119,4 +127,9 @@ class Collector:
         if number in self._subjects:
             return f"<{'+'.join(sorted(self._subjects[number]))}>"
         units = (f"<{unit}>" for unit, factor in UNITS.items() if int(number / factor) in PRESENT_DAY)
-        return next(units, str(number))
+        if unit := next(units, None):
+            return unit
+        cluster, rest = divmod(number, 2**KEY_BITS)
+        if cluster and int(rest / UNITS["timestamp"]) in PRESENT_DAY:
+            return f"<key of cluster {cluster:03b}>"
+        return str(number)

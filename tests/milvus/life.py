@@ -31,30 +31,20 @@ class Step:
     result: object
 
 
-class Life(ABC):
-    rows: int
-    newer_rows: int
+class Steps(ABC):
+    """Takes steps, and waits for the requests that they cause."""
+
     # How long nothing may happen before the background work of a step counts as done.
     quiet_seconds: float
 
     def __init__(self, client: MilvusClient) -> None:
         self.client = client
         self.steps: list[Step] = []
-        self.keys: set[int] = set()
         self._kinds: list[str | None] = []
 
     @abstractmethod
     def calls(self) -> list[Call]:
         """Returns what the nodes were sent so far."""
-
-    @abstractmethod
-    def insert(self, name: str, keys: range, row: Callable[[int], books.Row]) -> None: ...
-
-    @abstractmethod
-    def delete(self, keys: range) -> None: ...
-
-    @abstractmethod
-    def read(self, when: str) -> None: ...
 
     def step(self, name: str, work: Callable[[], object]) -> object:
         started = time.monotonic()
@@ -71,17 +61,35 @@ class Life(ABC):
         for kind, count in (awaited or {}).items():
             self._await(kind, count)
         sent = -1
-        while sent != self._count(""):
-            sent = self._count("")
+        while sent != self.count(""):
+            sent = self.count("")
             time.sleep(self.quiet_seconds)
 
     def _await(self, kind: str, count: int) -> None:
-        eventually(f"{count} requests {kind}", lambda: self._count(kind) >= count)
+        eventually(f"{count} requests {kind}", lambda: self.count(kind) >= count)
 
-    def _count(self, kind: str) -> int:
+    def count(self, kind: str) -> int:
         for call in self.calls()[len(self._kinds) :]:
             self._kinds.append(None if call.method.endswith(PERIODIC) else decode(call).kind)
         return sum(sent is not None and kind in sent for sent in self._kinds)
+
+
+class Life(Steps):
+    rows: int
+    newer_rows: int
+
+    def __init__(self, client: MilvusClient) -> None:
+        super().__init__(client)
+        self.keys: set[int] = set()
+
+    @abstractmethod
+    def insert(self, name: str, keys: range, row: Callable[[int], books.Row]) -> None: ...
+
+    @abstractmethod
+    def delete(self, keys: range) -> None: ...
+
+    @abstractmethod
+    def read(self, when: str) -> None: ...
 
     def live(self) -> None:
         self.settle({"Assign": CHANNELS})

@@ -1,5 +1,7 @@
 """The comparison of requests ignores what two clusters cannot share, and finds everything else."""
 
+import sys
+
 from calls import Call
 from differences import Accepted, compare, complaints
 from protocol import request_type
@@ -43,3 +45,24 @@ def test_an_entry_accepts_only_its_values_and_must_be_needed() -> None:
     assert complaints(compare(MILVUS, load(ID, num_of_rows=6), exact_rows=True), [entry]) == []
     assert len(complaints(compare(MILVUS, load(ID, num_of_rows=7), exact_rows=True), [entry])) == 1
     assert complaints([], [entry]) == ["differs no more: a reason"]
+
+
+def test_a_generated_key_keeps_its_cluster() -> None:
+    def having(key: int) -> list[Call]:
+        return load(ID, flush_time=key)
+
+    assert compare(having(5 << 60 | ID + 50), having(5 << 60 | ID + 90), exact_rows=True) == []
+    for other in ID + 50, 3 << 60 | ID + 50:
+        assert len(compare(having(5 << 60 | ID + 50), having(other), exact_rows=True)) == 1
+
+
+def test_a_limit_is_not_accepted_as_an_unlimited_rate() -> None:
+    def rates(*more: dict[str, object]) -> list[Call]:
+        method = "milvus.proto.proxy.Proxy/SetRates"
+        request = request_type(method)(rootLimiter={"limiter": {"rates": [{"rt": "DMLInsert", "r": 1}, *more]}})
+        return [Call("proxy", method, {}, request.SerializeToString())]
+
+    entry = Accepted("a reason", ["* SetRates"], ["*.DDL* unlimited"], roost=["present"], timing=True)
+    for rate, expected in (sys.float_info.max, 0), (5, 1):
+        found = compare(rates(), rates({"rt": "DDLFlush", "r": rate}), exact_rows=True)
+        assert len(complaints(found, [entry])) == expected
