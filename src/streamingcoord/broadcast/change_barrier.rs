@@ -25,6 +25,9 @@ const LOGS_CONFIRM_WAIT: Duration = Duration::from_secs(20);
 /// Interval between checks of the tables, because broadcasts that ended long ago are no longer in `BroadcastProgress`.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
+/// The first apply version that announces the collections that are older than the first assignment of a channel.
+const ANNOUNCED_SINCE: u32 = 9;
+
 /// Waits for the logs and the proxies.
 pub struct CatalogBarrier {
     replica: Arc<dyn Replica>,
@@ -44,6 +47,20 @@ fn collection_of(change: &Change, reply: &Reply, view: &View<'_>) -> io::Result<
         Reply::CollectionDropped { collection_id } => *collection_id,
         _ => None,
     })
+}
+
+fn has_streaming_node(view: &View<'_>) -> io::Result<bool> {
+    Ok(view.workers()?.iter().any(|worker| worker.role() == WorkerRole::StreamingNode))
+}
+
+/// Whether a new collection has no broadcast yet, because the cluster's first streaming node had no channel.
+fn awaits_announcer(view: &View<'_>, reply: &Reply) -> io::Result<bool> {
+    let Reply::CollectionCreated { collection_id, .. } = reply else { return Ok(false) };
+    if view.streaming()?.announced || view.apply_version()? < ANNOUNCED_SINCE || !has_streaming_node(view)? {
+        return Ok(false);
+    }
+    let is_missing = view.collection_by_id(*collection_id)?.is_some_and(|row| row.start_positions.is_empty());
+    Ok(is_missing && view.broadcasts().about(*collection_id, 1)?.is_empty())
 }
 
 impl CatalogBarrier {
@@ -71,9 +88,18 @@ impl CatalogBarrier {
                 ids.push(id);
             }
         }
-        let is_there = |worker: &store::Worker| worker.role() == WorkerRole::StreamingNode;
         // Without a streaming node, the logs are neither written nor read.
-        Ok(if ids.is_empty() || view.workers()?.iter().any(is_there) { ids } else { Vec::new() })
+        Ok(if ids.is_empty() || has_streaming_node(&view)? { ids } else { Vec::new() })
+    }
+
+    /// Waits until the logs have the change, but not beyond the deadline.
+    async fn wait_for_logs(&self, change: &Change, reply: &Reply, deadline: Instant) -> io::Result<()> {
+        while Instant::now() < deadline && awaits_announcer(&self.replica.view()?, reply)? {
+            tokio::time::sleep_until(deadline.min(Instant::now() + LOOK_EVERY).into()).await;
+        }
+        let ids = self.awaited(change, reply)?;
+        self.in_logs(ids, deadline).await;
+        Ok(())
     }
 
     async fn in_logs(&self, mut ids: Vec<i64>, deadline: Instant) {
@@ -112,9 +138,8 @@ impl CatalogBarrier {
 impl ChangeBarrier for CatalogBarrier {
     async fn wait(&self, change: &Change, reply: &Reply, deadline: Instant) {
         let Some(deadline) = deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN) else { return };
-        match self.awaited(change, reply) {
-            Ok(ids) => self.in_logs(ids, deadline.min(Instant::now() + LOGS_CONFIRM_WAIT)).await,
-            Err(error) => tracing::error!(%error, "cannot read the broadcasts"),
+        if let Err(error) = self.wait_for_logs(change, reply, deadline.min(Instant::now() + LOGS_CONFIRM_WAIT)).await {
+            tracing::error!(%error, "cannot read the broadcasts");
         }
         // After the logs: proxies that read the changed catalogue start to write accordingly.
         self.proxies.wait_processed(deadline.min(Instant::now() + limits::PROXIES_CONFIRM_WAIT)).await;
