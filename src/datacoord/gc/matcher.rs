@@ -15,7 +15,7 @@ use roost_core::state::import::ImportView;
 use roost_core::state::task::ASSIGNED;
 use roost_raft::kv::Read;
 
-use super::names::{JSON, OLD_JSON, TEXTS};
+use super::names::{JSON, OLD_JSON, TEXTS, id_of_log};
 use crate::compaction::clustering::FOLDER as PARTITION_STATS;
 
 /// The folders whose files are checked.
@@ -179,7 +179,7 @@ impl<'v> FileMatcher<'v> {
         let (Some(collection), Some(segment)) = (number(place), number(place + 2)) else { return Ok(None) };
         // Files of a segment are logs with a number, or belong to the task that made them.
         let made_by = if place == 1 { parts.last().and_then(|part| part.parse().ok()) } else { number(place - 2) };
-        if self.reserved.is_written(segment, made_by.unwrap_or(0)) {
+        if self.reserved.is_written(segment, made_by.map_or(0, id_of_log)) {
             return Ok(None);
         }
         let is_needed = match self.record(segment)? {

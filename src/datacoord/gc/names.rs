@@ -9,6 +9,9 @@ pub(super) const TEXTS: &str = "text_log";
 pub(super) const JSON: &str = "json_stats";
 pub(super) const OLD_JSON: &str = "json_key_index_log";
 
+/// An import numbers its files like its generated keys, whose three bits after the sign are `common.clusterID`.
+const ID_MASK: i64 = i64::MAX >> 3;
+
 /// The files of a record, below the store's root path.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Files {
@@ -73,6 +76,11 @@ pub(super) fn highest_id(name: &str) -> i64 {
     let (folders, file) = name.rsplit_once('/').unwrap_or_default();
     // Libraries choose the last part of these names.
     let is_free = [INDEXES, TEXTS, JSON, OLD_JSON].iter().any(|folder| name.starts_with(folder));
-    let parts = folders.split('/').chain((!is_free).then_some(file));
-    parts.filter_map(|part| part.parse().ok()).max().unwrap_or(0)
+    let log = file.parse().ok().filter(|_| !is_free).map(id_of_log);
+    folders.split('/').filter_map(|part| part.parse().ok()).chain(log).max().unwrap_or(0)
+}
+
+/// Returns the id that was allocated for the file with this number.
+pub(super) fn id_of_log(number: i64) -> i64 {
+    number.max(0) & ID_MASK
 }

@@ -195,3 +195,21 @@ async fn missing_files_fail_a_dry_run_while_a_member_has_an_older_version() {
     assert_eq!(site.collect().await.unwrap().state(), GarbageRunState::PartiallyFailed);
     assert!(site.release().await.unwrap_err().contains("missing"));
 }
+
+#[tokio::test]
+async fn imported_files_with_the_prefix_of_the_cluster_are_its_own() {
+    let site = Site::founded().await;
+    let prefix = roost_core::config::Milvus { cluster_id: 5, ..Default::default() }.key_prefix();
+    let (segment, mut files) = flushed(site.id().await, &site.collection, 10);
+    let segment = rows::Segment { sorted: true, invisible: false, ..segment };
+    files.statslogs[0].binlogs[0].log_id = site.id().await | prefix;
+    site.replica.write(|txn| write(txn, &segment, &files));
+    for name in site.names(segment.id) {
+        site.put(&name).await;
+    }
+    let needed = site.all().await;
+    site.put(&format!("stats_log/{}/7/{}/100/{}", site.collection.id, segment.id, site.id().await | prefix)).await;
+    assert_eq!(site.collect().await.unwrap().files, 1);
+    assert_eq!(site.held(), "");
+    assert_eq!(site.all().await, needed);
+}
