@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::config::milvus_keys::{self, Effect, normalized};
+use roost_core::config::milvus_keys::{self, Effect, MilvusConfig, normalized};
 use roost_core::config::{Config, Problem, is_within};
 use roost_core::pb::settings::{Change, ChangeSettingsRequest, Ignored};
 use roost_core::state::settings::{ChangeSettings, MAX_CHANGES, Stored, Value};
@@ -99,6 +99,7 @@ impl Planner<'_> {
         if let Some(Effect::Unused(reason)) = row.map(|row| row.effect) {
             plan.warnings.push(format!("{key} has no effect on Roost: {reason}"));
         }
+        plan.warnings.extend(MilvusConfig::warning_about(key, &new.text).as_ref().map(Problem::to_string));
         plan.command.milvus.push((new.name, Some(new.text)));
         Ok(())
     }

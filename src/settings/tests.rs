@@ -72,6 +72,19 @@ fn a_later_value_makes_an_earlier_one_valid() {
 }
 
 #[test]
+fn a_change_warns_of_what_milvus_would_misread_or_ignore() {
+    let warnings = |key: &str, value: &str| {
+        let changes = vec![Change { key: key.to_owned(), value: Some(value.to_owned()) }];
+        let planner = Planner { base: &base(), stored: &stored(&[]), ignored: &[], root: "by-dev" };
+        planner.plan(&ChangeSettingsRequest { changes, milvus_names: true }).unwrap().warnings.join("\n")
+    };
+    assert!(warnings("proxy.maxTaskNum", "10s").contains("as 0"));
+    assert!(warnings("queryNode.mmap.vectorField", "yes").contains("as false"));
+    assert!(warnings("dataCoord.gc.intervall", "1").contains("did you mean dataCoord.gc.interval?"));
+    assert_eq!(warnings("proxy.maxTaskNum", "10"), "");
+}
+
+#[test]
 fn a_change_is_refused_with_its_key() {
     let lowered = [("tso.window_ms", "200"), ("tso.max_clock_ahead_ms", "1000")];
     let twice = [("limits.max_partitions", Some("50")), ("rootCoord.maxPartitionNum", Some("60"))];

@@ -10,7 +10,7 @@ use crate::config::Config;
 
 const NO_SWITCH: &str = "not true or false, so Milvus reads it as false";
 const NO_INTEGER: &str = "not a whole number; Milvus reads what it cannot parse as 0";
-const NO_NUMBER: &str = "not a number without a unit, so Milvus reads it as 0";
+pub(super) const NO_NUMBER: &str = "not a number without a unit, so Milvus reads it as 0";
 const NO_SIZE: &str = "not a whole number with k, m, g or no unit, so Milvus reads it as 0";
 const NO_DURATION: &str = "not a duration such as 90s or 1h30m, so Milvus ignores it";
 

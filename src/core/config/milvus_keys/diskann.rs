@@ -4,24 +4,39 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::Lookup;
+use super::convert::{NO_NUMBER, number};
+use super::{Key, Lookup};
 use crate::config::DiskAnn;
 
+const RATIO_KEYS: [&str; 3] = [
+    "common.DiskIndex.PQCodeBudgetGBRatio",
+    "common.DiskIndex.BuildNumThreadsRatio",
+    "common.DiskIndex.SearchCacheBudgetGBRatio",
+];
 const SEARCH_CACHE: &str = "search_cache_budget_gb";
 
 type Setting = Result<Option<String>, String>;
 type Ratios = BTreeMap<String, f64>;
 
 pub(super) fn pq_code_ratio(value: &str, other: &Lookup<'_>) -> Setting {
-    Ok(Some(in_force(other).map_or_else(|| value.to_owned(), |extra| extra.pq_code_ratio.to_string())))
+    ratio(value, in_force(other).map(|extra| extra.pq_code_ratio))
 }
 
 pub(super) fn build_threads_ratio(value: &str, other: &Lookup<'_>) -> Setting {
-    Ok(Some(in_force(other).map_or_else(|| value.to_owned(), |extra| extra.build_threads_ratio.to_string())))
+    ratio(value, in_force(other).map(|extra| extra.build_threads_ratio))
 }
 
 pub(super) fn search_cache_ratio(value: &str, other: &Lookup<'_>) -> Setting {
-    Ok(Some(in_force(other).map_or_else(|| value.to_owned(), |extra| extra.search_cache_ratio.to_string())))
+    ratio(value, in_force(other).map(|extra| extra.search_cache_ratio))
+}
+
+fn ratio(own: &str, of_extra: Option<f64>) -> Setting {
+    Ok(Some(of_extra.or_else(|| number(own)).ok_or(NO_NUMBER)?.to_string()))
+}
+
+/// Whether this is the key of a ratio, and Milvus does not read it.
+pub(super) fn is_replaced(key: &Key, other: &Lookup<'_>) -> bool {
+    RATIO_KEYS.contains(&key.name) && in_force(other).is_some()
 }
 
 /// Only this row reports a value that cannot be read.

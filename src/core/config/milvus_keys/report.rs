@@ -2,7 +2,7 @@
 
 use super::convert::{self, default_of};
 use super::read::Entry;
-use super::translate::{member_name, problem, quoted, spelling};
+use super::translate::{OF_THE_CLUSTER, member_name, problem, quoted, spelling};
 use super::{Effect, Form, Key, MilvusConfig, all, find, group_prefix, normalized};
 use crate::config::Problem;
 use crate::config::hints::distance;
@@ -52,21 +52,20 @@ impl MilvusConfig {
                 Some(problem(key, entry, &format!("no effect on Roost: {reason}")))
             }
             Some(_) => None,
-            None => {
-                let reason = format!("from {}: {}", entry.source, unknown(entry)?);
-                Some(Problem { key: entry.name.clone(), reason })
-            }
+            None => unknown_key(entry),
         };
         self.entries.values().filter_map(warn).collect()
     }
 
+    /// Returns the warning about a value that an operator is about to write below `config/`.
+    pub fn warning_about(name: &str, value: &str) -> Option<Problem> {
+        let entry = &Entry::new(name, value, OF_THE_CLUSTER.to_owned());
+        find(name).map_or_else(|| unknown_key(entry), |_| doubt_about(entry))
+    }
+
     /// Returns warnings for values that Milvus reads otherwise than they were probably meant.
     pub(super) fn doubts(&self) -> Vec<Problem> {
-        let warn = |entry: &Entry| {
-            let key = find(&entry.name).filter(|key| group_prefix(key).is_none() && is_changed(key, entry))?;
-            Some(problem(key, entry, doubt(key, entry)?))
-        };
-        self.entries.values().filter_map(warn).chain(self.ignored_port()).collect()
+        self.entries.values().filter_map(doubt_about).chain(self.ignored_port()).collect()
     }
 
     fn ignored_port(&self) -> Option<Problem> {
@@ -84,6 +83,7 @@ impl MilvusConfig {
             Effect::ForNodes => Outcome::ForNodes,
             Effect::Unused(reason) => Outcome::WithoutEffect(reason.to_owned()),
             _ if is_older_name && !decides => Outcome::WithoutEffect(format!("Milvus prefers {}", key.name)),
+            _ if self.is_replaced(key) => Outcome::WithoutEffect("Milvus prefers autoIndex.params.extra".to_owned()),
             Effect::Refused(_) => Outcome::Refused,
             Effect::Taken { setting, form } => match self.compute(key, setting, form).text {
                 Ok(Some(_)) => Outcome::Taken(setting),
@@ -102,6 +102,11 @@ fn is_changed(key: &Key, entry: &Entry) -> bool {
         }
         _ => !convert::is_shipped(key, &entry.value),
     }
+}
+
+fn doubt_about(entry: &Entry) -> Option<Problem> {
+    let key = find(&entry.name).filter(|key| group_prefix(key).is_none() && is_changed(key, entry))?;
+    Some(problem(key, entry, doubt(key, entry)?))
 }
 
 fn doubt(key: &Key, entry: &Entry) -> Option<&'static str> {
@@ -123,6 +128,10 @@ fn doubt(key: &Key, entry: &Entry) -> Option<&'static str> {
         }
         Effect::Taken { .. } => None,
     }
+}
+
+fn unknown_key(entry: &Entry) -> Option<Problem> {
+    Some(Problem { key: entry.name.clone(), reason: format!("from {}: {}", entry.source, unknown(entry)?) })
 }
 
 /// Describes a key that is not in the table. An empty one is a section whose keys are commented out.

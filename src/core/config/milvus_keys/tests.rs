@@ -7,7 +7,7 @@ use std::path::Path;
 use super::built_in::BUILT_IN;
 use super::convert::{converted, default_of};
 use super::*;
-use crate::config::{Args, Config, Overrides, Problem, Sources};
+use crate::config::{Args, Config, Origin, Overrides, Problem, Sources};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
@@ -275,4 +275,15 @@ fn an_enabled_autoindex_has_its_own_ratios_for_diskann() {
     assert_eq!(ratios("true", &format!("{{{build}}}")), ["0.25", "2", "0.1"]);
     assert_eq!(ratios("false", &both), ["", "", "0.3"]);
     assert_one(&translated("true", r#"{"build_ratio": 1}"#).errors, &["autoIndex.params.extra", "object in JSON"]);
+}
+
+#[test]
+fn a_ratio_that_milvus_does_not_read_is_without_effect() {
+    let file = "common: {DiskIndex: {PQCodeBudgetGBRatio: 0.3}}";
+    let config = user(file, &[("AUTOINDEX_ENABLE", "true"), ("AUTOINDEX_PARAMS_EXTRA", "{}")]);
+    let changed = config.changed().into_iter().find(|key| key.name.ends_with("PQCodeBudgetGBRatio")).unwrap();
+    assert_eq!(changed.outcome, Outcome::WithoutEffect("Milvus prefers autoIndex.params.extra".to_owned()));
+    let given = config.settings().given.into_iter().find(|given| given.key.ends_with("pq_code_ratio")).unwrap();
+    assert!(matches!(given.origin, Origin::Milvus { key, .. } if key == "autoIndex.params.extra"));
+    assert_one(&user(&file.replace("0.3", "a"), &[]).settings().errors, &["PQCodeBudgetGBRatio", "not a number"]);
 }

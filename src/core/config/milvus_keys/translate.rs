@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::convert::{self, default_of};
 use super::read::Entry;
-use super::{Effect, Form, Key, MilvusConfig, VERBATIM, all, find, group_prefix, is_secret, normalized};
+use super::{Effect, Form, Key, MilvusConfig, VERBATIM, all, diskann, find, group_prefix, is_secret, normalized};
 use crate::config::{Given, Origin, Problem};
 
-const OF_THE_CLUSTER: &str = "the cluster's config/ keys";
+pub(super) const OF_THE_CLUSTER: &str = "the cluster's config/ keys";
 const AS_SHIPPED: &str = "the shipped milvus.yaml";
 
 /// Settings for Roost, and what is wrong with the keys from which they come.
@@ -141,18 +141,27 @@ impl MilvusConfig {
             return Computed { text: Ok(Some(self.group(key, setting, &inputs))), inputs };
         }
         let value = self.entry(key).map_or(key.shipped, |entry| entry.value.as_str());
-        let inputs = RefCell::new(inputs);
+        let inputs = RefCell::new(if self.is_replaced(key) { Vec::new() } else { inputs });
         let other = |name: &str| {
-            let entry = self.named(name);
-            inputs.borrow_mut().extend(entry);
-            let value = entry.map(|entry| entry.value.as_str());
-            match find(name) {
-                Some(row) => convert::canonical(row, value.unwrap_or(row.shipped)).to_owned(),
-                None => value.unwrap_or_default().to_owned(),
-            }
+            inputs.borrow_mut().extend(self.named(name));
+            self.text_of(name)
         };
         let text = convert::converted(key, setting, form, value, &other);
         Computed { text, inputs: inputs.into_inner() }
+    }
+
+    /// Whether Milvus takes the key's setting from another key.
+    pub(super) fn is_replaced(&self, key: &Key) -> bool {
+        diskann::is_replaced(key, &|name| self.text_of(name))
+    }
+
+    /// Returns the value of a key, or else the shipped one.
+    fn text_of(&self, name: &str) -> String {
+        let value = self.named(name).map(|entry| entry.value.as_str());
+        match find(name) {
+            Some(row) => convert::canonical(row, value.unwrap_or(row.shipped)).to_owned(),
+            None => value.unwrap_or_default().to_owned(),
+        }
     }
 
     /// Returns the entry that decides a key, or all entries of a group.
