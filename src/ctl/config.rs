@@ -96,6 +96,13 @@ async fn settings(context: &Context, all_members: bool) -> Result<ShowSettingsRe
     session.of(request, |channel, request| async move { client(channel).show_settings(request).await }).await
 }
 
+/// Returns the value of a setting on the first node that answers.
+pub async fn value(context: &Context, key: &str) -> Result<String, Failure> {
+    let mut all = settings(context, false).await?.nodes.into_iter().flat_map(|node| node.settings);
+    let found = all.find(|setting| setting.key == key);
+    found.map(|setting| setting.value).ok_or_else(|| Failure::Failed(format!("the node has no setting {key}")))
+}
+
 async fn show(context: &Context, pattern: Option<&str>, changed: bool, node: Option<u64>) -> Result<(), Failure> {
     let ShowSettingsResponse { nodes, unconfirmed } = settings(context, node.is_some()).await?;
     let Some(mut shown) = nodes.into_iter().find(|one| node.is_none_or(|id| id == one.node)) else {

@@ -7,7 +7,8 @@ use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
 
 pub const JSON: &str = "\
-JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted\": further findings, \"complete\"}";
+JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted\": further findings, \"complete\",
+  \"open_import\": how far an open import from Milvus is, or empty}";
 
 pub async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
@@ -22,6 +23,9 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
 fn verdict(found: &CheckTablesResponse) -> Result<(), Failure> {
     if !found.findings.is_empty() {
         return Err(Failure::Unhealthy("inconsistent: its tables disagree".to_owned()));
+    }
+    if !found.open_import.is_empty() {
+        return Err(Failure::Unhealthy(format!("not ready: {}", one_line(&found.open_import))));
     }
     match found.complete {
         true => Ok(()),
@@ -56,5 +60,7 @@ mod tests {
             verdict(&found).map_or_else(|failure| failure.exit_code(), |()| 0)
         };
         assert_eq!([code(0, true), code(0, false), code(1, true), code(1, false)], [0, 1, 6, 6]);
+        let importing = CheckTablesResponse { complete: true, open_import: "open".into(), ..Default::default() };
+        assert_eq!(verdict(&importing).unwrap_err().exit_code(), 6);
     }
 }

@@ -38,6 +38,7 @@ mod limits;
 mod load;
 mod log;
 mod member;
+mod migration;
 mod node;
 mod node_config;
 mod option;
@@ -196,10 +197,10 @@ enum Noun {
     /// Manage worker nodes: query, data and streaming nodes, proxies
     #[command(subcommand)]
     Node(node::Command),
-    /// Import keys from another store
+    /// Move a Milvus cluster in, or import keys from an etcd
     #[command(subcommand)]
     Import(etcd::Import),
-    /// Export keys to another store
+    /// Move the cluster back to Milvus' coordinators, or export keys to an etcd
     #[command(subcommand)]
     Export(etcd::Export),
     /// Print a shell completion script; to load it: source <(roostctl completion bash)

@@ -9,14 +9,14 @@ use serde::Serialize;
 use super::Context;
 use super::exit::Failure;
 use super::output::{Report, facts, note, or_dash};
-use super::session::Feed;
+use super::session::{Feed, Session};
 use super::snapshot_expiry::{self, complete_until_ms};
 use super::snapshot_file::PartialFile;
 use super::snapshot_restore::NodeArgs;
 use super::view::hex;
 use roost_core::pb::admin::snapshot_save_chunk::Part;
 use roost_core::pb::admin::{
-    SnapshotBegin, SnapshotSaveChunk, SnapshotSaveRequest, SnapshotStatusRequest, SnapshotStatusResponse,
+    SnapshotBegin, SnapshotEnd, SnapshotSaveChunk, SnapshotSaveRequest, SnapshotStatusRequest, SnapshotStatusResponse,
     SnapshotTriggerRequest, SnapshotTriggerResponse,
 };
 
@@ -93,30 +93,42 @@ fn restore(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
 
 async fn save(context: &Context, target: &Path, force: bool) -> Result<(), Failure> {
     let mut file = PartialFile::create(target, force)?;
-    let session = context.dialer.any().await?;
-    let rpc = session.open(SnapshotSaveRequest {}, Some(context.dialer.timeout), |mut client, request| async move {
-        client.snapshot_save(request).await
-    });
-    let mut feed = rpc.await?;
-    let Some(Part::Begin(begin)) = next_part(&mut feed).await? else {
-        return Err(Failure::Failed(format!("{}: the stream does not begin with a snapshot header", session.node)));
-    };
-    let end = loop {
-        match next_part(&mut feed).await? {
-            Some(Part::Data(data)) => file.write(&data)?,
-            Some(Part::End(end)) => break end,
-            Some(Part::Begin(_)) | None => {
-                let (node, bytes) = (&session.node, file.bytes());
-                return Err(Failure::Failed(format!("{node}: the stream ended early, after {bytes} bytes")));
-            }
-        }
-    };
+    let (begin, end) = download(context, &context.dialer.any().await?, &mut |data| file.write(data)).await?;
     let checksum = file.finish(end.bytes, &end.blake3, |partial| SnapshotFile::verify(partial).map(drop))?;
     if begin.may_be_stale {
         let node = begin.node_id;
         note(&format!("roostctl: warning: node {node} reached no quorum, so the snapshot may lack the latest writes"));
     }
     context.output.print(&Saved::new(target, end.bytes, &checksum, begin))
+}
+
+/// Passes the bytes of a new snapshot of the session's node to `write`.
+pub async fn download(
+    context: &Context,
+    session: &Session,
+    write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(SnapshotBegin, SnapshotEnd), Failure> {
+    let rpc = session.open(SnapshotSaveRequest {}, Some(context.dialer.timeout), |mut client, request| async move {
+        client.snapshot_save(request).await
+    });
+    let mut feed = rpc.await?;
+    let node = &session.node;
+    let Some(Part::Begin(begin)) = next_part(&mut feed).await? else {
+        return Err(Failure::Failed(format!("{node}: the stream does not begin with a snapshot header")));
+    };
+    let mut bytes = 0;
+    loop {
+        match next_part(&mut feed).await? {
+            Some(Part::Data(data)) => {
+                write(&data)?;
+                bytes += data.len();
+            }
+            Some(Part::End(end)) => return Ok((begin, end)),
+            Some(Part::Begin(_)) | None => {
+                return Err(Failure::Failed(format!("{node}: the stream ended early, after {bytes} bytes")));
+            }
+        }
+    }
 }
 
 async fn next_part(feed: &mut Feed<SnapshotSaveChunk>) -> Result<Option<Part>, Failure> {

@@ -41,11 +41,6 @@ impl PartialFile {
         Ok(())
     }
 
-    /// Returns the bytes written so far.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
     /// Compares the data with the sender's size and checksum, runs `check` on the content, syncs the file and renames
     /// it. Returns the checksum.
     pub fn finish(
@@ -135,7 +130,7 @@ mod tests {
         file.write(b"abc").unwrap();
         assert_eq!(names(dir.path()), ["backup.partial"]);
         file.write(b"def").unwrap();
-        assert_eq!(file.bytes(), 6);
+        assert_eq!(file.bytes, 6);
         file.finish(6, blake3::hash(b"abcdef").as_bytes(), |_| Ok(())).unwrap();
         assert_eq!(names(dir.path()), ["backup"]);
         assert_eq!(fs::read(&target).unwrap(), b"abcdef");

@@ -142,6 +142,11 @@ fn every_documented_verb_parses() {
         "import etcd --endpoints a:1,b:2 --prefix by-dev",
         "import etcd --endpoints a:1 --to c:3,d:4 --prefix p --dry-run --overwrite --state f --restart",
         "export etcd --endpoints a:1 --from c:3 --prefix p --user u --password w",
+        "import milvus --etcd a:1,https://b:2 --root-path r --dry-run --etcd-user u --etcd-password-file f",
+        "import milvus --snapshot f --yes",
+        "import milvus --status",
+        "import milvus --abort -y",
+        "export milvus --etcd a:1 --dry-run --etcd-cacert a --etcd-cert c --etcd-key k",
     ] {
         assert!(parse(line).is_ok(), "{line}: {}", parse(line).unwrap_err());
     }
@@ -187,6 +192,12 @@ fn wrong_usage_is_refused() {
         "import etcd --prefix by-dev",
         "import etcd --endpoints https://a:1 --prefix by-dev",
         "export etcd --endpoints a:1 --prefix p --user u",
+        "import milvus",
+        "import milvus --etcd a:1 --snapshot f",
+        "import milvus --snapshot f --etcd-user u",
+        "import milvus --abort --dry-run",
+        "import milvus --etcd a:1 --etcd-cacert a --etcd-cert c",
+        "export milvus --dry-run",
         "cluster status -o xml",
         "cluster status --endpoint nowhere",
         "cluster status --timeout 0",

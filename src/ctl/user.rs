@@ -164,7 +164,7 @@ fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
     bcrypt::hash(password, BCRYPT_COST).map_err(|error| Failure::Failed(format!("cannot hash the password: {error}")))
 }
 
-fn first_line(from: impl BufRead) -> io::Result<String> {
+pub fn first_line(from: impl BufRead) -> io::Result<String> {
     let mut bytes = Vec::new();
     from.take(PASSWORD_BYTES_MAX).read_until(b'\n', &mut bytes)?;
     let line = String::from_utf8(bytes).map_err(|_| io::Error::other("it is not UTF-8; save it as UTF-8"))?;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::replica::{Replica, cluster_number};
 use roost_core::pb::etcd::api;
 use tokio::sync::watch;
 
@@ -45,17 +45,9 @@ impl Headers {
         }
         match self.inner.replica.cluster_id() {
             name if name.is_empty() => 0,
-            name => *self.inner.cluster_id.get_or_init(|| number(&name)),
+            name => *self.inner.cluster_id.get_or_init(|| cluster_number(&name)),
         }
     }
-}
-
-/// Converts the cluster's name to the number that etcd's protocol requires. It is equal on every node, and never 0.
-fn number(name: &str) -> u64 {
-    let hash = blake3::derive_key("roost 2026 etcd cluster id v1", name.as_bytes());
-    let mut bytes = [0; 8];
-    bytes.iter_mut().zip(hash).for_each(|(to, from)| *to = from);
-    u64::from_be_bytes(bytes).max(1)
 }
 
 #[cfg(test)]
@@ -76,6 +68,6 @@ mod tests {
         assert_eq!((second.cluster_id, second.revision, second.raft_term), (first.cluster_id, 0, 4));
         let other = Headers::new(SoloReplica::sharing(8, Arc::default()));
         assert_eq!(other.stamp(1).cluster_id, first.cluster_id, "equal on every node");
-        assert!(first.cluster_id > 0 && number("another") != first.cluster_id);
+        assert!(first.cluster_id > 0 && cluster_number("another") != first.cluster_id);
     }
 }

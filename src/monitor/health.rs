@@ -12,8 +12,8 @@ use roost_core::pb::admin::{HealthRequest, Verdict};
 use roost_core::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
 use roost_core::pb::store::{PChannel, PChannelState, Worker, WorkerRole};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 use roost_core::state::worker::role_name;
+use roost_core::state::{View, migration};
 use roost_querycoord::CollectionHealth;
 use tonic::Request;
 
@@ -63,6 +63,10 @@ impl Monitor {
         &self,
         asked: &CallContext<CheckHealthRequest>,
     ) -> Result<CheckHealthResponse, CallError> {
+        let progress = migration::import(self.metastore.view(&asked.call).await?.as_ref())?.progress();
+        if let Some(progress) = progress {
+            return Ok(self.while_importing(progress).await);
+        }
         let workers = self.metastore.list(&asked.call, |view| Ok(view.workers()?)).await?;
         let (members, (of_nodes, nodes)) =
             tokio::join!(timed("cluster", "members", self.members()), self.nodes(&workers));
@@ -86,6 +90,13 @@ impl Monitor {
         let state = format!("{:?}", overall(&main, "parts").0);
         let checks = main.into_iter().chain(nodes).chain(collections).map(|(_, check)| check).collect();
         Ok(CheckHealthResponse { state, checks })
+    }
+
+    /// No coordinator runs during an import from Milvus.
+    async fn while_importing(&self, progress: String) -> CheckHealthResponse {
+        let (_, members) = timed("cluster", "members", self.members()).await;
+        let (_, import) = checked("cluster", "import", (State::Unhealthy, progress), Duration::ZERO);
+        CheckHealthResponse { state: import.state.clone(), checks: vec![members, import] }
     }
 
     async fn members(&self) -> Result<Finding, CallError> {

@@ -7,6 +7,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::monitor::{CheckTablesResponse, TableFinding};
 use roost_core::state::check::{self, Finding};
+use roost_core::state::migration;
 
 use super::Monitor;
 
@@ -15,6 +16,7 @@ impl Monitor {
         let busy = |_| Rejection::TooManyRequests { detail: "this node is already checking its tables".into() };
         let permit = self.checking.clone().try_acquire_owned().map_err(busy)?;
         self.metastore.barrier(call).await?;
+        let open_import = migration::import(self.replica.view()?.as_ref())?.progress().unwrap_or_default();
         // The findings so far must still reach the caller.
         let until = call.deadline - call.deadline.saturating_duration_since(Instant::now()) / 10;
         let replica = self.replica.clone();
@@ -30,6 +32,7 @@ impl Monitor {
             findings: report.findings.into_iter().map(finding).collect(),
             omitted: report.omitted,
             complete: report.is_complete,
+            open_import,
         })
     }
 }

@@ -7,14 +7,12 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::{Metastore, reply};
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, NodeInfo};
-use roost_core::pb::rg::{
-    ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer as Transfer,
-};
+use roost_core::pb::rg::ResourceGroupConfig;
 use roost_core::pb::{milvus, query, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{
     ChangeReplicas, Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, UNBOUNDED,
-    View, name, pairs,
+    View, name,
 };
 
 use super::QueryCoord;
@@ -306,34 +304,14 @@ fn describe(view: &View<'_>, name: &str) -> Result<query::ResourceGroupInfo, Cal
         capacity: if name == DEFAULT_GROUP { UNBOUNDED } else { group.requests },
         num_available_node: i32::try_from(group.nodes.len()).unwrap_or(i32::MAX),
         num_loaded_replica: view.replicas_in_group(name)?,
-        config: Some(shown(&group)),
+        config: Some(group.config()),
         nodes,
         ..Default::default()
     })
 }
 
-fn shown(group: &store::ResourceGroup) -> ResourceGroupConfig {
-    let transfers = |names: &[String]| names.iter().map(|name| Transfer { resource_group: name.clone() }).collect();
-    let labels = pairs(&group.node_labels);
-    ResourceGroupConfig {
-        requests: Some(ResourceGroupLimit { node_num: group.requests }),
-        limits: Some(ResourceGroupLimit { node_num: group.limits }),
-        transfer_from: transfers(&group.transfer_from),
-        transfer_to: transfers(&group.transfer_to),
-        node_filter: (!labels.is_empty()).then_some(ResourceGroupNodeFilter { node_labels: labels }),
-    }
-}
-
 fn read(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig, Rejection> {
-    let names = |list: &[Transfer]| list.iter().map(|transfer| transfer.resource_group.clone()).collect();
-    let labels = config.node_filter.iter().flat_map(|filter| &filter.node_labels);
-    let known = GroupConfig {
-        requests: config.requests.unwrap_or_default().node_num,
-        limits: config.limits.unwrap_or_default().node_num,
-        transfer_from: names(&config.transfer_from),
-        transfer_to: names(&config.transfer_to),
-        node_labels: labels.map(|label| (label.key.clone(), label.value.clone())).collect(),
-    };
+    let known = GroupConfig::from(config);
     if config.requests.is_none() || config.limits.is_none() {
         let config = known.text(config.requests.is_some(), config.limits.is_some());
         let (group, detail) = (name.to_owned(), "requests or limits is required".to_owned());

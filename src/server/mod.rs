@@ -6,7 +6,8 @@
 //! | client   | etcd clients, if set    | secret, if required        | the etcd v3 API                          |
 //! | internal | Milvus nodes, roostctl  | secret, if required        | RootCoord, StreamingCoord, Timestamp,    |
 //! |          |                         |                            | Access, Catalog, Session, Streaming,     |
-//! |          |                         |                            | Admin, DataCoord, QueryCoord, Data       |
+//! |          |                         |                            | Admin, DataCoord, QueryCoord, Data,      |
+//! |          |                         |                            | Migration                                |
 //! | peer     | the other nodes         | secret                     | Raft, and all of the above, forwarded    |
 //! | http     | monitoring              | none                       | metrics and probes                       |
 //! | http     | Milvus' tools           | trusted network, or secret | the routes below `/management`           |
@@ -23,6 +24,7 @@ pub mod http;
 pub mod ingress;
 mod listener;
 mod management;
+mod migration;
 mod node;
 mod process;
 mod services;
@@ -36,7 +38,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use roost_core::cluster::leader;
 use roost_core::config::Listen;
 use roost_core::process::shutdown::{self, Shutdown};
 use roost_core::rpc::ForwardedCallLayer;
@@ -47,7 +48,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::ServiceBuilder;
 
-use ingress::{IngressLayer, JsonGateway, JsonLayer, Side};
+use ingress::{IngressLayer, JsonGateway, JsonLayer, PeerGateLayer, Side};
 
 pub use etcd::EtcdSettings;
 pub use listener::{Connection, Listener};
@@ -151,7 +152,7 @@ pub async fn run(
     let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
     let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
-    let forwarded = ForwardedCallLayer::new(replica.clone(), Handle::current());
+    let forwarded = (ForwardedCallLayer::new(replica.clone(), Handle::current()), PeerGateLayer(node.ingress.clone()));
     let serving = builder()
         .http2_keepalive_interval(Some(limits::PEER_KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(limits::PEER_KEEPALIVE_TIMEOUT))
@@ -166,7 +167,7 @@ pub async fn run(
     let router = router.into_make_service_with_connect_info::<management::Ends>();
     let probes = axum::serve(listeners.http, router).with_graceful_shutdown(stopped(&peers_stop));
     let http = tokio::spawn(probes.into_future());
-    let tasks = tokio::spawn(leader::run(node.services.proposer.clone(), node.leader_tasks()));
+    let tasks = tokio::spawn(migration::run_tasks(&node));
 
     let outcome = tokio::select! {
         reason = shutdown.requested() => {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use roost_core::access::{Guard, Hasher};
 use roost_core::admin::{self, AdminService, InvariantGauge, MemberCalls};
-use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::SystemClock;
 use roost_core::cluster::method_table::{Api, MethodTable};
 use roost_core::cluster::relay::RelayService;
@@ -25,6 +24,7 @@ use super::admission::{InternalExemptions, Logins, NoExemptions};
 use super::components::{AccessControl, MilvusProxies, Timestamps, Workers};
 use super::etcd::{Etcd, EtcdSettings};
 use super::ingress::{Denials, ForClients, Ingress, Methods, MethodsError};
+use super::migration::{ImportTask, LeaderTasks, MigrationService};
 use crate::gateway::Gateway;
 use crate::monitor::Monitor;
 use crate::settings::{Base, Follower, Settings};
@@ -34,6 +34,8 @@ pub struct Node {
     pub(super) services: Arc<Services>,
     pub(super) settings: Arc<Follower>,
     pub(super) components: Vec<Arc<dyn Component>>,
+    /// It also runs during an import, because its task checks a new leader's clock.
+    timestamps: Arc<Timestamps>,
     /// This and `etcd` are the services of the client listener.
     pub(super) gateway: Gateway,
     pub(super) etcd: Arc<Etcd>,
@@ -64,8 +66,9 @@ impl Node {
         let proxies = Arc::new(MilvusProxies::new(&services, config, &etcd));
         let workers = Workers::new(&services, config, etcd.publish, calls_stop.clone());
         let etcd = Arc::new(Etcd::new(&services, config, etcd, host));
+        let timestamps = Arc::new(Timestamps::new(&services));
         let others: [Arc<dyn Component>; 6] = [
-            Arc::new(Timestamps::new(&services)),
+            timestamps.clone(),
             Arc::new(AccessControl::new(&services)),
             Arc::new(workers),
             Arc::new(logins.clone()),
@@ -106,6 +109,7 @@ impl Node {
             services: Arc::new(services),
             settings,
             components,
+            timestamps,
             gateway,
             etcd,
             ingress,
@@ -121,8 +125,11 @@ impl Node {
         tables.iter().map(|table| table.service).collect()
     }
 
-    pub(super) fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        self.components.iter().flat_map(|component| component.leader_tasks()).collect()
+    pub(super) fn leader_tasks(&self) -> LeaderTasks {
+        let usual = self.components.iter().flat_map(|component| component.leader_tasks()).collect();
+        let mut importing = self.timestamps.leader_tasks();
+        importing.push(Arc::new(ImportTask));
+        LeaderTasks { usual, importing }
     }
 }
 
@@ -145,13 +152,14 @@ fn coordinators(
     let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), gate(services)?);
     let components: Vec<Arc<dyn Component>> = vec![
         Arc::new(streamingcoord),
-        Arc::new(datacoord),
+        Arc::new(datacoord.clone()),
         Arc::new(querycoord),
         Arc::new(rootcoord),
         Arc::new(backups),
         Arc::new(admin),
         Arc::new(monitor),
         Arc::new(Settings::new(services, settings.clone())),
+        Arc::new(MigrationService::new(services, config, datacoord)),
     ];
     Ok((components, gateway))
 }

@@ -21,6 +21,7 @@ mod http;
 mod invariants;
 mod manual;
 mod membership;
+mod migration;
 mod moved;
 mod promised;
 mod quarantine;

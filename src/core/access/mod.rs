@@ -55,7 +55,7 @@ pub use credential::Credential;
 pub use guard::{AccessRequest, Guard};
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;
-pub use root::RootTask;
+pub use root::{RootTask, public_grants};
 pub use rules::{ObjectField, Rule, Rules};
 pub use service::GrantService;
 pub use strictness::Strictness;

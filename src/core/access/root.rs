@@ -58,7 +58,7 @@ impl LeaderTask for RootTask {
 }
 
 /// Grants for every user on every object, as in Milvus.
-fn public_grants() -> Vec<Grant> {
+pub fn public_grants() -> Vec<Grant> {
     let grant = |(object_type, privilege): (ObjectType, &str)| Grant {
         key: GrantKey {
             role: PUBLIC.to_owned(),

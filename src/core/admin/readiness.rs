@@ -17,6 +17,7 @@ use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, ComponentInfo, 
 use crate::pb::rootcoord::root_coord_client::RootCoordClient;
 use crate::quota::{self, load::NodeLoads};
 use crate::state::access::ROOT;
+use crate::state::migration;
 use std::time::Duration;
 
 /// A node that cannot confirm a read for this long is not ready. An election with default settings takes less.
@@ -115,15 +116,23 @@ impl Health {
             reasons.push("no leader is known".to_owned());
         } else if self.without_quorum() {
             reasons.push("no leader confirms reads: there is no quorum, or this node is cut off".to_owned());
-        } else if self.lacks_root() {
+        } else if self.lacks_root() && self.open_import().is_none() {
             reasons.push("the user root is being created, so no client can log in yet".to_owned());
         }
         reasons
     }
 
+    /// Describes the import from Milvus while it is open. The node counts as ready, so that `roostctl` still reaches it
+    /// through a load balancer.
+    fn open_import(&self) -> Option<String> {
+        // A node that cannot read its tables stops.
+        migration::import(self.replica.view().ok()?.as_ref()).ok()?.progress()
+    }
+
     /// Returns everything that needs attention, including the cluster's alarms.
     pub fn reasons(&self) -> Vec<String> {
         let mut reasons = self.not_ready();
+        reasons.extend(self.open_import());
         reasons.extend(self.alarms());
         reasons
     }

@@ -4,10 +4,12 @@
 use std::fmt;
 
 use crate::error::Rejection;
-use crate::pb::data::{Binlog, FieldBinlog};
+use crate::pb::data::{Binlog, FieldBinlog, TextIndexStats};
 
 /// The folder of all index files.
 pub const INDEX_FOLDER: &str = "index_files";
+/// The folder of all text indexes.
+pub const TEXT_FOLDER: &str = "text_log";
 /// Maximum number of rows or bytes of one file: far more than a node can write.
 const MOST: i64 = 1 << 40;
 /// The size of a file that the node did not find. With a local store, a streaming node of Milvus 2.6.20 looks for its
@@ -87,6 +89,15 @@ pub fn with_paths(root: &str, kind: Kind, place: Place, groups: &[FieldBinlog]) 
     groups
 }
 
+/// Completes the names of a text index's files. Nodes report whole names, but a segment from Milvus' own coordinator
+/// has only their last parts.
+pub fn add_text_paths(root: &str, place: Place, index: &mut TextIndexStats) {
+    let TextIndexStats { build_id, version, field_id, files, .. } = index;
+    for name in files.iter_mut().filter(|name| !name.contains('/')) {
+        *name = below(root, &format!("{TEXT_FOLDER}/{build_id}/{version}/{place}/{field_id}/{name}"));
+    }
+}
+
 /// Converts files to their stored form: numbers instead of names, and one group for each field.
 pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejection> {
     let mut merged: Vec<FieldBinlog> = Vec::with_capacity(groups.len());
@@ -135,6 +146,15 @@ mod tests {
         for wrong in [-1, i64::MAX] {
             assert!(without_paths(&[group(vec![Binlog { entries_num: wrong, ..log(7) }])]).is_err());
         }
+    }
+
+    #[test]
+    fn only_bare_names_of_a_text_index_are_completed() {
+        let place = Place { collection_id: 1, partition_id: 2, segment_id: 3 };
+        let files = vec!["meta.json_0".to_owned(), "files/text_log/9/1/1/2/3/102/a".to_owned()];
+        let mut index = TextIndexStats { field_id: 102, version: 1, build_id: 9, files, ..TextIndexStats::default() };
+        add_text_paths("files", place, &mut index);
+        assert_eq!(index.files, ["files/text_log/9/1/1/2/3/102/meta.json_0", "files/text_log/9/1/1/2/3/102/a"]);
     }
 
     #[test]

@@ -65,6 +65,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::TasksChanged { .. }
         | Event::ImportsChanged { .. }
         | Event::SettingChanged { .. }
+        | Event::MigrationChanged
         | Event::GarbageChanged => Vec::new(),
     };
     Ok(things)
@@ -97,6 +98,7 @@ pub fn is_irrelevant(event: &Event) -> bool {
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
             | Event::SettingChanged { .. }
+            | Event::MigrationChanged
             | Event::GarbageChanged
     )
 }

@@ -129,19 +129,24 @@ fn checked(
     }
 }
 
-/// Points the alias to the collection and counts it there.
 fn set(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, alias: &str) -> Outcome {
+    put(ctx, &mut row, alias)?;
+    let name = alias.to_owned();
+    ctx.events.push(Event::AliasSet { database_id: row.database_id, collection_id: row.id, name });
+    Ok(Reply::AliasSet { collection_id: row.id, changed: true })
+}
+
+/// Points the alias to the collection and counts it there.
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection, alias: &str) -> Result<(), Refusal> {
     if row.aliases >= scaled(MAX_ALIASES) {
         let detail = format!("collection {} has {MAX_ALIASES} aliases, more are not possible", row.name);
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
     row.aliases += 1;
-    collection::revision::save(ctx, &mut row);
+    collection::revision::save(ctx, row);
     ALIASES.put(ctx.txn, &(row.database_id, alias.to_owned()), &store::Reference { id: row.id });
     COLLECTION_ALIASES.put(ctx.txn, &(row.id, alias.to_owned()), &store::Present {});
-    let name = alias.to_owned();
-    ctx.events.push(Event::AliasSet { database_id: row.database_id, collection_id: row.id, name });
-    Ok(Reply::AliasSet { collection_id: row.id, changed: true })
+    Ok(())
 }
 
 /// Removes the alias from its collection's list and count.

@@ -12,7 +12,7 @@ use super::entry::Entry;
 use super::event::Event;
 use super::invariant::{self, Guard};
 use super::reply::Reply;
-use super::{broadcast, clock, journal, reply_gc, tables};
+use super::{broadcast, clock, journal, migration, reply_gc, tables};
 use crate::pb::store;
 
 /// The names under which the steps around a command raise their alarms.
@@ -64,7 +64,10 @@ fn answer(
     mut clock: store::Clock,
 ) -> io::Result<(Vec<u8>, store::Clock)> {
     let executed = guard.run(entry.command.name(), |guard| {
-        let reply = execute(entry, &mut context_of(guard, context, entry, clock.now_ms))?;
+        let reply = match clock.migrating && !migration::admits(&entry.command) {
+            true => Reply::Rejected(migration::import(guard.txn)?.not_ready()),
+            false => execute(entry, &mut context_of(guard, context, entry, clock.now_ms))?,
+        };
         Ok((encoded(&reply)?, reply))
     })?;
     let (bytes, reply) = match executed {
@@ -74,6 +77,9 @@ fn answer(
             (encoded(&reply)?, reply)
         }
     };
+    if matches!(reply, Reply::Migrated) {
+        clock.migrating = migration::import(guard.txn)?.is_open();
+    }
     // Every leader begins with this command. The oracle relies on it without a reply, so no event may undo it.
     if matches!(entry.command, Command::ExtendTso(_)) && !matches!(reply, Reply::Rejected(_)) {
         let _ = guard.run(ELECTION_EVENT, |guard| {

@@ -22,7 +22,7 @@ pub(super) fn advance(txn: &mut Txn<'_>, at_ms: u64) -> io::Result<store::Clock>
 }
 
 /// Writes the default database, which cannot be created or dropped.
-fn genesis(txn: &mut Txn<'_>, at_ms: u64) {
+pub(super) fn genesis(txn: &mut Txn<'_>, at_ms: u64) {
     let database = store::Database {
         id: DEFAULT_DATABASE_ID,
         name: DEFAULT_DATABASE.to_owned(),

@@ -19,6 +19,7 @@ pub use super::index::IndexCommand;
 pub use super::invariant::Disarm;
 pub use super::keyspace::KeyspaceCommand;
 pub use super::load::LoadCommand;
+pub use super::migration::MigrationCommand;
 pub use super::partition::{CreatePartition, DropPartition};
 pub use super::pchannel::PChannelCommand;
 pub use super::property::AlterCollectionProperties;
@@ -60,6 +61,7 @@ pub enum Command {
     Disarm(Disarm),
     Backup(BackupCommand),
     Settings(ChangeSettings),
+    Migration(MigrationCommand),
 }
 
 impl Command {
@@ -94,6 +96,7 @@ impl Command {
             Command::Backup(command) => command.name(),
             Command::Disarm(_) => "disarm",
             Command::Settings(_) => "change_settings",
+            Command::Migration(command) => command.name(),
         }
     }
 
@@ -128,6 +131,7 @@ impl Command {
             Command::Backup(command) => command.apply(ctx),
             Command::Disarm(command) => command.apply(ctx),
             Command::Settings(command) => command.apply(ctx),
+            Command::Migration(command) => command.apply(ctx),
         }
     }
 }
@@ -164,6 +168,7 @@ impl fmt::Display for Command {
             Command::Backup(command) => command.fmt(f),
             Command::Disarm(command) => command.fmt(f),
             Command::Settings(command) => command.fmt(f),
+            Command::Migration(command) => command.fmt(f),
         }
     }
 }

@@ -169,6 +169,8 @@ pub enum Event {
         name: String,
         is_set: bool,
     },
+    /// An import from Milvus has begun or ended. Anything may have changed, so subscribers get a reset in its place.
+    MigrationChanged,
 }
 
 impl Event {

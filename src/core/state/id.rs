@@ -23,7 +23,7 @@ const TIMED_SINCE: u32 = 9;
 /// The first apply version that records the first of these ids, which tells own files from those of other clusters.
 pub(super) const FIRST_KEPT_SINCE: u32 = 10;
 /// Lower ids are from older versions, whose counter began at [`FIRST_ID`], or the clock is almost at zero.
-const LOWEST_TIMED: i64 = 1 << 50;
+pub(super) const LOWEST_TIMED: i64 = 1 << 50;
 /// Ids per millisecond. More than are ever allocated, so the time stays ahead of the counter.
 const IDS_PER_MS_BITS: u32 = 18;
 /// The ids that a restore skips: more than any cluster assigns between its last backup and its loss.

@@ -31,8 +31,9 @@ pub const NODE: &str = "node";
 pub const LOAD: &str = "load";
 pub const LEADER: &str = "leader";
 pub const SETTING: &str = "setting";
-pub const KINDS: [&str; 11] =
-    [DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING];
+pub const MIGRATION: &str = "migration";
+pub const KINDS: [&str; 12] =
+    [DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING, MIGRATION];
 
 /// An event that is not written yet.
 #[must_use]

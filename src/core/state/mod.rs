@@ -26,6 +26,7 @@
 //! | 0x07 | broken invariant      | command's name              | `BrokenInvariant` |
 //! | 0x08 | setting book          |                             | `SettingBook`    |
 //! | 0x09 | setting               | name                        | `Setting`        |
+//! | 0x0a | migration             |                             | `migration.Import` |
 //! | 0x0c | backup book           |                             | `BackupBook`     |
 //! | 0x0d | backup                | name                        | `Backup`         |
 //! | 0x10 | session               | node u64                    | `Session`        |
@@ -170,6 +171,7 @@ pub mod keyspace;
 pub mod limits;
 mod load;
 mod long;
+pub mod migration;
 pub mod name;
 pub mod param_key;
 mod partition;
@@ -228,6 +230,7 @@ pub use load::{
     ClusterReplicas, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, ReleaseCollection,
     ReleasePartitions, SKIP_LOAD, usual_fields,
 };
+pub use migration::MigrationCommand;
 pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
 pub use property::{Properties, pairs, switch};
 pub use reply::Reply;

@@ -152,9 +152,14 @@ pub(super) fn insert(
         created_ts: ts,
         state: store::PartitionState::Created.into(),
     };
-    PARTITIONS.put(ctx.txn, &(collection_id, id), &row);
-    PARTITION_NAMES.put(ctx.txn, &(collection_id, row.name), &store::Reference { id });
+    put(ctx.txn, &row);
     Ok(id)
+}
+
+/// Writes a partition and its name.
+pub(super) fn put(txn: &mut Txn<'_>, row: &store::Partition) {
+    PARTITIONS.put(txn, &(row.collection_id, row.id), row);
+    PARTITION_NAMES.put(txn, &(row.collection_id, row.name.clone()), &store::Reference { id: row.id });
 }
 
 /// Deletes up to `most` partitions of a collection that is being dropped, and subtracts them from its row's count.

@@ -4,8 +4,8 @@
 use super::collection::ConditionalChange;
 use super::command::{
     AccessCommand, AliasCommand, BackupCommand, BroadcastCommand, CollectionChange, Command, GarbageCommand,
-    ImportCommand, IndexCommand, KeyspaceCommand, LoadCommand, PChannelCommand, SegmentCommand, ServingCommand,
-    TaskCommand, WorkerCommand,
+    ImportCommand, IndexCommand, KeyspaceCommand, LoadCommand, MigrationCommand, PChannelCommand, SegmentCommand,
+    ServingCommand, TaskCommand, WorkerCommand,
 };
 
 impl Command {
@@ -102,6 +102,7 @@ fn properties(command: &Command) -> Properties {
         Command::Import(command) => import(command),
         Command::Garbage(command) => garbage(command),
         Command::Backup(command) => backup(command),
+        Command::Migration(command) => migration(command),
     }
 }
 
@@ -254,5 +255,14 @@ fn backup(command: &BackupCommand) -> Properties {
     match command {
         // A backup at another place is wanted most when the disks are in trouble.
         Ask | Begin { .. } | Keep(_) | Fail { .. } | Remove { .. } | Configure { .. } => since(10).frees_space(),
+    }
+}
+
+fn migration(command: &MigrationCommand) -> Properties {
+    use MigrationCommand::*;
+    match command {
+        Begin(_) | Add(_) | Verify { .. } | Finish { .. } | Fail { .. } => since(10).repeatable(),
+        // The way back to Milvus must stay open when the disks are full.
+        Abort | Clear | PrepareExport => since(10).repeatable().frees_space(),
     }
 }

@@ -101,6 +101,8 @@ pub enum Reply {
     Disarmed,
     Backup(BackupReply),
     SettingsChanged,
+    /// The row of the import tells the rest.
+    Migrated,
 }
 
 impl Reply {

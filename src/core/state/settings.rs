@@ -80,7 +80,7 @@ fn key_of(root: &str, name: &str) -> Vec<u8> {
 }
 
 /// Returns the name of the setting that a key holds.
-fn name_in<'k>(root: &str, key: &'k [u8]) -> Option<&'k str> {
+pub(super) fn name_in<'k>(root: &str, key: &'k [u8]) -> Option<&'k str> {
     let name = key.strip_prefix(root.as_bytes())?.strip_prefix(FOLDER.as_bytes())?;
     std::str::from_utf8(name).ok().filter(|name| is_name(name))
 }

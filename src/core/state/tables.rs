@@ -3,7 +3,7 @@
 use super::access::GrantKey;
 use super::broadcast::LockName;
 use super::table::{Name, Table};
-use crate::pb::{monitor, store};
+use crate::pb::{migration, monitor, store};
 
 pub const CLOCK: Table<(), store::Clock> = Table::new(0x01, "clock");
 pub const ID_COUNTER: Table<(), store::IdCounter> = Table::new(0x02, "id counter");
@@ -17,6 +17,8 @@ pub const BROKEN_INVARIANTS: Table<String, store::BrokenInvariant> = Table::new(
 pub const SETTING_BOOK: Table<(), store::SettingBook> = Table::new(0x08, "setting book");
 /// Keyed by Roost's name of the setting.
 pub const SETTINGS: Table<String, store::Setting> = Table::new(0x09, "setting");
+/// The latest import from Milvus.
+pub const MIGRATION: Table<(), migration::Import> = Table::new(0x0a, "migration");
 
 /// Keyed by node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");

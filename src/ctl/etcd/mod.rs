@@ -3,27 +3,28 @@
 //! interrupted copy.
 
 mod copy;
-mod pages;
+pub mod pages;
 mod resume;
-mod store;
+pub mod store;
+pub mod tls;
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::connect::{Endpoint, parse_secret};
 use super::exit::Failure;
 use super::output::{Report, facts, warn};
+use super::{Context, migration};
 use copy::Copy;
 use store::{Credentials, Store};
 
 const ABOUT: &str = "\
 Copies every key with the prefix, as of one revision of the source. Keys with a lease are left out and counted, because
 the holder of the lease writes them again. At the end, the number of keys and a BLAKE3 hash over all of them are
-compared. Milvus' own keys stay etcd keys: the etcd API serves them, but they are not converted to Roost's typed tables
-yet. Milvus' coordinators can continue to use them, while Roost's own services do not see them.
+compared. Milvus' own keys stay etcd keys, which Milvus' coordinators can use and Roost's own services do not see.
+`roostctl import milvus` converts them.
 
 To continue an interrupted copy, repeat the same command: the state file contains the revision and the last key. Stop
 the source's writers first, because later writes are not copied.";
@@ -38,6 +39,9 @@ pub enum Import {
     /// Import keys from a live etcd
     #[command(long_about = format!("Import keys from a live etcd into Roost.\n\n{ABOUT}"), after_help = JSON)]
     Etcd(ImportArgs),
+    /// Move the metadata of a Milvus 2.6 into an empty cluster
+    #[command(long_about = migration::import::ABOUT, after_help = migration::import::help())]
+    Milvus(migration::import::Args),
 }
 
 #[derive(Debug, Subcommand)]
@@ -45,6 +49,9 @@ pub enum Export {
     /// Export keys to a live etcd
     #[command(long_about = format!("Export keys from Roost to a live etcd.\n\n{ABOUT}"), after_help = JSON)]
     Etcd(ExportArgs),
+    /// Write the metadata into an etcd, for Milvus' own coordinators
+    #[command(long_about = migration::export::ABOUT, after_help = migration::HELP)]
+    Milvus(migration::export::Args),
 }
 
 #[derive(clap::Args, Debug)]
@@ -127,13 +134,19 @@ fn roost(context: &Context, endpoints: Vec<Endpoint>) -> Store {
 }
 
 pub async fn import(context: &Context, command: Import) -> Result<(), Failure> {
-    let Import::Etcd(args) = command;
+    let args = match command {
+        Import::Etcd(args) => args,
+        Import::Milvus(args) => return migration::import::run(context, args).await,
+    };
     let (from, to) = (args.etcd.store(context), roost(context, args.to));
     run(context, from, to, args.options, "roostctl-import-etcd.state").await
 }
 
 pub async fn export(context: &Context, command: Export) -> Result<(), Failure> {
-    let Export::Etcd(args) = command;
+    let args = match command {
+        Export::Etcd(args) => args,
+        Export::Milvus(args) => return migration::export::run(context, args).await,
+    };
     let (from, to) = (roost(context, args.from), args.etcd.store(context));
     run(context, from, to, args.options, "roostctl-export-etcd.state").await
 }

@@ -1,5 +1,5 @@
-//! One side of a copy: an etcd, or Roost's etcd API. Its endpoints are tried in turn. Every call may be repeated,
-//! because all calls of a copy are idempotent.
+//! An etcd, or Roost's etcd API. Its endpoints are tried in turn. Every call may be repeated, so its effect must be
+//! idempotent.
 
 use std::time::Duration;
 
@@ -10,12 +10,15 @@ use tonic::{Code, Request, Response, Status};
 
 use super::super::connect::Endpoint;
 use super::super::exit::{self, Failure};
+use super::tls::Tls;
 use crate::limits;
 use roost_core::pb::etcd::api::auth_client::AuthClient;
 use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::pb::etcd::api::{
-    AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
+    StatusResponse, TxnRequest,
 };
 
 /// Maximum size of a reply. A larger page is requested again with fewer keys.
@@ -48,6 +51,8 @@ impl From<Denied> for Failure {
     }
 }
 
+/// Clones share the connection.
+#[derive(Clone)]
 pub struct Store {
     /// `etcd` or `Roost`, for messages.
     pub kind: &'static str,
@@ -55,6 +60,7 @@ pub struct Store {
     hint: &'static str,
     endpoints: Vec<Endpoint>,
     credentials: Option<Credentials>,
+    tls: Option<Tls>,
     timeout: Duration,
     tried: usize,
     session: Option<Session>,
@@ -62,7 +68,7 @@ pub struct Store {
 
 #[derive(Clone)]
 struct Session {
-    client: KvClient<Channel>,
+    channel: Channel,
     token: Option<MetadataValue<Ascii>>,
 }
 
@@ -74,7 +80,11 @@ impl Store {
         credentials: Option<Credentials>,
         timeout: Duration,
     ) -> Self {
-        Store { kind, hint, endpoints, credentials, timeout, tried: 0, session: None }
+        Store { kind, hint, endpoints, credentials, tls: None, timeout, tried: 0, session: None }
+    }
+
+    pub fn with_tls(self, tls: Option<Tls>) -> Self {
+        Store { tls, ..self }
     }
 
     /// Returns the kind and the addresses, for messages.
@@ -88,7 +98,18 @@ impl Store {
     }
 
     pub async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Denied> {
-        self.call(request, |mut client, request| async move { client.range(request).await }).await
+        self.call(request, |channel, request| async move { kv(channel).range(request).await }).await
+    }
+
+    pub async fn status(&mut self) -> Result<StatusResponse, Denied> {
+        let rpc = |channel, request| async move { MaintenanceClient::new(channel).status(request).await };
+        self.call(StatusRequest {}, rpc).await
+    }
+
+    /// Returns whether the comparisons held.
+    pub async fn txn(&mut self, txn: TxnRequest) -> Result<bool, Denied> {
+        let answer = self.call(txn, |channel, request| async move { kv(channel).txn(request).await }).await?;
+        Ok(answer.succeeded)
     }
 
     pub async fn put_all(&mut self, mut puts: Vec<PutRequest>) -> Result<(), Denied> {
@@ -96,20 +117,19 @@ impl Store {
         if puts.len() == 1
             && let Some(put) = puts.pop()
         {
-            return self.call(put, |mut client, request| async move { client.put(request).await }).await.map(drop);
+            return self.call(put, |channel, request| async move { kv(channel).put(request).await }).await.map(drop);
         }
         let success = puts.into_iter().map(|put| RequestOp { request: Some(Op::RequestPut(put)) }).collect();
-        let txn = TxnRequest { success, ..TxnRequest::default() };
-        self.call(txn, |mut client, request| async move { client.txn(request).await }).await.map(drop)
+        self.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop)
     }
 
     pub async fn delete(&mut self, key: Vec<u8>, range_end: Vec<u8>) -> Result<(), Denied> {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        self.call(request, |mut client, request| async move { client.delete_range(request).await }).await.map(drop)
+        self.call(request, |channel, request| async move { kv(channel).delete_range(request).await }).await.map(drop)
     }
 
     /// Tries the endpoints in turn until one answers, for at most `--timeout`.
-    async fn call<Q, A, F>(&mut self, message: Q, rpc: impl Fn(KvClient<Channel>, Request<Q>) -> F) -> Result<A, Denied>
+    async fn call<Q, A, F>(&mut self, message: Q, rpc: impl Fn(Channel, Request<Q>) -> F) -> Result<A, Denied>
     where
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
@@ -118,12 +138,12 @@ impl Store {
         let mut renewed = false;
         loop {
             let status = match self.session(deadline).await {
-                Ok(Session { client, token }) => {
+                Ok(Session { channel, token }) => {
                     let mut request = Request::new(message.clone());
                     if let Some(token) = token {
                         request.metadata_mut().insert("token", token);
                     }
-                    match timeout_at(deadline, rpc(client, request)).await {
+                    match timeout_at(deadline, rpc(channel, request)).await {
                         Ok(Ok(answer)) => return Ok(answer.into_inner()),
                         Ok(Err(status)) => status,
                         Err(_) => Status::unavailable("no answer in time"),
@@ -156,13 +176,16 @@ impl Store {
             .http2_keep_alive_interval(limits::CTL_KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(limits::CTL_KEEP_ALIVE_TIMEOUT);
         let opened = timeout_at(until, async {
-            let channel = endpoint.connect().await.map_err(|error| unreachable(exit::cause(&error)))?;
+            let connected = match &self.tls {
+                Some(tls) => tls.connect(&endpoint).await,
+                None => endpoint.connect().await,
+            };
+            let channel = connected.map_err(|error| unreachable(exit::cause(&error)))?;
             let token = match &self.credentials {
                 Some(credentials) => token(channel.clone(), credentials).await?,
                 None => None,
             };
-            let client = KvClient::new(channel).max_decoding_message_size(CTL_COPY_REPLY_BYTES_MAX);
-            Ok(Session { client, token })
+            Ok(Session { channel, token })
         });
         let session = opened.await.unwrap_or_else(|_| Err(unreachable("no answer in time".to_owned())))?;
         Ok(self.session.insert(session).clone())
@@ -173,13 +196,18 @@ impl Store {
         if text.contains("required revision has been compacted") {
             return Denied::Compacted;
         }
+        let is_login = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
+            || ["user name is empty", "authentication failed"].iter().any(|words| text.contains(words));
         Denied::Failed(match status.code() {
             // tonic's code for a message beyond `max_decoding_message_size`.
             Code::OutOfRange if text.contains("too large") => return Denied::TooLarge,
             // A server's own limit: Roost's for an answer, etcd's for a request.
             Code::InvalidArgument if text == "etcdserver: request is too large" => return Denied::TooLarge,
-            Code::Unauthenticated | Code::PermissionDenied => {
+            _ if is_login => {
                 Failure::Failed(format!("{} at {node}: {text} (set the credentials with {})", self.kind, self.hint))
+            }
+            _ if exit::is_transport(status) => {
+                Failure::Unreachable(format!("{}: {}", self.describe(), exit::cause(status)))
             }
             _ if exit::is_passing(status) => Failure::Unreachable(format!("{}: {text}", self.describe())),
             Code::Unimplemented => Failure::Failed(format!(
@@ -189,6 +217,10 @@ impl Store {
             _ => Failure::Failed(format!("{} at {node}: {text}", self.kind)),
         })
     }
+}
+
+fn kv(channel: Channel) -> KvClient<Channel> {
+    KvClient::new(channel).max_decoding_message_size(CTL_COPY_REPLY_BYTES_MAX)
 }
 
 /// Returns a token for the calls, or `None` if the server does not authenticate users.

@@ -52,7 +52,7 @@ impl DataCoord {
                 let seconds = u64::try_from(number("pause duration", duration)?).unwrap_or(0);
                 let pause = GarbageCommand::Pause { collection_id, ticket, for_ms: seconds.saturating_mul(1000) };
                 self.metastore.proposer().propose(&asked.call, Command::Garbage(pause)).await?;
-                self.step_is_over(asked).await
+                self.step_is_over(&asked.call).await
             }
             Ok(GcCommand::Resume) => {
                 let resume = GarbageCommand::Resume { collection_id, ticket };
@@ -87,12 +87,12 @@ impl DataCoord {
         markers.map_err(|error| error.to_string())?.dismiss().await
     }
 
-    /// Waits until the step that was running before the pause has deleted its files.
-    async fn step_is_over<T>(&self, asked: &CallContext<T>) -> Result<(), CallError> {
-        self.metastore.barrier(&asked.call).await?;
+    /// Waits until the step of garbage collection that was running before a pause or a hold has deleted its files.
+    pub async fn step_is_over(&self, call: &Call) -> Result<(), CallError> {
+        self.metastore.barrier(call).await?;
         let begun = self.running_step()?;
         while begun.is_some() && self.running_step()? == begun {
-            if Instant::now() + ANSWER_WAIT >= asked.call.deadline {
+            if Instant::now() + ANSWER_WAIT >= call.deadline {
                 let detail = "garbage collection is still deleting some files: repeat the call".to_owned();
                 return Err(Rejection::NotReady { detail }.into());
             }

@@ -11,7 +11,7 @@ use object_store::ObjectMeta;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::ObjectStorage;
 use roost_core::objects::Store;
-use roost_core::state::DEFAULT_DATABASE_ID;
+use roost_core::state::migration;
 use serde::{Deserialize, Serialize};
 
 /// Below the root path. Milvus and Woodpecker list and delete only in their own folders.
@@ -52,8 +52,8 @@ pub(crate) struct Markers<'s> {
 
 impl<'s> Markers<'s> {
     pub(crate) fn new(store: &'s Store, replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<Self> {
-        let database = replica.view()?.database_by_id(DEFAULT_DATABASE_ID)?;
-        let (cluster_id, created_ms) = (replica.cluster_id(), database.map_or(0, |row| row.created_utc_ms()));
+        let cluster_id = replica.cluster_id();
+        let created_ms = migration::founded_ms(replica.view()?.as_ref())?;
         // Clusters with the same configuration have the same id.
         let own = format!("{FOLDER}/{cluster_id}-{created_ms}");
         Ok(Markers { store, cluster_id, own, fresh_ms: fresh_ms(settings) })

@@ -1,11 +1,11 @@
 //! The files of records, and the ids in names of files.
 
-use roost_core::objects::files::{INDEX_FOLDER as INDEXES, Kind, Place, path};
+use roost_core::objects::files::{INDEX_FOLDER as INDEXES, Kind, Place, TEXT_FOLDER, path};
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store;
 
 /// The folders of text indexes, and of statistics of JSON fields in their current and their older format.
-pub(super) const TEXTS: &str = "text_log";
+pub(super) const TEXTS: &str = TEXT_FOLDER;
 pub(super) const JSON: &str = "json_stats";
 pub(super) const OLD_JSON: &str = "json_key_index_log";
 

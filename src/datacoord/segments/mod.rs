@@ -1,6 +1,6 @@
 //! The segment calls of Milvus' processes.
 //!
-//! - this file: converts segments to Milvus' format; `ask`: read requests;
+//! - this file: reads complete segments; `ask`: read requests;
 //! - `save`: streaming nodes create segments and save their files; `channel`: checkpoints of vchannels;
 //! - `mark`: states that callers set; `former`: calls of older nodes; `rejected`: saves that were rejected;
 //! - `sweep`: drops remaining segments of large partitions and vchannels.
@@ -22,7 +22,8 @@ pub use sweep::Sweeper;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::replica;
-use roost_core::pb::{data, store};
+use roost_core::pb::data;
+use roost_core::state::segment::info;
 use roost_core::state::{SegmentReply, View};
 
 /// Maximum number of attempts for a command that loses against concurrent changes. Each lost attempt means that another
@@ -39,40 +40,6 @@ pub fn infos(view: &View<'_>, ids: &[i64]) -> io::Result<Vec<data::SegmentInfo>>
         }
     }
     Ok(found)
-}
-
-/// Converts a segment to Milvus' format.
-pub(super) fn info(row: store::Segment, files: store::SegmentFiles) -> data::SegmentInfo {
-    const NS_PER_MS: u64 = 1_000_000;
-    data::SegmentInfo {
-        id: row.id,
-        collection_id: row.collection_id,
-        partition_id: row.partition_id,
-        insert_channel: row.vchannel,
-        num_of_rows: row.rows,
-        state: row.state,
-        last_expire_time: row.last_expire_ts,
-        start_position: row.start_position,
-        dml_position: row.dml_position,
-        binlogs: files.binlogs,
-        statslogs: files.statslogs,
-        deltalogs: files.deltalogs,
-        bm25statslogs: files.bm25_logs,
-        text_stats_logs: files.text_stats,
-        json_key_stats: files.json_stats,
-        created_by_compaction: row.created_by_compaction,
-        compaction_from: row.compaction_from,
-        dropped_at: row.dropped_at_ms.saturating_mul(NS_PER_MS),
-        is_importing: row.importing,
-        compacted: row.compacted,
-        level: row.level,
-        storage_version: row.storage_version,
-        is_sorted: row.sorted,
-        is_invisible: row.invisible,
-        is_created_by_streaming: row.created_by_streaming,
-        manifest_path: row.manifest_path,
-        ..data::SegmentInfo::default()
-    }
 }
 
 /// Checks that the command was executed completely.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::objects::files::{Kind, Place, with_paths};
+use roost_core::objects::files::{Kind, Place, add_text_paths, with_paths};
 use roost_core::pb::data::SegmentInfo;
 use roost_core::pb::index;
 use roost_core::state::View;
@@ -30,6 +30,7 @@ pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<Segm
         for (kind, list) in lists {
             *list = with_paths(root, kind, place, list);
         }
+        info.text_stats_logs.values_mut().for_each(|index| add_text_paths(root, place, index));
         // Queries return to the inputs of a compaction while its result has no index.
         info.deltalogs.extend(later_deletes(view, id, root)?);
     }

@@ -317,6 +317,7 @@ impl Invalidation {
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
             | Event::SettingChanged { .. }
+            | Event::MigrationChanged
             | Event::GarbageChanged
             | Event::ServingChanged { .. } => Invalidation::default(),
         }

@@ -25,6 +25,7 @@ use tower::{Service, ServiceExt};
 
 use super::audit::{Audit, Audited, Denials, observed};
 use super::checked::{Authenticated, Checks, QuotaCheck};
+use super::import_gate::ImportGate;
 use super::leader_hint::LeaderHint;
 use super::methods::{Method, Methods, Route};
 use super::until_shutdown::UntilShutdown;
@@ -48,7 +49,8 @@ const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
 pub struct Ingress {
     pub(super) replica: Arc<dyn Replica>,
     pub(super) peers: Arc<Peers>,
-    methods: Methods,
+    pub(super) methods: Methods,
+    pub import_gate: Arc<ImportGate>,
     requests: Arc<Requests>,
     calls: Semaphore,
     /// Limits calls of services without a table of methods: health and reflection.
@@ -111,6 +113,7 @@ impl Ingress {
         clients: ForClients,
     ) -> Result<Arc<Self>, prost::DecodeError> {
         Ok(Arc::new(Ingress {
+            import_gate: ImportGate::new(replica.clone()),
             replica,
             peers,
             methods,
@@ -155,7 +158,7 @@ impl Ingress {
         }
     }
 
-    pub(super) async fn serve<S>(self: Arc<Self>, side: Side, inner: S, mut request: Request<Body>) -> Response<Body>
+    pub(super) async fn serve<S>(&self, side: Side, inner: S, mut request: Request<Body>) -> Response<Body>
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
         S::Future: Send,
@@ -170,9 +173,9 @@ impl Ingress {
         let Some(method) = known.filter(|method| method.for_clients || side == Side::Internal) else {
             return match &self.clients.data_plane {
                 Some(plane) if side == Side::Client && rest::is_rest(&request) => {
-                    rest::serve(&self, plane, self.clients.guard.as_deref(), request).await
+                    rest::serve(self, plane, self.clients.guard.as_deref(), request).await
                 }
-                _ => anonymous::other(&self, inner, request).await,
+                _ => anonymous::other(self, inner, request).await,
             };
         };
         if request.version() < Version::HTTP_2 {
@@ -180,9 +183,9 @@ impl Ingress {
         }
         let uri = request.uri().clone();
         let served = match (method.etcd, self.clients.etcd.as_ref().filter(|_| side == Side::Client)) {
-            (Some(kind), Some(guard)) => etcd::guarded(&self, guard, inner, request, (method, kind)).await,
+            (Some(kind), Some(guard)) => etcd::guarded(self, guard, inner, request, (method, kind)).await,
             // This listener has no such service, and says so without reading the request.
-            (Some(kind), None) => Ok(etcd::serve(&self, inner, request, method, kind).await),
+            (Some(kind), None) => Ok(etcd::serve(self, inner, request, method, kind).await),
             (None, _) => self.checked(side, inner, request, method).await,
         };
         let response = served.unwrap_or_else(tonic::Status::into_http);

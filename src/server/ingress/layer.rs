@@ -48,7 +48,15 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (IngressLayer { ingress, side }, inner) = (self.layer.clone(), self.inner.clone());
-        Box::pin(async move { Ok(ended_by_status(ingress.serve(side, inner, request).await)) })
+        Box::pin(async move {
+            let uri = request.uri().clone();
+            if let Some(refusal) = ingress.kept_out(uri.path()).await {
+                return Ok(refusal);
+            }
+            let response = ingress.serve(side, inner, request).await;
+            // A node that was behind may have met an import at the call's read barrier.
+            Ok(ended_by_status(ingress.kept_out(uri.path()).await.unwrap_or(response)))
+        })
     }
 }
 

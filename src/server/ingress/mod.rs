@@ -17,6 +17,7 @@ mod audit;
 mod checked;
 mod dispatch;
 mod etcd;
+mod import_gate;
 mod inflate;
 mod json;
 mod layer;
@@ -32,6 +33,9 @@ mod until_shutdown;
 
 pub use audit::Denials;
 pub use dispatch::{ForClients, Ingress, Side};
+#[cfg(test)]
+pub(super) use import_gate::ADMITTED;
+pub use import_gate::{ImportGate, PeerGateLayer, Stage};
 pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;
 pub use methods::{EtcdCall, Method, Methods, MethodsError, Route};

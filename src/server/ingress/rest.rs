@@ -47,7 +47,11 @@ impl Default for Unverified {
 
 /// Returns whether this is a request of Milvus' REST API.
 pub(super) fn is_rest(request: &Request<Body>) -> bool {
-    request.version() < Version::HTTP_2 && REST.iter().any(|prefix| request.uri().path().starts_with(prefix))
+    request.version() < Version::HTTP_2 && is_path(request.uri().path())
+}
+
+pub(super) fn is_path(path: &str) -> bool {
+    REST.iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// Passes a request to a proxy. With a `guard`, it must be one that checks users.
@@ -139,7 +143,7 @@ fn not_authenticated() -> Response<Body> {
     response
 }
 
-fn refused(rejection: &Rejection) -> Response<Body> {
+pub(super) fn refused(rejection: &Rejection) -> Response<Body> {
     let status = rejection.to_status();
     error(StatusCode::SERVICE_UNAVAILABLE, status.code, &status.reason)
 }

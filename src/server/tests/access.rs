@@ -19,7 +19,7 @@ async fn secured() -> Vec<Running> {
     nodes
 }
 
-fn by<T>(user: &str, password: &str, message: T) -> Request<T> {
+pub(super) fn by<T>(user: &str, password: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let token = BASE64_STANDARD.encode(format!("{user}:{password}"));
     request.metadata_mut().insert("authorization", MetadataValue::try_from(token).unwrap());

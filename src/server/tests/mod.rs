@@ -15,6 +15,7 @@ mod listeners;
 mod listings;
 mod locks;
 mod management;
+mod migration;
 mod names;
 mod proxies;
 mod quota;

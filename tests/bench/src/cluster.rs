@@ -22,6 +22,7 @@ use crate::process::Server;
 
 const NODES: usize = 3;
 /// Time limit between the start of the processes and a write through each of them.
+pub const SECRET: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 const READY_IN: Duration = Duration::from_secs(60);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
@@ -81,16 +82,8 @@ impl Cluster {
 
     /// Waits until a write through a node succeeds.
     pub async fn wait_ready(&mut self, node: usize) -> Result<()> {
-        let deadline = Instant::now() + READY_IN;
-        while let Err(error) = write_through(&self.endpoints[node]).await {
-            self.servers[node].check()?;
-            if Instant::now() > deadline {
-                let log = self.servers[node].log_tail();
-                bail!("node {} of {} is not ready after {READY_IN:?}: {error:#}\n{log}", node + 1, self.side);
-            }
-            tokio::time::sleep(RETRY_EVERY).await;
-        }
-        Ok(())
+        let ready = wait_for_write(&mut self.servers[node], &self.endpoints[node]).await;
+        ready.with_context(|| format!("node {} of {}", node + 1, self.side))
     }
 
     /// Returns `host:port` of each node's etcd API. Milvus' clients use the same addresses of Roost.
@@ -148,6 +141,19 @@ impl Cluster {
     pub fn home(&self) -> &Path {
         self.home.path()
     }
+}
+
+/// Waits until a write through a server succeeds.
+pub async fn wait_for_write(server: &mut Server, endpoint: &str) -> Result<()> {
+    let deadline = Instant::now() + READY_IN;
+    while let Err(error) = write_through(endpoint).await {
+        server.check()?;
+        if Instant::now() > deadline {
+            bail!("not ready after {READY_IN:?}: {error:#}\n{}", server.log_tail());
+        }
+        tokio::time::sleep(RETRY_EVERY).await;
+    }
+    Ok(())
 }
 
 /// Writes a key that no workload counts.
@@ -233,9 +239,8 @@ fn start_roost(lab: &Lab, home: &Path, settings: &str, backup: Option<&Path>) ->
              listen:\n  client: \"127.0.0.1:{client}\"\n  internal: \"127.0.0.1:{internal}\"\n  \
              peer: \"127.0.0.1:{peer}\"\n  http: \"127.0.0.1:{http}\"\n\
              etcd: {{ enabled: true }}\n{settings}\
-             cluster:\n  secret: \"{}\"\n  initial_members:\n{members}",
+             cluster:\n  secret: \"{SECRET}\"\n  initial_members:\n{members}",
             home.join(format!("data{id}")).display(),
-            "b".repeat(64),
         );
         fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
         servers.push(Server::start(&format!("roost{id}"), home, &lab.roostd, ["--config".as_ref(), file.as_os_str()])?);

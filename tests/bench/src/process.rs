@@ -65,19 +65,12 @@ impl Server {
 
     /// Returns its current memory use in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
-        self.memory("VmRSS:")
+        memory_of(self.child.id(), "VmRSS:")
     }
 
     /// Returns its highest memory use since its start, in bytes.
     pub fn peak_bytes(&self) -> Result<u64> {
-        self.memory("VmHWM:")
-    }
-
-    fn memory(&self, field: &'static str) -> Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).context(field)?;
-        let kib: u64 = line.split_whitespace().next().context(field)?.parse()?;
-        Ok(kib * 1024)
+        peak_bytes_of(self.child.id())
     }
 
     /// Returns the bytes that the kernel has written to the disk for it since its start, in whole pages.
@@ -106,6 +99,18 @@ impl Server {
 /// Returns the CPU time of this process, which is the load's own.
 pub fn own_cpu() -> Result<Duration> {
     cpu_of("self")
+}
+
+/// Returns the highest memory use of a running process, in bytes.
+pub fn peak_bytes_of(process: u32) -> Result<u64> {
+    memory_of(process, "VmHWM:")
+}
+
+fn memory_of(process: u32, field: &'static str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).context(field)?;
+    let kib: u64 = line.split_whitespace().next().context(field)?.parse()?;
+    Ok(kib * 1024)
 }
 
 fn cpu_of(process: &str) -> Result<Duration> {

@@ -12,6 +12,7 @@ mod full_log;
 mod growth;
 mod idle;
 mod machine;
+mod migration;
 mod puts;
 mod query_coord;
 mod reads;
@@ -71,10 +72,12 @@ pub enum Workload {
     DataCoord,
     /// A million loaded segments: shard leaders, rounds, a flush, a dead query node. Roost only.
     QueryCoord,
+    /// The import of a Milvus with a million segments: time, memory, growth. Roost only.
+    Migration,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 19] = [
+    pub const ALL: [Workload; 20] = [
         Workload::Machine,
         Workload::Writes,
         Workload::FullLog,
@@ -94,6 +97,7 @@ impl Workload {
         Workload::DataPlane,
         Workload::DataCoord,
         Workload::QueryCoord,
+        Workload::Migration,
     ];
 
     /// Returns whether the duration does not decrease with the size.
@@ -143,7 +147,8 @@ impl Workload {
             Workload::DataPlane => Ok(Vec::new()),
             Workload::DataCoord if side == Side::Roost => data_coord::run(lab).await,
             Workload::QueryCoord if side == Side::Roost => query_coord::run(lab).await,
-            Workload::DataCoord | Workload::QueryCoord => Ok(Vec::new()),
+            Workload::Migration if side == Side::Roost => migration::run(lab).await,
+            Workload::DataCoord | Workload::QueryCoord | Workload::Migration => Ok(Vec::new()),
         }
     }
 }

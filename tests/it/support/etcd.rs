@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -43,12 +43,17 @@ pub struct RealEtcd {
     child: Option<Child>,
     ports: Ports,
     home: Option<TempDir>,
+    certificates: Option<PathBuf>,
 }
 
 impl RealEtcd {
     pub async fn start() -> Self {
-        let (ports, (home, child)) = (Ports::claim(), (None, None));
-        let mut etcd = RealEtcd { child, ports, home };
+        Self::start_with(None).await
+    }
+
+    /// With a folder that has `ca.pem`, `server.pem` and `server.key`, it also listens at [`Self::secure_endpoint`].
+    pub async fn start_with(certificates: Option<PathBuf>) -> Self {
+        let mut etcd = RealEtcd { child: None, ports: Ports::claim(), home: None, certificates };
         etcd.start_empty().await;
         etcd
     }
@@ -63,7 +68,13 @@ impl RealEtcd {
         let peer = format!("http://{}", self.ports.of(1).peer);
         let mut command = Command::new("etcd");
         command.args(["--name", "real", "--log-level", "error", "--logger", "zap", "--data-dir"]).arg(home.path());
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        let mut listen = client.clone();
+        if let Some(folder) = &self.certificates {
+            listen = format!("{client},https://{}", self.secure_endpoint());
+            command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(folder.join("ca.pem"));
+            command.arg("--cert-file").arg(folder.join("server.pem")).arg("--key-file").arg(folder.join("server.key"));
+        }
+        command.args(["--listen-client-urls", &listen, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command.args(["--initial-cluster", &format!("real={peer}")]);
         let log = File::create(home.path().join("log")).unwrap();
@@ -90,6 +101,11 @@ impl RealEtcd {
 
     pub fn endpoint(&self) -> String {
         self.ports.of(1).client
+    }
+
+    /// Returns the address that needs TLS and a client's certificate.
+    pub fn secure_endpoint(&self) -> String {
+        self.ports.of(1).internal
     }
 
     pub fn client(&self) -> EtcdClient {

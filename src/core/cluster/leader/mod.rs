@@ -35,6 +35,25 @@ pub trait LeaderTask: Send + Sync + 'static {
 
 /// Starts and stops `tasks` with this node's leadership, until the replica is closed.
 pub async fn run(proposer: Arc<Proposer>, tasks: Vec<Arc<dyn LeaderTask>>) {
+    run_until(&proposer, &tasks, std::future::pending::<()>()).await;
+}
+
+/// Like [`run`], but also until `end` is ready. All tasks have stopped on return. `None`: the replica was closed.
+pub async fn run_until<T>(
+    proposer: &Arc<Proposer>,
+    tasks: &[Arc<dyn LeaderTask>],
+    end: impl Future<Output = T>,
+) -> Option<T> {
+    let mut running = Running::default();
+    let ended = tokio::select! {
+        () = follow_leadership(proposer, tasks, &mut running) => None,
+        ended = end => Some(ended),
+    };
+    running.stop().await;
+    ended
+}
+
+async fn follow_leadership(proposer: &Arc<Proposer>, tasks: &[Arc<dyn LeaderTask>], running: &mut Running) {
     let mut leadership = proposer.replica().leadership();
     loop {
         let seen = *leadership.borrow_and_update();
@@ -46,15 +65,14 @@ pub async fn run(proposer: Arc<Proposer>, tasks: Vec<Arc<dyn LeaderTask>>) {
         }
         let leader = Leader::new(proposer.clone(), seen.term);
         tracing::info!(term = leader.term(), "elected leader; starting tasks");
-        let mut running = Running::default();
-        for task in &tasks {
+        for task in tasks {
             running.start(task.clone(), leader.clone(), Duration::ZERO);
         }
         loop {
             tokio::select! {
                 changed = leadership.changed() => {
                     if changed.is_err() {
-                        return running.stop().await;
+                        return;
                     }
                     let now = *leadership.borrow_and_update();
                     if !now.is_self || now.term != leader.term() {

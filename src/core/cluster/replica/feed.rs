@@ -15,14 +15,15 @@ use crate::state::Event;
 pub enum Change {
     /// An entry was applied.
     Events(Events),
-    /// Anything may have changed: a snapshot has replaced the state, or the subscriber has fallen behind.
+    /// Anything may have changed: a snapshot or an import has replaced the state, or the subscriber has fallen behind.
     Reset,
 }
 
 impl Change {
     fn of(batch: Arc<AppliedEvents<Event>>) -> Self {
         // The host announces a snapshot with an empty batch.
-        if batch.events.is_empty() { Change::Reset } else { Change::Events(Events(batch)) }
+        let is_reset = batch.events.is_empty() || batch.events.iter().any(|one| matches!(one, Event::MigrationChanged));
+        if is_reset { Change::Reset } else { Change::Events(Events(batch)) }
     }
 
     /// Whether an event for which `concerns` is true may have occurred.

@@ -19,6 +19,14 @@ pub use feed::{Change, ChangeFeed, Events};
 pub use host::HostReplica;
 pub use removal::{log_when_removed, removal_text};
 
+/// Converts the cluster's id to the number that etcd's protocol requires. It is equal on every node, and never 0.
+pub fn cluster_number(cluster_id: &str) -> u64 {
+    let hash = blake3::derive_key("roost 2026 etcd cluster id v1", cluster_id.as_bytes());
+    let mut bytes = [0; 8];
+    bytes.iter_mut().zip(hash).for_each(|(to, from)| *to = from);
+    u64::from_be_bytes(bytes).max(1)
+}
+
 /// Why the replicated state returned no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

@@ -131,7 +131,7 @@ impl Grant {
 }
 
 /// Writes a grant to an existing role. Returns false if the grant exists already.
-fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, Refusal> {
+pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, Refusal> {
     let Grant { key, grantor, of_group } = grant;
     let mut shifts = ShiftCache::read(ctx.txn)?;
     if !shifts.seen_as(ctx.txn, key)?.is_empty() {

@@ -60,17 +60,17 @@ pub struct ChangeGroup {
 /// would be their member.
 const LEAVES_SINCE: u32 = 6;
 
-pub(super) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {
+pub(in crate::state) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {
     PRIVILEGE_GROUPS.get(read, &name.to_owned())
 }
 
 /// Returns the number of groups, at most the limit.
-pub(super) fn count(read: &dyn Read) -> io::Result<usize> {
+pub(in crate::state) fn count(read: &dyn Read) -> io::Result<usize> {
     Ok(PRIVILEGE_GROUPS.page(read, &(), None, scaled(MAX_PRIVILEGE_GROUPS))?.len())
 }
 
 /// Writes a new group without members. The caller checked that the name is free and counted `present` other groups.
-pub(super) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, present: usize) -> Result<(), Refusal> {
+pub(in crate::state) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, present: usize) -> Result<(), Refusal> {
     check_name("privilege group name", name)?;
     if present >= scaled(MAX_PRIVILEGE_GROUPS) {
         let detail = format!("there are {MAX_PRIVILEGE_GROUPS} privilege groups already");

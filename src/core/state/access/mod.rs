@@ -5,13 +5,13 @@
 
 mod cascade;
 mod command;
-mod grant;
-mod group;
+pub(super) mod grant;
+pub(super) mod group;
 mod restore;
-mod role;
+pub(super) mod role;
 mod shift;
 mod sweep;
-mod user;
+pub(super) mod user;
 
 use std::io;
 
@@ -28,7 +28,7 @@ pub(super) use cascade::{delete_object_grants, rename_object};
 
 use self::shift::ShiftCache;
 use super::Event;
-use super::context::{CommandContext, Refusal};
+use super::context::CommandContext;
 use super::limits::MAX_NAME_BYTES;
 use super::table::Name;
 use super::tables::{ACCESS_TOTALS, PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USERS};
@@ -53,7 +53,7 @@ pub fn is_built_in(role: &str) -> bool {
 }
 
 /// Writes the built-in roles before the first command that needs roles.
-fn seed_built_in_roles(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
+pub(super) fn seed_built_in_roles(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
     if ACCESS_TOTALS.get(ctx.txn, &())?.is_some() {
         return Ok(());
     }
@@ -64,6 +64,17 @@ fn seed_built_in_roles(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
     // Subscribers that read the tables earlier do not have these roles.
     ctx.events.push(Event::Access(AccessEvent::Everything));
     Ok(())
+}
+
+/// Writes the built-in roles into emptied tables. Generations go on, because nodes remember verified passwords by them.
+pub(super) fn begin_anew(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
+    let generation = ACCESS_TOTALS.get_or_default(ctx.txn, &())?.generation;
+    ACCESS_TOTALS.delete_if_there(ctx.txn, &())?;
+    seed_built_in_roles(ctx)?;
+    count(ctx.txn, |totals| {
+        totals.generation = generation;
+        Some(())
+    })
 }
 
 /// Changes the counts. Fails if one would fall below zero or overflow.
@@ -77,13 +88,13 @@ fn count(txn: &mut Txn<'_>, with: impl FnOnce(&mut store::AccessTotals) -> Optio
 
 /// Checks the length of a name: keys hold names behind one byte of length. The services check all other rules for
 /// names.
-fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+pub(super) fn check_name(what: &str, name: &str) -> Result<(), Rejection> {
     match name.len() {
         1..=MAX_NAME_BYTES => Ok(()),
-        0 => Err(Rejection::invalid(format!("{what} is empty")).into()),
+        0 => Err(Rejection::invalid(format!("{what} is empty"))),
         length => {
             let detail = format!("{what} of {length} bytes, at most {MAX_NAME_BYTES}");
-            Err(Rejection::ParameterTooLarge { detail }.into())
+            Err(Rejection::ParameterTooLarge { detail })
         }
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn existing(ctx: &CommandContext<'_, '_>, name: &str) -> Result<store
 }
 
 /// Checks that the role of a grant exists.
-pub(super) fn must_be_there(ctx: &CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
+pub(in crate::state) fn must_be_there(ctx: &CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
     if ctx.apply_version < TEXTS_SINCE {
         return existing(ctx, name).map(|_| ());
     }
@@ -64,7 +64,7 @@ pub(super) fn must_be_there(ctx: &CommandContext<'_, '_>, name: &str) -> Result<
 }
 
 /// Writes a new role. The caller checked that the name is free.
-pub(super) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, description: &str) -> Result<(), Refusal> {
+pub(in crate::state) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, description: &str) -> Result<(), Refusal> {
     check_name("role name", name)?;
     check_description("role", description)?;
     ROLES.put(ctx.txn, &name.to_owned(), &store::Role { description: description.to_owned(), grants: 0 });
@@ -77,7 +77,7 @@ pub(super) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, description:
 }
 
 /// Grants the role to the user. The caller checked that both exist.
-pub(super) fn bind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> io::Result<()> {
+pub(in crate::state) fn bind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> io::Result<()> {
     let cuts = ctx.apply_version >= USERS_CUT_SINCE;
     let row = store::Binding { written: if cuts { AccessView::new(ctx.txn).totals()?.shifts } else { 0 } };
     USER_ROLES.put(ctx.txn, &(user.to_owned().into(), role.to_owned()), &row);

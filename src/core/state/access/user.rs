@@ -79,7 +79,7 @@ impl CreateRoot {
 }
 
 /// Writes a new user. The caller checked that the name is free.
-pub(super) fn put_new(
+pub(in crate::state) fn put_new(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     password_hash: &str,
@@ -197,14 +197,14 @@ fn next_generation(ctx: &mut CommandContext<'_, '_>) -> Result<u64, Refusal> {
     Ok(given)
 }
 
-fn check_hash(hash: &str) -> Result<(), Rejection> {
+pub(in crate::state) fn check_hash(hash: &str) -> Result<(), Rejection> {
     match hash.len() {
         1..=MAX_HASH_BYTES => Ok(()),
         length => Err(Rejection::invalid(format!("a password's hash of {length} bytes, at most {MAX_HASH_BYTES}"))),
     }
 }
 
-pub(super) fn check_description(of: &str, description: &str) -> Result<(), Rejection> {
+pub(in crate::state) fn check_description(of: &str, description: &str) -> Result<(), Rejection> {
     match description.len() {
         0..=MAX_DESCRIPTION_BYTES => Ok(()),
         length => Err(Rejection::invalid(format!(

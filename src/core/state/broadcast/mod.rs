@@ -26,6 +26,7 @@ pub use command::{Acked, BroadcastCommand, BroadcastReply, Submit};
 pub use lock::{LockName, ResourceKey};
 pub(super) use replicate::check_may_change;
 pub use replicate::{ReplicatedUpdate, UpdateReplication};
+pub(super) use task::adopt;
 
 use super::tables::{
     BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, BROADCASTS, REPLICATION, SUBJECT_BROADCASTS,
@@ -52,6 +53,11 @@ impl<'a> BroadcastView<'a> {
     /// Returns the task's message while the task is pending.
     pub fn message(&self, id: i64) -> io::Result<Option<store::BroadcastMessage>> {
         BROADCAST_MESSAGES.get(self.read, &id)
+    }
+
+    /// Returns the message that would create the collection as it is now.
+    pub fn creation(&self, row: &store::Collection) -> io::Result<store::BroadcastMessage> {
+        outbox::present_creation(self.read, row)
     }
 
     /// Returns up to `limit` ids of tasks in a state, ascending, after the id `after`.

@@ -37,6 +37,23 @@ pub(super) fn submit(ctx: &mut CommandContext<'_, '_>, command: &Submit) -> Answ
     Ok(BroadcastReply::Submitted { id })
 }
 
+/// Takes over a task that Milvus' coordinator has begun. `acks` are the acknowledgements that it had received.
+pub(in crate::state) fn adopt(
+    ctx: &mut CommandContext<'_, '_>,
+    command: &Submit,
+    subject_id: i64,
+    acks: &Acked,
+) -> Result<(), Refusal> {
+    check(command)?;
+    check_channels(ctx.txn, command)?;
+    let id = acks.id;
+    if id <= 0 || BROADCASTS.get(ctx.txn, &id)?.is_some() {
+        return Err(Rejection::invalid(format!("the id of broadcast {id} is invalid or taken")).into());
+    }
+    insert(ctx, command, &Origin::Adopted { id, subject_id })?;
+    acked(ctx, acks).map(drop)
+}
+
 /// Checks everything that does not depend on rows.
 fn check(command: &Submit) -> Result<(), Rejection> {
     let Submit { payload, properties, vchannels, keys, .. } = command;
@@ -101,6 +118,11 @@ pub(super) enum Origin {
         /// Whether the message announces a new object.
         creates: bool,
     },
+    /// A change of Milvus' catalogue before an import. Some logs may have the message already, under this id.
+    Adopted {
+        id: i64,
+        subject_id: i64,
+    },
 }
 
 /// Writes a new task.
@@ -108,6 +130,7 @@ pub(super) fn insert(ctx: &mut CommandContext<'_, '_>, command: &Submit, origin:
     let (own, subject_id, takes_away, creates) = match *origin {
         Origin::Caller => (false, 0, false, false),
         Origin::Own { subject_id, takes_away, creates } => (true, subject_id, takes_away, creates),
+        Origin::Adopted { subject_id, .. } => (true, subject_id, true, false),
     };
     let bytes = size(&command.payload, &command.properties) as u64;
     let mut totals = BROADCAST_TOTALS.get_or_default(ctx.txn, &())?;
@@ -122,13 +145,16 @@ pub(super) fn insert(ctx: &mut CommandContext<'_, '_>, command: &Submit, origin:
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
     BROADCAST_TOTALS.put(ctx.txn, &(), &totals);
-    let id = id::take(ctx, 1)?;
+    let id = match *origin {
+        Origin::Adopted { id, .. } => id,
+        Origin::Caller | Origin::Own { .. } => id::take(ctx, 1)?,
+    };
     let channel = |vchannel: &String| store::BroadcastChannel { vchannel: vchannel.clone(), ..Default::default() };
     let row = store::BroadcastTask {
         id,
         message_type: command.message_type,
         state: BroadcastState::Pending.into(),
-        begun: false,
+        begun: matches!(origin, Origin::Adopted { .. }),
         channels: command.vchannels.iter().map(channel).collect(),
         keys: lock::normal(&command.keys),
         ack_sync_up: command.ack_sync_up,

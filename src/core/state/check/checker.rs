@@ -1,6 +1,6 @@
 //! The kinds of checks. All of them stream their tables, and keep only the sums of groups in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
 use std::ops::ControlFlow;
@@ -104,20 +104,36 @@ impl<'a> Checker<'a> {
 
     /// Checks that a secondary index has exactly the entries that `entries` derives from the rows of a table. `owner`
     /// returns the key of the row that an entry comes from.
-    pub fn index<K: Key + Debug, V: Value, I: Key + Debug + PartialEq, E: Value, All: IntoIterator<Item = (I, E)>>(
+    pub fn index<
+        K: Key + Debug + PartialEq,
+        V: Value,
+        I: Key + Debug + PartialEq,
+        E: Value,
+        All: IntoIterator<Item = (I, E)>,
+    >(
         &mut self,
         (table, index): (&Table<K, V>, &Table<I, E>),
         entries: impl Fn(&K, V) -> All,
         owner: impl Fn(&I, &E) -> K,
     ) {
-        self.each(table, |row, key, value| {
-            for (key, entry) in entries(key, value) {
-                if row.refers(index, &key)?.is_some_and(|found| found != entry) {
+        let mut explained = 0;
+        self.each(table, |row, source, value| {
+            let mut own = BTreeSet::new();
+            for (key, entry) in entries(source, value) {
+                let Some(found) = row.refers(index, &key)? else { continue };
+                if found != entry {
                     row.problems.push(format!("table {} has another value under {key:?}", index.name()));
+                } else if owner(&key, &found) == *source {
+                    own.insert(index.key(&key));
                 }
             }
+            explained += own.len() as u64;
             Ok(())
         });
+        // No entry was counted twice. So only an index with more entries needs a look at the row of each.
+        if self.count(&index.read_as::<Present>()) == explained {
+            return;
+        }
         self.each(index, |row, key, entry| {
             let owner = owner(key, &entry);
             let Some(value) = row.refers(table, &owner)? else { return Ok(()) };

@@ -28,6 +28,8 @@ fn replies(checker: &mut Checker<'_>) {
     let retired = checker.each(&RETIRED, |row, (node, _), _| row.needs(&SESSIONS, node));
     checker.only(&CLOCK, |row, clock| {
         row.counts("ended sessions", clock.retired, retired);
+        let is_open = MIGRATION.get_or_default(row.read, &())?.is_open();
+        row.require(clock.migrating == is_open, "it disagrees with the phase of the import from Milvus");
         Ok(())
     });
 }

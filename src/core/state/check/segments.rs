@@ -1,6 +1,6 @@
 //! Checks segments, their indexes, and their totals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::checker::{Checker, in_key, listed};
 use super::dropped::is_moving;
@@ -51,6 +51,7 @@ fn lists(checker: &mut Checker<'_>) {
 fn totals(checker: &mut Checker<'_>) {
     let mut partitions = BTreeMap::<(i64, i64), store::SegmentTotals>::new();
     let mut flushed = BTreeMap::<i64, store::FlushedTotals>::new();
+    let mut explained = BTreeSet::new();
     checker.each(&SEGMENTS, |row, id, segment| {
         row.require(segment.id == *id, "its id differs from its key");
         if !is_live(&segment) {
@@ -66,10 +67,14 @@ fn totals(checker: &mut Checker<'_>) {
             totals.segments += 1;
             add(&mut totals.rows, segment.rows);
         }
-        match is_moving(row.read, segment.collection_id)? {
-            true => Ok(()),
-            false => row.needs(&COLLECTIONS, &segment.collection_id),
+        let id = segment.collection_id;
+        if explained.contains(&id) || is_moving(row.read, id)? {
+            return Ok(());
         }
+        if row.refers(&COLLECTIONS.read_as::<store::Present>(), &id)?.is_some() {
+            explained.insert(id);
+        }
+        Ok(())
     });
     checker.sums(&SEGMENT_TOTALS, partitions);
     checker.sums(&FLUSHED_TOTALS, flushed);

@@ -2,7 +2,7 @@
 //!
 //! Every name of a file contains ids, and the ids of each cluster begin at another time. A cluster has written a file
 //! if it has assigned the highest id in the name. A restored cluster begins anew, because its original may still use
-//! any file that the backup does not name.
+//! any file that the backup does not name. An imported cluster goes on with the ids and the files of Milvus.
 
 use std::io;
 use std::ops::Range;
@@ -144,6 +144,11 @@ pub(super) fn reset(txn: &mut Txn<'_>) -> io::Result<()> {
     OWNERSHIP.delete_if_there(txn, &())?;
     let first_id = id::next(txn)?;
     begin_at(txn, first_id)
+}
+
+/// Forgets all findings, and counts every id below the next one as assigned by this cluster.
+pub(super) fn claim_all(txn: &mut Txn<'_>) {
+    OWNERSHIP.put(txn, &(), &store::GarbageOwnership { first_id: id::LOWEST_TIMED, ..Default::default() });
 }
 
 pub(super) fn found(ctx: &mut CommandContext<'_, '_>, findings: &Findings) -> Result<GarbageReply, Refusal> {

@@ -144,6 +144,22 @@ pub fn hold_back(txn: &mut Txn<'_>, reason: &str) -> io::Result<()> {
     ownership::reset(txn)
 }
 
+/// Holds garbage collection back, and forgets any earlier reason and review.
+pub(in crate::state) fn hold_anew(ctx: &mut CommandContext<'_, '_>, reason: &str) -> io::Result<()> {
+    let mut row = load(ctx)?;
+    set_held(&mut row, reason, ctx.now_ms);
+    save(ctx, &row);
+    Ok(())
+}
+
+/// Makes the files of an imported cluster this one's, however old they are, and holds garbage collection back.
+pub(in crate::state) fn take_over(ctx: &mut CommandContext<'_, '_>, reason: &str) -> io::Result<()> {
+    let row = store::Garbage { since_ms: 0, ..load(ctx)? };
+    GARBAGE.put(ctx.txn, &(), &row);
+    ownership::claim_all(ctx.txn);
+    hold_anew(ctx, reason)
+}
+
 pub(super) fn hold(ctx: &mut CommandContext<'_, '_>, reason: &str) -> Result<GarbageReply, Refusal> {
     if reason.is_empty() {
         return Err(Rejection::invalid("a reason is needed to hold garbage collection back").into());

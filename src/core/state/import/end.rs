@@ -5,7 +5,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::MAX_IMPORT_FILES;
+use super::MAX_IMPORT_TASKS;
 use super::command::ImportReply;
 use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
@@ -148,8 +148,7 @@ pub(super) fn forget(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
     if is_open || IMPORT_JOBS.get(ctx.txn, &id)?.is_none() {
         return Ok(ImportReply::Gone);
     }
-    // A file belongs to at most two tasks.
-    for (key, _) in IMPORT_TASKS.page(ctx.txn, &id, None, 2 * MAX_IMPORT_FILES)? {
+    for (key, _) in IMPORT_TASKS.page(ctx.txn, &id, None, MAX_IMPORT_TASKS)? {
         IMPORT_TASKS.delete(ctx.txn, &key);
     }
     IMPORT_INPUTS.delete(ctx.txn, &id);

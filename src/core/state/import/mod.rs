@@ -23,7 +23,7 @@ mod view;
 pub use command::{ImportCommand, ImportReply};
 pub use segment_counts::SegmentCounts;
 pub use submit::SubmitImport;
-pub(super) use submit::announced;
+pub(super) use submit::{announced, begin_scans};
 pub use task::{AssignImport, WriteImport, WrittenSegment};
 pub use view::ImportView;
 
@@ -33,6 +33,8 @@ use crate::pb::store::{self, ImportStage};
 pub const MAX_IMPORTS: usize = 1024;
 /// Maximum number of files of a job (Milvus: dataCoord.import.maxImportFileNumPerReq).
 pub const MAX_IMPORT_FILES: usize = 1024;
+/// Maximum number of tasks of a job. A file belongs to at most two.
+pub const MAX_IMPORT_TASKS: usize = 2 * MAX_IMPORT_FILES;
 /// Maximum number of segments of a job. One entry shows them all, which takes a fraction of a second for so many. It is
 /// as many as the largest collection has shards in all of its partitions.
 pub const MAX_IMPORT_SEGMENTS: usize = 16_384;

@@ -148,11 +148,21 @@ pub(in crate::state) fn announced(
         return Ok(());
     };
     let is_new = |job: &store::ImportJob| job.stage() == ImportStage::Announced;
-    let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &job_id)?.filter(is_new) else { return Ok(()) };
+    let Some(job) = IMPORT_JOBS.get(ctx.txn, &job_id)?.filter(is_new) else { return Ok(()) };
     if data_ts == 0 {
         super::end::fail(ctx, job_id, "the logs returned no time for the import")?;
         return Ok(());
     }
+    begin_scans(ctx, job, data_ts)
+}
+
+/// Creates the tasks that count the rows of a job's files.
+pub(in crate::state) fn begin_scans(
+    ctx: &mut CommandContext<'_, '_>,
+    mut job: store::ImportJob,
+    data_ts: u64,
+) -> Result<(), Refusal> {
+    let job_id = job.id;
     let files = IMPORT_INPUTS.get_or_default(ctx.txn, &job_id)?.files.len();
     let positions: Vec<u32> = (0u32..).take(files).collect();
     let scans = positions.chunks(TaskRules::read(ctx.txn)?.files_per_scan as usize);

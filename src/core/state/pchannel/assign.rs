@@ -18,7 +18,7 @@ use crate::state::limits::{
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 
 /// The term of a pchannel that was never assigned.
-const FIRST_TERM: i64 = 1;
+pub const FIRST_TERM: i64 = 1;
 
 type Answer = Result<PChannelReply, Refusal>;
 
@@ -55,7 +55,7 @@ pub(super) fn add(ctx: &mut CommandContext<'_, '_>, names: &[String]) -> Answer 
 
 /// The high half of the published version. Milvus puts a revision of its etcd there, which is lower. A process that has
 /// a version from Milvus therefore accepts every version from Roost.
-const GENERATION: i64 = 1 << 40;
+pub(in crate::state) const GENERATION: i64 = 1 << 40;
 
 /// Sets the names of pchannels, once in a cluster's life. Existing names stay.
 pub(super) fn set_prefix(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> Answer {

@@ -15,7 +15,8 @@ mod policy;
 mod read;
 mod restore;
 
-pub(super) use assign::touch;
+pub use assign::FIRST_TERM;
+pub(super) use assign::{GENERATION, touch};
 pub use command::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
 pub(super) use read::{all, assigning, count, find, may_be_learned, streaming, terms, version};
 pub use restore::skip_terms;

@@ -2,7 +2,7 @@
 //!
 //! - `rows`: writes a segment with its counts and indexes; `files`, `encoded`: changes of file lists;
 //! - `alloc`, `save`: reports of streaming nodes about segments; `channel`: their reports about vchannels;
-//! - `format`: segments of a storage format that Roost does not serve;
+//! - `format`: segments of a storage format that Roost does not serve; `info`: Milvus' message of a segment;
 //! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services;
 //! - `position`: which positions name a place in a log; `returned`: collections that are back after a drop.
 //!
@@ -14,6 +14,7 @@ mod channel;
 mod encoded;
 mod files;
 mod format;
+mod info;
 mod outline;
 mod position;
 mod read;
@@ -30,6 +31,7 @@ pub use alloc::AllocSegment;
 pub use channel::{SaveCheckpoints, collection_of, is_dropped};
 pub(super) use channel::{begin_channel, delete_channel, drop_some};
 pub use files::{FilesChange, GroupChange};
+pub use info::{from_info, info};
 pub use position::is_seekable;
 pub(super) use position::is_start;
 pub use read::SegmentView;

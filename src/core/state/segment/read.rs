@@ -40,6 +40,11 @@ impl<'a> SegmentView<'a> {
         rows::files(self.read, id)
     }
 
+    /// Returns up to `limit` segments of all collections and in any state, after the id `after`.
+    pub fn page(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::Segment>> {
+        Ok(SEGMENTS.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, row)| row).collect())
+    }
+
     /// Returns all segments of a collection or of one partition, including dropped ones, without their files.
     pub fn of_collection(&self, collection_id: i64, partition_id: Option<i64>) -> io::Result<Vec<store::Segment>> {
         let mut found = Vec::new();
@@ -125,6 +130,11 @@ impl<'a> SegmentView<'a> {
     /// Whether segments from before a truncation may still exist.
     pub fn is_truncating(&self, vchannel: &str) -> io::Result<bool> {
         Ok(TRUNCATIONS.get(self.read, &vchannel.to_owned())?.is_some())
+    }
+
+    /// Returns the time of a truncation whose segments may still exist.
+    pub fn truncation(&self, vchannel: &str) -> io::Result<Option<u64>> {
+        Ok(TRUNCATIONS.get(self.read, &vchannel.to_owned())?.map(|row| row.until_ts))
     }
 
     /// Returns up to `limit` truncated vchannels that are not swept although their checkpoint has passed the

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::place::{Groups, place};
 use super::{ServingReply, load};
 use crate::error::Rejection;
+use crate::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
 use crate::pb::store::{self, ResourceGroup};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, scaled};
 use crate::state::tables::{LOADS, RESOURCE_GROUPS};
-use crate::state::worker;
+use crate::state::{pairs, worker};
 
 /// The group that always exists.
 pub const DEFAULT_GROUP: &str = "__default_resource_group";
@@ -56,6 +57,35 @@ impl fmt::Display for GroupConfig {
     }
 }
 
+impl From<&ResourceGroupConfig> for GroupConfig {
+    fn from(config: &ResourceGroupConfig) -> Self {
+        let names = |list: &[ResourceGroupTransfer]| list.iter().map(|other| other.resource_group.clone()).collect();
+        let labels = config.node_filter.iter().flat_map(|filter| &filter.node_labels);
+        GroupConfig {
+            requests: config.requests.unwrap_or_default().node_num,
+            limits: config.limits.unwrap_or_default().node_num,
+            transfer_from: names(&config.transfer_from),
+            transfer_to: names(&config.transfer_to),
+            node_labels: labels.map(|label| (label.key.clone(), label.value.clone())).collect(),
+        }
+    }
+}
+
+impl ResourceGroup {
+    /// Returns the configuration in Milvus' form.
+    pub fn config(&self) -> ResourceGroupConfig {
+        let transfer = |name: &String| ResourceGroupTransfer { resource_group: name.clone() };
+        let labels = pairs(&self.node_labels);
+        ResourceGroupConfig {
+            requests: Some(ResourceGroupLimit { node_num: self.requests }),
+            limits: Some(ResourceGroupLimit { node_num: self.limits }),
+            transfer_from: self.transfer_from.iter().map(transfer).collect(),
+            transfer_to: self.transfer_to.iter().map(transfer).collect(),
+            node_filter: (!labels.is_empty()).then_some(ResourceGroupNodeFilter { node_labels: labels }),
+        }
+    }
+}
+
 impl GroupConfig {
     /// Prints the configuration as protobuf does, because Milvus shows it in this form. A request may lack the numbers.
     pub fn text(&self, has_requests: bool, has_limits: bool) -> String {
@@ -69,7 +99,8 @@ impl GroupConfig {
         parts.join(" ")
     }
 
-    fn named(&self, name: &str) -> ResourceGroup {
+    /// Returns the row of a group with this configuration.
+    pub fn named(&self, name: &str) -> ResourceGroup {
         let label = |(key, value): &(String, String)| store::Property { key: key.clone(), value: value.clone() };
         ResourceGroup {
             name: name.to_owned(),

@@ -47,5 +47,5 @@ pub use queue::{ASSIGNED, SORTS, is_compaction, place_of};
 pub(super) use revive::{end_tasks, revive_indexes};
 pub use rules::TaskRules;
 pub(super) use starts::index_created;
-pub(super) use totals::{put as put_index, segment_written};
+pub(super) use totals::{counts as counts_for_indexes, put as put_index, segment_written};
 pub use view::TaskView;

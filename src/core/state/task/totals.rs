@@ -37,7 +37,7 @@ pub(in crate::state) fn segment_written(
 }
 
 /// Whether the segment counts. Level 0 has only deletes.
-pub(super) fn counts(segment: &store::Segment) -> bool {
+pub(in crate::state) fn counts(segment: &store::Segment) -> bool {
     segment.state() == SegmentState::Flushed && segment.level() != SegmentLevel::L0
 }
 

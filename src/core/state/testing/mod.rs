@@ -1,6 +1,7 @@
 //! A state machine on ordered maps, and commands with all fields set.
 
 pub mod imports;
+pub mod migration;
 pub mod segments;
 
 use std::collections::BTreeMap;

@@ -16,6 +16,7 @@ mod invariant;
 mod journal;
 mod keyspace;
 mod load_settings;
+mod migration;
 mod model;
 mod model_test;
 mod numbers;

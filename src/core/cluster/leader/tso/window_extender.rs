@@ -16,7 +16,7 @@ use crate::limits;
 use crate::pb::tso::ClockRequest;
 use crate::pb::tso::timestamp_client::TimestampClient;
 use crate::process::backoff::Backoff;
-use crate::state::{Command, ExtendTso, Reply};
+use crate::state::{Command, ExtendTso, Reply, migration};
 
 /// How long a new leader waits for each other voter's clock if its own is suspect.
 const CLOCK_ANSWER_WAIT: Duration = Duration::from_millis(500);
@@ -123,6 +123,8 @@ impl WindowExtender {
 
     async fn open(&self, leader: &Leader) -> Result<Arc<Window>, Error> {
         leader.replica().read_barrier((Instant::now() + limits::CALL_TIME_DEFAULT).into_std()).await?;
+        // Read first, because the end of an import raises the bound.
+        let is_importing = migration::import(leader.view()?.as_ref())?.is_open();
         let found_ms = leader.view()?.tso_bound_ms()?;
         // Replicated time is trusted. If this node's clock is far ahead of it, the other voters must confirm the clock.
         self.oracle.clock.trust(found_ms);
@@ -130,6 +132,10 @@ impl WindowExtender {
             self.settle_clock().await?;
         }
         self.oracle.clock.settled_for(leader.term());
+        if is_importing {
+            // The import brings its own bound. This task starts anew at its end.
+            return std::future::pending().await;
+        }
         let reused = mutation::active("reuse-tso-window");
         let from_ms = self.oracle.clock.now_ms().max(if reused { 0 } else { found_ms });
         let committed_ms = self.execute(leader, from_ms + self.oracle.window_ms).await?;

@@ -1,6 +1,9 @@
 //! Messages about collections and partitions. They go to every vchannel of the collection and to the control channel.
 
+use std::io;
+
 use prost_types::FieldMask;
+use roost_raft::kv::Read;
 
 use super::{
     FULL_SINCE, Outgoing, PendingTasks, cancel_creation, control_channel, database_name, is_of, supersede, unbegun,
@@ -38,13 +41,9 @@ const MASK_COLLECTION_NAME: &str = "collection_name";
 
 /// Returns the schema as nodes read it. They look for the time zone, memory maps and more in the schema's own
 /// properties.
-fn whole_schema(
-    ctx: &CommandContext<'_, '_>,
-    row: &store::Collection,
-    database: &str,
-) -> Result<CollectionSchema, Refusal> {
+fn whole_schema(apply_version: u32, row: &store::Collection, database: &str) -> io::Result<CollectionSchema> {
     let mut schema = row.decoded_schema()?;
-    if ctx.apply_version >= WHOLE_SINCE {
+    if apply_version >= WHOLE_SINCE {
         schema.db_name = database.to_owned();
         schema.properties = pairs(&row.properties);
     }
@@ -68,21 +67,37 @@ fn base(kind: MsgType) -> Option<MsgBase> {
 pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), Refusal> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
     let database = database_name(ctx.txn, row.database_id)?;
-    let partitions = PARTITIONS.page(ctx.txn, &id, None, row.partitions as usize)?;
+    let outgoing = creation(ctx.txn, ctx.apply_version, &row, &database)?;
+    addressed(outgoing, control, &database, &row).send(ctx)
+}
+
+pub(in crate::state::broadcast) fn present_creation(
+    read: &dyn Read,
+    row: &store::Collection,
+) -> io::Result<store::BroadcastMessage> {
+    let database = database_name(read, row.database_id)?;
+    let Outgoing { payload, properties, .. } = creation(read, WHOLE_SINCE, row, &database)?;
+    let properties = properties.into_iter().map(|(key, value)| store::Property { key, value }).collect();
+    Ok(store::BroadcastMessage { payload, properties })
+}
+
+fn creation(read: &dyn Read, apply_version: u32, row: &store::Collection, database: &str) -> io::Result<Outgoing> {
+    let id = row.id;
+    let partitions = PARTITIONS.page(read, &id, None, row.partitions as usize)?;
     let partition_ids: Vec<i64> = partitions.iter().map(|(_, partition)| partition.id).collect();
     let header = CreateCollectionMessageHeader {
         collection_id: id,
         partition_ids: partition_ids.clone(),
         db_id: row.database_id,
     };
-    let mut schema = whole_schema(ctx, &row, &database)?;
-    if ctx.apply_version >= WHOLE_SINCE {
+    let mut schema = whole_schema(apply_version, row, database)?;
+    if apply_version >= WHOLE_SINCE {
         // A secondary cluster reads the level only here.
         schema.properties.push(KeyValuePair { key: MASK_CONSISTENCY.to_owned(), value: row.consistency.to_string() });
     }
     let body = CreateCollectionRequest {
         base: base(MsgType::CreateCollection),
-        db_name: database.clone(),
+        db_name: database.to_owned(),
         collection_name: row.name.clone(),
         db_id: row.database_id,
         collection_id: id,
@@ -93,7 +108,7 @@ pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) 
         collection_schema: Some(schema),
         ..CreateCollectionRequest::default()
     };
-    addressed(Outgoing::new(MessageType::CreateCollection, &header, &body), control, &database, &row).send(ctx)
+    Ok(Outgoing::new(MessageType::CreateCollection, &header, &body))
 }
 
 /// Announces a drop, before the rows are deleted. Pending messages are cancelled; if one is the creation, no drop is
@@ -203,7 +218,7 @@ fn alteration(
     paths.sort_unstable();
     paths.dedup();
     let database = database_name(ctx.txn, row.database_id)?;
-    let schema = whole_schema(ctx, row, &database)?;
+    let schema = whole_schema(ctx.apply_version, row, &database)?;
     let header = AlterCollectionMessageHeader {
         db_id: row.database_id,
         collection_id: row.id,

@@ -1,0 +1,120 @@
+//! Writes the users, roles, grants and privilege groups of a migration. They exist already, so the configured limits on
+//! users and roles do not apply.
+
+use std::collections::BTreeSet;
+
+use crate::error::Rejection;
+use crate::pb::migration::access_record::Kind;
+use crate::pb::migration::{self, AccessRecord, Membership};
+use crate::state::access::{
+    AccessView, Grant, GrantKey, ObjectType, check_name, grant, group, role, seed_built_in_roles, user,
+};
+use crate::state::context::{CommandContext, Refusal};
+use crate::state::limits::MAX_GROUP_PRIVILEGES;
+use crate::state::tables::{PRIVILEGE_GROUPS, USER_ROLES};
+
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: AccessRecord) -> Result<(), Refusal> {
+    record.check()?;
+    seed_built_in_roles(ctx)?;
+    match record.kind {
+        Some(Kind::User(record)) => put_user(ctx, &record),
+        Some(Kind::Role(record)) => put_role(ctx, &record),
+        Some(Kind::Membership(record)) => put_membership(ctx, &record),
+        Some(Kind::Group(record)) => put_group(ctx, record),
+        Some(Kind::Grant(record)) => put_grant(ctx, record),
+        None => Ok(()),
+    }
+}
+
+fn put_user(ctx: &mut CommandContext<'_, '_>, record: &migration::User) -> Result<(), Refusal> {
+    if AccessView::new(ctx.txn).user(&record.name)?.is_some() {
+        return Err(duplicate(&format!("user {}", record.name)));
+    }
+    user::put_new(ctx, &record.name, &record.password_hash, &record.description)
+}
+
+fn put_role(ctx: &mut CommandContext<'_, '_>, record: &migration::Role) -> Result<(), Refusal> {
+    if AccessView::new(ctx.txn).role(&record.name)?.is_some() {
+        return Err(duplicate(&format!("role {}", record.name)));
+    }
+    role::put_new(ctx, &record.name, &record.description)
+}
+
+fn put_membership(ctx: &mut CommandContext<'_, '_>, Membership { user, role }: &Membership) -> Result<(), Refusal> {
+    role::must_be_there(ctx, role)?;
+    if AccessView::new(ctx.txn).user(user)?.is_none() {
+        return Err(Rejection::invalid(format!("there is no user {user}")).into());
+    }
+    if USER_ROLES.get(ctx.txn, &(user.clone().into(), role.clone()))?.is_some() {
+        return Err(duplicate(&format!("role {role} of user {user}")));
+    }
+    Ok(role::bind(ctx, user, role)?)
+}
+
+fn put_group(ctx: &mut CommandContext<'_, '_>, record: migration::PrivilegeGroup) -> Result<(), Refusal> {
+    if group::lookup(ctx.txn, &record.name)?.is_some() {
+        return Err(duplicate(&format!("privilege group {}", record.name)));
+    }
+    let present = group::count(ctx.txn)?;
+    group::put_new(ctx, &record.name, present)?;
+    PRIVILEGE_GROUPS.put(ctx.txn, &record.name, &record.row.unwrap_or_default());
+    Ok(())
+}
+
+fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Result<(), Refusal> {
+    let migration::Grant { role, object_type, database, object, privilege, of_group, grantor } = record;
+    let object_type = ObjectType::numbered(object_type).ok_or_else(|| Rejection::invalid("unknown object type"))?;
+    role::must_be_there(ctx, &role)?;
+    if of_group && group::lookup(ctx.txn, &privilege)?.is_none() {
+        return Err(Rejection::invalid(format!("there is no privilege group {privilege}")).into());
+    }
+    let new = Grant { key: GrantKey { role, object_type, database, object, privilege }, grantor, of_group };
+    if !grant::put(ctx, &new)? {
+        return Err(duplicate(&format!("grant of {}", new.key)));
+    }
+    Ok(())
+}
+
+fn duplicate(what: &str) -> Refusal {
+    Rejection::invalid(format!("the {what} exists already")).into()
+}
+
+impl AccessRecord {
+    /// Checks everything that does not depend on other records.
+    pub fn check(&self) -> Result<(), Rejection> {
+        match &self.kind {
+            Some(Kind::User(record)) => {
+                check_name("user name", &record.name)?;
+                user::check_hash(&record.password_hash)?;
+                user::check_description("user", &record.description)
+            }
+            Some(Kind::Role(record)) => {
+                check_name("role name", &record.name)?;
+                user::check_description("role", &record.description)
+            }
+            Some(Kind::Membership(record)) => {
+                check_name("user name", &record.user)?;
+                check_name("role name", &record.role)
+            }
+            Some(Kind::Group(record)) => check_group(record),
+            Some(Kind::Grant(record)) => {
+                check_name("role name", &record.role)?;
+                check_name("database name", &record.database)?;
+                check_name("object name", &record.object)?;
+                check_name("privilege", &record.privilege)?;
+                check_name("grantor", &record.grantor)
+            }
+            None => Err(Rejection::invalid("a record about access is empty")),
+        }
+    }
+}
+
+fn check_group(record: &migration::PrivilegeGroup) -> Result<(), Rejection> {
+    check_name("privilege group name", &record.name)?;
+    let members = record.row.as_ref().map(|row| row.privileges.as_slice()).unwrap_or_default();
+    if members.len() > MAX_GROUP_PRIVILEGES || members.iter().collect::<BTreeSet<_>>().len() < members.len() {
+        let detail = format!("a privilege group holds at most {MAX_GROUP_PRIVILEGES} names, each once");
+        return Err(Rejection::invalid(detail));
+    }
+    members.iter().try_for_each(|member| check_name("privilege", member))
+}

@@ -1,0 +1,204 @@
+//! Writes the segments, checkpoints and bulk imports of a migration, and queues the work that its segments lack.
+
+use std::collections::BTreeSet;
+
+use roost_raft::kv::Read;
+
+use crate::error::Rejection;
+use crate::pb::common::{IndexState, SegmentState};
+use crate::pb::migration::data_record::Kind;
+use crate::pb::migration::{self, BulkImport, DataRecord, Segments};
+use crate::pb::schema::CollectionSchema;
+use crate::pb::store::{self, ImportStage};
+use crate::state::context::{CommandContext, Refusal};
+use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
+use crate::state::import::{self, MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_IMPORTS};
+use crate::state::limits::MAX_NAME_BYTES;
+use crate::state::table::Name;
+use crate::state::tables::{CHECKPOINTS, COLLECTIONS, PARTITION_STATS, PARTITIONS, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::{LOGICAL_BITS, index, segment, task};
+
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: DataRecord) -> Result<(), Refusal> {
+    match record.kind {
+        Some(Kind::Segments(record)) => put_segments(ctx, record),
+        Some(Kind::Checkpoint(row)) => put_checkpoint(ctx, &row),
+        Some(Kind::PartitionStats(record)) => put_partition_stats(ctx, record),
+        Some(Kind::BulkImport(record)) => put_import(ctx, record),
+        None => Err(invalid("a record about data is empty".to_owned())),
+    }
+}
+
+fn invalid(detail: String) -> Refusal {
+    Rejection::invalid(detail).into()
+}
+
+/// What the segments of a record need to know about their collection. It is empty if that was dropped.
+#[derive(Default)]
+struct Collection {
+    id: i64,
+    vchannels: Vec<String>,
+    schema: CollectionSchema,
+    indexes: BTreeSet<i64>,
+    /// The partitions that were found so far.
+    partitions: BTreeSet<i64>,
+}
+
+impl Collection {
+    fn read(read: &dyn Read, id: i64) -> Result<Self, Refusal> {
+        let Some(row) = COLLECTIONS.get(read, &id)? else { return Ok(Collection { id, ..Collection::default() }) };
+        let schema = row.decoded_schema()?;
+        let indexes = index::of_collection(read, id)?.iter().map(|index| index.id).collect();
+        Ok(Collection { id, vchannels: row.vchannels, schema, indexes, partitions: BTreeSet::new() })
+    }
+
+    /// Whether the vchannel and the partition of a segment exist. Partition -1 means all.
+    fn has_place(&mut self, read: &dyn Read, row: &store::Segment) -> Result<bool, Refusal> {
+        if row.partition_id >= 0 && !self.partitions.contains(&row.partition_id) {
+            if PARTITIONS.get(read, &(self.id, row.partition_id))?.is_none() {
+                return Ok(false);
+            }
+            self.partitions.insert(row.partition_id);
+        }
+        Ok(self.vchannels.contains(&row.vchannel))
+    }
+}
+
+fn put_segments(ctx: &mut CommandContext<'_, '_>, record: Segments) -> Result<(), Refusal> {
+    let mut collection = Collection::read(ctx.txn, record.collection_id)?;
+    record.segments.into_iter().try_for_each(|segment| put_segment(ctx, &mut collection, segment))
+}
+
+fn put_segment(
+    ctx: &mut CommandContext<'_, '_>,
+    collection: &mut Collection,
+    record: migration::Segment,
+) -> Result<(), Refusal> {
+    record.check()?;
+    let mut row = record.row.unwrap_or_default();
+    let files = record.files.unwrap_or_default();
+    if SEGMENTS.get(ctx.txn, &row.id)?.is_some() {
+        return Err(invalid(format!("the segment {} exists already", row.id)));
+    }
+    let is_dropped = row.state() == SegmentState::Dropped;
+    if row.collection_id != collection.id || !(is_dropped || collection.has_place(ctx.txn, &row)?) {
+        return Err(invalid(format!("the collection, partition or vchannel of segment {} does not exist", row.id)));
+    }
+    if is_dropped && row.dropped_at_ms == 0 {
+        row.dropped_at_ms = ctx.now_ms;
+    }
+    let row = segment::save_files(ctx, row, &files)?;
+    let mut indexed = 0;
+    for built in &record.indexes {
+        if task::counts_for_indexes(&row) && collection.indexes.contains(&built.index_id) {
+            task::put_index(ctx.txn, built)?;
+            indexed += 1;
+        } else {
+            // The row only waits for garbage collection.
+            SEGMENT_INDEXES.put(ctx.txn, &(row.id, built.index_id), built);
+        }
+    }
+    // `follow` reads the collection and the files again, which most segments can be spared.
+    let is_complete = row.sorted
+        && indexed == collection.indexes.len()
+        && task::missing_statistics(&collection.schema, &files).is_empty();
+    if is_complete { Ok(()) } else { task::follow(ctx, &row) }
+}
+
+impl migration::Segment {
+    /// Checks everything that does not depend on other records.
+    pub fn check(&self) -> Result<(), Rejection> {
+        let row = self.row.as_ref().ok_or_else(|| Rejection::invalid("a segment has no row"))?;
+        let is_own = |built: &store::SegmentIndex| {
+            let has_ended = matches!(built.state(), IndexState::Finished | IndexState::Failed);
+            has_ended && built.segment_id == row.id && built.collection_id == row.collection_id
+        };
+        let problem = if row.vchannel.len() > MAX_NAME_BYTES {
+            "has too long a name of its vchannel"
+        } else if matches!(row.state(), SegmentState::None | SegmentState::NotExist | SegmentState::Importing) {
+            "is in a state that nothing would end"
+        } else if row.importing {
+            "belongs to no running bulk import"
+        } else if row.rows < 0 {
+            "has a negative number of rows"
+        } else if !self.indexes.iter().all(is_own) {
+            "has an index that is unfinished or not its own"
+        } else if !self.indexes.is_sorted_by(|first, second| first.index_id < second.index_id) {
+            "has indexes that are not sorted, or one of them twice"
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::invalid(format!("the segment {} {problem}", row.id)))
+    }
+}
+
+/// Returns the collection that has this vchannel.
+fn owner(read: &dyn Read, vchannel: &String) -> Result<i64, Refusal> {
+    let id = segment::collection_of(vchannel).unwrap_or_default();
+    if COLLECTIONS.get(read, &id)?.is_none_or(|row| !row.vchannels.contains(vchannel)) {
+        return Err(invalid(format!("no collection has the vchannel {}", vchannel.escape_debug())));
+    }
+    Ok(id)
+}
+
+fn put_checkpoint(ctx: &mut CommandContext<'_, '_>, row: &store::Checkpoint) -> Result<(), Refusal> {
+    let position = row.position.as_ref().ok_or_else(|| Rejection::invalid("a checkpoint has no position"))?;
+    owner(ctx.txn, &position.channel_name)?;
+    CHECKPOINTS.put(ctx.txn, &position.channel_name, row);
+    Ok(())
+}
+
+fn put_partition_stats(ctx: &mut CommandContext<'_, '_>, record: migration::PartitionStats) -> Result<(), Refusal> {
+    let migration::PartitionStats { vchannel, partition_id, row } = record;
+    let collection_id = owner(ctx.txn, &vchannel)?;
+    if PARTITIONS.get(ctx.txn, &(collection_id, partition_id))?.is_none() {
+        return Err(invalid(format!("there is no partition {partition_id}")));
+    }
+    let key = (Name::from(vchannel), partition_id);
+    if PARTITION_STATS.get(ctx.txn, &key)?.is_some() {
+        return Err(invalid(format!("the statistics of partition {partition_id} exist already")));
+    }
+    PARTITION_STATS.put(ctx.txn, &key, &row.unwrap_or_default());
+    Ok(())
+}
+
+fn put_import(ctx: &mut CommandContext<'_, '_>, record: BulkImport) -> Result<(), Refusal> {
+    let mut job = record.job.unwrap_or_default();
+    let input = record.input.unwrap_or_default();
+    if IMPORT_JOBS.get(ctx.txn, &job.id)?.is_some() {
+        return Err(invalid(format!("the bulk import {} exists already", job.id)));
+    }
+    IMPORT_INPUTS.put(ctx.txn, &job.id, &input);
+    if job.created_ms == 0 {
+        job.created_ms = ctx.now_ms;
+    }
+    if job.has_ended() {
+        return put_ended_import(ctx, job, &record.tasks);
+    }
+    let is_new = job.stage() == ImportStage::Announced && record.tasks.is_empty();
+    let has_room = OPEN_IMPORTS.page(ctx.txn, &(), None, MAX_IMPORTS)?.len() < MAX_IMPORTS;
+    if !is_new || !has_room || !(1..=MAX_IMPORT_FILES).contains(&input.files.len()) {
+        return Err(invalid(format!("the bulk import {} cannot begin anew", job.id)));
+    }
+    OPEN_IMPORTS.put(ctx.txn, &job.id, &store::Present {});
+    // Older versions of Milvus choose the time of the rows when they write them.
+    let data_ts = if job.data_ts == 0 { ctx.now_ms << LOGICAL_BITS } else { job.data_ts };
+    import::begin_scans(ctx, job, data_ts)
+}
+
+fn put_ended_import(
+    ctx: &mut CommandContext<'_, '_>,
+    mut job: store::ImportJob,
+    tasks: &[store::ImportTask],
+) -> Result<(), Refusal> {
+    if tasks.len() > MAX_IMPORT_TASKS {
+        return Err(invalid(format!("the bulk import {} has more than {MAX_IMPORT_TASKS} tasks", job.id)));
+    }
+    if job.ended_ms == 0 {
+        job.ended_ms = ctx.now_ms;
+    }
+    for task in tasks {
+        IMPORT_TASKS.put(ctx.txn, &(job.id, task.id), task);
+    }
+    IMPORT_JOBS.put(ctx.txn, &job.id, &job);
+    Ok(())
+}

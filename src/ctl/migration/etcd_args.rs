@@ -1,0 +1,101 @@
+//! The options that lead to Milvus' etcd: its addresses, TLS and the account.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use roost_core::config::unquoted;
+use roost_core::pb::etcd::api::{RangeRequest, ResponseHeader};
+
+use crate::Context;
+use crate::connect::Endpoint;
+use crate::etcd::store::{Credentials, Store};
+use crate::etcd::tls::Tls;
+use crate::exit::Failure;
+use crate::output::warn;
+use crate::user::first_line;
+
+const PASSWORD_VARIABLE: &str = "ROOSTCTL_ETCD_PASSWORD";
+const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD_PASSWORD";
+
+/// An address as in Milvus' `etcd.endpoints`.
+#[derive(Clone, Debug)]
+pub struct Address {
+    endpoint: Endpoint,
+    needs_tls: bool,
+}
+
+impl FromStr for Address {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let secured = text.trim().strip_prefix("https://");
+        Ok(Address { endpoint: secured.unwrap_or(text).parse()?, needs_tls: secured.is_some() })
+    }
+}
+
+/// The command has the option `--etcd` with the addresses.
+#[derive(clap::Args, Debug)]
+pub struct Login {
+    /// User name for the etcd; its password is in ROOSTCTL_ETCD_PASSWORD or --etcd-password-file
+    #[arg(long, value_name = "NAME")]
+    etcd_user: Option<String>,
+    /// Read the password from the first line of this file
+    #[arg(long, value_name = "FILE", requires = "etcd_user")]
+    etcd_password_file: Option<PathBuf>,
+    /// Use TLS, and trust the authorities in this PEM file
+    #[arg(long, value_name = "FILE")]
+    etcd_cacert: Option<PathBuf>,
+    /// The client's certificate, as PEM
+    #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
+    etcd_cert: Option<PathBuf>,
+    /// The key of the client's certificate, as PEM
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    etcd_key: Option<PathBuf>,
+}
+
+impl Login {
+    /// Reads the files. The store connects with its first call.
+    pub fn store(&self, context: &Context, addresses: Vec<Address>) -> Result<Store, Failure> {
+        let client = self.etcd_cert.as_deref().zip(self.etcd_key.as_deref());
+        let tls = self.etcd_cacert.as_deref().map(|authorities| Tls::load(authorities, client)).transpose()?;
+        if tls.is_none() && addresses.iter().any(|address| address.needs_tls) {
+            return Err(Failure::Usage("an address with https:// needs --etcd-cacert".to_owned()));
+        }
+        let endpoints = addresses.into_iter().map(|address| address.endpoint).collect();
+        Ok(Store::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, context.dialer.timeout).with_tls(tls))
+    }
+
+    fn credentials(&self) -> Result<Option<Credentials>, Failure> {
+        let password = match &self.etcd_password_file {
+            Some(path) => File::open(path)
+                .and_then(|file| first_line(BufReader::new(file)))
+                .map_err(|error| Failure::io(format_args!("the password in {}", path.display()), &error))?,
+            None => unquoted(&std::env::var(PASSWORD_VARIABLE).unwrap_or_default()).to_owned(),
+        };
+        let Some(name) = self.etcd_user.clone() else {
+            if !password.is_empty() {
+                warn("the password for the etcd has no effect without --etcd-user");
+            }
+            return Ok(None);
+        };
+        if password.is_empty() {
+            let text = format!("--etcd-user needs a password in --etcd-password-file or {PASSWORD_VARIABLE}");
+            return Err(Failure::Usage(text));
+        }
+        Ok(Some(Credentials { name, password }))
+    }
+}
+
+/// Returns the etcd's id and its current revision. It reads a key below the root path, as an account may be limited.
+pub async fn header(store: &mut Store, root_path: &str) -> Result<ResponseHeader, Failure> {
+    let request = RangeRequest { key: format!("{root_path}/").into(), count_only: true, ..RangeRequest::default() };
+    let answer = store.range(request).await.map_err(|denied| match denied.into() {
+        Failure::Unreachable(why) => Failure::Unreachable(format!(
+            "{why} (an etcd with TLS needs --etcd-cacert, and may need --etcd-cert and --etcd-key)"
+        )),
+        failure => failure,
+    })?;
+    answer.header.ok_or_else(|| Failure::Failed(format!("{} sent no header", store.describe())))
+}

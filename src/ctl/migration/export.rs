@@ -1,0 +1,103 @@
+//! `roostctl export milvus`: makes Milvus' keys of a snapshot of the running cluster. `target` writes them.
+
+use std::io::{BufReader, Seek, Write};
+
+use roost_core::cluster::replica::cluster_number;
+use roost_core::pb::admin::SnapshotBegin;
+use roost_core::state::{View, migration};
+use roost_migration::source::{SortedKeys, Sorter, State, temporary_file};
+use roost_migration::{Report, Target};
+
+use super::calls::{Call, Calls};
+use super::etcd_args::{self, Address, Login};
+use super::of_file;
+use super::summary::{Outcome, Summary};
+use super::target::{Content, Etcd};
+use crate::exit::Failure;
+use crate::output::note;
+use crate::{Context, config, snapshot};
+
+pub const ABOUT: &str = "\
+Write the cluster's metadata into an etcd, so that the coordinators of Milvus 2.6 can go on with it.
+
+The etcd must have no keys of this cluster. Stop all clients and all processes of Milvus first, because later changes
+are not exported. A dry run works beside them and changes nothing.
+
+No process of Milvus starts on the etcd until the export is complete and verified. Repeat the command to continue after
+a break. Roost keeps its metadata, but its garbage collection waits for `roostctl gc release`.";
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Client addresses of the etcd for Milvus
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+    etcd: Vec<Address>,
+    /// Only report what an export would do
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    login: Login,
+}
+
+pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
+    let mut store = args.login.store(context, args.etcd)?;
+    let root_path = &config::value(context, "etcd.root_path").await?;
+    let etcd_id = etcd_args::header(&mut store, root_path).await?.cluster_id;
+    let description = store.describe();
+    let mut etcd = Etcd::new(store, root_path);
+    let content = etcd.content().await?;
+    let calls = Calls::new(&context.dialer);
+    if !args.dry_run && !matches!(content, Content::Keys(_)) {
+        calls.make(Call::PrepareExport).await?;
+    }
+    let (state, snapshot) = download(context).await?;
+    if etcd_id == cluster_number(&snapshot.cluster_id) {
+        return Err(Failure::Usage(format!("{description} is this Roost cluster itself: name a real etcd")));
+    }
+    let (keys, report) = convert(state, root_path)?;
+    let mut summary = Summary::new(description, root_path, &keys, report);
+    if matches!(content, Content::Keys(_)) && summary.refusal().is_none() && etcd.has_export(&keys).await? {
+        return summary.print(context, Outcome::DoneBefore);
+    }
+    if let Some(obstacle) = etcd.obstacle(&content, &snapshot.cluster_id) {
+        summary.report.refusals.add(obstacle);
+    }
+    if let Some(failure) = summary.refusal() {
+        return summary.refuse(context, failure);
+    }
+    summary.resumed = matches!(content, Content::Unfinished(_));
+    etcd.warn_of_limits(&keys, summary.resumed).await?;
+    if args.dry_run {
+        return summary.print(context, Outcome::Checked);
+    }
+    let written = async {
+        let guard = etcd.write(&keys, &content, &snapshot.cluster_id).await?;
+        // This fails if a process of Milvus has registered at Roost in the meantime.
+        calls.make(Call::PrepareExport).await?;
+        etcd.release(&keys, &guard).await
+    };
+    written.await.inspect_err(|_| note("the export has not ended: repeat the command to continue it"))?;
+    summary.print(context, Outcome::Done)
+}
+
+async fn download(context: &Context) -> Result<(State, SnapshotBegin), Failure> {
+    let mut file = temporary_file().map_err(of_file)?;
+    let failed = |error| Failure::io(format_args!("the snapshot in {}", std::env::temp_dir().display()), &error);
+    let session = context.dialer.with_leader().await?;
+    let (begin, _) = snapshot::download(context, &session, &mut |data| file.write_all(data).map_err(failed)).await?;
+    if begin.may_be_stale {
+        return Err(Failure::NoLeader(format!("{} reached no quorum, and may lack the latest writes", session.node)));
+    }
+    file.rewind().map_err(failed)?;
+    Ok((State::read(&mut BufReader::new(file)).map_err(failed)?, begin))
+}
+
+fn convert(state: State, root_path: &str) -> Result<(SortedKeys, Report), Failure> {
+    if migration::import(&state).map_err(of_file)?.is_open() {
+        return Err(Failure::Failed("an import is open, so the cluster has nothing to export".to_owned()));
+    }
+    let mut sorter = Sorter::new().map_err(of_file)?;
+    let mut write = |(key, value): (Vec<u8>, Vec<u8>)| sorter.put(&key, &value);
+    let report = roost_migration::export(&View::new(&state), &mut Target::new(root_path, &mut write))?;
+    drop(state);
+    Ok((sorter.finish().map_err(of_file)?, report))
+}

@@ -1,0 +1,193 @@
+//! `roostctl import milvus`. It keeps no state: a repeated command makes the same batches, and Roost knows how many of
+//! them it has.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use roost_core::pb::migration::{AddBatchRequest, BeginImportRequest, FinishImportRequest, Import, Phase};
+use roost_migration::Meta;
+
+use super::batches::Batches;
+use super::calls::{Call, Calls};
+use super::etcd_args::{Address, Login};
+use super::meter::Meter;
+use super::source::Source;
+use super::status;
+use super::summary::{Outcome, Summary};
+use crate::Context;
+use crate::confirm::confirm;
+use crate::exit::{Failure, one_line};
+use crate::output::note;
+use crate::view::hex;
+
+/// Batches in flight, so that the next one has arrived when the leader has applied one.
+const BATCHES_AT_ONCE: usize = 4;
+/// The part of the source's description that Roost stores.
+const DESCRIPTION_CHARS: usize = 200;
+const SHOWN_SESSIONS: usize = 20;
+
+pub const ABOUT: &str = "\
+Move the metadata of a Milvus 2.6 into a running, empty Roost cluster.
+
+Reads Milvus' keys from its etcd, which is never written, or from a snapshot of it. All processes of Milvus must have
+stopped: sessions in an etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the
+running Milvus and needs no Roost.
+
+Roost serves nothing until the import is complete and verified. Repeat the command to continue after a break.
+Afterwards, garbage collection waits for `roostctl gc release`.";
+
+pub fn help() -> String {
+    format!("{}\n{}", super::HELP, status::JSON)
+}
+
+#[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("action").required(true).args(["etcd", "snapshot", "status", "abort"]))]
+pub struct Args {
+    /// Client addresses of Milvus' etcd
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    etcd: Vec<Address>,
+    /// A file of `etcdctl snapshot save`
+    #[arg(long, value_name = "FILE", conflicts_with = "Login")]
+    snapshot: Option<PathBuf>,
+    /// Milvus' etcd.rootPath
+    #[arg(long, value_name = "PATH", default_value = "by-dev", value_parser = parse_root_path)]
+    root_path: String,
+    /// Only report what an import would do
+    #[arg(long)]
+    dry_run: bool,
+    /// Show the open or the finished import
+    #[arg(long, conflicts_with_all = ["dry_run", "root_path", "Login"])]
+    status: bool,
+    /// Abort the open import, so that the cluster is empty again
+    #[arg(long, conflicts_with_all = ["dry_run", "root_path", "Login"])]
+    abort: bool,
+    #[command(flatten)]
+    login: Login,
+}
+
+/// Milvus ignores a slash at the end.
+fn parse_root_path(text: &str) -> Result<String, Infallible> {
+    Ok(text.trim().trim_end_matches('/').to_owned())
+}
+
+pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
+    if args.status {
+        return status::show(context).await;
+    }
+    if args.abort {
+        return status::abort(context).await;
+    }
+    let root_path = &args.root_path;
+    let store = args.login.store(context, args.etcd)?;
+    let calls = Calls::new(&context.dialer);
+    if !args.dry_run {
+        // Reading may take a minute, so a missing Roost shows first.
+        calls.make(Call::Get).await?;
+    }
+    let source = match &args.snapshot {
+        Some(file) => Source::of_snapshot(file, root_path)?,
+        None => Source::of_etcd(store, root_path).await?,
+    };
+    let (batches, report) = Batches::of(&source.keys, root_path)?;
+    let mut summary = Summary::new(source.description.clone(), root_path, &source.keys, report);
+    summary.digest = Some(hex(&batches.digest.to_vec()));
+    summary.sessions = roost_migration::sessions(&Meta::new(&source.keys, root_path))?;
+    match summary.refusal() {
+        Some(failure) => summary.refuse(context, failure),
+        None if args.dry_run => summary.print(context, Outcome::Checked),
+        None => Transfer { calls, source, batches, root_path }.run(context, summary).await,
+    }
+}
+
+struct Transfer<'a> {
+    calls: Calls<'a>,
+    source: Source,
+    batches: Batches,
+    root_path: &'a str,
+}
+
+impl Transfer<'_> {
+    async fn run(mut self, context: &Context, mut summary: Summary) -> Result<(), Failure> {
+        let earlier = self.calls.make(Call::Get).await?;
+        let is_known = earlier.is_of(self.batches.digest);
+        if is_known && earlier.phase() == Phase::Done {
+            summary.kept_settings = earlier.kept_settings;
+            return summary.print(context, Outcome::DoneBefore);
+        }
+        if let Err(failure) = self.check_stopped(context, &summary.sessions) {
+            return summary.refuse(context, failure);
+        }
+        let begun = self.begin().await?;
+        if is_known {
+            note(&format!("resuming after {} of {} batches", begun.applied, begun.batches));
+        }
+        self.send_from(begun.applied).await?;
+        self.source.check_unchanged(self.root_path).await?;
+        summary.kept_settings = self.finish().await?.kept_settings;
+        summary.resumed = is_known;
+        summary.print(context, Outcome::Done)
+    }
+
+    fn check_stopped(&self, context: &Context, sessions: &[String]) -> Result<(), Failure> {
+        if sessions.is_empty() {
+            return Ok(());
+        }
+        let shown: Vec<_> = sessions.iter().take(SHOWN_SESSIONS).map(|name| one_line(name)).collect();
+        let found = format!("{} has {} sessions ({})", self.source.description, sessions.len(), shown.join(", "));
+        if self.source.is_snapshot() {
+            let question = format!("{found}. What these processes wrote afterwards would be lost. Import it anyway?");
+            return confirm(context.yes, &question);
+        }
+        Err(Failure::Failed(format!("{found}: stop all processes of Milvus, and wait until their sessions have ended")))
+    }
+
+    async fn begin(&self) -> Result<Import, Failure> {
+        let request = BeginImportRequest {
+            digest: self.batches.digest.to_vec(),
+            batches: self.batches.count(),
+            root_path: self.root_path.to_owned(),
+            description: self.source.description.chars().take(DESCRIPTION_CHARS).collect(),
+        };
+        self.calls.make(Call::Begin(request)).await
+    }
+
+    async fn send_from(&self, first: u64) -> Result<(), Failure> {
+        let sent = stream::iter(first..self.batches.count()).map(|number| self.send(number));
+        let mut sent = sent.buffered(BATCHES_AT_ONCE);
+        let mut meter = Meter::new("batches sent");
+        while sent.try_next().await.inspect_err(|_| note_open())?.is_some() {
+            meter.add(1);
+        }
+        Ok(())
+    }
+
+    async fn send(&self, number: u64) -> Result<Import, Failure> {
+        let request =
+            AddBatchRequest { digest: self.batches.digest.to_vec(), number, batch: self.batches.get(number)? };
+        self.calls.make(Call::Add(request)).await
+    }
+
+    async fn finish(&self) -> Result<Import, Failure> {
+        loop {
+            let request = FinishImportRequest { digest: self.batches.digest.to_vec() };
+            let import = self.calls.make(Call::Finish(request)).await.inspect_err(|_| note_open())?;
+            match import.phase() {
+                Phase::Done => return Ok(import),
+                Phase::Verifying => note("the leader verifies the import"),
+                Phase::Failed => {
+                    import.problems.iter().for_each(|problem| note(&one_line(problem)));
+                    let advice = "empty the cluster with `roostctl import milvus --abort`";
+                    return Err(Failure::Failed(format!("the verification has found these problems: {advice}")));
+                }
+                Phase::None | Phase::Receiving | Phase::Aborting => {
+                    return Err(Failure::Failed("the import was aborted".to_owned()));
+                }
+            }
+        }
+    }
+}
+
+fn note_open() {
+    note("the import has not ended: repeat the command to continue it, or use `roostctl import milvus --abort`");
+}

@@ -1,0 +1,112 @@
+//! Makes the records of one collection and its partitions.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use roost_core::pb::etcd_meta::{CollectionInfo, PartitionInfo, PartitionState};
+use roost_core::pb::migration::Partitions;
+use roost_core::pb::migration::catalogue_record::Kind;
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::store;
+
+use super::{Importer, Known, path};
+use crate::{Error, Result};
+
+/// A collection may have more partitions than fit into one log entry.
+const PARTITIONS_PER_RECORD: usize = 1024;
+
+impl Importer<'_> {
+    pub(super) fn collection(&mut self, title: &str, mut info: CollectionInfo) -> Result<Known> {
+        let is_inline = is_inline(&info);
+        let partitions = if is_inline { self.inline_partitions(&info)? } else { self.stored_partitions(info.id)? };
+        let declared = info.schema.take().unwrap_or_default();
+        let schema = self.schema(title, info.id, declared, is_inline)?;
+        if !info.field_indexes.is_empty() {
+            self.report.leave("lists of indexes from Milvus 2.1, which Milvus no longer reads");
+        }
+        let row = store::Collection {
+            id: info.id,
+            database_id: info.db_id,
+            name: schema.name.clone(),
+            schema: schema.encode_to_vec(),
+            schema_version: schema.version,
+            // The oldest collections have no number of shards.
+            shards: u32::try_from(info.virtual_channel_names.len()).unwrap_or(u32::MAX),
+            consistency: info.consistency_level,
+            start_positions: start_positions(&info),
+            // Rows of one shard that were written after its own truncation must count.
+            truncated_ts: info.shard_infos.iter().map(|shard| shard.last_truncate_time_tick).min().unwrap_or(0),
+            properties: self.properties(title, info.properties),
+            vchannels: info.virtual_channel_names,
+            pchannels: info.physical_channel_names,
+            created_ts: info.create_time,
+            updated_ts: info.update_timestamp,
+            ..store::Collection::default()
+        };
+        self.add(title, Kind::Collection(row.clone()))?;
+        self.report.count("collections");
+        let partitions = self.partitions(title, row.id, partitions)?;
+        let indexes = self.indexes(title, row.id, &schema)?;
+        let row = store::Collection { partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX), ..row };
+        Ok(Known { row, partitions, indexes })
+    }
+
+    fn inline_partitions(&self, info: &CollectionInfo) -> Result<Vec<PartitionInfo>> {
+        let count = info.partition_i_ds.len();
+        if info.partition_names.len() != count || info.partition_created_timestamps.len() != count {
+            let key = self.meta.key(&path::collection(info.db_id, info.id));
+            return Err(Error::damaged(&key, "its lists of partitions differ in length"));
+        }
+        let lists = info.partition_i_ds.iter().zip(&info.partition_names).zip(&info.partition_created_timestamps);
+        let partitions = lists.map(|((id, name), created_ts)| PartitionInfo {
+            partition_id: *id,
+            partition_name: name.clone(),
+            partition_created_timestamp: *created_ts,
+            ..PartitionInfo::default()
+        });
+        Ok(partitions.collect())
+    }
+
+    fn stored_partitions(&self, collection_id: i64) -> Result<Vec<PartitionInfo>> {
+        self.meta.scan(&path::parts(path::PARTITIONS, collection_id)).map(|entry| entry?.decode()).collect()
+    }
+
+    /// Adds the partitions that exist, and returns their ids.
+    fn partitions(&mut self, title: &str, collection_id: i64, stored: Vec<PartitionInfo>) -> Result<BTreeSet<i64>> {
+        let mut ids = BTreeSet::new();
+        let mut names = BTreeSet::new();
+        let mut rows = Vec::new();
+        for PartitionInfo { partition_id: id, partition_name: name, partition_created_timestamp, state, .. } in stored {
+            if state != i32::from(PartitionState::PartitionCreated) {
+                let fate = "Roost's garbage collection removes its segments and files";
+                self.report.unfinished.add(format!("partition {name} (id {id}) of {title} is being dropped: {fate}"));
+                continue;
+            }
+            if !ids.insert(id) || !names.insert(name.clone()) {
+                self.refuse(title, &format!("two partitions have the name or the id of {name}: drop one in Milvus"));
+            }
+            let state = store::PartitionState::Created.into();
+            rows.push(store::Partition { id, collection_id, name, created_ts: partition_created_timestamp, state });
+            self.report.count("partitions");
+        }
+        for some in rows.chunks(PARTITIONS_PER_RECORD) {
+            self.add(title, Kind::Partitions(Partitions { collection_id, partitions: some.to_vec() }))?;
+        }
+        Ok(ids)
+    }
+}
+
+/// Whether the collection is from Milvus 2.1, which kept its fields and partitions in its own key.
+fn is_inline(info: &CollectionInfo) -> bool {
+    !info.partition_i_ds.is_empty() && info.schema.as_ref().is_some_and(|schema| !schema.fields.is_empty())
+}
+
+/// Milvus keeps only the message ids. The vchannels' checkpoints have the time and the kind of log.
+fn start_positions(info: &CollectionInfo) -> Vec<MsgPosition> {
+    let shards = info.virtual_channel_names.iter().zip(&info.physical_channel_names);
+    let positions = shards.filter_map(|(vchannel, pchannel)| {
+        let start = info.start_positions.iter().find(|start| start.key == *pchannel)?;
+        Some(MsgPosition { channel_name: vchannel.clone(), msg_id: start.data.clone(), ..MsgPosition::default() })
+    });
+    positions.collect()
+}

@@ -1,0 +1,107 @@
+//! The keys that Milvus' processes read and write themselves, through the etcd API. They are copied as they are.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use prost::Message;
+use roost_core::pb::migration::Key;
+use roost_core::pb::migration::record::Subject;
+use roost_core::pb::store::KeyRow;
+use roost_core::state::{View, quarantine, settings, worker};
+use roost_raft::kv::Space;
+
+use crate::{Meta, Records, Report, Result, Target};
+
+const LEASED: &str = "locks and readers of Woodpecker, which end with their processes";
+
+/// The part of a streaming node's `WALCheckpoint` that is set while it moves to another kind of log.
+#[derive(Clone, PartialEq, Message)]
+struct Checkpoint {
+    #[prost(bytes = "vec", optional, tag = "6")]
+    alter_wal_state: Option<Vec<u8>>,
+}
+
+pub(super) struct Folder {
+    pub prefix: String,
+    /// The name of its keys in a report.
+    kind: &'static str,
+}
+
+impl Folder {
+    /// Whether Woodpecker has written this key with a lease. A copy would lock its log forever.
+    fn is_leased(&self, key: &[u8]) -> bool {
+        let rest = key.get(self.prefix.len()..).unwrap_or_default();
+        let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
+        self.prefix.ends_with(quarantine::WOODPECKER)
+            && matches!(parts.as_slice(), [b"readers", ..] | [b"logs", _, b"lock", ..])
+    }
+}
+
+/// Returns the prefixes of all keys that belong to the cluster with this root path.
+pub fn prefixes(root_path: &str) -> Vec<String> {
+    vec![format!("{root_path}/"), quarantine::WOODPECKER.to_owned()]
+}
+
+pub(super) fn folders(root_path: &str) -> [Folder; 4] {
+    [
+        Folder { prefix: format!("{root_path}/config/"), kind: "settings" },
+        Folder { prefix: format!("{root_path}/meta/streamingnode-meta/"), kind: "keys of streaming nodes" },
+        Folder { prefix: quarantine::WOODPECKER.to_owned(), kind: "keys of Woodpecker" },
+        // Later versions of Woodpecker begin new clusters here.
+        Folder { prefix: format!("{root_path}/{}", quarantine::WOODPECKER), kind: "keys of Woodpecker" },
+    ]
+}
+
+pub(super) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+    for folder in folders(meta.root_path) {
+        for pair in meta.keys.scan(folder.prefix.as_bytes()) {
+            let (key, value) = pair?;
+            refuse_change_of_log(&key, &value, report);
+            if folder.is_leased(&key) {
+                report.leave(LEASED);
+            } else {
+                report.count(folder.kind);
+                records.add(Subject::Key(Key { key, value }))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn refuse_change_of_log(key: &[u8], value: &[u8], report: &mut Report) {
+    if key.ends_with(b"/consume-checkpoint") && Checkpoint::decode(value).is_ok_and(|at| at.alter_wal_state.is_some()) {
+        let advice = "start Milvus, and let it finish";
+        report.refusals.add(format!("a change of the log is under way ({}): {advice}", key.escape_ascii()));
+    }
+}
+
+pub(super) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
+    if quarantine::length(view.as_ref())?.is_some() {
+        report.refusals.add("the cluster was just restored: wait until its quarantine has ended".to_owned());
+    }
+    name_own_settings(view, target.root_path, report)?;
+    let folders = folders(target.root_path);
+    let sessions = worker::folder(target.root_path);
+    view.as_ref().scan_prefix(Space::KEYS, &[], &mut |key, row| {
+        let row = KeyRow::decode(row).map_err(io::Error::other)?;
+        match folders.iter().find(|folder| key.starts_with(folder.prefix.as_bytes())) {
+            Some(_) if row.lease != 0 => report.leave(LEASED),
+            Some(folder) => {
+                report.count(folder.kind);
+                target.put_key(key.to_vec(), row.value).map_err(io::Error::other)?;
+            }
+            None if key.starts_with(sessions.as_bytes()) => {}
+            None => report.leave("keys of the etcd API that are not Milvus'"),
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(())
+}
+
+/// Leaves out the values, which may be secrets.
+fn name_own_settings(view: &View<'_>, root_path: &str, report: &mut Report) -> Result<()> {
+    for value in settings::read(view.as_ref(), root_path)?.values.iter().filter(|value| !value.is_milvus) {
+        report.changed.add(format!("the setting {} stays behind: put its counterpart into user.yaml", value.name));
+    }
+    Ok(())
+}

@@ -1,0 +1,129 @@
+use prost::Message;
+use roost_core::pb::etcd::api::PutRequest;
+use roost_core::state::keyspace::{self, KeyspaceCommand};
+use roost_core::state::settings::ChangeSettings;
+use roost_core::state::testing::World;
+use roost_core::state::{Command, LOGICAL_BITS};
+
+use crate::Meta;
+use crate::testing::{KeyMap, ROOT, exported, imported, key, paths, put, recorded, remove, report};
+
+/// The year 2100.
+const LATE_MS: u64 = 4_102_444_800_000;
+const ID_KEYS: [&str; 3] =
+    ["by-dev/kv/gid/idTimestamp", "by-dev/kv/querycoord-id-allocator/idTimestamp", "by-dev/meta/idTimestamp"];
+const TIMESTAMP_KEY: &str = "by-dev/kv/gid/timestamp";
+
+fn with_late(key: &str) -> KeyMap {
+    let mut keys = recorded();
+    keys.insert(key.into(), (LATE_MS * 1_000_000 + 1).to_be_bytes().to_vec());
+    keys
+}
+
+fn saved_ms(keys: &KeyMap, key: &str) -> u64 {
+    u64::from_be_bytes(keys[key.as_bytes()].as_slice().try_into().unwrap()) / 1_000_000
+}
+
+fn failure(keys: &KeyMap) -> String {
+    crate::import(keys, ROOT, &mut Vec::new()).unwrap_err().to_string()
+}
+
+fn value(world: &World, key: &[u8]) -> Option<Vec<u8>> {
+    keyspace::get(world.view().as_ref(), key).unwrap().map(|row| row.value)
+}
+
+#[test]
+fn ids_go_on_above_every_allocator_in_both_directions() {
+    for late in ID_KEYS {
+        let (world, _) = imported(&with_late(late));
+        let next = world.view().next_id().unwrap().unsigned_abs();
+        assert!(next >> LOGICAL_BITS > LATE_MS, "{late}");
+        let (keys, _) = exported(&world);
+        assert!(ID_KEYS.iter().all(|key| saved_ms(&keys, key) << LOGICAL_BITS > next), "{late}");
+    }
+}
+
+#[test]
+fn timestamps_go_on_above_the_old_ones_in_both_directions() {
+    let (world, _) = imported(&with_late(TIMESTAMP_KEY));
+    let bound_ms = world.view().tso_bound_ms().unwrap();
+    assert!(bound_ms > LATE_MS);
+    assert!(saved_ms(&exported(&world).0, TIMESTAMP_KEY) >= bound_ms);
+}
+
+#[test]
+fn keys_without_timestamps_are_refused() {
+    let mut keys = recorded();
+    keys.remove(TIMESTAMP_KEY.as_bytes());
+    let refusals = report(&keys).refusals.lines;
+    assert!(refusals[0].starts_with("there is no key by-dev/kv/gid/timestamp: "), "{refusals:?}");
+}
+
+#[test]
+fn other_versions_are_refused_by_name() {
+    let mut keys = recorded();
+    for version in ["2.5.20", "2.6.13", "3.0.0"] {
+        put(&mut keys, "session/version", version.into());
+        let expected = format!("the metadata is that of Milvus {version}, but Roost serves 2.6.14 to 2.6.x");
+        assert_eq!(failure(&keys), expected);
+    }
+    remove(&mut keys, "session/version");
+    assert!(failure(&keys).contains("an older Milvus than Roost serves"));
+}
+
+#[test]
+fn sessions_are_named_and_only_their_counter_moves() {
+    let keys = recorded();
+    let names = crate::sessions(&Meta::new(&keys, ROOT)).unwrap();
+    assert_eq!(names.len(), 10);
+    assert!(names.contains(&"streamingnode-2".to_owned()));
+    let (back, _) = exported(&imported(&keys).0);
+    assert_eq!(paths(&back, "session/"), ["session/id", "session/version"]);
+    assert!(String::from_utf8_lossy(&back[&key("session/id")]).parse::<i64>().unwrap() >= 6);
+}
+
+#[test]
+fn the_keys_of_streaming_nodes_and_settings_come_back_unchanged() {
+    let keys = recorded();
+    let (back, _) = exported(&imported(&keys).0);
+    let own = paths(&keys, "streamingnode-meta/");
+    assert_eq!(paths(&back, "streamingnode-meta/"), own);
+    assert!(own.iter().all(|path| back[&key(path)] == keys[&key(path)]));
+    assert_eq!(back[b"by-dev/config/mqtype".as_slice()], b"rocksmq");
+}
+
+#[test]
+fn woodpecker_keeps_its_logs_but_not_their_locks_and_readers() {
+    let lasting = ["woodpecker/logs/lock", "woodpecker/logs/a/segments/1", "by-dev/woodpecker/logidgen"];
+    let leased = ["woodpecker/logs/a/lock/694d", "woodpecker/readers/1/r", "by-dev/woodpecker/readers/1/r"];
+    let mut keys = recorded();
+    keys.extend(lasting.iter().chain(&leased).map(|key| (key.as_bytes().to_vec(), b"value".to_vec())));
+    let (world, report) = imported(&keys);
+    assert_eq!(report.moved["keys of Woodpecker"], 3);
+    assert!(leased.iter().all(|key| value(&world, key.as_bytes()).is_none()));
+    let (back, _) = exported(&world);
+    assert!(lasting.iter().all(|key| back[key.as_bytes()] == b"value"));
+}
+
+#[test]
+fn a_change_of_the_log_is_refused() {
+    let mut keys = recorded();
+    let checkpoint = key("streamingnode-meta/wal/by-dev-rootcoord-dml_3/consume-checkpoint");
+    prost::encoding::bytes::encode(6, &Vec::new(), keys.get_mut(&checkpoint).unwrap());
+    let refusals = report(&keys).refusals.lines;
+    assert!(refusals[0].starts_with("a change of the log is under way"), "{refusals:?}");
+}
+
+#[test]
+fn an_export_names_the_settings_and_keys_that_stay() {
+    let (mut world, _) = imported(&recorded());
+    let foreign = PutRequest { key: b"app/key".to_vec(), ..PutRequest::default() };
+    world.run(Command::Keyspace(KeyspaceCommand::Put(foreign.encode_to_vec())));
+    let revision = roost_core::state::settings::read(world.view().as_ref(), ROOT).unwrap().revision;
+    let own = vec![("query.replicas".to_owned(), Some("2".to_owned()))];
+    world.run(Command::Settings(ChangeSettings { revision, root: ROOT.to_owned(), own, milvus: Vec::new() }));
+    let (keys, report) = exported(&world);
+    assert!(!keys.contains_key(b"app/key".as_slice()));
+    assert_eq!(report.left["keys of the etcd API that are not Milvus'"], 1);
+    assert!(report.changed.lines.iter().any(|line| line.starts_with("the setting query.replicas stays behind")));
+}

@@ -1,0 +1,147 @@
+//! Finishes changes of users, roles, grants and privilege groups.
+
+use prost::Message as _;
+use roost_core::pb::common::ObjectPrivilege;
+use roost_core::pb::messages::{
+    AlterPrivilegeGroupMessageHeader, AlterPrivilegeMessageHeader, AlterRoleMessageHeader, AlterUserMessageBody,
+    AlterUserRoleMessageHeader, DropRoleMessageHeader, DropUserMessageHeader, MessageType,
+};
+use roost_core::pb::milvus::PrivilegeGroupInfo;
+use roost_core::state::DEFAULT_DATABASE;
+use roost_core::state::name::database_or_default;
+use serde_json::{Map, Value, json};
+
+use super::{Outcome, Overlay, Task};
+use crate::Result;
+use crate::access::path::{GRANTEES, GROUPS, MEMBERSHIPS, PRIVILEGES, ROLES, USERS, grantee_id};
+
+/// Creates or changes a user. The message leaves out what stays.
+pub(super) fn alter_user(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let info = task.required(task.body::<AlterUserMessageBody>()?.credential_info, "user")?;
+    let path = format!("{USERS}{}", info.username);
+    let mut stored: Map<String, Value> = match keys.get(&path)? {
+        Some(entry) => serde_json::from_slice(&entry.value).map_err(|_| entry.damaged("it is no JSON object"))?,
+        None => Map::new(),
+    };
+    if !info.encrypted_password.is_empty() {
+        stored.insert("encrypted_password".to_owned(), info.encrypted_password.into());
+    }
+    if let Some(description) = info.description {
+        stored.insert("description".to_owned(), description.into());
+    }
+    keys.put(&path, Value::Object(stored).to_string().into_bytes());
+    Ok(Outcome::Finished(format!("the user {}", info.username)))
+}
+
+pub(super) fn drop_user(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let DropUserMessageHeader { user_name } = task.header()?;
+    keys.remove(&format!("{USERS}{user_name}"));
+    keys.remove_all(&format!("{MEMBERSHIPS}{user_name}/"))?;
+    Ok(Outcome::Finished(format!("the user {user_name}")))
+}
+
+pub(super) fn alter_role(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let role = task.required(task.header::<AlterRoleMessageHeader>()?.role_entity, "role")?;
+    keys.put(&format!("{ROLES}{}", role.name), json!({ "description": role.description }).to_string().into_bytes());
+    Ok(Outcome::Finished(format!("the role {}", role.name)))
+}
+
+pub(super) fn drop_role(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let DropRoleMessageHeader { role_name, .. } = task.header()?;
+    keys.remove(&format!("{ROLES}{role_name}"));
+    for entry in keys.list(MEMBERSHIPS)? {
+        if entry.rest().split_once('/').is_some_and(|(_, role)| role == role_name) {
+            keys.remove(&format!("{MEMBERSHIPS}{}", entry.rest()));
+        }
+    }
+    // Privileges count only through a grantee, and old grantees may share theirs with others.
+    keys.remove_all(&format!("{GRANTEES}{role_name}/"))?;
+    Ok(Outcome::Finished(format!("the role {role_name}")))
+}
+
+/// The messages that add and remove have the same header, here and for grants and groups.
+pub(super) fn change_membership(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let binding = task.required(task.header::<AlterUserRoleMessageHeader>()?.role_binding, "binding")?;
+    let user = task.required(binding.user_entity, "user")?.name;
+    let role = task.required(binding.role_entity, "role")?.name;
+    let path = format!("{MEMBERSHIPS}{user}/{role}");
+    if task.kind() == MessageType::AlterUserRole {
+        keys.put(&path, Vec::new());
+    } else {
+        keys.remove(&path);
+    }
+    Ok(Outcome::Finished(format!("the user {user} and the role {role}")))
+}
+
+pub(super) fn change_grant(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let grant = task.required(task.header::<AlterPrivilegeMessageHeader>()?.entity, "grant")?;
+    let role = task.required(grant.role, "role")?.name;
+    let object_type = task.required(grant.object, "object")?.name;
+    let grantor = task.required(grant.grantor, "grantor")?;
+    let privilege = task.required(grantor.privilege, "privilege")?.name;
+    let database = database_or_default(&grant.db_name);
+    let old_path = format!("{GRANTEES}{role}/{object_type}/{}", grant.object_name);
+    let path = format!("{GRANTEES}{role}/{object_type}/{database}.{}", grant.object_name);
+    let old = keys.get(&old_path)?.filter(|_| database == DEFAULT_DATABASE);
+    let present = old.or(keys.get(&path)?).map(|entry| entry.value);
+    if let Some(id) = &present
+        && keys.list(GRANTEES)?.iter().filter(|entry| entry.value == *id).count() > 1
+    {
+        return Ok(Outcome::Refused("another grant has the same id"));
+    }
+    let id = present.clone().unwrap_or_else(|| grantee_id(&path).into_bytes());
+    let leaf = format!("{PRIVILEGES}{}/{}", String::from_utf8_lossy(&id), stored_privilege(&privilege));
+    if task.kind() == MessageType::DropPrivilege {
+        keys.remove(&leaf);
+    } else if keys.get(&leaf)?.is_none() {
+        keys.put(&leaf, task.required(grantor.user, "grantor")?.name.into_bytes());
+        if present.is_none() {
+            keys.put(&path, id);
+        }
+    }
+    Ok(Outcome::Finished(format!("{privilege} on {database}.{} for the role {role}", grant.object_name)))
+}
+
+/// Milvus has checked the name, so one that it does not define is a group's.
+fn stored_privilege(name: &str) -> String {
+    if name == "*" {
+        return name.to_owned();
+    }
+    let single = format!("Privilege{name}");
+    if ObjectPrivilege::from_str_name(&single).is_some() { single } else { format!("PrivilegeGroup{name}") }
+}
+
+/// Lets the grants on a collection follow it to a new database and name, or removes them.
+pub(super) fn move_grants(keys: &mut Overlay<'_>, old: (&str, &str), new: Option<(&str, &str)>) -> Result<()> {
+    for entry in keys.list(GRANTEES)? {
+        let Some((role, object)) = entry.rest().split_once("/Collection/") else { continue };
+        if object.split_once('.').unwrap_or((DEFAULT_DATABASE, object)) != old {
+            continue;
+        }
+        keys.remove(&format!("{GRANTEES}{}", entry.rest()));
+        if let Some((database, name)) = new {
+            keys.put(&format!("{GRANTEES}{role}/Collection/{database}.{name}"), entry.value.clone());
+        }
+    }
+    Ok(())
+}
+
+/// A message without privileges creates or drops the group.
+pub(super) fn change_group(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
+    let change = task.required(task.header::<AlterPrivilegeGroupMessageHeader>()?.privilege_group_info, "group")?;
+    let path = format!("{GROUPS}{}", change.group_name);
+    let outcome = Outcome::Finished(format!("the privilege group {}", change.group_name));
+    let adds = task.kind() == MessageType::AlterPrivilegeGroup;
+    if !adds && change.privileges.is_empty() {
+        keys.remove(&path);
+        return Ok(outcome);
+    }
+    let present = keys.get(&path)?.map(|entry| entry.decode::<PrivilegeGroupInfo>()).transpose()?;
+    let mut privileges = present.unwrap_or_default().privileges;
+    privileges.retain(|privilege| !change.privileges.contains(privilege));
+    if adds {
+        privileges.extend(change.privileges);
+    }
+    keys.put(&path, PrivilegeGroupInfo { group_name: change.group_name, privileges }.encode_to_vec());
+    Ok(outcome)
+}

@@ -1,0 +1,112 @@
+//! What becomes of the messages that Roost still owes to the logs.
+
+use roost_core::pb::messages::AlterCollectionMessageHeader;
+use roost_core::pb::msg::CreateCollectionRequest;
+use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::state::CollectionChange;
+use roost_core::state::testing::{
+    add_field, alter, change, create_collection, create_database, create_partition, drop_collection, field,
+};
+
+use super::*;
+use crate::Target;
+use crate::testing::{exported, imported, recorded};
+
+fn world_after(commands: impl IntoIterator<Item = Command>) -> World {
+    let (mut world, _) = imported(&recorded());
+    for command in commands {
+        let reply = world.run(command);
+        assert!(!matches!(reply, roost_core::state::Reply::Rejected(_)), "{reply:?}");
+    }
+    world
+}
+
+fn create(name: &str) -> Command {
+    Command::CreateCollection(create_collection("", name))
+}
+
+fn only_task(world: &World) -> (i64, BroadcastTask) {
+    let mut found = tasks(&exported(world).0);
+    assert_eq!(found.len(), 1);
+    found.remove(0)
+}
+
+fn locks(task: &BroadcastTask) -> Vec<(String, bool)> {
+    let header: BroadcastHeader = property(task, message::BROADCAST_HEADER);
+    header.resource_keys.into_iter().map(|key| (key.key, key.shared)).collect()
+}
+
+fn refusals(world: &World) -> Vec<String> {
+    let mut report = Report::default();
+    super::super::export(&world.view(), &mut Target::new(ROOT, &mut |_| Ok(())), &mut report).unwrap();
+    report.refusals.lines
+}
+
+#[test]
+fn messages_on_which_no_node_acts_are_left() {
+    let world = world_after([create_database("more"), alter("articles", &[("k", "v")], &[])]);
+    let (keys, report) = exported(&world);
+    assert!(tasks(&keys).is_empty());
+    assert_eq!(report.left["pending messages on which no node acts"], 2);
+}
+
+#[test]
+fn a_half_delivered_message_keeps_its_id_and_acknowledgements_there_and_back() {
+    let mut world = world_after([create_partition("articles", "fr")]);
+    let id = world.view().broadcasts().about(ARTICLES, 1).unwrap()[0];
+    let first = collection(&world, 1, "articles").vchannels.remove(0);
+    ack(&mut world, id, &first, LATE_TS);
+    let (found_id, task) = only_task(&world);
+    assert_eq!((found_id, kind_of(&task)), (id, MessageType::CreatePartition));
+    assert_eq!(task.acked_vchannel_bitmap, [1, 0, 0]);
+    assert_eq!(task.acked_checkpoints, [checkpoint(LATE_TS), Default::default(), Default::default()]);
+    assert_eq!(locks(&task), [("default".into(), true), ("default:articles".into(), false), (String::new(), true)]);
+    let properties = &task.message.as_ref().unwrap().properties;
+    assert!(properties.keys().eq(["_bh", "_h", "_t", "_v"]) && properties["_v"] == "1", "{properties:?}");
+    let (again, _) = imported(&exported(&world).0);
+    assert_eq!(again.view().broadcasts().task(id).unwrap().unwrap().left(), 2);
+    assert_eq!(again.view().partitions(ARTICLES).unwrap().len(), 4);
+}
+
+#[test]
+fn an_alteration_goes_back_as_its_change_of_the_schema() {
+    let added = FieldSchema { nullable: true, ..field(0, "added", DataType::Int64) }.encode_to_vec();
+    let add = change(CollectionChange::AddField(add_field("articles", added)));
+    let (_, task) = only_task(&world_after([add, alter("articles", &[("k", "v")], &[])]));
+    assert_eq!(property::<AlterCollectionMessageHeader>(&task, message::HEADER).update_mask.unwrap().paths, ["schema"]);
+}
+
+#[test]
+fn a_collection_that_no_node_has_seen_is_created_as_it_is_now() {
+    let commands = [create("new"), create_partition("new", "a"), create_partition("new", "b")];
+    let mut without_nodes = World::default();
+    commands.iter().for_each(|command| _ = without_nodes.run(command.clone()));
+    for world in [without_nodes, world_after(commands)] {
+        let (_, task) = only_task(&world);
+        let row = collection(&world, 1, "new");
+        let header: BroadcastHeader = property(&task, message::BROADCAST_HEADER);
+        assert_eq!(header.vchannels, [row.vchannels[0].as_str(), CONTROL]);
+        let body = CreateCollectionRequest::decode(task.message.unwrap().payload.as_slice()).unwrap();
+        assert_eq!(body.partition_names, ["_default", "a", "b"]);
+        assert!(body.collection_schema.unwrap().properties.iter().any(|pair| pair.key == "consistency_level"));
+    }
+}
+
+#[test]
+fn a_drop_does_not_lock_the_name_of_a_new_collection() {
+    let found = tasks(&exported(&world_after([drop_collection("", "empty"), create("empty")])).0);
+    let kinds: Vec<_> = found.iter().map(|(_, task)| (kind_of(task), locks(task).len())).collect();
+    assert_eq!(kinds, [(MessageType::DropCollection, 1), (MessageType::CreateCollection, 3)]);
+}
+
+#[test]
+fn messages_whose_order_matters_are_refused() {
+    let world = world_after([create_partition("articles", "fr"), create_partition("articles", "it")]);
+    assert!(refusals(&world)[0].contains("default.articles have not reached its logs: start the streaming nodes"));
+    let mut world = world_after([create("new")]);
+    let id = world.view().broadcasts().about(collection(&world, 1, "new").id, 1).unwrap()[0];
+    ack(&mut world, id, CONTROL, LATE_TS);
+    assert!(refusals(&world).is_empty());
+    world.run(create_partition("new", "a"));
+    assert_eq!(refusals(&world).len(), 1, "a node may have the creation without the partition");
+}

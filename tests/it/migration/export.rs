@@ -1,0 +1,52 @@
+//! The way back: an export with a break, its refusals, and an import of what it wrote.
+
+use super::valve::Valve;
+use super::*;
+use crate::support::etcd::enabled;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_goes_on_after_a_break_and_can_be_imported() {
+    let (old, new) = tokio::join!(RealEtcd::start(), RealEtcd::start());
+    let (cluster, second) = tokio::join!(Cluster::start_with(1, enabled()), Cluster::start(1));
+    tokio::join!(fill(&old), pad(&old, 2));
+    let imported = run(&cluster, &format!("import milvus --etcd {}", old.endpoint())).await.json();
+    run(&cluster, "db create early").await.ok();
+
+    let original = all_keys(&old.client()).await;
+    refusal(run(&cluster, &format!("export milvus --etcd {}", old.endpoint())).await, 1, "has keys of this cluster");
+    assert!(all_keys(&old.client()).await == original);
+    run(&cluster, &format!("export milvus --etcd {}", cluster.at(1).client)).await.refused(2, "itself");
+    let export = format!("export milvus --etcd {}", new.endpoint());
+    assert_eq!(run(&cluster, &format!("{export} --dry-run")).await.json()["outcome"], "checked");
+    assert!(all_keys(&new.client()).await.is_empty());
+
+    let valve = Valve::to(new.endpoint(), 1500 << 10).await;
+    let mut killed = start(&cluster.endpoints(), &format!("export milvus --etcd {}", valve.address));
+    valve.closed().await;
+    killed.kill().await.unwrap();
+    let guard = String::from_utf8(new.client().get(COUNTER).await.unwrap().unwrap().value).unwrap();
+    assert!(guard.parse::<i64>().is_err(), "Milvus could start with {guard}");
+    run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.code_is(1);
+    refusal(run(&second, &export).await, 1, "another Roost cluster");
+
+    // The second attempt exports what has changed since the first one.
+    new.client().put("by-dev/meta/of-the-first-attempt", "", 0).await.unwrap();
+    run(&cluster, "db drop early --yes").await.ok();
+    let done = run(&cluster, &export).await.json();
+    assert_eq!(done["outcome"], "done");
+    assert_eq!(done["resumed"], true);
+    let exported = all_keys(&new.client()).await;
+    assert_eq!(done["keys"], exported.len());
+    assert!(
+        original.iter().filter(|(key, _)| key.starts_with("woodpecker/")).all(|(key, value)| exported[key] == *value)
+    );
+    assert_eq!(run(&cluster, &export).await.json()["outcome"], "done_before");
+    run(&cluster, "db create late").await.ok();
+    refusal(run(&cluster, &export).await, 1, "has keys of this cluster");
+
+    let again = run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.json();
+    for kind in ["databases", "collections", "segments", "users"] {
+        assert!(again["moved"][kind].is_u64() && again["moved"][kind] == imported["moved"][kind], "{kind}: {again}");
+    }
+    assert_recorded(&second).await;
+}

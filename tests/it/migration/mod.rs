@@ -1,0 +1,101 @@
+//! `roostctl import milvus` and `export milvus`, with the keys of a real cluster (`tests/takeover`) and a real etcd.
+
+mod export;
+mod import;
+mod valve;
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+use std::process::Stdio;
+
+use base64::prelude::*;
+use serde_json::Value;
+use tokio::process::Child;
+
+use crate::support::ctl::{self, PATIENCE};
+use crate::support::etcd::{EtcdClient, RealEtcd};
+use crate::support::{Cluster, Ran};
+
+const COUNTER: &str = "by-dev/meta/session/id";
+/// No server listens there.
+const NO_ROOST: &str = "127.0.0.1:1";
+
+/// Writes the recorded snapshot into a folder, and returns its path.
+fn snapshot_in(folder: &Path) -> String {
+    let packed: &[u8] = include_bytes!("../../takeover/etcd.snapshot.gz");
+    let mut bytes = Vec::new();
+    flate2::read::GzDecoder::new(packed).read_to_end(&mut bytes).unwrap();
+    let path = folder.join("etcd.db");
+    std::fs::write(&path, bytes).unwrap();
+    path.display().to_string()
+}
+
+/// Writes the recorded keys as they are after all processes have stopped.
+async fn fill(etcd: &RealEtcd) {
+    let client = etcd.client();
+    let puts = include_str!("../../takeover/keys.jsonl").lines().map(async |line| {
+        let row: Value = serde_json::from_str(line).unwrap();
+        let decoded = || BASE64_STANDARD.decode(row["base64"].as_str().unwrap()).unwrap();
+        let value = row["text"].as_str().map_or_else(decoded, Vec::from);
+        let key = row["key"].as_str().unwrap();
+        if !key.contains("/session/") || !value.starts_with(b"{") {
+            client.put(key, value, 0).await.unwrap();
+        }
+    });
+    futures::future::join_all(puts).await;
+}
+
+/// Adds keys that move as they are, and make several batches and transactions.
+async fn pad(etcd: &RealEtcd, mebibytes: u8) {
+    let client = etcd.client();
+    for number in 0..mebibytes * 2 {
+        client.put(&format!("woodpecker/logs/a/segments/{number}"), vec![number; 500 << 10], 0).await.unwrap();
+    }
+}
+
+async fn all_keys(client: &EtcdClient) -> BTreeMap<String, Vec<u8>> {
+    let rows = [client.get_prefix("by-dev/").await.unwrap(), client.get_prefix("woodpecker/").await.unwrap()].concat();
+    rows.into_iter().map(|row| (String::from_utf8(row.key).unwrap(), row.value)).collect()
+}
+
+/// Starts roostctl with the words of a line.
+fn start(endpoints: &[String], line: &str) -> Child {
+    let words: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
+    let mut command = ctl::command(endpoints, &words);
+    command.env_remove("ROOSTCTL_ETCD_PASSWORD").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+async fn ended(child: Child) -> Ran {
+    Ran::new(tokio::time::timeout(PATIENCE, child.wait_with_output()).await.unwrap().unwrap())
+}
+
+async fn run(cluster: &Cluster, line: &str) -> Ran {
+    ended(start(&cluster.endpoints(), line)).await
+}
+
+async fn run_alone(line: &str) -> Ran {
+    ended(start(&[NO_ROOST.to_owned()], line)).await
+}
+
+/// Returns the report of a command that was refused with this code and this text.
+#[track_caller]
+fn refusal(ran: Ran, code: i32, text: &str) -> Value {
+    assert!(ran.code == code && ran.stderr.contains(text), "{ran:?}");
+    let report: Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!(report["outcome"], "refused");
+    report
+}
+
+/// Asserts that the cluster has the collections that clients of the recorded one saw.
+async fn assert_recorded(cluster: &Cluster) {
+    let expected: Value = serde_json::from_str(include_str!("../../takeover/expected.json")).unwrap();
+    for database in ["default", "shop"] {
+        for (name, collection) in expected[database]["collections"].as_object().unwrap() {
+            let found = run(cluster, &format!("collection describe {name} --db {database}")).await.json();
+            assert_eq!(found["id"], collection["describe"]["collection_id"], "{found}");
+        }
+    }
+    run(cluster, "user describe alice").await.ok();
+    run(cluster, "doctor").await.ok();
+}
