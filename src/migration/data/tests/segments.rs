@@ -14,7 +14,7 @@ use super::*;
 fn the_recorded_segments_have_their_rows_files_and_indexes() {
     let (world, report) = imported(&recorded());
     let counts = ["segments", "dropped segments", "indexes of segments"].map(|kind| report.moved[kind]);
-    assert_eq!(counts, [4, 6, 8]);
+    assert_eq!(counts, [4, 6, 10]);
     let view = world.view();
     assert_eq!(view.segments().rows(COLLECTION, &[]).unwrap(), 1500);
     let unsorted = row(&world, 471_221_620_496_077_227);
