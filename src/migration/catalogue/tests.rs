@@ -6,6 +6,7 @@ use roost_core::pb::etcd_meta::{
     AliasInfo, CollectionInfo, CollectionState, DatabaseInfo, PartitionInfo, PartitionState,
 };
 use roost_core::pb::index::FieldIndex;
+use roost_core::pb::migration::record::Subject;
 use roost_core::pb::schema::{
     CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType, StructArrayFieldSchema,
 };
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::path;
 use crate::Notes;
-use crate::testing::{KeyMap, exported, imported, message, put, recorded, remove, report};
+use crate::testing::{KeyMap, ROOT, exported, imported, message, put, recorded, remove, report};
 
 const SHOP: i64 = 471_221_620_495_877_209;
 const ARTICLES: i64 = 471_221_620_495_877_213;
@@ -317,5 +318,27 @@ fn what_roost_cannot_serve_is_refused_by_name() {
         "collection default.articles: drop all but 1024 of its aliases",
     ] {
         assert_names(&refusals, text);
+    }
+}
+
+#[test]
+fn the_state_rejects_a_repeated_or_a_dangling_record() {
+    let mut records = Vec::new();
+    crate::import(&recorded(), ROOT, &mut records).unwrap();
+    let is_own = |record: &Subject| matches!(record, Subject::Catalogue(_) | Subject::Access(_));
+    let first = records.iter().position(is_own).unwrap();
+    let last = records.iter().rposition(is_own).unwrap();
+    let rejection = |before: &[Subject], record: &Subject| {
+        let records = before.iter().chain([record]).cloned().collect();
+        commands::migration::import(&mut World::default(), ROOT, records).err().map(|why| why.to_string())
+    };
+    // The first one replaces the default database.
+    for place in first + 1..=last {
+        let why = rejection(&records[..=place], &records[place]).unwrap();
+        assert!(why.contains("is taken") || why.contains("exists already"), "{why}");
+    }
+    // The last one is a grant, and the fourth one has partitions.
+    for place in [first + 3, last] {
+        assert!(rejection(&records[..first], &records[place]).unwrap().contains("is refused"));
     }
 }

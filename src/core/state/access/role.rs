@@ -64,7 +64,11 @@ pub(in crate::state) fn must_be_there(ctx: &CommandContext<'_, '_>, name: &str) 
 }
 
 /// Writes a new role. The caller checked that the name is free.
-pub(in crate::state) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, description: &str) -> Result<(), Refusal> {
+pub(in crate::state) fn put_new(
+    ctx: &mut CommandContext<'_, '_>,
+    name: &str,
+    description: &str,
+) -> Result<(), Refusal> {
     check_name("role name", name)?;
     check_description("role", description)?;
     ROLES.put(ctx.txn, &name.to_owned(), &store::Role { description: description.to_owned(), grants: 0 });
