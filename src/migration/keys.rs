@@ -46,14 +46,22 @@ impl<'a> Meta<'a> {
 
     /// Returns the keys that begin with `prefix`, in order and without those that Milvus has marked as deleted.
     pub fn scan(&self, prefix: &str) -> impl Iterator<Item = Result<Entry>> + use<'a> {
-        let prefix = self.key(prefix);
+        self.scan_keys(self.key(prefix))
+    }
+
+    fn scan_keys(&self, prefix: String) -> impl Iterator<Item = Result<Entry>> + use<'a> {
         let pairs = self.keys.scan(prefix.as_bytes());
         let live = pairs.filter(|pair| !pair.as_ref().is_ok_and(|(_, value)| value == TOMBSTONE));
         live.map(move |pair| Entry::new(pair?, prefix.len()))
     }
 
     pub fn get(&self, path: &str) -> Result<Option<Entry>> {
-        Ok(self.scan(path).next().transpose()?.filter(|entry| entry.rest().is_empty()))
+        self.get_key(&self.key(path))
+    }
+
+    /// Reads a whole key, which may lie outside the folder.
+    pub fn get_key(&self, key: &str) -> Result<Option<Entry>> {
+        Ok(self.scan_keys(key.to_owned()).next().transpose()?.filter(|entry| entry.rest().is_empty()))
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use roost_core::pb::etcd::api::RangeRequest;
+use roost_core::pb::etcd::kv::KeyValue;
 use roost_migration::Keys;
 use roost_migration::source::{Snapshot, SortedKeys, SortedWriter};
 
@@ -27,8 +28,15 @@ pub struct Source {
     pub keys: SortedKeys,
     pub description: String,
     /// `None` for a snapshot.
-    etcd: Option<Store>,
+    etcd: Option<(Store, Seen)>,
+}
+
+/// What a later look at the etcd is compared with.
+#[derive(Clone, Copy)]
+struct Seen {
     revision: i64,
+    /// The number of keys below the root path that have no lease.
+    lasting: u64,
 }
 
 impl Source {
@@ -36,17 +44,17 @@ impl Source {
         let description = store.describe();
         for _ in 0..READ_ATTEMPTS {
             let revision = etcd_args::header(&mut store, root_path).await?.revision;
-            let keys = match read(&mut store, root_path, revision).await {
+            let (keys, seen) = match read(&mut store, root_path, revision).await {
                 Err(Denied::Compacted) => {
                     note(&format!("{description} has compacted revision {revision}; reading again"));
                     continue;
                 }
-                keys => keys?,
+                read => read?,
             };
             if !has_cluster(&keys, root_path) {
                 return Err(no_cluster(&description, root_path, &search_roots(&mut store).await));
             }
-            return Ok(Source { keys, description, etcd: Some(store), revision });
+            return Ok(Source { keys, description, etcd: Some((store, seen)) });
         }
         Err(Failure::Failed(format!("{description} compacts its history faster than it can be read: use --snapshot")))
     }
@@ -61,8 +69,7 @@ impl Source {
             }
             prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
         });
-        let Snapshot { keys, revision, has_checksum } =
-            snapshot.map_err(|error| Failure::io(path.display(), &error))?;
+        let Snapshot { keys, has_checksum, .. } = snapshot.map_err(|error| Failure::io(path.display(), &error))?;
         let description = one_line(&format!("the snapshot {}", path.display()));
         if !has_cluster(&keys, root_path) {
             return Err(no_cluster(&description, root_path, &roots));
@@ -73,7 +80,7 @@ impl Source {
                  was up to date and has stopped cleanly"
             ));
         }
-        Ok(Source { keys, description, etcd: None, revision })
+        Ok(Source { keys, description, etcd: None })
     }
 
     pub fn is_snapshot(&self) -> bool {
@@ -82,10 +89,8 @@ impl Source {
 
     /// Fails if a key of the cluster was written or deleted after it was read.
     pub async fn check_unchanged(&mut self, root_path: &str) -> Result<(), Failure> {
-        let Some(store) = &mut self.etcd else { return Ok(()) };
-        let Some(change) = first_change(store, root_path, self.revision, self.keys.count()).await? else {
-            return Ok(());
-        };
+        let Some((store, seen)) = &mut self.etcd else { return Ok(()) };
+        let Some(change) = first_change(store, root_path, *seen).await? else { return Ok(()) };
         Err(Failure::Failed(format!(
             "{} has changed during the import ({change}), so the import stays open. Stop all processes of Milvus and \
              repeat the command",
@@ -94,10 +99,12 @@ impl Source {
     }
 }
 
-async fn read(store: &mut Store, root_path: &str, revision: i64) -> Result<SortedKeys, Denied> {
+async fn read(store: &mut Store, root_path: &str, revision: i64) -> Result<(SortedKeys, Seen), Denied> {
     let failed = |error| Denied::Failed(of_file(error));
     let mut keys = SortedWriter::new().map_err(failed)?;
     let mut meter = Meter::new("keys read");
+    let own = format!("{root_path}/");
+    let mut lasting = 0;
     for prefix in prefixes(root_path) {
         let mut pages = Pages::new(prefix.as_bytes(), None, revision);
         loop {
@@ -107,36 +114,36 @@ async fn read(store: &mut Store, root_path: &str, revision: i64) -> Result<Sorte
             }
             rows.iter().try_for_each(|row| keys.put(&row.key, &row.value)).map_err(failed)?;
             meter.add(rows.len());
+            lasting += count_lasting(&rows, &own);
         }
     }
-    keys.finish().map_err(failed)
+    Ok((keys.finish().map_err(failed)?, Seen { revision, lasting }))
 }
 
-/// Describes a change after `revision`, at which the cluster had `count` keys. Other programs may use the etcd too.
-async fn first_change(
-    store: &mut Store,
-    root_path: &str,
-    revision: i64,
-    count: u64,
-) -> Result<Option<String>, Failure> {
-    if etcd_args::header(store, root_path).await?.revision == revision {
+/// The leases of killed processes may end at any time.
+fn count_lasting(rows: &[KeyValue], prefix: &str) -> u64 {
+    rows.iter().filter(|row| row.lease == 0 && row.key.starts_with(prefix.as_bytes())).count() as u64
+}
+
+/// Describes a change below the root path. Other clusters may write Woodpecker's folder meanwhile, but no process of
+/// this one does so without a session.
+async fn first_change(store: &mut Store, root_path: &str, seen: Seen) -> Result<Option<String>, Failure> {
+    if etcd_args::header(store, root_path).await?.revision == seen.revision {
         return Ok(None);
     }
+    let own = format!("{root_path}/");
+    let mut pages = Pages::new(own.as_bytes(), None, 0).without_values();
     let mut found = 0;
-    for prefix in prefixes(root_path) {
-        let mut pages = Pages::new(prefix.as_bytes(), None, 0).without_values();
-        loop {
-            let rows = pages.next(store).await?;
-            if let Some(row) = rows.iter().find(|row| row.mod_revision > revision) {
-                return Ok(Some(format!("{} was written", row.key.escape_ascii())));
-            }
-            if rows.is_empty() {
-                break;
-            }
-            found += rows.len() as u64;
+    loop {
+        let rows = pages.next(store).await?;
+        if let Some(row) = rows.iter().find(|row| row.mod_revision > seen.revision) {
+            return Ok(Some(format!("{} was written", row.key.escape_ascii())));
         }
+        if rows.is_empty() {
+            return Ok((found != seen.lasting).then(|| format!("it has {found} keys instead of {}", seen.lasting)));
+        }
+        found += count_lasting(&rows, &own);
     }
-    Ok((found != count).then(|| format!("it has {found} keys instead of {count}")))
 }
 
 fn has_cluster(keys: &SortedKeys, root_path: &str) -> bool {

@@ -8,7 +8,7 @@ use roost_core::pb::migration::{Counters, Key};
 use roost_core::state::{LOGICAL_BITS, View, keyspace, worker};
 
 use super::SERVER_ID;
-use crate::{Error, Meta, Records, Report, Result, Target};
+use crate::{Meta, Records, Report, Result, Target};
 
 /// DataCoord's allocator, the only one in the folder `meta`.
 pub(super) const DATA_IDS: &str = "idTimestamp";
@@ -45,10 +45,8 @@ pub(super) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Re
 
 /// Returns the first millisecond that an allocator has not used.
 fn bound_ms(meta: &Meta<'_>, path: &str) -> Result<Option<u64>> {
-    let key = format!("{}/{path}", meta.root_path);
-    let found = meta.keys.scan(key.as_bytes()).next().transpose()?;
-    let Some((_, value)) = found.filter(|(found, _)| found == key.as_bytes()) else { return Ok(None) };
-    let bytes = value.try_into().map_err(|_| Error::damaged(&key, "it is no time of 8 bytes"))?;
+    let Some(entry) = meta.get_key(&format!("{}/{path}", meta.root_path))? else { return Ok(None) };
+    let bytes = entry.value.as_slice().try_into().map_err(|_| entry.damaged("it is no time of 8 bytes"))?;
     Ok(Some(u64::from_be_bytes(bytes) / NS_PER_MS + 1))
 }
 

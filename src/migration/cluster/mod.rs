@@ -4,6 +4,7 @@ mod counters;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod woodpecker;
 
 use roost_core::config::Config;
 use roost_core::state::View;

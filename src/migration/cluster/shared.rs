@@ -10,9 +10,8 @@ use roost_core::pb::store::KeyRow;
 use roost_core::state::{View, quarantine, settings, worker};
 use roost_raft::kv::Space;
 
+use super::woodpecker::{LEASED, OwnLogs};
 use crate::{Meta, Records, Report, Result, Target};
-
-const LEASED: &str = "locks and readers of Woodpecker, which end with their processes";
 
 /// The part of a streaming node's `WALCheckpoint` that is set while it moves to another kind of log.
 #[derive(Clone, PartialEq, Message)]
@@ -25,16 +24,6 @@ pub(super) struct Folder {
     pub prefix: String,
     /// The name of its keys in a report.
     kind: &'static str,
-}
-
-impl Folder {
-    /// Whether Woodpecker has written this key with a lease. A copy would lock its log forever.
-    fn is_leased(&self, key: &[u8]) -> bool {
-        let rest = key.get(self.prefix.len()..).unwrap_or_default();
-        let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
-        self.prefix.ends_with(quarantine::WOODPECKER)
-            && matches!(parts.as_slice(), [b"readers", ..] | [b"logs", _, b"lock", ..])
-    }
 }
 
 /// Returns the prefixes of all keys that belong to the cluster with this root path.
@@ -53,16 +42,17 @@ pub(super) fn folders(root_path: &str) -> [Folder; 4] {
 }
 
 pub(super) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
-    for folder in folders(meta.root_path) {
-        for pair in meta.keys.scan(folder.prefix.as_bytes()) {
+    for Folder { prefix, kind } in folders(meta.root_path) {
+        let logs = prefix.ends_with(quarantine::WOODPECKER).then(|| OwnLogs::read(meta, &prefix)).transpose()?;
+        for pair in meta.keys.scan(prefix.as_bytes()) {
             let (key, value) = pair?;
-            refuse_change_of_log(&key, &value, report);
-            if folder.is_leased(&key) {
-                report.leave(LEASED);
-            } else {
-                report.count(folder.kind);
-                records.add(Subject::Key(Key { key, value }))?;
+            if let Some(reason) = logs.as_ref().and_then(|logs| logs.reason_to_leave(key.get(prefix.len()..)?)) {
+                report.leave(reason);
+                continue;
             }
+            refuse_change_of_log(&key, &value, report);
+            report.count(kind);
+            records.add(Subject::Key(Key { key, value }))?;
         }
     }
     Ok(())

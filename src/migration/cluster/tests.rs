@@ -5,6 +5,7 @@ use roost_core::state::settings::ChangeSettings;
 use roost_core::state::testing::World;
 use roost_core::state::{Command, LOGICAL_BITS};
 
+use super::woodpecker::LogMeta;
 use crate::Meta;
 use crate::testing::{KeyMap, ROOT, exported, imported, key, paths, put, recorded, remove, report};
 
@@ -92,17 +93,31 @@ fn the_keys_of_streaming_nodes_and_settings_come_back_unchanged() {
     assert_eq!(back[b"by-dev/config/mqtype".as_slice()], b"rocksmq");
 }
 
-#[test]
-fn woodpecker_keeps_its_logs_but_not_their_locks_and_readers() {
-    let lasting = ["woodpecker/logs/lock", "woodpecker/logs/a/segments/1", "by-dev/woodpecker/logidgen"];
-    let leased = ["woodpecker/logs/a/lock/694d", "woodpecker/readers/1/r", "by-dev/woodpecker/readers/1/r"];
+/// Returns the recorded keys, and these in a folder of Woodpecker. Every log has the id 7.
+fn with_woodpecker(folder: &str, paths: &[&str]) -> KeyMap {
     let mut keys = recorded();
-    keys.extend(lasting.iter().chain(&leased).map(|key| (key.as_bytes().to_vec(), b"value".to_vec())));
-    let (world, report) = imported(&keys);
-    assert_eq!(report.moved["keys of Woodpecker"], 3);
-    assert!(leased.iter().all(|key| value(&world, key.as_bytes()).is_none()));
-    let (back, _) = exported(&world);
-    assert!(lasting.iter().all(|key| back[key.as_bytes()] == b"value"));
+    let value = LogMeta { log_id: 7 }.encode_to_vec();
+    keys.extend(paths.iter().map(|path| (format!("{folder}{path}").into_bytes(), value.clone())));
+    keys
+}
+
+#[test]
+fn woodpecker_keeps_the_own_logs_but_not_their_locks_and_readers() {
+    let own = ["logs/by-dev-rootcoord-dml_1", "logs/by-dev-rootcoord-dml_1/segments/1", "cleaning/7/1", "logidgen"];
+    let left = ["logs/by-dev-rootcoord-dml_1/lock/694d", "readers/7/r", "logs/other-rootcoord-dml_1", "cleaning/8/1"];
+    for folder in ["woodpecker/", "by-dev/woodpecker/"] {
+        let (world, report) = imported(&with_woodpecker(folder, &[own, left].concat()));
+        assert_eq!(report.moved["keys of Woodpecker"], 4);
+        assert!(left.iter().all(|path| value(&world, format!("{folder}{path}").as_bytes()).is_none()));
+        let (back, _) = exported(&world);
+        assert!(own.iter().all(|path| back.contains_key(format!("{folder}{path}").as_bytes())));
+    }
+}
+
+#[test]
+fn a_cluster_on_another_log_takes_no_key_of_woodpecker() {
+    let report = report(&with_woodpecker("woodpecker/", &["logs/other-rootcoord-dml_1", "logidgen"]));
+    assert_eq!(report.left["keys of Woodpecker that belong to other clusters"], 2);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::kinds::{Fate, Kind};
 pub(crate) use export::{control_pchannel, export};
 pub(crate) use import::import;
 
-const PCHANNELS: &str = "streamingcoord-meta/pchannel/";
+pub(crate) const PCHANNELS: &str = "streamingcoord-meta/pchannel/";
 const CONTROL_CHANNEL: &str = "streamingcoord-meta/cchannel";
 const VERSION: &str = "streamingcoord-meta/version";
 const REPLICATION: &str = "streamingcoord-meta/replicate-configuration";

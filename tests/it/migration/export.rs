@@ -38,7 +38,10 @@ async fn an_export_goes_on_after_a_break_and_can_be_imported() {
     let exported = all_keys(&new.client()).await;
     assert_eq!(done["keys"], exported.len());
     assert!(
-        original.iter().filter(|(key, _)| key.starts_with("woodpecker/")).all(|(key, value)| exported[key] == *value)
+        original
+            .iter()
+            .filter(|(key, _)| key.contains("/streamingnode-meta/"))
+            .all(|(key, value)| exported[key] == *value)
     );
     assert_eq!(run(&cluster, &export).await.json()["outcome"], "done_before");
     run(&cluster, "db create late").await.ok();

@@ -50,7 +50,10 @@ async fn fill(etcd: &RealEtcd) {
 async fn pad(etcd: &RealEtcd, mebibytes: u8) {
     let client = etcd.client();
     for number in 0..mebibytes * 2 {
-        client.put(&format!("woodpecker/logs/a/segments/{number}"), vec![number; 500 << 10], 0).await.unwrap();
+        client
+            .put(&format!("by-dev/meta/streamingnode-meta/wal/a/{number}"), vec![number; 500 << 10], 0)
+            .await
+            .unwrap();
     }
 }
 
