@@ -39,11 +39,14 @@ class LocalCluster:
         own = {"ROOST_HOME": str(self.home), "ROOST_PORT_OFFSET": str(self.offset)}
         return os.environ | own | self.settings
 
-    def command(self, *arguments: str, check: bool = True) -> str:
-        done = subprocess.run(
+    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
             [CHECKOUT / "scripts/cluster", *arguments],
             env=self.environment(), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180,
         )
+
+    def command(self, *arguments: str, check: bool = True) -> str:
+        done = self.run(*arguments)
         assert done.returncode == 0 or not check, f"scripts/cluster {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
 
