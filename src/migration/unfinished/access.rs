@@ -89,14 +89,18 @@ pub(super) fn change_grant(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcom
     {
         return Ok(Outcome::Refused("another grant has the same id"));
     }
-    let id = present.clone().unwrap_or_else(|| grantee_id(&path).into_bytes());
-    let leaf = format!("{PRIVILEGES}{}/{}", String::from_utf8_lossy(&id), stored_privilege(&privilege));
+    let id = present.as_ref().map_or_else(|| grantee_id(&path), |id| String::from_utf8_lossy(id).into_owned());
+    let leaf = format!("{PRIVILEGES}{id}/{}", stored_privilege(&privilege));
     if task.kind() == MessageType::DropPrivilege {
         keys.remove(&leaf);
-    } else if keys.get(&leaf)?.is_none() {
-        keys.put(&leaf, task.required(grantor.user, "grantor")?.name.into_bytes());
+    } else {
         if present.is_none() {
-            keys.put(&path, id);
+            // What an earlier grantee of this name has left must not count again.
+            keys.remove_all(&format!("{PRIVILEGES}{id}/"))?;
+            keys.put(&path, id.into_bytes());
+        }
+        if keys.get(&leaf)?.is_none() {
+            keys.put(&leaf, task.required(grantor.user, "grantor")?.name.into_bytes());
         }
     }
     Ok(Outcome::Finished(format!("{privilege} on {database}.{} for the role {role}", grant.object_name)))

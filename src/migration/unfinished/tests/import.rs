@@ -10,6 +10,7 @@ use roost_core::pb::milvus::{
     GrantEntity, GrantorEntity, ObjectEntity, PrivilegeEntity, PrivilegeGroupInfo, RoleEntity, UserEntity,
 };
 use roost_core::pb::msg::{CreatePartitionRequest, DropPartitionRequest};
+use roost_core::pb::query::{CollectionLoadInfo, PartitionLoadInfo};
 use roost_core::state::{BroadcastReply, Reply};
 
 use super::{
@@ -17,7 +18,8 @@ use super::{
     Meta, ROOT, Report, SHOP, World, ack, checkpoint, collection, kind_of, pending, put, save, settle, store, tasks,
 };
 use crate::catalogue::path;
-use crate::testing::{exported, imported, message, recorded, remove, report};
+use crate::serving::{LOADED_PARTITIONS, LOADS};
+use crate::testing::{exported, imported, message, paths, recorded, remove, report};
 
 /// All that the recorded broadcasts have written.
 const WRITTEN: [&str; 17] = [
@@ -68,14 +70,33 @@ fn grants(world: &World, role: &str) -> String {
     format!("{:?}", world.view().access().grants_of(role).unwrap())
 }
 
-/// Returns the keys that DDL and DCL write, as an export has them, without the creation time of the database.
+/// Returns the keys that DDL and DCL write, as an export has them. Leaves out the creation time of the database,
+/// and the status of loads, which begin again.
 fn outcome(keys: &KeyMap) -> KeyMap {
     let (mut keys, _) = exported(&imported(keys).0);
     let shop = DatabaseInfo { created_time: 0, ..message(&keys, &path::database(SHOP)) };
     put(&mut keys, &path::database(SHOP), shop.encode_to_vec());
+    for path in paths(&keys, LOADS) {
+        let load = CollectionLoadInfo { status: 0, ..message(&keys, &path) };
+        put(&mut keys, &path, load.encode_to_vec());
+    }
+    for path in paths(&keys, LOADED_PARTITIONS) {
+        let load = PartitionLoadInfo { status: 0, ..message(&keys, &path) };
+        put(&mut keys, &path, load.encode_to_vec());
+    }
     let is_below = |key: &[u8], prefix: &str| key.starts_with(format!("{ROOT}/meta/{prefix}").as_bytes());
     keys.retain(|key, _| ["root-coord/", path::INDEXES, "query"].iter().any(|prefix| is_below(key, prefix)));
     keys
+}
+
+fn assert_ends_as_recorded(keys: &KeyMap) {
+    let made = outcome(keys);
+    let expected = outcome(&recorded());
+    let only_in = |one: &KeyMap, other: &KeyMap| {
+        let differing = one.iter().filter(|(key, value)| other.get(*key) != Some(value));
+        differing.map(|(key, value)| format!("{} = {}", key.escape_ascii(), value.escape_ascii())).collect::<Vec<_>>()
+    };
+    assert_eq!(only_in(&made, &expected), only_in(&expected, &made));
 }
 
 #[test]
@@ -85,12 +106,7 @@ fn finishing_all_recorded_broadcasts_makes_the_recorded_cluster() {
     for (id, task) in tasks(&keys) {
         reopen(&mut keys, id, task, usize::MAX);
     }
-    let made = outcome(&keys);
-    let expected = outcome(&recorded());
-    assert_eq!(made.keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>());
-    for (key, value) in &expected {
-        assert_eq!(made[key].escape_ascii().to_string(), value.escape_ascii().to_string(), "{}", key.escape_ascii());
-    }
+    assert_ends_as_recorded(&keys);
 }
 
 #[test]
@@ -99,7 +115,7 @@ fn a_change_that_milvus_has_made_already_is_not_made_twice() {
     for (id, task) in tasks(&keys) {
         reopen(&mut keys, id, task, usize::MAX);
     }
-    assert!(outcome(&keys) == outcome(&recorded()));
+    assert_ends_as_recorded(&keys);
     assert_eq!(imported(&keys).0.view().broadcasts().totals().unwrap().pending, 0);
 }
 
