@@ -27,7 +27,7 @@ impl Importer<'_> {
         schema.fields.sort_by_key(|field| (field.field_id < FIRST_USER_ID, field.field_id));
         schema.struct_array_fields.sort_by_key(|field| field.field_id);
         schema.functions.sort_by_key(|function| function.id);
-        self.remove_dropped_functions(title, &mut schema);
+        self.remove_dropped_functions(title, collection_id, &mut schema);
         // Both are stored beside the schema.
         schema.db_name.clear();
         schema.properties.clear();
@@ -42,25 +42,32 @@ impl Importer<'_> {
     }
 
     /// Milvus keeps the key of a dropped function, and only removes the mark from its output fields. A later function
-    /// may have taken them, or its name.
-    fn remove_dropped_functions(&mut self, title: &str, schema: &mut CollectionSchema) {
+    /// may have taken them, or its name. It may have a lower id, so nothing tells which of the two is dropped.
+    fn remove_dropped_functions(&mut self, title: &str, collection_id: i64, schema: &mut CollectionSchema) {
         let outputs = schema.fields.iter().filter(|field| field.is_function_output);
-        let mut free: BTreeSet<i64> = outputs.map(|field| field.field_id).collect();
-        let mut kept: Vec<FunctionSchema> = Vec::new();
-        for function in std::mem::take(&mut schema.functions).into_iter().rev() {
-            let has_outputs = function.output_field_ids.iter().all(|id| free.contains(id));
-            let has_name = kept.iter().all(|later| later.name != function.name);
+        let outputs: BTreeSet<i64> = outputs.map(|field| field.field_id).collect();
+        for function in std::mem::take(&mut schema.functions) {
+            let has_outputs = function.output_field_ids.iter().all(|id| outputs.contains(id));
             // BM25 functions cannot be dropped.
-            if function.r#type() == FunctionType::Bm25 || (has_outputs && has_name) {
-                free.retain(|id| !function.output_field_ids.contains(id));
-                kept.push(function);
-            } else {
+            if function.r#type() != FunctionType::Bm25 && !has_outputs {
                 let FunctionSchema { name, id, .. } = function;
-                let fate = "counts as dropped, because its output field or its name is no longer its own";
+                let fate = "counts as dropped, because its output field is no longer marked";
                 self.report.changed.add(format!("function {name} (id {id}) of {title} {fate}"));
+                continue;
+            }
+            if let Some(rival) = schema.functions.iter().find(|other| are_rivals(other, &function)) {
+                let [one, other] = [rival, &function].map(|function| {
+                    format!("{} ({})", function.name, self.meta.key(&path::function(collection_id, function.id)))
+                });
+                let problem = format!("the functions {one} and {other} have the same name or output field");
+                self.refuse(title, &format!("{problem}: delete the key of the one that was dropped"));
+            } else {
+                schema.functions.push(function);
             }
         }
-        kept.reverse();
-        schema.functions = kept;
     }
+}
+
+fn are_rivals(one: &FunctionSchema, other: &FunctionSchema) -> bool {
+    one.name == other.name || one.output_field_ids.iter().any(|id| other.output_field_ids.contains(id))
 }

@@ -272,13 +272,16 @@ fn a_dropped_function_stays_dropped() {
     let mut keys = recorded();
     let output = FieldSchema { is_function_output: true, ..message(&keys, &path::field(EMPTY, 101)) };
     put(&mut keys, &path::field(EMPTY, 101), output.encode_to_vec());
-    for one in [function(100, "replaced", 101), function(101, "live", 101), function(102, "dropped", 104)] {
+    for one in [function(101, "live", 101), function(102, "dropped", 104)] {
         put(&mut keys, &path::function(EMPTY, one.id), one.encode_to_vec());
     }
     let (world, report) = imported(&keys);
     assert_eq!(row(&world, EMPTY).decoded_schema().unwrap().functions, [function(101, "live", 101)]);
-    assert_names(&report.changed, "function replaced (id 100)");
     assert_names(&report.changed, "function dropped (id 102)");
+
+    put(&mut keys, &path::function(EMPTY, 100), function(100, "rival", 101).encode_to_vec());
+    let refusals = crate::testing::report(&keys).refusals;
+    assert_names(&refusals, &format!("functions rival (by-dev/meta/{}) and live", path::function(EMPTY, 100)));
 }
 
 #[test]

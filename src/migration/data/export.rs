@@ -25,7 +25,6 @@ pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
         view,
         vchannels: vchannels(view, target, report)?,
         revealed: export_jobs::export(view, target, report)?,
-        unfit: unfit_inputs(view)?,
         clustered: BTreeMap::new(),
         forgotten: BTreeSet::new(),
     };
@@ -115,37 +114,11 @@ fn is_truncation_handed_over(view: &View<'_>, collection_id: i64) -> Result<bool
     Ok(false)
 }
 
-/// Returns the segments whose rows were later merged with those of a deleted segment. While a result has no index,
-/// Milvus would return to them, and show these rows twice.
-fn unfit_inputs(view: &View<'_>) -> Result<BTreeSet<i64>> {
-    let segments = view.segments();
-    let mut unfit = BTreeSet::new();
-    each_segment(view, &mut |row| {
-        let mut open = Vec::new();
-        for input in &row.compaction_from {
-            open.extend(segments.get(*input)?);
-        }
-        if open.len() == row.compaction_from.len() {
-            return Ok(());
-        }
-        while let Some(ancestor) = open.pop() {
-            if unfit.insert(ancestor.id) {
-                for input in &ancestor.compaction_from {
-                    open.extend(segments.get(*input)?);
-                }
-            }
-        }
-        Ok(())
-    })?;
-    Ok(unfit)
-}
-
 struct Writer<'a> {
     view: &'a View<'a>,
     vchannels: BTreeMap<String, Vchannel>,
     /// The segments of bulk imports that the export completes.
     revealed: BTreeSet<i64>,
-    unfit: BTreeSet<i64>,
     /// The live segments of level 2, by vchannel and partition.
     clustered: BTreeMap<(String, i64), Vec<i64>>,
     /// The collections of which only segments are left.
@@ -188,8 +161,9 @@ impl Writer<'_> {
             row.set_state(SegmentState::Dropped);
         }
         row.importing = false;
-        // Milvus never returns to an invisible input.
-        row.invisible |= row.state() == SegmentState::Dropped && self.unfit.contains(&row.id);
+        // While a result has no index, Milvus would return to its visible inputs. It deletes them in another order
+        // than Roost, so it could then show rows twice.
+        row.invisible |= row.state() == SegmentState::Dropped && !row.compacted_to.is_empty();
         Ok(())
     }
 

@@ -124,9 +124,26 @@ pub(super) fn move_grants(keys: &mut Overlay<'_>, old: (&str, &str), new: Option
         }
         keys.remove(&format!("{GRANTEES}{}", entry.rest()));
         if let Some((database, name)) = new {
-            keys.put(&format!("{GRANTEES}{role}/Collection/{database}.{name}"), entry.value.clone());
+            add_privileges(keys, &format!("{GRANTEES}{role}/Collection/{database}.{name}"), &entry.value)?;
         }
     }
+    Ok(())
+}
+
+/// Gives a grantee the privileges of another id. It keeps those that were granted before its collection existed.
+fn add_privileges(keys: &mut Overlay<'_>, grantee: &str, other_id: &[u8]) -> Result<()> {
+    let folder = |id: &[u8]| format!("{PRIVILEGES}{}/", String::from_utf8_lossy(id));
+    let mut privileges = keys.list(&folder(other_id))?;
+    if let Some(present) = keys.get(grantee)? {
+        privileges.extend(keys.list(&folder(&present.value))?);
+    }
+    // The present id may be shared with another grantee, which must not get more.
+    let id = grantee_id(grantee).into_bytes();
+    keys.remove_all(&folder(&id))?;
+    for privilege in privileges {
+        keys.put(&format!("{}{}", folder(&id), privilege.rest()), privilege.value.clone());
+    }
+    keys.put(grantee, id);
     Ok(())
 }
 

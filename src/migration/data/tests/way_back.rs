@@ -84,7 +84,7 @@ fn segments_that_roost_has_sorted_and_indexed_move_out_and_in_again() {
 }
 
 #[test]
-fn milvus_never_returns_to_inputs_that_are_being_deleted_or_were_merged_with_such() {
+fn milvus_never_returns_to_the_inputs_of_compactions() {
     let dropped = [flushed(1, &[]), flushed(2, &[]), flushed(3, &[1]), flushed(6, &[])].map(compacted);
     let results = [flushed(4, &[1]), flushed(5, &[2, 3]), flushed(7, &[6])];
     let (mut world, _) = imported(&with(&[&dropped[..], &results].concat()));
@@ -94,7 +94,7 @@ fn milvus_never_returns_to_inputs_that_are_being_deleted_or_were_merged_with_suc
     assert_eq!(reply, Reply::Garbage(GarbageReply::Discarded { segments: 1, indexes: 0 }));
     let (back, _) = exported(&world);
     let invisible: Vec<i64> = (1..=7).filter(|id| stored(&back, *id).is_invisible).collect();
-    assert_eq!(invisible, [1, 2, 3]);
+    assert_eq!(invisible, [1, 2, 3, 6]);
     assert_eq!(live(&imported(&back).0), [4, 5, 7]);
 }
 

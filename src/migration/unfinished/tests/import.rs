@@ -194,10 +194,13 @@ fn a_renamed_collection_takes_its_grants_along() {
     let updates = Some(AlterCollectionMessageUpdates { db_id: SHOP, db_name, collection_name, ..Default::default() });
     let mut keys = with(&pending(MessageType::AlterCollection, &header, &AlterCollectionMessageBody { updates }, &[]));
     remove(&mut keys, &path::alias(1, "news"));
+    put(&mut keys, &format!("{}reader/Collection/shop.texts", crate::access::path::GRANTEES), b"early".to_vec());
+    put(&mut keys, &format!("{}early/PrivilegeCompaction", crate::access::path::PRIVILEGES), b"root".to_vec());
     let (world, _) = imported(&keys);
     assert_eq!(collection(&world, SHOP, "texts").id, ARTICLES);
     let grants = grants(&world, "reader");
     assert!(grants.contains("texts") && !grants.contains("articles"), "{grants}");
+    assert!(grants.contains("Search") && grants.contains("Compaction"), "{grants}");
 }
 
 #[test]
