@@ -13,7 +13,7 @@ from books import create_index
 from life import WAITING, compact
 from moving import Moving
 from processes import eventually
-from pymilvus import DataType, MilvusClient
+from pymilvus import DataType, MilvusClient, MilvusException
 from table import rest, rest_data
 from traffic import FAILURES
 
@@ -23,6 +23,7 @@ CLERK = "clerk:a password"
 GUEST = "guest:another password"
 # Each of the four segments is large enough for indexes.
 FIRST_BOOKS = 5000
+SEGMENT_NOT_FOUND = 600
 
 
 class Tenants:
@@ -112,7 +113,7 @@ class Tenants:
         eventually("all segments are sorted and indexed", are_ready)
 
     def segments(self) -> list[Any]:
-        return list(self.root.list_persistent_segments(books.NAME, **WAITING))
+        return segments(self.root, books.NAME)
 
     def compact(self) -> set[str]:
         """Merges the segments of `books`, with their deletes. Returns the insert logs of those that were replaced."""
@@ -213,6 +214,16 @@ def described(client: MilvusClient, name: str) -> dict[str, Any]:
     }
 
 
-def insert_logs(segments: Iterable[int]) -> set[str]:
-    wanted = {str(segment) for segment in segments}
+def segments(client: MilvusClient, collection: str) -> list[Any]:
+    """Milvus' proxy fails if a segment is replaced between its two calls."""
+    while True:
+        try:
+            return list(client.list_persistent_segments(collection, **WAITING))
+        except MilvusException as error:
+            if error.code != SEGMENT_NOT_FOUND:
+                raise
+
+
+def insert_logs(ids: Iterable[int]) -> set[str]:
+    wanted = {str(segment) for segment in ids}
     return {file for file in servers.files("files/insert_log/") if file.split("/")[4] in wanted}

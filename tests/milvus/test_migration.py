@@ -19,7 +19,7 @@ from deployment import ROLES, Milvus
 from life import WAITING
 from moving import Moving
 from processes import eventually
-from tenants import SHOP, Tenants, insert_logs
+from tenants import SHOP, Tenants, insert_logs, segments
 from traffic import FAILURES
 
 IMPORT = ("import", "milvus", "--etcd", servers.ETCD)
@@ -109,7 +109,7 @@ def drop_a_collection_with_files(tenants: Tenants) -> set[str]:
     root.create_collection("dropped", schema=table.schema(), **WAITING)
     root.insert("dropped", [table.row(1)], **WAITING)
     root.flush("dropped", **WAITING)
-    files = insert_logs(segment.segment_id for segment in root.list_persistent_segments("dropped", **WAITING))
+    files = insert_logs(segment.segment_id for segment in segments(root, "dropped"))
     assert files
     root.drop_collection("dropped", **WAITING)
     return files
