@@ -26,6 +26,10 @@ are not exported. A dry run works beside them and changes nothing.
 No process of Milvus starts on the etcd until the export is complete and verified. Repeat the command to continue after
 a break. Roost keeps its metadata, but its garbage collection waits for `roostctl gc release`.";
 
+const UNFINISHED: &str = "\
+the export has not ended: repeat the command to continue it. Garbage collection is held back; if the cluster stays \
+with Roost, use `roostctl gc release`";
+
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Client addresses of the etcd for Milvus
@@ -42,41 +46,60 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     let mut store = args.login.store(context, args.etcd)?;
     let root_path = &config::value(context, "etcd.root_path").await?;
     let etcd_id = etcd_args::header(&mut store, root_path).await?.cluster_id;
-    let description = store.describe();
     let mut etcd = Etcd::new(store, root_path);
     let content = etcd.content().await?;
-    let calls = Calls::new(&context.dialer);
-    if !args.dry_run && !matches!(content, Content::Keys(_)) {
-        calls.make(Call::PrepareExport).await?;
+    let Export { keys, cluster_id, mut summary } = Export::of_cluster(context, &etcd).await?;
+    if etcd_id == cluster_number(&cluster_id) {
+        return Err(Failure::Usage(format!("{} is this Roost cluster itself: name a real etcd", etcd.describe())));
     }
-    let (state, snapshot) = download(context).await?;
-    if etcd_id == cluster_number(&snapshot.cluster_id) {
-        return Err(Failure::Usage(format!("{description} is this Roost cluster itself: name a real etcd")));
-    }
-    let (keys, report) = convert(state, root_path)?;
-    let mut summary = Summary::new(description, root_path, &keys, report);
     if matches!(content, Content::Keys(_)) && summary.refusal().is_none() && etcd.has_export(&keys).await? {
         return summary.print(context, Outcome::DoneBefore);
     }
-    if let Some(obstacle) = etcd.obstacle(&content, &snapshot.cluster_id) {
+    if let Some(obstacle) = etcd.obstacle(&content, &cluster_id) {
         summary.report.refusals.add(obstacle);
     }
     if let Some(failure) = summary.refusal() {
         return summary.refuse(context, failure);
     }
-    summary.resumed = matches!(content, Content::Unfinished(_));
-    etcd.warn_of_limits(&keys, summary.resumed).await?;
+    etcd.warn_of_limits(&keys, matches!(content, Content::Unfinished(_))).await?;
     if args.dry_run {
         return summary.print(context, Outcome::Checked);
     }
-    let written = async {
-        let guard = etcd.write(&keys, &content, &snapshot.cluster_id).await?;
-        // This fails if a process of Milvus has registered at Roost in the meantime.
-        calls.make(Call::PrepareExport).await?;
-        etcd.release(&keys, &guard).await
-    };
-    written.await.inspect_err(|_| note("the export has not ended: repeat the command to continue it"))?;
-    summary.print(context, Outcome::Done)
+    drop(keys);
+    let calls = Calls::new(&context.dialer);
+    calls.make(Call::PrepareExport).await?;
+    let written = write(context, &calls, &mut etcd, &content).await;
+    written.inspect_err(|_| note(UNFINISHED))?.print(context, Outcome::Done)
+}
+
+/// Takes a new snapshot, because garbage collection may have deleted files of the first one before it was held back.
+async fn write(context: &Context, calls: &Calls<'_>, etcd: &mut Etcd<'_>, found: &Content) -> Result<Summary, Failure> {
+    let Export { keys, cluster_id, mut summary } = Export::of_cluster(context, etcd).await?;
+    if let Some(failure) = summary.refusal() {
+        return Err(failure);
+    }
+    let guard = etcd.write(&keys, found, &cluster_id).await?;
+    // This fails if a process of Milvus has registered at Roost in the meantime.
+    calls.make(Call::PrepareExport).await?;
+    etcd.release(&keys, &guard).await?;
+    summary.resumed = matches!(found, Content::Unfinished(_));
+    Ok(summary)
+}
+
+/// Milvus' keys for one snapshot.
+struct Export {
+    keys: SortedKeys,
+    cluster_id: String,
+    summary: Summary,
+}
+
+impl Export {
+    async fn of_cluster(context: &Context, etcd: &Etcd<'_>) -> Result<Self, Failure> {
+        let (state, snapshot) = download(context).await?;
+        let (keys, report) = convert(state, etcd.root_path)?;
+        let summary = Summary::new(etcd.describe(), etcd.root_path, &keys, report);
+        Ok(Export { keys, cluster_id: snapshot.cluster_id, summary })
+    }
 }
 
 async fn download(context: &Context) -> Result<(State, SnapshotBegin), Failure> {

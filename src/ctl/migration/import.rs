@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::pb::migration::{AddBatchRequest, BeginImportRequest, FinishImportRequest, Import, Phase};
+use roost_core::state::migration::Digest;
 use roost_migration::Meta;
 
 use super::batches::Batches;
@@ -15,11 +16,11 @@ use super::meter::Meter;
 use super::source::Source;
 use super::status;
 use super::summary::{Outcome, Summary};
-use crate::Context;
 use crate::confirm::confirm;
 use crate::exit::{Failure, one_line};
 use crate::output::note;
 use crate::view::hex;
+use crate::{Context, config};
 
 /// Batches in flight, so that the next one has arrived when the leader has applied one.
 const BATCHES_AT_ONCE: usize = 4;
@@ -32,7 +33,7 @@ Move the metadata of a Milvus 2.6 into a running, empty Roost cluster.
 
 Reads Milvus' keys from its etcd, which is never written, or from a snapshot of it. All processes of Milvus must have
 stopped: sessions in an etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the
-running Milvus and needs no Roost.
+running Milvus. It needs no Roost, but asks one that answers whether it would take the import.
 
 Roost serves nothing until the import is complete and verified. Repeat the command to continue after a break.
 Afterwards, garbage collection waits for `roostctl gc release`.";
@@ -82,8 +83,7 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     let store = args.login.store(context, args.etcd)?;
     let calls = Calls::new(&context.dialer);
     if !args.dry_run {
-        // Reading may take a minute, so a missing Roost shows first.
-        calls.make(Call::Get).await?;
+        check_early(context, &calls, root_path).await?;
     }
     let source = match &args.snapshot {
         Some(file) => Source::of_snapshot(file, root_path)?,
@@ -93,10 +93,45 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     let mut summary = Summary::new(source.description.clone(), root_path, &source.keys, report);
     summary.digest = Some(hex(&batches.digest.to_vec()));
     summary.sessions = roost_migration::sessions(&Meta::new(&source.keys, root_path))?;
+    if args.dry_run {
+        ask_roost(context, root_path, batches.digest, &mut summary).await;
+    }
     match summary.refusal() {
         Some(failure) => summary.refuse(context, failure),
         None if args.dry_run => summary.print(context, Outcome::Checked),
         None => Transfer { calls, source, batches, root_path }.run(context, summary).await,
+    }
+}
+
+/// Returns the call that refuses what the beginning of an import would, and changes nothing.
+fn check(root_path: &str) -> Call {
+    Call::Begin(BeginImportRequest { root_path: root_path.to_owned(), check_only: true, ..Default::default() })
+}
+
+/// Fails if Roost is missing or not empty, before a read that may take a minute. Another root path shows later, because
+/// only the source tells whether the option or Roost's setting is wrong.
+async fn check_early(context: &Context, calls: &Calls<'_>, root_path: &str) -> Result<(), Failure> {
+    let is_new = calls.make(Call::Get).await?.phase() == Phase::None;
+    if is_new && config::value(context, "etcd.root_path").await? == root_path {
+        calls.make(check(root_path)).await?;
+    }
+    Ok(())
+}
+
+/// Adds to a dry run what Roost would refuse, if it answers.
+async fn ask_roost(context: &Context, root_path: &str, digest: Digest, summary: &mut Summary) {
+    // Unlike the call, this does not wait for a node that is not there.
+    if let Err(failure) = context.dialer.any().await {
+        summary.roost_checked = false;
+        return note(&format!("Roost was not checked: {failure}"));
+    }
+    match Calls::new(&context.dialer).make(check(root_path)).await {
+        Ok(import) if import.phase() == Phase::None || import.is_of(digest) => {}
+        Ok(import) => summary
+            .report
+            .refusals
+            .add(format!("Roost has another import ({}): see `roostctl import milvus --status`", import.description)),
+        Err(failure) => summary.report.refusals.add(failure.to_string()),
     }
 }
 
@@ -148,6 +183,7 @@ impl Transfer<'_> {
             batches: self.batches.count(),
             root_path: self.root_path.to_owned(),
             description: self.source.description.chars().take(DESCRIPTION_CHARS).collect(),
+            check_only: false,
         };
         self.calls.make(Call::Begin(request)).await
     }

@@ -22,7 +22,7 @@ pub const HELP: &str = "\
 JSON: {\"etcd\", \"root_path\", \"outcome\": \"checked\", \"refused\", \"done\" or \"done_before\", \"resumed\": bool,
        \"digest\": of an import, or null, \"keys\", \"bytes\", \"sessions\": [name], \"moved\": {kind: count},
        \"left\": {kind: count}, \"unfinished\", \"changed\", \"unknown\", \"refusals\": each {\"lines\", \"omitted\"},
-       \"kept_settings\": [key]}";
+       \"kept_settings\": [key], \"roost_checked\": false if a dry run has reached no Roost}";
 
 impl From<roost_migration::Error> for Failure {
     fn from(error: roost_migration::Error) -> Self {

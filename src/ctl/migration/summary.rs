@@ -27,6 +27,8 @@ pub struct Summary {
     outcome: Outcome,
     pub resumed: bool,
     pub digest: Option<String>,
+    /// False for the dry run of an import that has reached no Roost.
+    pub roost_checked: bool,
     keys: u64,
     bytes: u64,
     pub sessions: Vec<String>,
@@ -43,6 +45,7 @@ impl Summary {
             outcome: Outcome::Checked,
             resumed: false,
             digest: None,
+            roost_checked: true,
             keys: keys.count(),
             bytes: keys.bytes(),
             sessions: Vec::new(),
@@ -75,6 +78,7 @@ impl Summary {
 impl Report for Summary {
     fn table(&self) -> String {
         let outcome = match self.outcome {
+            Outcome::Checked if !self.roost_checked => "checked, but not whether Roost would take it (dry run)",
             Outcome::Checked => "checked; nothing was changed (dry run)",
             Outcome::Refused => "refused",
             Outcome::Done if self.resumed => "done, after an earlier attempt",

@@ -48,7 +48,7 @@ pub enum Content {
 
 pub struct Etcd<'a> {
     store: Store,
-    root_path: &'a str,
+    pub root_path: &'a str,
     /// The key of the counter of server ids.
     counter: Vec<u8>,
 }
@@ -56,6 +56,10 @@ pub struct Etcd<'a> {
 impl<'a> Etcd<'a> {
     pub fn new(store: Store, root_path: &'a str) -> Self {
         Etcd { store, root_path, counter: worker::counter_key(&worker::folder(root_path)) }
+    }
+
+    pub fn describe(&self) -> String {
+        self.store.describe()
     }
 
     pub async fn content(&mut self) -> Result<Content, Failure> {
@@ -85,7 +89,7 @@ impl<'a> Etcd<'a> {
             Content::Keys(first) => format!("keys of this cluster, such as {}", first.escape_ascii()),
         };
         let prefixes = prefixes(self.root_path).join(" or ");
-        Some(format!("{} has {found}: name an etcd that has no key below {prefixes}", self.store.describe()))
+        Some(format!("{} has {found}: name an etcd that has no key below {prefixes}", self.describe()))
     }
 
     /// Returns whether the etcd has exactly these keys. The bounds of timestamps and ids move in an idle cluster too.
@@ -154,7 +158,7 @@ impl<'a> Etcd<'a> {
             }
             Difference::Surplus(key) => Err(Failure::Failed(format!(
                 "{} has the key {}, which is no part of the export: delete it, unless another cluster owns it",
-                self.store.describe(),
+                self.describe(),
                 key.escape_ascii()
             ))),
         }
@@ -169,9 +173,7 @@ impl<'a> Etcd<'a> {
             async move { store.txn(txn).await.map(|held| held.then_some(store)) }
         });
         let stores = try_join_all(commits).await.map_err(|denied| match denied {
-            Denied::TooLarge => {
-                Failure::Failed(format!("{} needs a larger --max-request-bytes", self.store.describe()))
-            }
+            Denied::TooLarge => Failure::Failed(format!("{} needs a larger --max-request-bytes", self.describe())),
             denied => denied.into(),
         })?;
         for store in stores {
@@ -186,7 +188,7 @@ impl<'a> Etcd<'a> {
         while let Some(difference) = differences.next().await? {
             if difference.key() != self.counter {
                 let key = difference.key().escape_ascii();
-                return Err(Failure::Failed(format!("another program has changed {key} in {}", self.store.describe())));
+                return Err(Failure::Failed(format!("another program has changed {key} in {}", self.describe())));
             }
         }
         Ok(())
@@ -225,7 +227,7 @@ impl<'a> Etcd<'a> {
     }
 
     fn taken_over(&self) -> Failure {
-        Failure::Failed(format!("another export or a process of Milvus writes into {}", self.store.describe()))
+        Failure::Failed(format!("another export or a process of Milvus writes into {}", self.describe()))
     }
 }
 

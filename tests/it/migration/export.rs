@@ -28,6 +28,8 @@ async fn an_export_goes_on_after_a_break_and_can_be_imported() {
     assert!(guard.parse::<i64>().is_err(), "Milvus could start with {guard}");
     run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.code_is(1);
     refusal(run(&second, &export).await, 1, "another Roost cluster");
+    assert!(!run(&second, "gc list").await.ok().stdout.contains("exported"), "a refused export holds nothing back");
+    assert!(run(&cluster, "gc list").await.ok().stdout.contains("exported"));
 
     // The second attempt exports what has changed since the first one.
     new.client().put("by-dev/meta/of-the-first-attempt", "", 0).await.unwrap();

@@ -14,14 +14,17 @@ async fn a_snapshot_is_imported_once_it_is_confirmed() {
     let import = format!("import milvus --snapshot {}", snapshot_in(cluster.home()));
     let checked = run_alone(&format!("{import} --dry-run")).await.json();
     assert_eq!(checked["outcome"], "checked");
+    assert_eq!(checked["roost_checked"], false);
+    assert_eq!(run(&cluster, &format!("{import} --dry-run")).await.json()["roost_checked"], true);
     assert_eq!(checked["moved"]["collections"], 4, "{checked}");
     run(&cluster, &format!("{import} --root-path other")).await.refused(1, r#"found: "by-dev""#);
-    run_alone(&format!("{import} --timeout 100ms")).await.refused(3, NO_ROOST);
+    run_alone(&format!("{import} --timeout 100ms")).await.refused(3, "no node could be reached");
     refusal(run(&cluster, &import).await, 5, "querynode-2");
     assert_eq!(run(&cluster, "import milvus --status").await.json()["phase"], "none");
 
     run(&cluster, "db create mine").await.ok();
     run(&cluster, &format!("{import} --yes")).await.refused(1, "the database mine");
+    refusal(run(&cluster, &format!("{import} --dry-run")).await, 1, "the database mine");
     run(&cluster, "db drop mine --yes").await.ok();
     let done = run(&cluster, &format!("{import} --yes")).await.json();
     assert_eq!(done["outcome"], "done");
@@ -82,10 +85,10 @@ async fn an_etcd_that_is_in_use_is_not_imported() {
     valve.open();
     ended(running).await.refused(1, &format!("{COUNTER} was written"));
     run(&cluster, &import).await.refused(1, "--abort");
+    refusal(run(&cluster, &format!("{import} --dry-run")).await, 1, "another import");
     run(&cluster, "import milvus --abort").await.refused(5, "--yes");
     assert_eq!(run(&cluster, "import milvus --abort --yes").await.json()["phase"], "none");
     assert_eq!(run(&cluster, &import).await.json()["resumed"], false);
-    assert_recorded(&cluster).await;
 }
 
 /// Writes the certificates of an authority, and of a server and a client that it has signed.

@@ -2,6 +2,7 @@
 
 mod export;
 mod import;
+mod restart;
 mod valve;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::process::Stdio;
 
 use base64::prelude::*;
 use serde_json::Value;
+use tokio::net::TcpSocket;
 use tokio::process::Child;
 
 use crate::support::ctl::{self, PATIENCE};
@@ -18,8 +20,6 @@ use crate::support::etcd::{EtcdClient, RealEtcd};
 use crate::support::{Cluster, Ran};
 
 const COUNTER: &str = "by-dev/meta/session/id";
-/// No server listens there.
-const NO_ROOST: &str = "127.0.0.1:1";
 
 /// Writes the recorded snapshot into a folder, and returns its path.
 fn snapshot_in(folder: &Path) -> String {
@@ -77,8 +77,11 @@ async fn run(cluster: &Cluster, line: &str) -> Ran {
     ended(start(&cluster.endpoints(), line)).await
 }
 
+/// Runs roostctl with an endpoint that refuses connections.
 async fn run_alone(line: &str) -> Ran {
-    ended(start(&[NO_ROOST.to_owned()], line)).await
+    let reserved = TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    ended(start(&[reserved.local_addr().unwrap().to_string()], line)).await
 }
 
 /// Returns the report of a command that was refused with this code and this text.
