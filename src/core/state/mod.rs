@@ -27,6 +27,7 @@
 //! | 0x08 | setting book          |                             | `SettingBook`    |
 //! | 0x09 | setting               | name                        | `Setting`        |
 //! | 0x0a | migration             |                             | `migration.Import` |
+//! | 0x0b | former row            | the row's key               | `migration.FormerRow` |
 //! | 0x0c | backup book           |                             | `BackupBook`     |
 //! | 0x0d | backup                | name                        | `Backup`         |
 //! | 0x10 | session               | node u64                    | `Session`        |

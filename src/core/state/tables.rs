@@ -19,6 +19,8 @@ pub const SETTING_BOOK: Table<(), store::SettingBook> = Table::new(0x08, "settin
 pub const SETTINGS: Table<String, store::Setting> = Table::new(0x09, "setting");
 /// The latest import from Milvus.
 pub const MIGRATION: Table<(), migration::Import> = Table::new(0x0a, "migration");
+/// Keyed by the whole key of a row that the open import has replaced.
+pub const FORMER_ROWS: Table<Vec<u8>, migration::FormerRow> = Table::new(0x0b, "former row");
 
 /// Keyed by node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");

@@ -18,7 +18,7 @@ use roost_core::pb::migration::{
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
 use roost_core::state::migration::{self, Add, Begin, Digest, MAX_BATCH_BYTES};
-use roost_core::state::{Command, MigrationCommand, Reply};
+use roost_core::state::{Command, MigrationCommand, Reply, View};
 use roost_datacoord::DataCoord;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -92,9 +92,13 @@ impl MigrationService {
     }
 
     async fn begin(&self, call: &Call, request: BeginImportRequest) -> Result<Import, CallError> {
-        let BeginImportRequest { digest, batches, root_path: root, description } = request;
-        let begin = Begin { digest: Digest::try_from(digest.as_slice())?, batches, root, description };
+        let BeginImportRequest { digest, batches, root_path: root, description, check_only } = request;
+        let digest = if check_only { Digest::default() } else { Digest::try_from(digest.as_slice())? };
+        let begin = Begin { digest, batches, root, description };
         begin.check_root(&self.root)?;
+        if check_only {
+            return self.metastore.list(call, move |view| rehearse(view, &begin)).await;
+        }
         self.propose(call, MigrationCommand::Begin(begin)).await?;
         self.import()
     }
@@ -138,6 +142,17 @@ impl MigrationService {
         self.datacoord.step_is_over(call).await?;
         Ok(PrepareExportResponse { root_path: self.root.clone() })
     }
+}
+
+/// Returns the import. Without one, fails if a beginning would.
+fn rehearse(view: &View<'_>, begin: &Begin) -> Result<Import, CallError> {
+    let import = migration::import(view.as_ref())?;
+    if import.phase() == Phase::None
+        && let Some(objection) = begin.objection(view.as_ref())?
+    {
+        return Err(objection.into());
+    }
+    Ok(import)
 }
 
 #[tonic::async_trait]

@@ -1,6 +1,5 @@
 //! An import from Milvus into three whole servers: its calls, the gate, and changes of the leader.
 
-use roost_core::cluster::replica::Replica;
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::migration::migration_client::MigrationClient;
 use roost_core::pb::migration::record::Subject;
@@ -51,7 +50,7 @@ async fn operator(node: &Running) -> MigrationClient<Channel> {
 fn beginning(import: &Prepared) -> BeginImportRequest {
     let begin = import.begin.clone();
     let digest = begin.digest.to_vec();
-    BeginImportRequest { digest, batches: begin.batches, root_path: begin.root, description: begin.description }
+    BeginImportRequest { digest, batches: begin.batches, root_path: begin.root, ..Default::default() }
 }
 
 fn batch(import: &Prepared, number: usize) -> AddBatchRequest {
@@ -125,8 +124,8 @@ async fn no_node_serves_until_the_import_is_verified_and_then_all_do() {
     let nodes = cluster().await;
     let import = prepared(Vec::new());
     for node in &nodes {
-        assert_eq!(databases(node).await, Ok(1));
         node.milvus().await.alloc_timestamp(AllocTimestampRequest::default()).await.unwrap();
+        assert_eq!(databases(node).await, Ok(1));
     }
     begin(&nodes[1], &import).await;
     add(&nodes[2], &import, 0).await;
@@ -221,8 +220,8 @@ async fn tables_that_disagree_are_never_served_and_an_abort_empties_them() {
     for node in &nodes {
         assert_eq!(databases(node).await, Ok(1));
     }
-    let has_root = async || nodes[0].replica.view().unwrap().access().user("root").unwrap().is_some();
-    until("the leader's tasks do not start again", has_root).await;
+    let time = nodes[1].milvus().await.alloc_timestamp(AllocTimestampRequest::default()).await.unwrap().into_inner();
+    assert!((1..bound_ms()).contains(&physical_ms(time.timestamp)), "the leader's tasks run again: {time:?}");
     send(&nodes[1], &import).await;
     finish(&nodes[1], &import).await;
     assert_imported(&nodes[2]).await;
@@ -278,6 +277,19 @@ async fn bad_calls_get_clear_errors() {
     assert_eq!(operator.prepare_export(PrepareExportRequest {}).await.unwrap().into_inner().root_path, "by-dev");
     let mut client = MigrationClient::new(dial(&nodes[0].client).await);
     assert_eq!(client.begin_import(beginning(&import)).await.unwrap_err().code(), Code::Unimplemented);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_check_tells_whether_an_import_could_begin_and_changes_nothing() {
+    let nodes = cluster().await;
+    let check = async |root: &str| {
+        let request = BeginImportRequest { root_path: root.into(), check_only: true, ..Default::default() };
+        operator(&nodes[1]).await.begin_import(request).await.map(tonic::Response::into_inner)
+    };
+    assert_eq!(check("by-dev").await.unwrap().phase(), Phase::None);
+    assert!(check("other").await.unwrap_err().message().contains("etcd.root_path"));
+    assert_eq!(nodes[0].milvus().await.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
+    assert!(check("by-dev").await.unwrap_err().message().contains("the collection c"));
 }
 
 #[test]

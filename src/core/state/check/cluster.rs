@@ -13,6 +13,11 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     checker.count(&ID_COUNTER);
     checker.count(&TSO_BOUND);
     checker.count(&BROKEN_INVARIANTS);
+    checker.each(&FORMER_ROWS, |row, _, _| {
+        let is_open = MIGRATION.get_or_default(row.read, &())?.is_open();
+        row.require(is_open, "no import from Milvus is open");
+        Ok(())
+    });
     replies(checker);
     events(checker);
     keys(checker);

@@ -93,6 +93,8 @@ pub struct Ownership {
     /// When the cluster was created; 0: it may have older files.
     since_ms: u64,
     adopted_until_ms: u64,
+    imported_below_id: i64,
+    imported_until_ms: u64,
 }
 
 impl Ownership {
@@ -107,13 +109,17 @@ impl Ownership {
             ids: first.unwrap_or(i64::MAX)..next,
             since_ms: GARBAGE.get_or_default(read, &())?.since_ms,
             adopted_until_ms: row.adopted_until_ms,
+            imported_below_id: row.imported_below_id,
+            imported_until_ms: row.imported_until_ms,
         })
     }
 
     /// Judges a file by the highest id in its name. Ids that did not begin at a time are the same in all clusters.
     pub fn origin(&self, highest_id: i64, written_ms: u64) -> Origin {
         let is_older = written_ms.saturating_add(CLOCK_MS) < self.since_ms;
-        let is_foreign = is_older || (id::is_timed(highest_id) && !self.ids.contains(&highest_id));
+        // A Milvus that goes on after its import uses up ids that it had reserved before.
+        let is_of_milvus = highest_id < self.imported_below_id && written_ms > self.imported_until_ms;
+        let is_foreign = is_older || (id::is_timed(highest_id) && (is_of_milvus || !self.ids.contains(&highest_id)));
         match is_foreign {
             false => Origin::Own,
             true if self.adopted_until_ms > 0 && written_ms <= self.adopted_until_ms => Origin::Adopted,
@@ -146,9 +152,11 @@ pub(super) fn reset(txn: &mut Txn<'_>) -> io::Result<()> {
     begin_at(txn, first_id)
 }
 
-/// Forgets all findings, and counts every id below the next one as assigned by this cluster.
-pub(super) fn claim_all(txn: &mut Txn<'_>) {
-    OWNERSHIP.put(txn, &(), &store::GarbageOwnership { first_id: id::LOWEST_TIMED, ..Default::default() });
+/// Forgets all findings, and claims the files with lower ids that were written up to this time.
+pub(super) fn claim(txn: &mut Txn<'_>, imported_below_id: i64, imported_until_ms: u64) {
+    let first_id = id::LOWEST_TIMED;
+    let row = store::GarbageOwnership { first_id, imported_below_id, imported_until_ms, ..Default::default() };
+    OWNERSHIP.put(txn, &(), &row);
 }
 
 pub(super) fn found(ctx: &mut CommandContext<'_, '_>, findings: &Findings) -> Result<GarbageReply, Refusal> {

@@ -152,12 +152,12 @@ pub(in crate::state) fn hold_anew(ctx: &mut CommandContext<'_, '_>, reason: &str
     Ok(())
 }
 
-/// Makes the files of an imported cluster this one's, however old they are, and holds garbage collection back.
-pub(in crate::state) fn take_over(ctx: &mut CommandContext<'_, '_>, reason: &str) -> io::Result<()> {
+/// Makes the files of an imported cluster this one's: all with ids below `below_id`, written up to `until_ms`.
+pub(in crate::state) fn take_over(ctx: &mut CommandContext<'_, '_>, below_id: i64, until_ms: u64) -> io::Result<()> {
     let row = store::Garbage { since_ms: 0, ..load(ctx)? };
     GARBAGE.put(ctx.txn, &(), &row);
-    ownership::claim_all(ctx.txn);
-    hold_anew(ctx, reason)
+    ownership::claim(ctx.txn, below_id, until_ms);
+    Ok(())
 }
 
 pub(super) fn hold(ctx: &mut CommandContext<'_, '_>, reason: &str) -> Result<GarbageReply, Refusal> {

@@ -7,7 +7,7 @@ use roost_raft::kv::{Read, Space};
 use serde::{Deserialize, Serialize};
 
 use super::records::shown;
-use super::{Digest, clear};
+use super::{Digest, clear, former};
 use crate::error::Rejection;
 use crate::pb::migration::{Former, Import, Phase};
 use crate::state::access::{ROOT, is_built_in};
@@ -54,15 +54,25 @@ impl Begin {
             began_ms: ctx.now_ms,
             revision: keyspace::revisions(ctx.txn)?.current,
             root_path: self.root.clone(),
-            former: Some(former(ctx.txn)?),
+            former: Some(remembered(ctx.txn)?),
             ..Import::default()
         };
+        former::keep(ctx.txn)?;
         if !clear::step(ctx, &mut import, MAX_LEFT_ROWS)? {
             return Err(not_empty(&format!("more than {MAX_LEFT_ROWS} rows from earlier use")).into());
         }
         MIGRATION.put(ctx.txn, &(), &import);
         ctx.events.push(Event::MigrationChanged);
         Ok(journal::event(journal::MIGRATION, "began", self.digest).detail(self.description.clone()).write(ctx)?)
+    }
+
+    /// Returns why a new import would be refused.
+    pub fn objection(&self, read: &dyn Read) -> io::Result<Option<Rejection>> {
+        match self.check(read) {
+            Ok(()) => Ok(None),
+            Err(Refusal::Rejected(rejection)) => Ok(Some(rejection)),
+            Err(Refusal::Storage(error)) => Err(error),
+        }
     }
 
     fn check(&self, read: &dyn Read) -> Result<(), Refusal> {
@@ -165,7 +175,7 @@ fn foreign_key(read: &dyn Read, root: &str) -> io::Result<Option<String>> {
     Ok(found)
 }
 
-fn former(read: &dyn Read) -> io::Result<Former> {
+fn remembered(read: &dyn Read) -> io::Result<Former> {
     let streaming_revision = STREAMING.get_or_default(read, &())?.revision;
     Ok(Former { founded_ms: super::founded_ms(read)?, streaming_revision })
 }

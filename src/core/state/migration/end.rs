@@ -3,7 +3,7 @@
 use std::io;
 
 use super::begin::check_no_workers;
-use super::{Digest, clear};
+use super::{Digest, clear, former};
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
 use crate::pb::store::TsoBound;
@@ -15,6 +15,9 @@ use crate::state::{Event, garbage, id, journal};
 
 /// Number of rows that one step of an abort deletes.
 const CLEARED_ROWS: usize = 1 << 14;
+/// For how long Milvus' nodes may have written after their coordinator's last timestamp. A later file without a record
+/// shows that Milvus still runs, as in a rehearsal with a snapshot, so it counts as foreign.
+const LAST_WRITES_MS: u64 = 60_000;
 /// Why garbage collection is held back. Until the release, Milvus can go on with the keys in its own etcd.
 const IMPORTED: &str = "the cluster was imported from Milvus, whose old metadata still names the files";
 const EXPORTED: &str = "the metadata was exported to Milvus, which may own the files now";
@@ -61,7 +64,9 @@ pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: Digest) -> Done {
     let imported_ms = import.counters.unwrap_or_default().tso_bound_ms;
     let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms.max(imported_ms);
     TSO_BOUND.put(ctx.txn, &(), &TsoBound { bound_ms });
-    garbage::take_over(ctx, IMPORTED)?;
+    garbage::take_over(ctx, import.first_id, imported_ms.saturating_add(LAST_WRITES_MS).min(import.began_ms))?;
+    garbage::hold_anew(ctx, IMPORTED)?;
+    former::forget(ctx.txn)?;
     reopen(ctx, &import)?;
     let detail = format!("{} records of {}", import.records, import.description);
     Ok(journal::event(journal::MIGRATION, "finished", digest).detail(detail).write(ctx)?)
@@ -87,6 +92,7 @@ pub(super) fn clear(ctx: &mut CommandContext<'_, '_>) -> Done {
         MIGRATION.put(ctx.txn, &(), &import);
         return Ok(());
     }
+    former::put_back(ctx.txn)?;
     if import.counters.is_some() {
         // The ids have leapt over those of the old cluster, whose files must not count as this one's.
         let first_id = id::next(ctx.txn)?;
@@ -100,9 +106,9 @@ pub(super) fn clear(ctx: &mut CommandContext<'_, '_>) -> Done {
 /// Lets the cluster serve again.
 fn reopen(ctx: &mut CommandContext<'_, '_>, import: &Import) -> io::Result<()> {
     // Nodes publish the assignments only if they have not seen their revision.
-    let former = import.former.unwrap_or_default();
+    let seen = import.former.unwrap_or_default().streaming_revision;
     let mut streaming = STREAMING.get_or_default(ctx.txn, &())?;
-    streaming.revision = streaming.revision.max(former.streaming_revision).saturating_add(1);
+    streaming.revision = streaming.revision.max(seen).saturating_add(1);
     STREAMING.put(ctx.txn, &(), &streaming);
     MIGRATION.put(ctx.txn, &(), import);
     ctx.events.push(Event::MigrationChanged);

@@ -18,6 +18,7 @@ mod command;
 mod data;
 mod digest;
 mod end;
+mod former;
 mod records;
 mod serving;
 mod streaming;

@@ -102,6 +102,7 @@ fn put_counters(ctx: &mut CommandContext<'_, '_>, import: &mut Import, counters:
     let next = id::next(ctx.txn)?.max(next_id).max(of_time);
     ID_COUNTER.put(ctx.txn, &(), &IdCounter { next });
     import.counters = Some(counters);
+    import.first_id = next;
     Ok(())
 }
 

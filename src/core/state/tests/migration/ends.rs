@@ -1,6 +1,7 @@
 //! The abort of an import, and who owns the files after an import and an export.
 
 use super::*;
+use crate::state::access::{Grant, GrantKey, ObjectType};
 use crate::state::garbage::{GarbageView, Origin, Schedule};
 use crate::state::limits::SCALED_TO;
 use crate::state::{GarbageCommand, GarbageReply};
@@ -45,7 +46,7 @@ fn an_abort_at_any_step_leaves_an_empty_cluster_that_takes_another_import() {
         assert!(steps < 3 || clearings > 8, "{clearings} steps");
         assert_sound(&world);
         assert_eq!(world.view().databases(None, 9).unwrap(), empty().view().databases(None, 9).unwrap());
-        assert_eq!(world.view().access().user("root").unwrap(), None);
+        assert_eq!(world.view().access().user("root").unwrap().unwrap().password_hash, "own");
         assert_eq!(value(&world, "woodpecker/version"), None);
         assert_eq!(world.view().tso_bound_ms().unwrap(), 0);
         assert_eq!(actions(&world, journal::MIGRATION), ["began", "aborted"]);
@@ -54,6 +55,47 @@ fn an_abort_at_any_step_leaves_an_empty_cluster_that_takes_another_import() {
         import(&mut world, ROOT, records()).unwrap();
     }
     SCALED_TO.set(None);
+}
+
+#[test]
+fn an_abort_puts_back_what_operators_had_changed() {
+    let mut world = World::with_workers();
+    let key = GrantKey {
+        role: "public".into(),
+        object_type: ObjectType::Global,
+        database: "*".into(),
+        object: "*".into(),
+        privilege: "PrivilegeListAliases".into(),
+    };
+    let grants = vec![Grant { key, grantor: "root".into(), of_group: false }];
+    world.run(Command::Access(AccessCommand::CreateRoot(CreateRoot { password_hash: "own".into(), grants })));
+    world.run(alter_database("default", &[("a", "b")], &[])).into_result().unwrap();
+    let changed = |world: &World| {
+        let view = world.view();
+        let access = view.access();
+        (access.user("root").unwrap(), access.grants_of("public").unwrap(), view.databases(None, 9).unwrap())
+    };
+    let before = changed(&world);
+    Prepared::new(ROOT, records()).commands().into_iter().for_each(|command| run(&mut world, command).unwrap());
+    assert!(changed(&world).1.is_empty() && !before.1.is_empty());
+    run(&mut world, MigrationCommand::Abort).unwrap();
+    run(&mut world, MigrationCommand::Clear).unwrap();
+    assert_eq!(changed(&world), before);
+    assert_sound(&world);
+}
+
+#[test]
+fn files_that_milvus_writes_after_its_keys_were_read_are_foreign() {
+    let day_ms = 24 * 3_600_000;
+    for (began_ms, last_own_ms) in [(BOUND_MS + day_ms, BOUND_MS + 60_000), (BOUND_MS + 9, BOUND_MS + 9)] {
+        let mut world = empty();
+        world.run_at(began_ms, None, alloc(1));
+        import(&mut world, ROOT, records()).unwrap();
+        let origins = [last_own_ms, last_own_ms + 1].map(|written_ms| origin(&world, NEXT_ID - 1, written_ms));
+        assert_eq!(origins, [Origin::Own, Origin::Foreign]);
+        let Reply::IdsAllocated { first, .. } = world.run(alloc(1)) else { panic!("no ids") };
+        assert_eq!(origin(&world, first, began_ms + day_ms), Origin::Own);
+    }
 }
 
 #[test]
