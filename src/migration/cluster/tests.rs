@@ -1,3 +1,5 @@
+//! Tests of the version, the counters and the copied keys.
+
 use prost::Message;
 use roost_core::pb::etcd::api::PutRequest;
 use roost_core::state::keyspace::{self, KeyspaceCommand};

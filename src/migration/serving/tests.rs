@@ -1,3 +1,5 @@
+//! Tests of loads, replicas and resource groups in both directions.
+
 use prost::Message;
 use roost_core::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
 use roost_core::pb::{milvus, store};

@@ -1,3 +1,5 @@
+//! Tests of the kinds of keys, and of the reports about unknown keys and fields.
+
 use prost::Message;
 use roost_core::pb::query::ResourceGroup;
 
