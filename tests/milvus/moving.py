@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 import servers
-from deployment import PROXY_URI, ROLES, ROOT, Node, UnderRoost, forwards
+from deployment import PROXY_URI, ROOT, Node, UnderRoost, forwards
 from local_cluster import NODES
 from processes import PATIENCE_SECONDS, eventually
 from pymilvus import MilvusClient
@@ -73,7 +73,7 @@ class Moving(UnderRoost):
 
     def start_mixcoord(self, settings: dict[str, str]) -> None:
         milvus = replace(self._plain, settings=self._plain.settings | settings)
-        self.mixcoord = Node(milvus, self.home, "mixcoord", len(ROLES), servers.ETCD)
+        self.mixcoord = Node(milvus, self.home, "mixcoord", len(self._roles), servers.ETCD)
         self._stack.callback(self.mixcoord.kill)
 
     def start_under_roost(self) -> None:
