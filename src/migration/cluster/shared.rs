@@ -42,6 +42,10 @@ pub(super) fn folders(root_path: &str) -> [Folder; 4] {
 }
 
 pub(super) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+    if meta.get_key(&format!("{}/config/mqtype", meta.root_path))?.is_some_and(|entry| entry.value == b"rocksmq") {
+        let advice = "change the log under Milvus first, because the nodes of a cluster cannot open it";
+        report.changed.add(format!("the log is RocksMQ, which lives inside a standalone Milvus: {advice}"));
+    }
     for Folder { prefix, kind } in folders(meta.root_path) {
         let logs = prefix.ends_with(quarantine::WOODPECKER).then(|| OwnLogs::read(meta, &prefix)).transpose()?;
         for pair in meta.keys.scan(prefix.as_bytes()) {

@@ -123,6 +123,15 @@ fn a_cluster_on_another_log_takes_no_key_of_woodpecker() {
 }
 
 #[test]
+fn a_log_inside_a_standalone_milvus_is_named() {
+    let is_named = |keys: &KeyMap| report(keys).changed.lines.iter().any(|line| line.contains("RocksMQ"));
+    let mut keys = recorded();
+    assert!(is_named(&keys));
+    keys.insert(b"by-dev/config/mqtype".to_vec(), b"kafka".to_vec());
+    assert!(!is_named(&keys));
+}
+
+#[test]
 fn a_change_of_the_log_is_refused() {
     let mut keys = recorded();
     let checkpoint = key("streamingnode-meta/wal/by-dev-rootcoord-dml_3/consume-checkpoint");
