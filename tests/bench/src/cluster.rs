@@ -23,6 +23,8 @@ use crate::process::Server;
 const NODES: usize = 3;
 /// Time limit between the start of the processes and a write through each of them.
 pub const SECRET: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
+/// The key whose write shows that a server is ready.
+pub const READY_KEY: &[u8] = b"bench/ready";
 const READY_IN: Duration = Duration::from_secs(60);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
@@ -159,7 +161,7 @@ pub async fn wait_for_write(server: &mut Server, endpoint: &str) -> Result<()> {
 /// Writes a key that no workload counts.
 async fn write_through(endpoint: &str) -> Result<()> {
     let channel = connect(endpoint).await?;
-    let request = PutRequest { key: b"bench/ready".to_vec(), value: b"yes".to_vec(), ..Default::default() };
+    let request = PutRequest { key: READY_KEY.to_vec(), value: b"yes".to_vec(), ..Default::default() };
     tokio::time::timeout(Duration::from_secs(5), KvClient::new(channel).put(request)).await??;
     Ok(())
 }

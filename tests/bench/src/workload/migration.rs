@@ -8,9 +8,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use roost_core::pb::etcd::api::DeleteRangeRequest;
+use roost_core::pb::etcd::api::kv_client::KvClient;
 
 use super::data_coord::{OF_EACH, collections, metric};
-use crate::cluster::{Cluster, SECRET, Side};
+use crate::cluster::{Cluster, READY_KEY, SECRET, Side};
+use crate::connect::connect;
 use crate::lab::Lab;
 use crate::process::peak_bytes_of;
 use crate::report::{Metric, Sample};
@@ -48,9 +51,16 @@ pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
     ])
 }
 
+async fn empty_cluster(lab: &Lab) -> Result<Cluster> {
+    let cluster = Cluster::start(lab, Side::Roost).await?;
+    let request = DeleteRangeRequest { key: READY_KEY.to_vec(), ..DeleteRangeRequest::default() };
+    KvClient::new(connect(&cluster.endpoints()[0]).await?).delete_range(request).await?;
+    Ok(cluster)
+}
+
 /// Runs the whole command against three new nodes.
 async fn import(lab: &Lab, source: &Source, option: &str, place: &str) -> Result<Imported> {
-    let cluster = Cluster::start(lab, Side::Roost).await?;
+    let cluster = empty_cluster(lab).await?;
     let report = cluster.home().join("report.json");
     let started = Instant::now();
     let mut child = Command::new(lab.roostd.with_file_name("roostctl"))
