@@ -29,7 +29,10 @@ export ROOST_TOOLS_VENV=${ROOST_TOOLS_VENV:-$CACHE/roost-tools-venv}
 export ROOST_AZURITE=${ROOST_AZURITE:-$CACHE/roost-azurite}
 # Milvus' SDKs for Node.js, Java and Go.
 export ROOST_SDKS=${ROOST_SDKS:-$CACHE/roost-sdks}
-# cargo-deny for scripts/test, and MinIO and Kafka for scripts/test --milvus.
+# Python for the tests of the packages.
+# shellcheck disable=SC2034 # used by setup.sh
+DEPLOY_VENV=$CACHE/roost-deploy-venv
+# cargo-deny, Helm and the like for scripts/test, and MinIO and Kafka for scripts/test --milvus.
 export ROOST_SERVERS=${ROOST_SERVERS:-$CACHE/roost-servers}
 
 # The roostd of each released commit, for the upgrades of scripts/test --long: COMMIT/roostd.

@@ -17,6 +17,9 @@ NODE_SDK_DATE=2026-10-01
 # The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a log.
 MINIO_VERSION=2024.12.18.13.15.44
 CARGO_DENY_VERSION=0.19.0
+HELM_VERSION=4.2.0
+COMPOSE_VERSION=5.5.1
+KUBERNETES_VERSION=1.34.3
 # A client of conda-forge that pip installs.
 RATTLER_VERSION=0.28.0
 
@@ -39,6 +42,13 @@ setup_missing_packages() {
     # For Azurite, and the SDK for Node.js.
     command -v node >/dev/null || echo nodejs
     command -v npm >/dev/null || echo npm
+    # For the tests of the packages.
+    [[ -d /usr/share/doc/busybox ]] || echo busybox
+    command -v ip >/dev/null || echo iproute2
+    PATH=$PATH:/usr/sbin command -v runc >/dev/null || echo runc
+    command -v skopeo >/dev/null || echo skopeo
+    command -v systemd-analyze >/dev/null || echo systemd
+    command -v umoci >/dev/null || echo umoci
 }
 
 setup_packages() {
@@ -167,6 +177,29 @@ setup_conda() {
 setup_minio() { setup_conda minio minio-server "$MINIO_VERSION"; }
 
 setup_cargo_deny() { setup_conda cargo-deny cargo-deny "$CARGO_DENY_VERSION"; }
+
+setup_helm() { setup_conda helm kubernetes-helm "$HELM_VERSION"; }
+
+setup_kubernetes() { setup_conda kubernetes kubernetes-server "$KUBERNETES_VERSION"; }
+
+setup_deploy_tests() {
+    setup_helm
+    setup_conda compose docker-compose "$COMPOSE_VERSION"
+    setup_environment "$DEPLOY_VENV" "$CHECKOUT/tests/deploy/requirements.txt" "Kubernetes' schemas"
+}
+
+# A minimal Debian of this machine's release. The tests have no network, so it has the package's dependencies.
+setup_debian_root() {
+    local root=$ROOST_SERVERS/debian
+    [[ -d $root ]] && return 0
+    setup_program mmdebstrap mmdebstrap
+    step "Installing Debian into $root"
+    rm -rf --one-file-system "$root.new"
+    with_progress 'installing Debian' mmdebstrap --quiet --variant=apt \
+        --include=systemd,systemd-sysv,dbus,adduser,ca-certificates \
+        "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)" "$root.new"
+    mv "$root.new" "$root"
+}
 
 # A real Milvus server, which takes 300 MB.
 setup_milvus() {

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: roost
+description: The coordinators and the etcd of a Milvus 2.6 cluster, as one replicated program
+type: application
+version: 0.3.0
+appVersion: 0.3.0
+kubeVersion: ">=1.27.0-0"

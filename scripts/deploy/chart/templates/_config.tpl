@@ -1,0 +1,37 @@
+{{- define "roost.ownSettings" -}}
+listen: { client: "0.0.0.0:19530", internal: "0.0.0.0:22125", peer: "0.0.0.0:23125", http: "0.0.0.0:9091" }
+cluster:
+  secret_file: /etc/roost-secrets/secret
+  join:
+    {{- range until (int .Values.replicas) }}
+    - {{ include "roost.name" $ }}-{{ . }}.{{ include "roost.domain" $ }}:23125
+    {{- end }}
+milvus:
+  password_file: /etc/roost-secrets/milvus-password
+security:
+  default_root_password_file: /etc/roost-secrets/root-password
+{{- if .Values.objectStorage.existingSecret }}
+object_storage:
+  access_key_id_file: /etc/roost-object-storage/accesskey
+  secret_access_key_file: /etc/roost-object-storage/secretkey
+{{- end }}
+{{- if .Values.tls.existingSecret }}
+tls:
+  mode: {{ .Values.tls.mode }}
+  certificate: /etc/roost-tls/tls.crt
+  key: /etc/roost-tls/tls.key
+  authority: /etc/roost-tls/ca.crt
+{{- end }}
+{{- end }}
+
+{{/* roost.yaml. The user's settings win. */}}
+{{- define "roost.config" -}}
+{{ mergeOverwrite (include "roost.ownSettings" . | fromYaml) .Values.config | toYaml }}
+{{- end }}
+
+{{/* Takes the context and the name of a listener. Gives the scheme by which the pod itself is called there. */}}
+{{- define "roost.scheme" -}}
+{{- $config := include "roost.config" (first .) | fromYaml -}}
+{{- $mode := dig "tls" (last .) "mode" (dig "tls" "mode" "off" $config) $config -}}
+{{- eq (toString $mode) "require" | ternary "https" "http" -}}
+{{- end }}

@@ -1,0 +1,29 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "roost.name" . }}
+  {{- include "roost.metadata" . | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "roost.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{ port: 19530 }, { port: 22125 }, { port: 23125 }]
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "roost.selector" . | nindent 14 }}
+    - ports: [{ port: 19530 }]
+      from: {{ .Values.networkPolicy.clients | default list | toJson }}
+    {{- /* An empty `from` admits all, so these rules go with their lists. */}}
+    {{- with .Values.networkPolicy.milvus }}
+    - ports: [{ port: 19530 }, { port: 22125 }]
+      from: {{ toJson . }}
+    {{- end }}
+    {{- with .Values.networkPolicy.monitoring }}
+    - ports: [{ port: 9091 }]
+      from: {{ toJson . }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,91 @@
+image:
+  # Required: where you have pushed the image of scripts/package.
+  repository: ""
+  # Default: the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# New pods join by themselves. Before you lower the number, remove the last pods' nodes with `roostctl member remove`.
+replicas: 3
+
+# Roost's settings, as in docs/configuration.md. The chart adds names, addresses and the files of secrets.
+config:
+  cluster:
+    # The network of the pods. Milvus cannot call its coordinators without it.
+    trusted_networks: []
+  etcd:
+    enabled: true
+  security:
+    authorization_enabled: true
+
+# A Secret with the keys secret, milvus-password and root-password. Without it the chart generates one, and keeps it.
+# Tools that run `helm template`, such as Argo CD, need this: they would generate new values each time.
+existingSecret: ""
+
+objectStorage:
+  # A Secret with the keys accesskey and secretkey.
+  existingSecret: ""
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. It turns TLS on.
+  existingSecret: ""
+  # A running cluster goes through allow, prefer and require, with one upgrade for each.
+  mode: require
+
+# The pods keep their volumes and run no node, so that roostctl can restore them.
+maintenance: false
+
+persistence:
+  size: 20Gi
+  storageClass: ""
+
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+
+antiAffinity:
+  # With false, pods share a machine if there are too few. Its loss may then stop the cluster.
+  required: true
+  topologyKey: kubernetes.io/hostname
+
+# Each list holds the `from` of a NetworkPolicy.
+networkPolicy:
+  enabled: true
+  # Port 19530. Empty: all.
+  clients: []
+  # Ports 19530 and 22125.
+  milvus:
+    - podSelector:
+        matchLabels: { app.kubernetes.io/name: milvus }
+  # Port 9091, with metrics and Milvus' management routes. Add the pods of milvus-backup.
+  monitoring:
+    - namespaceSelector:
+        matchLabels: { kubernetes.io/metadata.name: monitoring }
+
+# The Service NAME-client.
+service:
+  type: ClusterIP
+  annotations: {}
+
+serviceAccount:
+  # For an identity at the object store, such as eks.amazonaws.com/role-arn.
+  annotations: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+
+clusterDomain: cluster.local
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,32 @@
+# This file and the three files of secrets are the same on all nodes.
+# /usr/share/doc/roost/manual has the next steps in install.md, and all settings in configuration.md.
+cluster:
+  # The names or addresses of all nodes, such as [roost-1, roost-2, roost-3]. Only this machine: a single node.
+  join: []
+  # The addresses of Milvus' processes, such as [10.0.1.0/24]. They can act as root.
+  trusted_networks: []
+  secret_file: /etc/roost/secret
+
+listen:
+  client: 0.0.0.0:19530
+  internal: 0.0.0.0:22125
+  peer: 0.0.0.0:23125
+  http: 127.0.0.1:9091
+
+security:
+  authorization_enabled: true
+  default_root_password_file: /etc/roost/root-password
+
+etcd:
+  enabled: true
+
+milvus:
+  password_file: /etc/roost/milvus-password
+
+# As in the section minio of Milvus.
+object_storage:
+  address: localhost:9000
+  bucket: a-bucket
+  root_path: files
+  access_key_id: minioadmin
+  secret_access_key: minioadmin

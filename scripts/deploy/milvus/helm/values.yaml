@@ -1,0 +1,20 @@
+# For Milvus' chart 5.0.19, in the namespace of a release of Roost with the name roost.
+image: { all: { tag: v2.6.20 } }
+mixCoordinator: { enabled: false }
+etcd: { enabled: false }
+pulsarv3: { enabled: false }
+externalEtcd:
+  enabled: true
+  endpoints: ["roost-0.roost:19530", "roost-1.roost:19530", "roost-2.roost:19530"]
+extraConfigFiles:
+  user.yaml: |
+    etcd: { auth: { enabled: true, userName: root } }
+    common: { security: { authorizationEnabled: true } }
+    mq: { type: woodpecker }
+    grpc: { client: { keepAliveTimeout: 2000 } }
+proxy:
+  extraEnv: &secrets
+    - { name: ETCD_AUTH_PASSWORD, valueFrom: { secretKeyRef: { name: roost, key: milvus-password } } }
+streamingNode: { extraEnv: *secrets }
+queryNode: { extraEnv: *secrets }
+dataNode: { extraEnv: *secrets }

@@ -1,0 +1,36 @@
+# Builds the Debian package. Needs setup.sh and the variables of scripts/package.
+# shellcheck shell=bash
+
+# deb_build DIRECTORY: the directory is for temporary files.
+deb_build() {
+    local root=$1/debian/roost compression=xz
+    setup_program dpkg-shlibdeps dpkg-dev
+    mkdir -p "$root/DEBIAN"
+    cp "$DEPLOY/debian/control" "$1/debian"
+    deb_changelog >"$1/debian/changelog"
+    deb_files "$root" "$1/debian/changelog"
+    install -m 755 "$DEPLOY"/debian/{postinst,prerm,postrm} "$root/DEBIAN"
+    (cd "$root" && find lib usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+    (cd "$1" && dpkg-shlibdeps debian/roost/usr/bin/* && dpkg-gencontrol -Pdebian/roost)
+    [[ -z $UNCOMPRESSED ]] || compression=none
+    dpkg-deb --root-owner-group "-Z$compression" --build "$root" "$BUILT" >/dev/null
+}
+
+# Debian's tools take the version from here.
+deb_changelog() {
+    printf 'roost (%s) stable; urgency=medium\n\n  * See manual/changelog.md.\n\n -- %s  %s\n' "$VERSION" \
+        "$(sed -n 's/^Maintainer: //p' "$DEPLOY/debian/control")" "$(date --utc --rfc-email --date "@$SOURCE_DATE_EPOCH")"
+}
+
+# deb_files ROOT CHANGELOG: puts the files where Debian's policy wants them.
+deb_files() {
+    local share=$1/usr/share doc=$1/usr/share/doc/roost
+    cp -a "$PREFIX" "$1/usr"
+    mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
+    install -D -m 644 -t "$1/lib/systemd/system" "$DEPLOY/debian/roost.service"
+    install -D -m 644 -t "$doc/manual" "$CHECKOUT"/docs/*.md
+    install -m 644 "$DEPLOY/debian/copyright" "$2" "$doc"
+    install -D -m 644 "$DEPLOY/debian/lintian-overrides" "$share/lintian/overrides/roost"
+    rm "$doc/LICENSE"
+    gzip -9 --no-name "$doc"/{changelog,NOTICES} "$share"/man/man1/*
+}
