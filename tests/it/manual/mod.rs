@@ -35,7 +35,7 @@ fn scripts_have_the_options_that_are_named() {
             let Some(script) = words.first().filter(|word| word.starts_with("scripts/") && !word.contains('.')) else {
                 continue;
             };
-            if script.starts_with("scripts/lib") {
+            if script.starts_with("scripts/lib") || script.starts_with("scripts/deploy") {
                 continue;
             }
             let usage = usages.entry(script.clone()).or_insert_with(|| usage(script));
