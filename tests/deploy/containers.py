@@ -1,0 +1,108 @@
+"""Containers under runc, on a bridge that leads nowhere."""
+
+import json
+import socket
+import subprocess
+import uuid
+from dataclasses import dataclass
+from pathlib import Path
+
+from programs import Json, run, wait_until
+
+SUBNET = "192.0.2"
+
+
+def prepare_namespaces() -> None:
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "scripts/test packages gives these tests namespaces"
+    run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    # Also on a machine with both versions of control groups, runc and systemd then see only the second.
+    run("mount", "-t", "tmpfs", "tmpfs", "/sys/fs/cgroup")
+    run("mount", "-t", "cgroup2", "cgroup2", "/sys/fs/cgroup")
+    run("ip", "link", "set", "lo", "up")
+    # Without its own hardware address, a bridge changes it as ports come and go.
+    run("ip", "link", "add", "hub", "address", "02:00:00:00:00:01", "up", "type", "bridge")
+    run("ip", "address", "add", f"{SUBNET}.1/24", "dev", "hub")
+
+
+def bind(source: Path, destination: str, read_only: bool = False) -> Json:
+    return {"source": str(source), "destination": destination, "options": ["bind", "ro" if read_only else "rw"]}
+
+
+def tmpfs(destination: str, mode: str = "1777") -> Json:
+    return {"type": "tmpfs", "source": "tmpfs", "destination": destination, "options": [f"mode={mode}"]}
+
+
+@dataclass
+class Container:
+    id: str
+    address: str
+    log: Path
+    runc: subprocess.Popen[bytes]
+
+    def run(self, *command: str) -> str:
+        return run("runc", "exec", self.id, *command)
+
+    def shell(self, line: str) -> str:
+        return self.run("sh", "-ec", line)
+
+    def stop(self, signal: str) -> int:
+        if self.runc.poll() is None:
+            run("runc", "kill", self.id, signal)
+        return self.runc.wait(60)
+
+
+class Network:
+    """As in Kubernetes, each start gives a new address, and a name resolves only from its first start on."""
+
+    # Shared, so that the bridge never remembers an address from an earlier test.
+    numbers = iter(range(2, 255))
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.addresses = {"localhost": "127.0.0.1"}
+        self.containers: list[Container] = []
+
+    def start(self, host: str, spec: Json) -> Container:
+        """Runs an OCI runtime specification."""
+        name = f"roost-{uuid.uuid4().hex[:8]}"
+        self.connect(name, host)
+        spec["process"]["terminal"] = False
+        spec["mounts"].append(bind(self.folder / "hosts", "/etc/hosts", read_only=True))
+        spec["linux"]["namespaces"] = [{"type": kind} for kind in ("pid", "ipc", "uts", "mount", "cgroup")]
+        spec["linux"]["namespaces"].append({"type": "network", "path": f"/run/netns/{name}"})
+        bundle = self.folder / name
+        bundle.mkdir()
+        (bundle / "config.json").write_text(json.dumps(spec))
+        with (bundle / "log").open("w") as log:
+            command = ["runc", "run", "--pid-file=pid", name]
+            runc = subprocess.Popen(command, cwd=bundle, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.containers.append(Container(name, self.addresses[host], bundle / "log", runc))
+        wait_until(f"{host} has started", lambda: (bundle / "pid").exists() or runc.poll() is not None)
+        assert runc.poll() is None
+        return self.containers[-1]
+
+    def connect(self, name: str, host: str) -> None:
+        self.addresses[host] = f"{SUBNET}.{next(self.numbers)}"
+        run("ip", "netns", "add", name)
+        run("ip", "link", "add", name, "up", "master", "hub", "type", "veth", "peer", "eth0", "netns", name)
+        run("ip", "-n", name, "address", "add", f"{self.addresses[host]}/24", "dev", "eth0")
+        for device in ("lo", "eth0"):
+            run("ip", "-n", name, "link", "set", device, "up")
+        (self.folder / "hosts").write_text("".join(f"{address} {known}\n" for known, address in self.addresses.items()))
+
+    def close(self) -> None:
+        for container in self.containers:
+            container.stop("KILL")
+            run("ip", "netns", "delete", container.id)
+            print(f"---- {container.address}\n{container.log.read_text()}")
+
+
+def image_spec(bundle: Path, environment: dict[str, str]) -> Json:
+    """Returns what umoci has made of the image, without capabilities and without its stand-in for the volume."""
+    spec: Json = json.loads((bundle / "config.json").read_text())
+    spec["root"]["path"] = str(bundle / "rootfs")
+    spec["mounts"] = [mount for mount in spec["mounts"] if mount["destination"] != "/var/lib/roost"]
+    spec["process"]["capabilities"] = {}
+    # Programs without optimisation need larger stacks.
+    spec["process"]["env"] += ["RUST_MIN_STACK=16777216", *(f"{name}={value}" for name, value in environment.items())]
+    return spec

@@ -1,0 +1,47 @@
+"""Roost's services of the Compose file, with the image's own user, command and settings."""
+
+import json
+from pathlib import Path
+
+import pytest
+from cluster import check_login_of_milvus, wait_for_three_voters
+from containers import Container, Network, bind, image_spec, tmpfs
+from programs import DEPLOY, SERVERS, Failed, Json, from_manual, run, wait_until
+
+
+def read_services(folder: Path) -> Json:
+    compose = next((SERVERS / "compose").rglob("docker-compose"))
+    text = run(compose, "--file", DEPLOY / "compose.yaml", "--project-directory", folder, "config", "--format=json")
+    return dict(json.loads(text)["services"])
+
+
+def start(name: str, service: Json, bundle: Path, network: Network) -> Container:
+    spec = image_spec(bundle, service["environment"])
+    spec["hostname"] = service["hostname"]
+    spec["root"]["readonly"] = service["read_only"]
+    spec["mounts"] += map(tmpfs, service["tmpfs"])
+    for volume in service["volumes"]:
+        # Docker gives a new volume the owner and the mode of the image's folder.
+        run("cp", "-a", f"{bundle}/rootfs{volume['target']}", network.folder / volume["source"])
+        spec["mounts"].append(bind(network.folder / volume["source"], volume["target"]))
+    return network.start(name, spec)
+
+
+def test_there_are_no_default_secrets(tmp_path: Path) -> None:
+    with pytest.raises(Failed, match="set it in .env"):
+        read_services(tmp_path)
+
+
+def test_services_form_a_cluster_at_which_milvus_can_log_in(bundle: Path, network: Network, tmp_path: Path) -> None:
+    run("sh", "-ec", from_manual("for name in"), cwd=tmp_path)
+    services = read_services(tmp_path)
+    milvus = services["proxy"]["environment"]
+    names = [endpoint.removesuffix(":19530") for endpoint in milvus["ETCD_ENDPOINTS"].split(",")]
+    nodes = [start(name, services[name], bundle, network) for name in names]
+    check = services["roost-1"]["healthcheck"]["test"][1:]
+    wait_until("all health checks pass", lambda: [node.run(*check) for node in nodes])
+    wait_for_three_voters(nodes[0])
+    check_login_of_milvus(nodes[0], milvus["ETCD_AUTH_PASSWORD"])
+    assert nodes[0].shell("grep Uid /proc/1/status").split()[1:] == ["65532"] * 4
+    with pytest.raises(Failed, match="Read-only file system"):
+        nodes[0].run("mkdir", "/new")

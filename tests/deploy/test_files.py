@@ -1,0 +1,66 @@
+"""The files that scripts/package leaves."""
+
+import json
+import re
+import ssl
+from pathlib import Path
+
+import pytest
+import yaml
+from programs import CHECKOUT, DEPLOY, VERSION, Failed, run
+
+
+def test_all_files_have_checksums(dist: Path) -> None:
+    assert run("sha256sum", "--check", "SHA256SUMS", cwd=dist).count(": OK") == 4
+
+
+def test_sources_and_manual_name_this_version() -> None:
+    chart = yaml.safe_load((DEPLOY / "chart/Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == VERSION
+    for file in (DEPLOY / "compose.yaml", CHECKOUT / "docs/install.md"):
+        assert set(re.findall(r"roost[-_:](\d+\.\d+\.\d+)", file.read_text())) == {VERSION}
+
+
+def test_bad_arguments_are_named(tmp_path: Path) -> None:
+    with pytest.raises(Failed, match="unknown part: rpm"):
+        run(CHECKOUT / "scripts/package", "rpm")
+    with pytest.raises(Failed, match="not a program"):
+        run("env", f"ROOST_BIN_DIR={tmp_path}", CHECKOUT / "scripts/package", "--output", tmp_path)
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_archive_has_stripped_programs_and_their_manuals(dist: Path, tmp_path: Path) -> None:
+    run("tar", "-xf", next(dist.glob("*-linux-*")), "-C", tmp_path, "--strip-components=1")
+    for program in ("roostd", "roostctl"):
+        assert VERSION in run(tmp_path / "bin" / program, "--version")
+        assert ".symtab" not in run("readelf", "--sections", tmp_path / "bin" / program)
+        assert ".SH SYNOPSIS" in (tmp_path / f"share/man/man1/{program}.1").read_text()
+        run("bash", "-ec", f"source share/bash-completion/completions/{program}; complete -p {program}", cwd=tmp_path)
+    assert "Apache License" in (tmp_path / "share/doc/roost/LICENSE").read_text()
+    assert "The LevelDB Authors" in (tmp_path / "share/doc/roost/NOTICES").read_text()
+
+
+@pytest.mark.parametrize(("transport", "name"), [("oci-archive", VERSION), ("docker-archive", f"roost:{VERSION}")])
+def test_the_image_has_both_formats(image: Path, transport: str, name: str) -> None:
+    config = json.loads(run("skopeo", "inspect", "--config", f"{transport}:{image}:{name}"))
+    assert config["config"]["User"] == "65532:65532"
+
+
+def test_the_image_knows_the_public_authorities(bundle: Path) -> None:
+    context = ssl.create_default_context(cafile=bundle / "rootfs/etc/ssl/certs/ca-certificates.crt")
+    assert "Amazon Root CA 1" in str(context.get_ca_certs())
+
+
+def test_the_deb_names_its_dependencies(deb: Path) -> None:
+    names = {entry.split()[0] for entry in run("dpkg-deb", "--field", deb, "Depends").split(",")}
+    assert names == {"adduser", "ca-certificates", "libc6", "libgcc-s1", "libstdc++6"}
+
+
+def test_the_unit_is_hardened() -> None:
+    run("systemd-analyze", "security", "--offline=true", "--threshold=16", DEPLOY / "debian/roost.service")
+
+
+@pytest.mark.long
+def test_the_deb_follows_the_policy_of_debian(deb: Path) -> None:
+    uncompressed = "uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball"
+    run("lintian", "--allow-root", "--fail-on=error,warning", f"--suppress-tags={uncompressed}", deb)
