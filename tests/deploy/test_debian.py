@@ -51,6 +51,8 @@ def test_three_machines_form_a_cluster(network: Network, deb: Path) -> None:
     for machine in machines:
         machine.shell(from_manual("systemctl enable --now roost"))
     wait_for_three_voters(first)
+    for machine in machines:
+        machine.shell(from_manual("systemctl restart roost"))
     check_login_of_milvus(others[0], first.shell("cat /etc/roost/milvus-password"))
 
 

@@ -30,7 +30,7 @@ def certificates(folder: Path) -> dict[str, str]:
 def lose_a_volume(pods: Pods) -> None:
     survivor = pods.running["roost-1"]
     wait_for_three_voters(survivor)
-    survivor.shell("roostctl database create birds")
+    survivor.shell("roostctl db create birds")
     before = voters(survivor)
     assert pods.running["roost-0"].stop("TERM") == 0
     shutil.rmtree(pods.disk("roost-0"))
@@ -40,7 +40,7 @@ def lose_a_volume(pods: Pods) -> None:
     assert len(voters(survivor) - before) == 1
     wait_for_three_voters(survivor)
     survivor.stop("KILL")
-    wait_until("the other two serve", lambda: "birds" in pods.running["roost-0"].shell("roostctl database list"))
+    wait_until("the other two serve", lambda: "birds" in pods.running["roost-0"].shell("roostctl db list"))
 
 
 def test_a_pod_with_tls_returns_after_the_loss_of_its_volume(pods: Pods, tmp_path: Path) -> None:
@@ -68,13 +68,13 @@ def test_pods_in_maintenance_are_restored(pods: Pods, tmp_path: Path) -> None:
     values = ["--set=config.backup.url=/backups", *shared_folder(tmp_path / "backups", "/backups")]
     pods.deploy(*values)
     pods.wait_until_ready()
-    pods.running["roost-0"].shell("roostctl database create early; roostctl backup now; roostctl database create later")
+    pods.running["roost-0"].shell("roostctl db create early; roostctl backup now; roostctl db create later")
     pods.deploy(*values, "--set=maintenance=true")
     for pod in pods.running.values():
         pod.shell(from_manual("for pod in").split(" -- ")[1].removesuffix("; done"))
     pods.deploy(*values)
     pods.wait_until_ready()
-    databases = pods.running["roost-2"].shell("roostctl database list")
+    databases = pods.running["roost-2"].shell("roostctl db list")
     assert "early" in databases
     assert "later" not in databases
     wait_for_three_voters(pods.running["roost-0"])

@@ -7,6 +7,7 @@ image:
   pullSecrets: []
 
 # New pods join by themselves. Before you lower the number, remove the last pods' nodes with `roostctl member remove`.
+# Delete their claims afterwards. A pod that was removed returns only by `roostctl member add`.
 replicas: 3
 
 # Roost's settings, as in docs/configuration.md. The chart adds names, addresses and the files of secrets.
