@@ -49,6 +49,9 @@ def bundle(namespaces: None, image: Path, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def network(namespaces: None, tmp_path: Path) -> Iterator[Network]:
+    # Unpacking keeps the disk busy, and nodes with slow syncs are not healthy.
+    run("mount", "-t", "tmpfs", "tmpfs", tmp_path)
     made = Network(tmp_path)
     yield made
     made.close()
+    run("umount", tmp_path)
