@@ -48,6 +48,11 @@ impl Frames {
         self.output.len() - self.sent
     }
 
+    /// Returns whether all frames have reached the socket. TLS keeps sent bytes for which the socket had no room.
+    pub fn is_flushed(&self) -> bool {
+        self.output.is_empty()
+    }
+
     /// Queues a frame with the output of `fill`, to be sent by [`Frames::poll_send`]. An error queues nothing.
     pub fn put(&mut self, fill: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> io::Result<()> {
         let bytes_max = self.bytes_max;

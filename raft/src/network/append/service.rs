@@ -102,7 +102,7 @@ impl<A: Fn(Request) -> F, F: Future<Output = Answer>> Serving<A, F> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             self.put_answers(context)?;
-            let sent = self.frames.unsent() == 0 || self.frames.poll_send(context)?.is_ready();
+            let sent = self.frames.is_flushed() || self.frames.poll_send(context)?.is_ready();
             if self.requested.len() >= REQUESTS_MAX || self.frames.unsent() >= ANSWER_BYTES_MAX {
                 // An answer of Raft, or room for answers, wakes this task.
                 if !sent || !self.next_is_answered(context) {

@@ -363,3 +363,14 @@ proptest! {
         let _ = request(damaged.into());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_leaves_a_wire_that_buffers_as_tls_does() {
+    let (leader, follower) = duplex(1);
+    let buffered = Frames::new(Box::new(tokio::io::BufWriter::new(follower)), BytesMut::new(), MESSAGE_BYTES_MAX);
+    tokio::spawn(answer(buffered, accept));
+    let mut leader = frames(leader);
+    put_request(&mut leader, &append(1, 1)).unwrap();
+    leader.send().await.unwrap();
+    assert!(tokio::time::timeout(NO_PROGRESS, leader.frame()).await.unwrap().unwrap().is_some());
+}
