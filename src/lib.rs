@@ -25,7 +25,7 @@
 
 pub use roost_core::{
     MILVUS_VERSION, VERSION, access, admin, client, cluster, config, error, nodes, objects, pb, process, proxies,
-    quota, rpc, schema, services, state, vault,
+    quota, rpc, schema, services, state, tls, vault,
 };
 pub use roost_datacoord as datacoord;
 pub use roost_querycoord as querycoord;

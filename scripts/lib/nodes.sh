@@ -118,7 +118,7 @@ node_configure() {
             echo 'etcd: { enabled: true }'
             echo "milvus: { proxy_client_port: $(proxy_port) }"
             echo "object_storage: { kind: local, root_path: \"$(nodes_storage)\" }"
-            echo 'log: { level: "info,openraft=warn", format: text }'
+            echo 'log: { level: info, format: text }'
         } >"$config.new"
         mv "$config.new" "$config"
         # The leader lists it, and reports a missing one.

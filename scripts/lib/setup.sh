@@ -38,6 +38,7 @@ setup_missing_packages() {
     # A real etcd, with which Roost's etcd API is compared, and etcdctl.
     command -v etcd >/dev/null || echo etcd-server
     command -v etcdctl >/dev/null || echo etcd-client
+    command -v curl >/dev/null || echo curl
     command -v shellcheck >/dev/null || echo shellcheck
     # For Azurite, and the SDK for Node.js.
     command -v node >/dev/null || echo nodejs

@@ -14,6 +14,7 @@ pub mod config;
 pub mod schema;
 
 pub mod process;
+pub mod tls;
 
 pub mod cluster;
 pub mod rpc;

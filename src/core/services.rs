@@ -16,16 +16,20 @@ use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::Relay;
 use crate::cluster::replica::Replica;
 use crate::config::{Config, LiveConfig, Security};
+use crate::nodes::milvus_channel::MilvusCluster;
 use crate::process::metrics::Metrics;
 use crate::proxies::ProxyStatuses;
 use crate::quota::load::NodeLoads;
+use crate::tls::Links;
 
 /// What the components of one node share.
 pub struct Services {
     pub replica: Arc<dyn Replica>,
     /// The settings in force, which may change at any time.
     pub config: LiveConfig,
+    pub tls: Links,
     pub peers: Arc<Peers>,
+    pub milvus: MilvusCluster,
     pub clock: Arc<GuardedClock>,
     pub oracle: Arc<Oracle>,
     pub proposer: Arc<Proposer>,
@@ -51,10 +55,13 @@ pub struct Services {
 
 impl Services {
     /// `boot` is the number of this start.
-    pub fn new(replica: Arc<dyn Replica>, config: &Config, boot: u64) -> Self {
+    pub fn new(replica: Arc<dyn Replica>, config: &Config, tls: Links, boot: u64) -> Self {
         let live = LiveConfig::new(config.clone());
         let metrics = Arc::new(Metrics::new());
-        let peers = Arc::new(Peers::new(Some(config.cluster_secret())));
+        metrics.register(|registry| tls.register(registry));
+        let peers = Peers::new(Some(config.cluster_secret()));
+        let peers = Arc::new(peers.secured(tls.peer.connector.clone(), tls.internal.connector.clone()));
+        let milvus = MilvusCluster { name: config.names().cluster, tls: tls.milvus.clone() };
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
         let oracle = Oracle::new(replica.clone(), clock.clone(), config.tso.window_ms);
         let proposer = Proposer::new(replica.clone(), clock.clone());
@@ -80,10 +87,12 @@ impl Services {
             accounts: Accounts::new(metastore.clone(), hasher.clone(), security.clone()),
             policy: PolicyCache::new(replica.clone(), security.privilege_groups.clone()),
             health: Health::new(replica.clone(), peers.clone(), live.clone(), node_loads.clone(), &security),
-            operations: Operations::new(replica.clone(), peers.clone()),
+            operations: Operations::new(replica.clone(), peers.clone(), milvus.clone()),
             replica,
             config: live,
+            tls,
             peers,
+            milvus,
             clock,
             oracle,
             proposer,

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::exit::{self, Failure};
 use super::session::{self, Client, Session};
+use super::tls::{self, TlsArgs};
 use super::{limits, option};
 use roost_core::cluster::peers::Peers;
 use roost_core::config::unquoted;
@@ -48,6 +48,9 @@ pub struct ConnectArgs {
     )]
     pub secret: Option<String>,
 
+    #[command(flatten)]
+    pub tls: TlsArgs,
+
     /// How long to wait for a connection and for replies: seconds, or a time such as 500ms or 5m
     #[arg(long, value_name = "TIME", global = true, default_value = "10s", value_parser = parse_timeout)]
     pub timeout: Duration,
@@ -55,7 +58,11 @@ pub struct ConnectArgs {
 
 /// `host:port` of a node's internal listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint(String);
+pub struct Endpoint {
+    address: String,
+    /// It was written with `https://`.
+    pub needs_tls: bool,
+}
 
 impl FromStr for Endpoint {
     type Err = String;
@@ -70,15 +77,17 @@ impl FromStr for Endpoint {
             return Err("an address is HOST:PORT, without a user or a password".to_owned());
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
-        match scheme.to_ascii_lowercase().as_str() {
-            "http" | "tcp" | "grpc" => {}
-            "https" => return Err(format!("'{text}' is not HOST:PORT: roostctl does not use TLS")),
+        let needs_tls = match scheme.to_ascii_lowercase().as_str() {
+            "http" | "tcp" | "grpc" => false,
+            "https" => true,
             _ => return Err(format!("'{text}' is not HOST:PORT")),
-        }
+        };
         let bare = rest.trim_end_matches('/');
         let authority: http::uri::Authority = bare.parse().map_err(|_| format!("'{text}' is not HOST:PORT"))?;
         match authority.port_u16() {
-            Some(port) if port > 0 && !authority.host().is_empty() => Ok(Endpoint(bare.to_owned())),
+            Some(port) if port > 0 && !authority.host().is_empty() => {
+                Ok(Endpoint { address: bare.to_owned(), needs_tls })
+            }
             _ => Err(format!("'{text}' is not HOST:PORT: it needs a host, and a port from 1 to 65535")),
         }
     }
@@ -86,7 +95,7 @@ impl FromStr for Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.address)
     }
 }
 
@@ -109,6 +118,7 @@ pub struct Dialer {
     endpoints: Vec<Endpoint>,
     /// Adds the cluster's secret to each call, as the nodes do among themselves.
     peers: Peers,
+    pub tls: TlsArgs,
     pub timeout: Duration,
 }
 
@@ -117,7 +127,7 @@ impl Dialer {
         let secret = args.secret.as_deref().filter(|secret| !secret.is_empty());
         let login = ["SUDO_USER", "USER"].iter().find_map(|name| std::env::var(name).ok());
         let peers = Peers::new(secret).for_operator(login.as_deref().unwrap_or("roostctl"));
-        Dialer { endpoints: args.endpoints.clone(), peers, timeout: args.timeout }
+        Dialer { endpoints: args.endpoints.clone(), peers, tls: args.tls.clone(), timeout: args.timeout }
     }
 
     /// Returns a session with the first node that answers.
@@ -206,30 +216,25 @@ impl Dialer {
         deadline: Instant,
     ) -> Result<(Session, LeaderShowResponse), Failure> {
         let absent = |why: String| Failure::Unreachable(format!("{endpoint}: {why}"));
+        let connector = self.tls.connector(&self.endpoints)?;
+        let hint = match connector.is_plain() {
+            true => "a node that requires TLS needs --cacert",
+            false => "a node that verifies its callers needs --cert and --key",
+        };
         let asking = async {
-            let channel = self.channel(endpoint)?.connect().await.map_err(|error| absent(exit::cause(&error)))?;
+            let channel = tls::open(&connector, endpoint).await.map_err(absent)?;
             let channel = self.peers.authenticated(channel);
             let answer = session::admin(channel.clone()).leader_show(LeaderShowRequest {}).await.map_err(|status| {
                 match exit::is_transport(&status) {
-                    true => absent(exit::cause(&status)),
-                    false => Failure::from_status(&endpoint.0, &status),
+                    true => absent(format!("{} ({hint})", exit::cause(&status))),
+                    false => Failure::from_status(&endpoint.address, &status),
                 }
             })?;
-            let (node, started) = (endpoint.0.clone(), Instant::now());
+            let (node, started) = (endpoint.address.clone(), Instant::now());
             let session = Session { channel, node, deadline, started };
             Ok((session, answer.into_inner()))
         };
         timeout_at(probe_deadline, asking).await.unwrap_or_else(|_| Err(absent("no answer in time".to_owned())))
-    }
-
-    fn channel(&self, endpoint: &Endpoint) -> Result<tonic::transport::Endpoint, Failure> {
-        let channel = Channel::from_shared(format!("http://{endpoint}"))
-            .map_err(|error| Failure::Usage(format!("{endpoint}: {error}")))?;
-        Ok(channel
-            .connect_timeout(limits::CTL_PROBE_TIMEOUT)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(limits::CTL_KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(limits::CTL_KEEP_ALIVE_TIMEOUT))
     }
 }
 
@@ -243,9 +248,9 @@ mod tests {
             assert!(good.parse::<Endpoint>().is_ok(), "{good}");
         }
         for written in ["http://a:1/", "HTTP://a:1", "tcp://a:1", "\"a:1\"\r"] {
-            assert_eq!(written.parse(), Ok(Endpoint("a:1".to_owned())), "{written}");
+            assert_eq!(written.parse(), Ok(Endpoint { address: "a:1".to_owned(), needs_tls: false }), "{written}");
         }
-        for bad in ["", "host", ":22125", "host:0", "host:99999", "a b:1", "u@h:1", "https://a:1"] {
+        for bad in ["", "host", ":22125", "host:0", "host:99999", "a b:1", "u@h:1", "ftp://a:1"] {
             assert!(bad.parse::<Endpoint>().is_err(), "{bad}");
         }
     }
@@ -273,6 +278,7 @@ mod tests {
                 silent.local_addr().unwrap().to_string().parse().unwrap(),
             ],
             secret: None,
+            tls: TlsArgs::default(),
             timeout: Duration::from_millis(300),
         };
         let started = Instant::now();

@@ -9,6 +9,7 @@ mod alarm;
 mod alias;
 mod backup;
 mod broadcast;
+mod cert;
 mod channel;
 mod channel_plan;
 mod cluster;
@@ -58,12 +59,14 @@ mod snapshot_file;
 mod snapshot_restore;
 mod state;
 mod task;
+mod tls;
 mod tso;
 mod undrop;
 mod user;
 mod view;
 
 use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -203,6 +206,12 @@ enum Noun {
     /// Move the cluster back to Milvus' coordinators, or export keys to an etcd
     #[command(subcommand)]
     Export(etcd::Export),
+    /// Make an authority and certificates for TLS
+    #[command(subcommand)]
+    Cert(cert::Command),
+    /// Write manual pages and shell completions into a folder, for packages
+    #[command(hide = true)]
+    Manuals { folder: PathBuf },
     /// Print a shell completion script; to load it: source <(roostctl completion bash)
     Completion {
         #[arg(ignore_case = true)]
@@ -291,8 +300,14 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
         Noun::Node(command) => node::run(&context, command).await,
         Noun::Import(command) => etcd::import(&context, command).await,
         Noun::Export(command) => etcd::export(&context, command).await,
+        Noun::Cert(command) => cert::run(&context, command),
+        Noun::Manuals { folder } => write_manuals(&folder),
         Noun::Completion { shell } => completion(&context, shell),
     }
+}
+
+fn write_manuals(folder: &Path) -> Result<(), Failure> {
+    roost_core::process::manuals::write(Cli::command(), folder).map_err(|error| Failure::io(folder.display(), &error))
 }
 
 fn completion(context: &Context, shell: Shell) -> Result<(), Failure> {

@@ -9,7 +9,14 @@ use clap::error::{ContextKind, ContextValue};
 use roost_core::config::value;
 
 /// The variables with roostctl's prefix.
-const VARIABLES: [&str; 2] = ["ROOSTCTL_ENDPOINTS", "ROOSTCTL_ETCD_PASSWORD"];
+const VARIABLES: [&str; 6] = [
+    "ROOSTCTL_ENDPOINTS",
+    "ROOSTCTL_CACERT",
+    "ROOSTCTL_CERT",
+    "ROOSTCTL_KEY",
+    "ROOSTCTL_SERVER_NAME",
+    "ROOSTCTL_ETCD_PASSWORD",
+];
 
 /// Accepts one of these words in lower case. With `ignore_case`, it accepts any case, and returns the lower one.
 pub fn word(words: &'static [&'static str]) -> impl TypedValueParser<Value = String> {

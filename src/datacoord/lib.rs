@@ -74,7 +74,7 @@ pub struct DataCoord {
 impl DataCoord {
     pub fn new(services: &Services, config: &Config, logs: LogWriter) -> Self {
         let storage = Arc::new(config.object_storage.clone());
-        let loops = Loops::new(config.names().cluster, services.config.clone());
+        let loops = Loops::new(services.milvus.clone(), services.config.clone());
         DataCoord {
             metastore: services.metastore.clone(),
             logs,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::LiveConfig;
+use roost_core::nodes::milvus_channel::MilvusCluster;
 
 use crate::data_nodes::DataNodes;
 use crate::shared::Shared;
@@ -13,8 +14,7 @@ use crate::{compaction, gc, import, task};
 
 /// The settings and metrics of the loops.
 pub(crate) struct Loops {
-    /// The cluster's name in Milvus.
-    cluster: String,
+    cluster: MilvusCluster,
     config: LiveConfig,
     pub(crate) rounds: compaction::RoundMetrics,
     /// Weak, so that the connections to data nodes end with the term's last loop.
@@ -22,7 +22,7 @@ pub(crate) struct Loops {
 }
 
 impl Loops {
-    pub(crate) fn new(cluster: String, config: LiveConfig) -> Arc<Self> {
+    pub(crate) fn new(cluster: MilvusCluster, config: LiveConfig) -> Arc<Self> {
         let rounds = compaction::RoundMetrics::default();
         Arc::new(Loops { cluster, config, rounds, shared: Mutex::default() })
     }

@@ -6,6 +6,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::config::LiveConfig;
 use roost_core::error::Rejection;
+use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::state::{Command, Reply, TaskCommand, TaskReply};
 
 use crate::data_nodes::DataNodes;
@@ -14,8 +15,7 @@ use crate::data_nodes::DataNodes;
 pub(crate) struct Shared {
     pub(crate) leader: Leader,
     pub(crate) nodes: Arc<DataNodes>,
-    /// The cluster's name in Milvus.
-    pub(crate) cluster: String,
+    pub(crate) cluster: MilvusCluster,
     pub(crate) config: LiveConfig,
 }
 

@@ -11,9 +11,10 @@ use roost_core::nodes::proxy::SessionFolder;
 use roost_core::process::backoff::Backoff;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
+use roost_core::tls::Connector;
 use tokio::sync::{Notify, watch};
 
-use super::relay::{Client, client, probe};
+use super::relay::{Client, grpc_client, probe};
 use std::time::Duration;
 
 /// Interval between two probes of a proxy that answers.
@@ -121,8 +122,13 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    pub fn new(replica: Arc<dyn Replica>, place: Option<SessionFolder>, addresses: ProxyAddresses) -> Arc<Self> {
-        let (known, turn, client) = (RwLock::default(), AtomicUsize::new(0), client(true));
+    pub fn new(
+        replica: Arc<dyn Replica>,
+        place: Option<SessionFolder>,
+        addresses: ProxyAddresses,
+        tls: &Connector,
+    ) -> Arc<Self> {
+        let (known, turn, client) = (RwLock::default(), AtomicUsize::new(0), grpc_client(tls));
         Arc::new(Proxies { replica, place, addresses, known, turn, client })
     }
 

@@ -1,6 +1,7 @@
 //! Sends a request to a proxy, and to another one if that is safe.
 
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use roost_core::error::Rejection;
 use roost_core::rpc::body::held;
+use roost_core::tls::{ConnectService, Connector, open_socket};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 
@@ -55,7 +57,7 @@ const PROBE: &str = "/milvus.proto.milvus.MilvusService/GetVersion";
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
 const PROBE_ANSWER_BYTES_MAX: usize = 64 << 10;
 
-pub(super) type Client = legacy::Client<HttpConnector, Body>;
+pub(super) type Client = legacy::Client<ConnectService, Body>;
 
 /// The protocol of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,13 +98,14 @@ pub struct DataPlane {
 }
 
 impl DataPlane {
-    pub fn new(proxies: Arc<Proxies>) -> Arc<Self> {
+    /// `rest_port` is where the proxies serve the REST API, if not at their client port.
+    pub fn new(proxies: Arc<Proxies>, tls: &Connector, rest_port: Option<u16>) -> Arc<Self> {
         let places = |most| Arc::new(Semaphore::new(most));
         Arc::new(DataPlane {
             proxies,
-            calls: client(true),
-            bulk: std::array::from_fn(|_| Arc::new(client(true))),
-            rest: client(false),
+            calls: grpc_client(tls),
+            bulk: std::array::from_fn(|_| Arc::new(grpc_client(tls))),
+            rest: rest_client(tls, rest_port),
             calls_places: places(ROWS_CALLS_MAX),
             bulk_places: places(ROWS_BULK_CALLS_MAX),
             rest_places: places(ROWS_REST_CALLS_MAX),
@@ -174,23 +177,36 @@ impl DataPlane {
     }
 }
 
-pub(super) fn client(http2: bool) -> Client {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(PROXY_CONNECT_WAIT));
+pub(super) fn grpc_client(tls: &Connector) -> Client {
+    builder()
+        .http2_only(true)
+        // Limits the buffered part of a slowly read answer, so that other answers can overtake it.
+        .http2_initial_stream_window_size(ROWS_WINDOW_BYTES)
+        .http2_initial_connection_window_size(ROWS_CONNECTION_WINDOW_BYTES)
+        .http2_max_header_list_size(limits::HEADER_BYTES_MAX)
+        .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
+        .http2_keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)
+        .build(tls.service(PROXY_CONNECT_WAIT, open_socket))
+}
+
+fn rest_client(tls: &Connector, port: Option<u16>) -> Client {
+    builder().build(tls.for_http1().service(PROXY_CONNECT_WAIT, move |address| open_rest_socket(address, port)))
+}
+
+fn builder() -> legacy::Builder {
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder.timer(TokioTimer::new()).pool_timer(TokioTimer::new());
-    if http2 {
-        builder
-            .http2_only(true)
-            // Limits the buffered part of a slowly read answer, so that other answers can overtake it.
-            .http2_initial_stream_window_size(ROWS_WINDOW_BYTES)
-            .http2_initial_connection_window_size(ROWS_CONNECTION_WINDOW_BYTES)
-            .http2_max_header_list_size(limits::HEADER_BYTES_MAX)
-            .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
-            .http2_keep_alive_timeout(limits::KEEPALIVE_TIMEOUT);
+    builder
+}
+
+/// A proxy that has not restarted with the port yet still serves the REST API at its client port.
+async fn open_rest_socket(address: String, port: Option<u16>) -> io::Result<TcpStream> {
+    if let Some(((host, _), port)) = address.rsplit_once(':').zip(port)
+        && let Ok(socket) = open_socket(format!("{host}:{port}")).await
+    {
+        return Ok(socket);
     }
-    builder.build(connector)
+    open_socket(address).await
 }
 
 /// Returns which callers the Milvus proxy at `address` answers, or why no proxy answers there.

@@ -8,6 +8,7 @@ use roost_core::admin::AskMember;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::replica::{Peer, Replica};
+use roost_core::config::{LinkKind, Tls, TlsMode};
 use roost_core::limits;
 use roost_core::pb::admin;
 use roost_core::pb::etcd::api::cluster_server::Cluster;
@@ -27,11 +28,18 @@ pub struct ClusterService {
     headers: Headers,
     operator: Operator,
     others: Arc<dyn AskMember>,
+    schemes: Schemes,
 }
 
 impl ClusterService {
-    pub fn new(replica: Arc<dyn Replica>, headers: Headers, operator: Operator, others: Arc<dyn AskMember>) -> Self {
-        ClusterService { replica, headers, operator, others }
+    pub fn new(
+        replica: Arc<dyn Replica>,
+        headers: Headers,
+        operator: Operator,
+        others: Arc<dyn AskMember>,
+        tls: &Tls,
+    ) -> Self {
+        ClusterService { replica, headers, operator, others, schemes: Schemes::of(tls) }
     }
 
     fn header(&self) -> Option<ResponseHeader> {
@@ -64,7 +72,7 @@ impl ClusterService {
     async fn promote(&self, id: u64, deadline: Instant) -> Result<Vec<Member>, Status> {
         let request = admin::MemberPromoteRequest { id, force: false };
         let rpc = |mut client: Client| async move { client.member_promote(request).await };
-        self.operator.ask(deadline, rpc).await.map(|done| members(done.members))
+        self.operator.ask(deadline, rpc).await.map(|done| self.schemes.members(done.members))
     }
 
     /// Promotes a learner once it has caught up. Every voter begins as a learner.
@@ -107,7 +115,7 @@ impl Cluster for ClusterService {
             let barrier = self.replica.read_barrier(call.deadline).await;
             barrier.map_err(|failed| error::status(failed.into()))?;
         }
-        let members = self.replica.members().into_iter().map(member).collect();
+        let members = self.schemes.peers(self.replica.members());
         Ok(Response::new(MemberListResponse { header: self.header(), members }))
     }
 
@@ -126,7 +134,7 @@ impl Cluster for ClusterService {
             let request = new.clone();
             async move { client.member_add(request).await }
         };
-        let mut members = members(self.operator.ask(deadline, add).await.map_err(as_etcd)?.members);
+        let mut members = self.schemes.members(self.operator.ask(deadline, add).await.map_err(as_etcd)?.members);
         if !is_learner {
             members = self.promote_when_ready(new.id, deadline).await?;
         }
@@ -139,7 +147,7 @@ impl Cluster for ClusterService {
         let request = admin::MemberRemoveRequest { id, force: false };
         let rpc = |mut client: Client| async move { client.member_remove(request).await };
         let done = self.operator.ask(deadline, rpc).await.map_err(as_etcd)?;
-        Ok(Response::new(MemberRemoveResponse { header: self.header(), members: members(done.members) }))
+        Ok(Response::new(MemberRemoveResponse { header: self.header(), members: self.schemes.members(done.members) }))
     }
 
     async fn member_promote(&self, request: Request<MemberPromoteRequest>) -> Answer<MemberPromoteResponse> {
@@ -160,15 +168,16 @@ impl Cluster for ClusterService {
                 "etcdserver: a member's addresses are part of its configuration; change them there and restart it",
             ));
         }
-        let members = self.replica.members().into_iter().map(member).collect();
+        let members = self.schemes.peers(self.replica.members());
         Ok(Response::new(MemberUpdateResponse { header: self.header(), members }))
     }
 }
 
-/// Returns the address in the only URL, which must have the form `http://host:port`.
+/// Returns the address in the only URL, which must have the form `http[s]://host:port`.
 fn address_of(urls: &[String]) -> Result<String, Status> {
     let [url] = urls else { return Err(MEMBER_BAD_URLS.into()) };
-    let authority = url.strip_prefix("http://").ok_or(MEMBER_BAD_URLS)?.trim_end_matches('/');
+    let authority = url.strip_prefix("http://").or(url.strip_prefix("https://"));
+    let authority = authority.ok_or(MEMBER_BAD_URLS)?.trim_end_matches('/');
     let parsed = authority.parse::<http::uri::Authority>().map_err(|_| MEMBER_BAD_URLS)?;
     match parsed.port_u16() {
         Some(_) if !parsed.host().is_empty() && !authority.contains('@') => Ok(authority.to_owned()),
@@ -176,24 +185,38 @@ fn address_of(urls: &[String]) -> Result<String, Status> {
     }
 }
 
-fn described(id: u64, voter: bool, peer: &str, client: &str) -> Member {
-    Member {
-        id,
-        name: format!("node-{id}"),
-        peer_ur_ls: vec![format!("http://{peer}")],
-        client_ur_ls: vec![format!("http://{client}")],
-        is_learner: !voter,
+/// The schemes of members' URLs. etcd's clients choose by them whether to use TLS.
+#[derive(Clone, Copy)]
+struct Schemes {
+    peer: &'static str,
+    client: &'static str,
+}
+
+impl Schemes {
+    fn of(tls: &Tls) -> Self {
+        let scheme = |kind| if tls.of(kind).mode == TlsMode::Require { "https" } else { "http" };
+        Schemes { peer: scheme(LinkKind::Peer), client: scheme(LinkKind::Client) }
     }
-}
 
-fn member(peer: Peer) -> Member {
-    described(peer.id, peer.voter, &peer.peer, &peer.client)
-}
+    fn described(self, id: u64, voter: bool, peer: &str, client: &str) -> Member {
+        Member {
+            id,
+            name: format!("node-{id}"),
+            peer_ur_ls: vec![format!("{}://{peer}", self.peer)],
+            client_ur_ls: vec![format!("{}://{client}", self.client)],
+            is_learner: !voter,
+        }
+    }
 
-fn members(members: Vec<admin::Member>) -> Vec<Member> {
-    let member = |member: admin::Member| {
-        let address = member.address.clone().unwrap_or_default();
-        described(member.id, member.role() == admin::Role::Voter, &address.peer, &address.client)
-    };
-    members.into_iter().map(member).collect()
+    fn peers(self, peers: Vec<Peer>) -> Vec<Member> {
+        peers.iter().map(|peer| self.described(peer.id, peer.voter, &peer.peer, &peer.client)).collect()
+    }
+
+    fn members(self, members: Vec<admin::Member>) -> Vec<Member> {
+        let member = |member: admin::Member| {
+            let address = member.address.clone().unwrap_or_default();
+            self.described(member.id, member.role() == admin::Role::Voter, &address.peer, &address.client)
+        };
+        members.into_iter().map(member).collect()
+    }
 }

@@ -7,6 +7,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::error::Rejection;
+use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::pb::common;
 use roost_core::pb::milvus::{self, RunAnalyzerResponse};
 use roost_core::pb::query::{
@@ -69,10 +70,10 @@ async fn first_answer<T: Send + 'static>(
 }
 
 /// Fails unless nodes can create all of these analyzers. A streaming node ends if a collection has an invalid one. If
-/// no node answers, only built-in analyzers pass. `cluster` is the cluster's name in Milvus.
+/// no node answers, only built-in analyzers pass.
 pub async fn validate_analyzers(
     metastore: &Metastore,
-    cluster: &str,
+    cluster: &MilvusCluster,
     call: &Call,
     analyzer_infos: Vec<AnalyzerInfo>,
 ) -> Result<(), CallError> {
@@ -90,7 +91,7 @@ pub async fn validate_analyzers(
 
 async fn ask_to_validate(
     metastore: &Metastore,
-    cluster: &str,
+    cluster: &MilvusCluster,
     call: &Call,
     request: &ValidateAnalyzerRequest,
 ) -> Result<ValidateAnalyzerResponse, CallError> {

@@ -75,10 +75,10 @@ pub struct QueryCoord {
 
 impl QueryCoord {
     pub fn new(services: &Services, config: &Config) -> Self {
-        let cluster = config.names().cluster;
+        let cluster = &services.milvus;
         let files = config.object_storage.root();
         let live = services.config.clone();
-        let serving = ServingTask::new(services.replica.clone(), &config.etcd.root_path, &cluster, files, live);
+        let serving = ServingTask::new(services.replica.clone(), &config.etcd.root_path, cluster, files, live);
         QueryCoord { metastore: services.metastore.clone(), serving, operations: services.operations.clone() }
     }
 

@@ -8,6 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::{existing, named_collection};
 use roost_core::cluster::metastore::{Metastore, reply};
 use roost_core::error::Rejection;
+use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
 use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::{common, store};
@@ -25,13 +26,12 @@ const IDS_PER_REQUEST_MAX: u32 = 1 << 24;
 pub struct Catalog {
     pub(super) metastore: Metastore,
     pub(super) cache: Arc<MetadataCache>,
-    /// The cluster's name in Milvus, which its nodes expect in calls.
-    cluster: String,
+    cluster: MilvusCluster,
 }
 
 impl Catalog {
-    pub fn new(metastore: Metastore, cache: Arc<MetadataCache>, cluster: &str) -> Arc<Self> {
-        Arc::new(Catalog { metastore, cache, cluster: cluster.to_owned() })
+    pub fn new(metastore: Metastore, cache: Arc<MetadataCache>, cluster: &MilvusCluster) -> Arc<Self> {
+        Arc::new(Catalog { metastore, cache, cluster: cluster.clone() })
     }
 
     /// Must run on the leader. Returns the first of `count` consecutive ids.

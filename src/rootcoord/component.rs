@@ -29,7 +29,7 @@ impl RootCoordService {
             services.node_loads.clone(),
         );
         RootCoordService {
-            catalog: Catalog::new(services.metastore.clone(), cache.clone(), &config.names().cluster),
+            catalog: Catalog::new(services.metastore.clone(), cache.clone(), &services.milvus),
             accounts: services.accounts.clone(),
             policy: services.policy.clone(),
             oracle: services.oracle.clone(),

@@ -167,7 +167,7 @@ impl MilvusProxies {
     pub(super) fn new(services: &Services, config: &Config, etcd: &EtcdSettings) -> Self {
         let Services { replica, config: live, node_loads, .. } = services;
         let root = &config.etcd.root_path;
-        let cluster = config.names().cluster;
+        let cluster = services.milvus.clone();
         let clock = Arc::new(SystemClock::default());
         let mut tasks: Vec<Arc<dyn LeaderTask>> = vec![
             Collector::new(clock, live.clone(), root, &cluster, node_loads.clone()),
@@ -179,7 +179,9 @@ impl MilvusProxies {
             tasks.push(ProxyTask::new(shared, root, live.clone(), services.proxies.clone(), node_loads.clone()));
         }
         let sessions = etcd.guard.is_some().then(|| SessionFolder::under(root));
-        let data_plane = DataPlane::new(Proxies::new(replica.clone(), sessions, etcd.proxies.clone()));
+        let tls = &services.tls.proxy;
+        let proxies = Proxies::new(replica.clone(), sessions, etcd.proxies.clone(), tls);
+        let data_plane = DataPlane::new(proxies, tls, config.milvus.proxy_http_port);
         MilvusProxies { replica: replica.clone(), data_plane, departed, tasks }
     }
 }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use roost_core::config::milvus_keys::{Changed, Outcome};
 use roost_core::config::{Args, ConfigCommand, ConfigError, Origin, Overrides, Problem, Resolved, Sources, is_secret};
+use roost_core::tls::{Links, TlsError};
 use serde_json::{Map, Value};
 
 use super::Extensions;
@@ -86,7 +87,7 @@ fn report(
 fn check(base: &Base) -> Report {
     let milvus = base.sources.milvus();
     let (mut warnings, error) = match base.resolve(&Overrides::default()) {
-        Ok(resolved) => (resolved.warnings, None),
+        Ok(resolved) => (resolved.warnings, Links::load(&resolved.config.tls).err().map(unusable_tls)),
         Err(error) => (milvus.settings().warnings, Some(error)),
     };
     let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
@@ -102,6 +103,10 @@ fn check(base: &Base) -> Report {
         text += "The configuration is valid.\n";
     }
     Report { text, error }
+}
+
+fn unusable_tls(error: TlsError) -> ConfigError {
+    ConfigError::Invalid { problems: vec![Problem { key: "tls".to_owned(), reason: error.to_string() }] }
 }
 
 /// Returns the position of the key's heading, and its line.

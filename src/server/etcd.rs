@@ -168,7 +168,7 @@ impl EtcdServices {
         let keyspace = Keyspace::new(replica.clone(), relay.clone(), headers.clone());
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
         let operator = Operator::new(replica.clone(), peers.clone());
-        let others = Arc::new(MemberCalls::new(peers.clone()));
+        let others = Arc::new(MemberCalls::at_peer_addresses(peers.clone()));
         EtcdServices {
             kv: KvService::new(keyspace.clone()),
             watch: WatchService::new(hub.clone(), headers.clone()),
@@ -177,7 +177,13 @@ impl EtcdServices {
             lock: LockService::new(locks.clone()),
             election: ElectionService::new(locks),
             auth: AuthService::new(keyspace.clone(), guard.clone()),
-            cluster: ClusterService::new(replica.clone(), headers, operator.clone(), others),
+            cluster: ClusterService::new(
+                replica.clone(),
+                headers,
+                operator.clone(),
+                others,
+                &services.config.get().tls,
+            ),
             maintenance: MaintenanceService::new(host, keyspace, operator),
             guard,
             replica: replica.clone(),

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use roost_core::tls::{self, Acceptor, PlainCount};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,8 +18,6 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use super::admission::{Lobby, Ticket};
 use super::authority::Authorities;
-use super::tls::Certificate;
-use super::wire::Wire;
 
 /// Maximum number of connections of one listener. Each costs two buffers and a task. The number is below the usual
 /// 1024*16 file descriptors.
@@ -35,7 +35,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub struct Listener {
     socket: TcpListener,
     slots: Arc<Semaphore>,
-    certificate: Option<Arc<Certificate>>,
+    acceptor: Option<Arc<Acceptor>>,
     lobby: Option<Arc<Lobby>>,
 }
 
@@ -43,12 +43,12 @@ impl Listener {
     /// Binds `address`. Port 0 selects any free port.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = TcpListener::bind(address).await?;
-        Ok(Listener { socket, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)), certificate: None, lobby: None })
+        Ok(Listener { socket, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)), acceptor: None, lobby: None })
     }
 
-    /// Also accepts connections with TLS, if there is a certificate.
-    pub fn offering(self, certificate: Option<Arc<Certificate>>) -> Self {
-        Listener { certificate, ..self }
+    /// Accepts connections with TLS, if there is an acceptor.
+    pub fn secured(self, acceptor: Option<Arc<Acceptor>>) -> Self {
+        Listener { acceptor, ..self }
     }
 
     /// Keeps each connection in the lobby until a call on it is authenticated.
@@ -62,7 +62,7 @@ impl Listener {
 
     /// Returns the next connection. Waits while there are too many, and the kernel's queue holds further ones for a
     /// while.
-    pub async fn accept(&mut self) -> (Connection, SocketAddr) {
+    async fn accept(&mut self) -> Connection {
         let mut failing = false;
         loop {
             // The semaphore is never closed.
@@ -70,13 +70,13 @@ impl Listener {
                 return std::future::pending().await;
             };
             match self.socket.accept().await {
-                Ok((stream, peer)) => {
+                Ok((stream, _)) => {
                     // The option only improves latency, so a failure is ignored.
                     let _ = stream.set_nodelay(true);
                     let silence = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_WAIT)));
                     let ticket = self.lobby.as_ref().map(|lobby| lobby.enter(Some(&stream.connect_info())));
-                    let stream = Wire::Plain(stream);
-                    return (Connection { stream, silence, authorities: None, ticket, _slot: slot }, peer);
+                    let stream = tls::Stream::Plain(stream);
+                    return Connection { stream, silence, authorities: None, ticket, _plain: None, _slot: slot };
                 }
                 Err(error) => {
                     // Without file descriptors this lasts, and every attempt fails.
@@ -91,59 +91,67 @@ impl Listener {
 
     /// Returns the endless stream of connections.
     pub fn incoming(self) -> impl Stream<Item = io::Result<Connection>> {
-        let certificate = self.certificate.clone();
+        let acceptor = self.acceptor.clone();
         let accepted = futures::stream::unfold(self, |mut listener| async move {
-            let (connection, _) = listener.accept().await;
+            let connection = listener.accept().await;
             Some((connection, listener))
         });
         // Handshakes run concurrently, so that a slow caller delays no other.
-        let secured = accepted.map(move |connection| connection.secured(certificate.clone()));
+        let secured = accepted.map(move |connection| connection.secured(acceptor.clone()));
         secured.buffer_unordered(CONNECTIONS_MAX).filter_map(async |secured| secured.map(Ok))
+    }
+
+    pub fn for_axum(self) -> AxumListener {
+        AxumListener { address: self.address().ok(), incoming: self.incoming().boxed() }
     }
 }
 
-impl axum::serve::Listener for Listener {
-    type Io = Connection;
-    type Addr = SocketAddr;
+/// The connections of a listener, in the form that axum takes.
+pub struct AxumListener {
+    address: Option<SocketAddr>,
+    incoming: BoxStream<'static, io::Result<Connection>>,
+}
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        Listener::accept(self).await
+impl axum::serve::Listener for AxumListener {
+    type Io = Connection;
+    type Addr = Option<SocketAddr>;
+
+    async fn accept(&mut self) -> (Connection, Option<SocketAddr>) {
+        // The stream neither ends nor fails.
+        let Some(Ok(connection)) = self.incoming.next().await else { return std::future::pending().await };
+        let caller = connection.connect_info().remote_addr();
+        (connection, caller)
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.address()
+    fn local_addr(&self) -> io::Result<Option<SocketAddr>> {
+        Ok(self.address)
     }
 }
 
 /// One connection. It ends if its first byte does not arrive in time.
 pub struct Connection {
-    stream: Wire,
+    stream: tls::Stream,
     silence: Option<Pin<Box<Sleep>>>,
     /// Where callers may name this server by a URL.
     authorities: Option<Authorities>,
     ticket: Option<Ticket>,
+    _plain: Option<PlainCount>,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Connection {
-    /// Performs the TLS handshake, if there is a certificate and the caller begins one. Returns `None` if the handshake
+    /// Performs the TLS handshake, if there is an acceptor and the caller begins one. Returns `None` if the handshake
     /// fails.
-    async fn secured(mut self, certificate: Option<Arc<Certificate>>) -> Option<Self> {
-        let Some(certificate) = certificate else { return Some(self) };
-        let Wire::Plain(stream) = self.stream else { return Some(self) };
-        let handshake = tokio::time::timeout(FIRST_BYTE_WAIT, certificate.handshake(stream));
+    async fn secured(mut self, acceptor: Option<Arc<Acceptor>>) -> Option<Self> {
+        let Some(acceptor) = acceptor else { return Some(self) };
+        let tls::Stream::Plain(stream) = self.stream else { return Some(self) };
+        let handshake = tokio::time::timeout(FIRST_BYTE_WAIT, acceptor.accept(stream));
         let shaken = match &mut self.ticket {
             Some(ticket) => ticket.during(handshake).await?,
             None => handshake.await,
         };
-        match shaken {
-            Ok(Ok(stream)) => Some(Connection { stream, ..self }),
-            Ok(Err(error)) => {
-                tracing::debug!(%error, "TLS handshake failed");
-                None
-            }
-            Err(_) => None,
-        }
+        let stream = shaken.ok()?.ok()?;
+        Some(Connection { _plain: acceptor.count_if_plain(&stream), stream, ..self })
     }
 
     /// Fails once the lobby has evicted this connection.

@@ -15,7 +15,7 @@ use tower::Layer;
 
 use super::admission::ManagementGuard;
 use super::ingress::{IngressLayer, Side};
-use super::listener::Listener;
+use super::listener::AxumListener;
 use super::node::Node;
 use crate::management::{self, Caller, Internal};
 
@@ -23,8 +23,8 @@ use crate::management::{self, Caller, Internal};
 #[derive(Clone)]
 pub(super) struct Ends(TcpConnectInfo);
 
-impl Connected<IncomingStream<'_, Listener>> for Ends {
-    fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
+impl Connected<IncomingStream<'_, AxumListener>> for Ends {
+    fn connect_info(stream: IncomingStream<'_, AxumListener>) -> Self {
         Ends(stream.io().connect_info())
     }
 }

@@ -30,17 +30,15 @@ mod process;
 mod services;
 #[cfg(test)]
 mod tests;
-mod tls;
-mod wire;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use futures::TryStreamExt;
 use roost_core::config::Listen;
 use roost_core::process::shutdown::{self, Shutdown};
 use roost_core::rpc::ForwardedCallLayer;
+use roost_core::tls::Links;
 use roost_raft::network::{AppendService, demux};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
@@ -55,7 +53,6 @@ pub use listener::{Connection, Listener};
 pub use node::Node;
 pub use process::{main, main_with};
 pub use roost_streamingcoord::Extensions;
-pub use tls::{Certificate, TlsError};
 
 use std::time::Duration;
 
@@ -103,10 +100,13 @@ impl Listeners {
         })
     }
 
-    /// Offers the certificate to clients and Milvus' processes that begin with TLS.
-    fn offering(self, certificate: Option<Arc<Certificate>>) -> Self {
-        let client = self.client.offering(certificate.clone());
-        Listeners { client, internal: self.internal.offering(certificate), ..self }
+    fn secured(self, tls: &Links) -> Self {
+        Listeners {
+            client: self.client.secured(tls.client.acceptor.clone()),
+            internal: self.internal.secured(tls.internal.acceptor.clone()),
+            peer: self.peer.secured(tls.peer.acceptor.clone()),
+            http: self.http.secured(tls.http.acceptor.clone()),
+        }
     }
 }
 
@@ -165,7 +165,7 @@ pub async fn run(
 
     let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(management);
     let router = router.into_make_service_with_connect_info::<management::Ends>();
-    let probes = axum::serve(listeners.http, router).with_graceful_shutdown(stopped(&peers_stop));
+    let probes = axum::serve(listeners.http.for_axum(), router).with_graceful_shutdown(stopped(&peers_stop));
     let http = tokio::spawn(probes.into_future());
     let tasks = tokio::spawn(migration::run_tasks(&node));
 

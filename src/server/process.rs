@@ -12,9 +12,10 @@ use roost_core::cluster::data_dir;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
 use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
 use roost_core::pb::admin;
-use roost_core::process::{boot_id, shutdown, telemetry};
+use roost_core::process::{boot_id, manuals, shutdown, telemetry};
 use roost_core::services::Services;
 use roost_core::state::{Roost, invariant};
+use roost_core::tls::{Links, TlsError};
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::{BatchLimits, HostConfig};
@@ -25,7 +26,7 @@ use tokio::task::JoinSet;
 use tonic::service::Routes;
 
 use super::ingress::MethodsError;
-use super::{Certificate, EtcdSettings, Extensions, Listeners, Node, RaftServices, TlsError, config_command};
+use super::{EtcdSettings, Extensions, Listeners, Node, RaftServices, config_command};
 use crate::settings::{Base, Follower, at_start, check_log, one_line};
 
 /// Exit code for a configuration that cannot be used.
@@ -61,6 +62,10 @@ pub fn main() -> ExitCode {
 /// Runs `roostd`, with its flags and its configuration, and with a program's own balancer policies and interceptors.
 pub fn main_with(extensions: Extensions) -> ExitCode {
     let args = arguments();
+    if let Some(folder) = &args.write_manuals {
+        return manuals::write(Args::command(), folder)
+            .map_or_else(|error| complain(&error, 1), |()| ExitCode::SUCCESS);
+    }
     if let Some(Command::Config(command)) = args.command {
         return config_command::run(command, &args, &extensions);
     }
@@ -92,7 +97,7 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     }
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Error::Config(error)) => complain(&error, EXIT_CONFIG),
+        Err(error @ (Error::Config(_) | Error::Tls(_))) => complain(&error, EXIT_CONFIG),
         Err(error) => complain(&error, 1),
     }
 }
@@ -150,14 +155,15 @@ fn complain(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
 /// `config` is the node's own configuration, without the cluster's settings.
 async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Error> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
-    let listeners = Listeners::bind(&config.listen).await?.offering(Certificate::of(&config.tls)?);
+    let tls = Links::load(&config.tls)?;
+    let listeners = Listeners::bind(&config.listen).await?.secured(&tls);
     let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
-    let host = Host::start(host_config(config), Roost).await?;
+    let host = Host::start_with(host_config(config), tls.peer.connector.dial(), Roost).await?;
     let replica = Arc::new(HostReplica::new(host.clone()));
     let config = &at_start(base, config, replica.as_ref());
     check_log(replica.as_ref(), config)?;
-    let services = Services::new(replica, config, boot);
+    let services = Services::new(replica, config, tls.clone(), boot);
     services.metrics.register(|registry| host.register_metrics(registry));
     let own = member(&config.this_member());
     let operated =
@@ -178,6 +184,8 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let mut background = JoinSet::new();
     background.spawn(reloads.run(node.settings.clone()));
     background.spawn(log_when_removed(host.clone()));
+    background.spawn_on(host.log_contacts(), host.runtime());
+    background.spawn(tls.watch(own.peer.clone()));
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
     background.spawn(check_own_addresses(config.listen.clone(), address.clone()));
     let configured = config.cluster.initial_members.iter().map(|listed| member(listed).peer).collect();

@@ -50,7 +50,7 @@ pub(super) async fn ask(
 }
 
 async fn call(peers: &Peers, member: &Peer, question: Question, wait: Duration) -> Result<NodeSettings, Status> {
-    let channel = peers.channel(&member.internal).map_err(|error| Status::unavailable(error.to_string()))?;
+    let channel = peers.internal_channel(&member.internal).map_err(|error| Status::unavailable(error.to_string()))?;
     let mut client =
         SettingsClient::new(peers.authenticated(channel)).max_decoding_message_size(limits::REPLY_BYTES_MAX);
     match question {

@@ -39,7 +39,7 @@ impl StreamingCoord {
     pub fn new(services: &Services, config: &Config, extensions: &Extensions) -> Self {
         let Services { replica, metastore, .. } = services;
         let cluster = config.names().cluster;
-        let nodes = Arc::new(Nodes::new(cluster.clone()));
+        let nodes = Arc::new(Nodes::new(services.milvus.clone()));
         let board = Arc::<BroadcastProgress>::default();
         metastore.set_barrier(CatalogBarrier::new(replica.clone(), board.clone(), services.proxies.clone()));
         let assignments = Assignments::new(replica.clone());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::clock::{self, Gaps};
 use super::config::HostConfig;
-use crate::network::{Dial, dial_tcp};
+use crate::network::Dial;
 use crate::storage::engine::Engine;
 use crate::storage::rocks::RocksEngine;
 use crate::storage::wal::Syncing;
@@ -23,14 +23,14 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Returns the environment of this machine: RocksDB in the configured directory, TCP and the kernel's clocks.
-    pub(super) fn of_machine(config: &HostConfig) -> std::io::Result<Self> {
+    /// Returns the environment of this machine: RocksDB in the configured directory and the kernel's clocks.
+    pub(super) fn of_machine(config: &HostConfig, dial: Dial) -> std::io::Result<Self> {
         let engine = Arc::new(RocksEngine::open(&config.data_dir.join("db"), config.budget)?);
         let trusted = config.trust_clock.unwrap_or_else(clock::shows_pauses);
         if !trusted {
             tracing::info!("clocks may hide pauses of this machine; the leader confirms reads with a quorum");
         }
         let gaps = trusted.then_some(clock::gaps as fn() -> Gaps);
-        Ok(Environment { engine, syncing: Syncing::Thread, dial: dial_tcp(), gaps })
+        Ok(Environment { engine, syncing: Syncing::Thread, dial, gaps })
     }
 }

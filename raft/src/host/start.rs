@@ -27,7 +27,7 @@ use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::network::proto::peer_server::PeerServer;
 use crate::network::{
-    AppendService, Identity, PeerService, Secret, Transport, append_service, remove_partial_snapshots,
+    AppendService, Dial, Identity, PeerService, Secret, Transport, append_service, dial_tcp, remove_partial_snapshots,
 };
 use crate::storage::disk::DiskGuard;
 use crate::storage::marker::{ClusterId, Marker};
@@ -89,12 +89,17 @@ impl<M: Machine> Deref for Host<M> {
 impl<M: Machine> Host<M> {
     /// Opens the node's disk and joins its cluster. Returns before a leader is known.
     pub async fn start(config: HostConfig, machine: M) -> Result<Arc<Self>, StartError> {
+        Self::start_with(config, dial_tcp(), machine).await
+    }
+
+    /// Works as [`Host::start`], but connects to peers with `dial`.
+    pub async fn start_with(config: HostConfig, dial: Dial, machine: M) -> Result<Arc<Self>, StartError> {
         let runtime =
             Builder::new_multi_thread().worker_threads(RAFT_THREADS).thread_name("raft").enable_all().build()?;
         let handle = runtime.handle().clone();
         let starting = handle.spawn(async move {
             std::fs::create_dir_all(&config.data_dir)?;
-            let environment = Environment::of_machine(&config)?;
+            let environment = Environment::of_machine(&config, dial)?;
             HostCore::start(config, environment, machine).await
         });
         match starting.await.unwrap_or_else(|panic| Err(StartError::Raft(panic.to_string()))) {
@@ -126,6 +131,11 @@ impl<M: Machine> Host<M> {
 
     pub(super) fn core(&self) -> Arc<HostCore<M>> {
         self.core.clone()
+    }
+
+    /// Returns a task for [`Host::runtime`] that logs when peers and the quorum go and return.
+    pub fn log_contacts(&self) -> impl Future<Output = ()> + use<M> {
+        self.core.clone().watch_contacts()
     }
 
     /// Returns the runtime that Raft runs on, which is separate from client load.

@@ -92,12 +92,8 @@ fn authority(uri: &Uri) -> String {
     uri.authority().map(|authority| authority.as_str().to_owned()).unwrap_or_default()
 }
 
-/// Connects to the authority of `uri`, with timeouts that detect a dead peer.
-pub async fn connect(uri: Uri) -> io::Result<TokioIo<TcpStream>> {
-    connect_tcp(authority(&uri)).await.map(TokioIo::new)
-}
-
-async fn connect_tcp(address: String) -> io::Result<TcpStream> {
+/// Connects to `address` (`host:port`), with timeouts that detect a dead peer.
+pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     stream.set_nodelay(true)?;
     break_when_dead(&stream)?;

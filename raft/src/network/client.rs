@@ -28,7 +28,7 @@ use super::frames::Frames;
 use super::handshake::{GREETING_BYTES_MAX, greet};
 use super::identity::{Identity, removed};
 use super::proto::peer_client::PeerClient as Rpc;
-use super::proto::{Record, VoteRequest as VoteMessage};
+use super::proto::{Record, StateHashRequest, VoteRequest as VoteMessage};
 use crate::host::removal::{self, Removal};
 use crate::record::{self, Recorded};
 use crate::snapshot::SnapshotData;
@@ -167,6 +167,18 @@ impl PeerClient {
         let mut request = self.sign(message);
         request.set_timeout(self.transport.call_timeout);
         request
+    }
+
+    /// Returns why the peer does not answer or refuses this node. The call is one that changes nothing, and for which
+    /// every version checks all claims.
+    pub(crate) async fn probe(&self) -> Result<(), Status> {
+        let mut rpc = self.rpc()?;
+        let asked = rpc.state_hash(self.sign(StateHashRequest { at: 0 }));
+        match tokio::time::timeout(self.transport.no_progress, asked).await {
+            Ok(Err(status)) if status.code() != Code::NotFound => Err(status),
+            Ok(_) => Ok(()),
+            Err(_) => Err(Status::unavailable("no answer in time")),
+        }
     }
 
     async fn call_vote(

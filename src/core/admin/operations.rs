@@ -16,7 +16,7 @@ use crate::cluster::call_error::CallError;
 use crate::cluster::peers::Peers;
 use crate::cluster::replica::Replica;
 use crate::error::Rejection;
-use crate::nodes::milvus_channel::dial;
+use crate::nodes::milvus_channel::{MilvusCluster, dial};
 use crate::pb::common::{self, KeyValuePair, MsgType};
 use crate::pb::internal::{ChannelTimeTickMsg, ShowConfigurationsRequest, ShowConfigurationsResponse};
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse, StringResponse};
@@ -31,8 +31,6 @@ use crate::{VERSION, limits};
 const TIME_TICK_CHANNEL: &str = "rootcoord-timetick";
 const STATISTICS_CHANNEL: &str = "rootcoord-statistics";
 const SEGMENT_INFO_CHANNEL: &str = "segment-info-channel";
-/// The setting that holds the cluster's name, and its default.
-const CLUSTER: (&str, &str) = ("msgChannel.chanNamePrefix.cluster", "by-dev");
 /// The metric that every component has.
 pub const SYSTEM_INFO: &str = "system_info";
 /// The coordinators that tools look for, with identifiers that no worker has.
@@ -44,16 +42,18 @@ const TIME_FORMAT: &str = "%Y-%m-%d %H:%M:%S%.6f +0000 UTC";
 pub struct Operations {
     replica: Arc<dyn Replica>,
     peers: Arc<Peers>,
+    cluster: MilvusCluster,
     settings: ArcSwap<BTreeMap<String, String>>,
     machine: Machine,
     started: SystemTime,
 }
 
 impl Operations {
-    pub fn new(replica: Arc<dyn Replica>, peers: Arc<Peers>) -> Arc<Self> {
+    pub fn new(replica: Arc<dyn Replica>, peers: Arc<Peers>, cluster: MilvusCluster) -> Arc<Self> {
         Arc::new(Operations {
             replica,
             peers,
+            cluster,
             settings: ArcSwap::default(),
             machine: Machine::default(),
             started: SystemTime::now(),
@@ -160,7 +160,7 @@ impl Operations {
     }
 
     async fn ask(&self, worker: &Worker, request: &str) -> Result<Value, String> {
-        let channel = dial(&self.cluster(), worker.id, &worker.address, limits::PROXY_CALL_WAIT);
+        let channel = dial(&self.cluster, worker.id, &worker.address, limits::PROXY_CALL_WAIT);
         let asking = load::answer(channel.map_err(|error| error.to_string())?, worker.role(), request);
         let text = timeout(limits::PROXY_CALL_WAIT, asking).await.map_err(|_| "no answer in time".to_owned())??;
         if text.is_empty() { Ok(Value::Null) } else { serde_json::from_str(&text).map_err(|error| error.to_string()) }
@@ -181,12 +181,6 @@ impl Operations {
                 "id": worker.id,
             })
         })
-    }
-
-    /// Returns Milvus' name of the cluster.
-    fn cluster(&self) -> String {
-        let (setting, usual) = CLUSTER;
-        self.settings.load().get(setting).map_or(usual, String::as_str).to_owned()
     }
 
     /// Returns metrics in the form of DataCoord. `quota` holds the sizes on which other coordinators base their quotas.
@@ -228,21 +222,21 @@ impl Operations {
     pub async fn time_tick_channel(&self) -> Result<StringResponse, CallError> {
         Ok(StringResponse {
             status: Some(common::Status::default()),
-            value: format!("{}-{TIME_TICK_CHANNEL}", self.cluster()),
+            value: format!("{}-{TIME_TICK_CHANNEL}", self.cluster.name),
         })
     }
 
     pub async fn statistics_channel(&self) -> Result<StringResponse, CallError> {
         Ok(StringResponse {
             status: Some(common::Status::default()),
-            value: format!("{}-{STATISTICS_CHANNEL}", self.cluster()),
+            value: format!("{}-{STATISTICS_CHANNEL}", self.cluster.name),
         })
     }
 
     pub async fn segment_info_channel(&self) -> Result<StringResponse, CallError> {
         Ok(StringResponse {
             status: Some(common::Status::default()),
-            value: format!("{}-{SEGMENT_INFO_CHANNEL}", self.cluster()),
+            value: format!("{}-{SEGMENT_INFO_CHANNEL}", self.cluster.name),
         })
     }
 

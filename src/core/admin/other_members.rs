@@ -38,7 +38,7 @@ fn node(member: &Peer, answer: Result<Value, String>) -> Value {
 
 /// Returns an object. An older version answers with its whole topology, which also begins with itself.
 async fn ask(peers: &Peers, member: &Peer) -> Result<Value, String> {
-    let channel = peers.channel(&member.internal).map_err(|error| error.to_string())?;
+    let channel = peers.internal_channel(&member.internal).map_err(|error| error.to_string())?;
     let mut client = RootCoordClient::new(peers.authenticated(channel));
     let request = json!({ "metric_type": SYSTEM_INFO, "in": ALONE }).to_string();
     let asking = client.get_metrics(GetMetricsRequest { request, ..Default::default() });

@@ -9,6 +9,7 @@ use tonic::transport::Channel;
 
 use crate::cluster::peers::{Authenticate, Peers};
 use crate::pb::session::session_client::SessionClient;
+use crate::tls::Connector;
 
 /// How long one node may take to answer a call before the next node is tried.
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(4);
@@ -25,7 +26,12 @@ pub(super) type Client = SessionClient<InterceptedService<Channel, Authenticate>
 impl Coordinators {
     /// `endpoints` are the internal listeners (`host:port`) of some nodes, ideally of all.
     pub fn new(endpoints: Vec<String>, secret: Option<&str>) -> Self {
-        Coordinators { endpoints: endpoints.into(), peers: Arc::new(Peers::new(secret)) }
+        Self::with_tls(endpoints, secret, Connector::default())
+    }
+
+    /// Works as [`Coordinators::new`], and connects with `tls`.
+    pub fn with_tls(endpoints: Vec<String>, secret: Option<&str>, tls: Connector) -> Self {
+        Coordinators { endpoints: endpoints.into(), peers: Arc::new(Peers::new(secret).secured(tls.clone(), tls)) }
     }
 
     pub(super) fn finder(&self) -> Finder {
@@ -61,7 +67,7 @@ impl Finder {
 
     pub(super) fn client(&self, endpoint: &str) -> Result<Client, Status> {
         let peers = &self.coordinators.peers;
-        let channel = peers.channel(endpoint).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let channel = peers.internal_channel(endpoint).map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(SessionClient::new(peers.authenticated(channel)))
     }
 

@@ -30,6 +30,7 @@ use crate::limits;
 use crate::pb::tso::timestamp_client::TimestampClient;
 use crate::pb::tso::{AllocateRequest, AllocateResponse};
 use crate::process::backoff::Backoff;
+use crate::tls;
 pub use coordinators::Coordinators;
 pub use worker::{Death, Membership, Registration, Standing, WorkerSession};
 
@@ -71,8 +72,13 @@ impl Timestamps {
     /// `endpoints` are the internal listeners (`host:port`) of some nodes, ideally of all. The client connects on first
     /// use. Must be called within a runtime.
     pub fn new(endpoints: Vec<String>, secret: Option<&str>) -> Self {
+        Self::with_tls(endpoints, secret, tls::Connector::default())
+    }
+
+    /// Works as [`Timestamps::new`], and connects with `tls`.
+    pub fn with_tls(endpoints: Vec<String>, secret: Option<&str>, tls: tls::Connector) -> Self {
         let (queue, asks) = mpsc::channel(QUEUE);
-        let link = Connector { endpoints, next: 0, peers: Arc::new(Peers::new(secret)) };
+        let link = Connector { endpoints, next: 0, peers: Arc::new(Peers::new(secret).secured(tls.clone(), tls)) };
         tokio::spawn(run(link, asks));
         Timestamps { queue }
     }
@@ -142,7 +148,7 @@ impl Connector {
 
     async fn open_to(&self, endpoint: &str) -> Result<(Stream, Option<String>), tonic::Status> {
         let invalid = |error: tonic::transport::Error| tonic::Status::invalid_argument(error.to_string());
-        let channel = self.peers.channel(endpoint).map_err(invalid)?;
+        let channel = self.peers.internal_channel(endpoint).map_err(invalid)?;
         let mut client = TimestampClient::new(self.peers.authenticated(channel));
         let (requests, sent) = mpsc::channel(PIPELINE);
         let opening = client.allocate(ReceiverStream::new(sent));

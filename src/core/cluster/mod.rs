@@ -3,6 +3,7 @@
 pub mod call;
 pub mod call_error;
 pub mod change_barrier;
+mod channels;
 pub mod data_dir;
 pub mod leader;
 pub mod lessor;

@@ -1,19 +1,15 @@
-//! Channels to the other nodes' peer listeners. Each address has one channel, which opens on first use and is kept.
+//! Calls to the other nodes, and the proof of the secret that they carry.
 
-use std::collections::HashMap;
 use std::fmt::Write;
 
 use http::HeaderValue;
-use parking_lot::Mutex;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
-use crate::limits;
-
-/// Maximum number of cached channels. At this number all are dropped, because some lead to former members.
-const PEER_CHANNELS_MAX: usize = 64;
+use super::channels::Channels;
+use crate::tls::Connector;
 
 /// Metadata key for the proof of the cluster's secret.
 pub const SECRET: &str = "roost-secret";
@@ -39,13 +35,14 @@ pub fn secret_proof(secret: &str) -> String {
 pub struct Peers {
     proof: Option<HeaderValue>,
     operator: Option<AsciiMetadataValue>,
-    channels: Mutex<HashMap<String, Channel>>,
+    to_peer: Channels,
+    to_internal: Channels,
 }
 
 impl Peers {
     pub fn new(secret: Option<&str>) -> Self {
         let proof = secret.and_then(|secret| HeaderValue::from_str(&secret_proof(secret)).ok());
-        Peers { proof, operator: None, channels: Mutex::default() }
+        Peers { proof, operator: None, to_peer: Channels::default(), to_internal: Channels::default() }
     }
 
     /// Names the operator in every call.
@@ -53,23 +50,19 @@ impl Peers {
         Peers { operator: name.escape_default().to_string().parse().ok(), ..self }
     }
 
-    /// Returns the channel to `address` (`host:port`). The channel connects on first use, and again after every break.
+    /// Opens the connections to peer listeners and to internal listeners with these.
+    pub fn secured(self, peer: Connector, internal: Connector) -> Self {
+        Peers { to_peer: Channels::new(peer), to_internal: Channels::new(internal), ..self }
+    }
+
+    /// Returns the channel to the peer listener at `address` (`host:port`).
     pub fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
-        let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(address) {
-            return Ok(channel.clone());
-        }
-        if channels.len() >= PEER_CHANNELS_MAX {
-            channels.clear();
-        }
-        let channel = Endpoint::from_shared(format!("http://{address}"))?
-            .http2_keep_alive_interval(limits::PEER_KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(false)
-            .http2_adaptive_window(true)
-            .connect_with_connector_lazy(tower::service_fn(roost_raft::network::connect));
-        channels.insert(address.to_owned(), channel.clone());
-        Ok(channel)
+        self.to_peer.get(address)
+    }
+
+    /// Returns the channel to an internal listener, which may have another certificate and mode.
+    pub fn internal_channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+        self.to_internal.get(address)
     }
 
     /// Returns the proof of the secret, which is the value of `roost-secret`.

@@ -53,6 +53,10 @@ pub struct Args {
     #[arg(long, global = true, value_name = "LEVEL")]
     pub log_level: Option<String>,
 
+    /// Write manual pages and shell completions into this folder, for packages.
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub write_manuals: Option<PathBuf>,
+
     #[command(subcommand)]
     pub command: Option<Command>,
 }

@@ -45,6 +45,8 @@ pub struct Milvus {
     pub proxy_addresses: Vec<HostPort>,
     /// `proxy.port` of the registered proxies.
     pub proxy_client_port: u16,
+    /// `proxy.http.port`, if the REST API has a port of its own. It must with TLS.
+    pub proxy_http_port: Option<u16>,
     /// Whether nodes of unsupported versions get no work. Unset: true, except in a cluster with old defaults.
     pub refuse_unsupported_versions: Option<bool>,
     /// The newest minor version that counts as supported, such as `v3.0`.
@@ -60,6 +62,7 @@ impl Default for Milvus {
             dml_channel_prefix: "rootcoord-dml".to_owned(),
             default_partition_name: DEFAULT_PARTITION.to_owned(),
             proxy_addresses: Vec::new(),
+            proxy_http_port: None,
             proxy_client_port: 19530,
             refuse_unsupported_versions: None,
             newest_version: NEWEST_TESTED.to_owned(),

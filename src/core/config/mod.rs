@@ -69,7 +69,7 @@ pub use sources::{Overrides, Resolved, Sources};
 pub use streaming::Streaming;
 pub use tasks::Tasks;
 pub use text::{read_text, unquoted};
-pub use tls::Tls;
+pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, Tls, TlsMode};
 
 use crate::limits::Limits;
 
@@ -119,7 +119,7 @@ pub struct Config {
     pub query: Query,
     /// Users, roles and grants.
     pub security: Security,
-    /// The certificate for TLS connections.
+    /// TLS of listeners and calls.
     pub tls: Tls,
     /// Logging.
     pub log: Log,

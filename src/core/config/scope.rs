@@ -51,6 +51,7 @@ const ROWS: &[Row] = &[
     row!(Node, milvus),
     row!(Restart, milvus.proxy_addresses),
     row!(Restart, milvus.proxy_client_port),
+    row!(Restart, milvus.proxy_http_port),
     row!(Restart, milvus.refuse_unsupported_versions),
     row!(Restart, milvus.newest_version),
     // A new node would serve without passwords until it had learnt these.

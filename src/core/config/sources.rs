@@ -151,6 +151,7 @@ impl Sources {
 
     fn layers(&self, overrides: &Overrides) -> Layers {
         let mut layers = self.of_milvus.clone().unwrap_or_default();
+        layers.entries.retain(|key, _| !self.inherits_own_tls(key));
         layers.overlay(self.own.clone());
         if !overrides.milvus.is_empty() {
             layers.overlay(Layers::of_milvus(self.milvus.overridden(&overrides.milvus)));
@@ -159,6 +160,12 @@ impl Sources {
             layers.add(Given { key: key.clone(), text: text.clone(), origin: Origin::Cluster });
         }
         layers
+    }
+
+    /// Whether this key of a section of `tls` is set at the top by the node itself. Milvus' value must not hide that.
+    fn inherits_own_tls(&self, key: &str) -> bool {
+        let name = key.strip_prefix("tls.").and_then(|below| below.rsplit('.').next());
+        name.is_some_and(|name| self.own.is_set(&format!("tls.{name}")))
     }
 
     fn origins(&self, config: &Config, layers: &Layers) -> BTreeMap<String, Origin> {

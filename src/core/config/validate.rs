@@ -48,7 +48,7 @@ impl Config {
         self.check_node(&mut found);
         self.check_cluster(&mut found);
         self.check_addresses(&mut found);
-        self.check_tls(&mut found);
+        self.tls.check(&mut found);
         self.check_raft(&mut found);
         self.check_sizes(&mut found);
         self.check_tso(&mut found);
@@ -106,12 +106,6 @@ impl Config {
                 found.check(addresses.insert(address.clone()), key(name), || format!("{address} is listed twice"));
             }
         }
-    }
-
-    fn check_tls(&self, found: &mut Problems) {
-        let (certificate, key) = (self.tls.certificate.is_some(), self.tls.key.is_some());
-        found.check(certificate || !key, "tls.certificate", || "must be set where tls.key is".to_owned());
-        found.check(key || !certificate, "tls.key", || "must be set where tls.certificate is".to_owned());
     }
 
     fn check_addresses(&self, found: &mut Problems) {

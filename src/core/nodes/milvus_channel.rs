@@ -1,11 +1,10 @@
 //! Connections to Milvus' own processes. Each call names the cluster and the intended server id, as Milvus' processes
 //! do among themselves. A process with another identity rejects the call.
 
+use std::io;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tonic::metadata::AsciiMetadataValue;
@@ -13,13 +12,12 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status};
-use tower::ServiceExt;
 
 use crate::limits;
+use crate::tls::{Connector, open_socket};
 
 /// How long the kernel repeats bytes of an order. A leader that is cut off may not learn that its term has ended.
-#[cfg(target_os = "linux")]
-const UNDELIVERED_MAX: Duration = Duration::from_secs(10);
+const UNDELIVERED_MS_MAX: u32 = 10_000;
 
 /// A connection to one process of Milvus.
 pub type NodeChannel = InterceptedService<Channel, TargetHeaders>;
@@ -33,38 +31,52 @@ pub struct TargetHeaders {
     _owner: Option<watch::Sender<()>>,
 }
 
+/// What each call to one of Milvus' processes needs.
+#[derive(Clone)]
+pub struct MilvusCluster {
+    /// Milvus' name of the cluster.
+    pub name: String,
+    pub tls: Connector,
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl From<&str> for MilvusCluster {
+    fn from(name: &str) -> Self {
+        MilvusCluster { name: name.to_owned(), tls: Connector::default() }
+    }
+}
+
 /// Returns a connection to the process `server_id` at `address` (`host:port`). It connects within `wait` on first use,
-/// and again after every break. `cluster` is Milvus' name of the cluster.
-pub fn dial(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Result<NodeChannel, Error> {
-    let channel = endpoint(address, wait)?.tcp_nodelay(true).connect_lazy();
-    Ok(InterceptedService::new(channel, TargetHeaders::new(cluster, server_id, None)))
+/// and again after every break.
+pub fn dial(cluster: &MilvusCluster, server_id: i64, address: &str, wait: Duration) -> Result<NodeChannel, Error> {
+    let channel = endpoint(address)?.connect_with_connector_lazy(cluster.tls.service(wait, open_socket));
+    Ok(InterceptedService::new(channel, TargetHeaders::new(&cluster.name, server_id, None)))
 }
 
 /// Like [`dial`], for the orders of one leader term to a node that obeys any caller. The connection is reset when its
 /// last clone is dropped. After an ordinary close the kernel would still deliver the orders that wait in the socket.
-pub fn dial_for_term(cluster: &str, server_id: i64, address: &str, wait: Duration) -> Result<NodeChannel, Error> {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    #[cfg(target_os = "linux")]
-    connector.set_tcp_user_timeout(Some(UNDELIVERED_MAX));
+pub fn dial_for_term(
+    cluster: &MilvusCluster,
+    server_id: i64,
+    address: &str,
+    wait: Duration,
+) -> Result<NodeChannel, Error> {
     let (owner, owned) = watch::channel(());
-    let endpoint = endpoint(address, wait)?.executor(ConnectionTasks(owned));
-    let channel = endpoint.connect_with_connector_lazy(connector.map_result(reset_on_close));
-    Ok(InterceptedService::new(channel, TargetHeaders::new(cluster, server_id, Some(owner))))
+    let endpoint = endpoint(address)?.executor(ConnectionTasks(owned));
+    let channel = endpoint.connect_with_connector_lazy(cluster.tls.service(wait, open_resetting_socket));
+    Ok(InterceptedService::new(channel, TargetHeaders::new(&cluster.name, server_id, Some(owner))))
 }
 
-fn endpoint(address: &str, wait: Duration) -> Result<Endpoint, Error> {
+fn endpoint(address: &str) -> Result<Endpoint, Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
-        .connect_timeout(wait)
         .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT))
 }
 
-fn reset_on_close(
-    connected: Result<TokioIo<TcpStream>, impl Into<tower::BoxError>>,
-) -> Result<TokioIo<TcpStream>, tower::BoxError> {
-    let socket = connected.map_err(Into::into)?;
-    socket.inner().set_zero_linger()?;
+async fn open_resetting_socket(address: String) -> io::Result<TcpStream> {
+    let socket = open_socket(address).await?;
+    rustix::net::sockopt::set_tcp_user_timeout(&socket, UNDELIVERED_MS_MAX)?;
+    socket.set_zero_linger()?;
     Ok(socket)
 }
 

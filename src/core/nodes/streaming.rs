@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::milvus_channel::{NodeChannel, dial};
+use super::milvus_channel::{MilvusCluster, NodeChannel, dial};
 use super::streaming_error::streaming_error;
 use crate::limits;
 use crate::pb::store;
@@ -33,8 +33,7 @@ pub enum NodeError {
 
 /// Connections to streaming nodes. Each node has one, which is opened on first use.
 pub struct Nodes {
-    /// Milvus' name of the cluster.
-    cluster: String,
+    cluster: MilvusCluster,
     links: Mutex<BTreeMap<i64, NodeConnection>>,
     /// Nodes that seem to have exited, although their sessions may still exist. Their logs fence.
     exited: Mutex<BTreeSet<i64>>,
@@ -53,7 +52,7 @@ struct NodeConnection {
 type Client = StreamingNodeManagerServiceClient<NodeChannel>;
 
 impl Nodes {
-    pub fn new(cluster: String) -> Self {
+    pub fn new(cluster: MilvusCluster) -> Self {
         Nodes { cluster, links: Mutex::default(), exited: Mutex::default() }
     }
 

@@ -3,7 +3,9 @@
 pub mod backoff;
 pub mod boot_id;
 pub mod host_stats;
+pub mod manuals;
 pub mod metrics;
+mod repeats;
 pub mod shutdown;
 pub mod telemetry;
 pub mod throttle;

@@ -6,8 +6,11 @@ use std::sync::OnceLock;
 
 use thiserror::Error;
 use tracing_subscriber::filter::{EnvFilter, ParseError};
+use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
+use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
+use super::repeats::Repeats;
 use crate::config::{Log, LogFormat};
 
 /// Log targets of released versions, and where their code is now.
@@ -31,6 +34,9 @@ const MOVED: &[(&str, &str)] = &[
     ("roost_datacoord::scalar", "roost_datacoord::index::scalar"),
 ];
 
+/// openraft logs each failed attempt, and a stop as an error. Roost logs what they amount to. A later directive wins.
+const QUIET: &str = "openraft=off";
+
 type Reload = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
 /// Replaces the filter. Each statement caches whether it is disabled, so only enabled ones take the filter's lock.
@@ -44,7 +50,7 @@ pub enum Error {
     Filter(#[from] ParseError),
     /// Logging was already started in this process.
     #[error("cannot start logging: {0}")]
-    Installed(Box<dyn std::error::Error + Send + Sync>),
+    Installed(#[from] TryInitError),
     /// The filter can no longer be reached.
     #[error("cannot change the log level: {0}")]
     Reload(#[from] reload::Error),
@@ -59,13 +65,13 @@ pub fn init(log: &Log) -> Result<(), Error> {
             // Colours are for terminals, not for files.
             let builder = builder.with_ansi(io::stderr().is_terminal()).with_filter_reloading();
             let handle = builder.reload_handle();
-            builder.try_init().map_err(Error::Installed)?;
+            builder.finish().with(Repeats::default()).try_init()?;
             Box::new(move |filter| handle.reload(filter))
         }
         LogFormat::Json => {
             let builder = builder.json().flatten_event(true).with_current_span(true).with_filter_reloading();
             let handle = builder.reload_handle();
-            builder.try_init().map_err(Error::Installed)?;
+            builder.finish().with(Repeats::default()).try_init()?;
             Box::new(move |filter| handle.reload(filter))
         }
     };
@@ -86,7 +92,7 @@ pub fn filter(directives: &str) -> Result<EnvFilter, ParseError> {
     let in_crates: Vec<String> = given.clone().flat_map(in_crates).collect();
     let moved = in_crates.iter().map(String::as_str).chain(given).flat_map(in_new_places);
     let implied: String = moved.chain(in_crates.iter().cloned()).map(|directive| directive + ",").collect();
-    EnvFilter::builder().parse(implied + directives)
+    EnvFilter::builder().parse(format!("{QUIET},{implied}{directives}"))
 }
 
 fn in_crates(directive: &str) -> Vec<String> {
@@ -119,6 +125,15 @@ mod tests {
             assert!(!enabled!(target: "roost_streamingcoord::balancer", Level::ERROR));
             assert!(enabled!(target: "roost_streamingcoord::broadcast", Level::INFO));
         });
+    }
+
+    #[test]
+    fn openraft_logs_only_if_it_is_named() {
+        for (directives, expected) in [("debug", false), ("info,openraft=warn", true)] {
+            let subscriber = tracing_subscriber::fmt().with_env_filter(filter(directives).unwrap()).finish();
+            let logs = || enabled!(target: "openraft::core", Level::WARN);
+            assert_eq!(tracing::subscriber::with_default(subscriber, logs), expected, "{directives}");
+        }
     }
 
     #[test]

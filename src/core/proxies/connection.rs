@@ -18,7 +18,7 @@ use super::statuses::ProxyLine;
 use crate::cluster::leader::Leader;
 use crate::cluster::leader::tso::Oracle;
 use crate::limits;
-use crate::nodes::milvus_channel::{NodeChannel, dial};
+use crate::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial};
 use crate::nodes::proxy::Session;
 use crate::pb::common::{self, MsgBase, MsgType};
 use crate::pb::proxy::proxy_client::ProxyClient;
@@ -35,8 +35,7 @@ const CACHE_REFRESH: i32 = 7;
 pub struct Shared {
     pub oracle: Arc<Oracle>,
     pub departed: Arc<DroppedNames>,
-    /// Milvus' name of the cluster, which its processes send with each call.
-    pub cluster: String,
+    pub cluster: MilvusCluster,
 }
 
 /// A registered proxy with its pending invalidations and rates.
@@ -198,7 +197,7 @@ impl ProxyConnection {
         }
     }
 
-    fn client(&self, cluster: &str) -> Result<Client, tonic::transport::Error> {
+    fn client(&self, cluster: &MilvusCluster) -> Result<Client, tonic::transport::Error> {
         let Session { id, address, .. } = &self.session;
         Ok(ProxyClient::new(dial(cluster, *id, address, limits::PROXY_CALL_WAIT)?))
     }

@@ -6,7 +6,6 @@ mod copy;
 pub mod pages;
 mod resume;
 pub mod store;
-pub mod tls;
 
 use std::path::PathBuf;
 
@@ -16,6 +15,7 @@ use serde::Serialize;
 use super::connect::{Endpoint, parse_secret};
 use super::exit::Failure;
 use super::output::{Report, facts, warn};
+use super::tls::EtcdTlsArgs;
 use super::{Context, migration};
 use copy::Copy;
 use store::{Credentials, Store};
@@ -30,7 +30,7 @@ To continue an interrupted copy, repeat the same command: the state file contain
 the source's writers first, because later writes are not copied.";
 
 const JSON: &str = "\
---timeout limits each wait for a server, not the whole copy. TLS is not supported.
+--timeout limits each wait for a server, not the whole copy.
 JSON: {\"from\", \"to\", \"prefix\", \"revision\", \"keys\", \"bytes\", \"leased_keys_left_out\",
        \"leased_bytes_left_out\", \"target_keys_before\", \"dry_run\", \"resumed\", \"blake3\": null in a dry run}";
 
@@ -94,6 +94,8 @@ struct EtcdArgs {
         value_parser = parse_secret
     )]
     password: Option<String>,
+    #[command(flatten)]
+    tls: EtcdTlsArgs,
 }
 
 /// The keys to copy, and how to copy them.
@@ -117,20 +119,24 @@ pub struct Options {
 }
 
 impl EtcdArgs {
-    fn store(self, context: &Context) -> Store {
+    fn store(self, context: &Context) -> Result<Store, Failure> {
         if self.user.is_none() && self.password.as_ref().is_some_and(|password| !password.is_empty()) {
             warn("the password for the etcd has no effect without --user");
         }
         let credentials = self.user.zip(self.password).map(|(name, password)| Credentials { name, password });
-        Store::new("etcd", "--user and --password", self.endpoints, credentials, context.dialer.timeout)
+        let tls = self.tls.connector(&self.endpoints)?;
+        Ok(Store::new("etcd", "--user and --password", self.endpoints, credentials, context.dialer.timeout)
+            .with_tls(tls))
     }
 }
 
 /// Returns Roost's side of a copy. Its etcd API has one account, whose password is the cluster's secret.
-fn roost(context: &Context, endpoints: Vec<Endpoint>) -> Store {
+fn roost(context: &Context, endpoints: Vec<Endpoint>) -> Result<Store, Failure> {
     let secret = context.secret.clone().filter(|secret| !secret.is_empty());
     let credentials = secret.map(|password| Credentials { name: "root".to_owned(), password });
-    Store::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, context.dialer.timeout)
+    let tls = context.dialer.tls.connector(&endpoints)?;
+    let store = Store::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, context.dialer.timeout);
+    Ok(store.with_tls(tls))
 }
 
 pub async fn import(context: &Context, command: Import) -> Result<(), Failure> {
@@ -138,7 +144,7 @@ pub async fn import(context: &Context, command: Import) -> Result<(), Failure> {
         Import::Etcd(args) => args,
         Import::Milvus(args) => return migration::import::run(context, args).await,
     };
-    let (from, to) = (args.etcd.store(context), roost(context, args.to));
+    let (from, to) = (args.etcd.store(context)?, roost(context, args.to)?);
     run(context, from, to, args.options, "roostctl-import-etcd.state").await
 }
 
@@ -147,7 +153,7 @@ pub async fn export(context: &Context, command: Export) -> Result<(), Failure> {
         Export::Etcd(args) => args,
         Export::Milvus(args) => return migration::export::run(context, args).await,
     };
-    let (from, to) = (roost(context, args.from), args.etcd.store(context));
+    let (from, to) = (roost(context, args.from)?, args.etcd.store(context)?);
     run(context, from, to, args.options, "roostctl-export-etcd.state").await
 }
 

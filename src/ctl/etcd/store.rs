@@ -10,8 +10,8 @@ use tonic::{Code, Request, Response, Status};
 
 use super::super::connect::Endpoint;
 use super::super::exit::{self, Failure};
-use super::tls::Tls;
 use crate::limits;
+use crate::tls;
 use roost_core::pb::etcd::api::auth_client::AuthClient;
 use roost_core::pb::etcd::api::kv_client::KvClient;
 use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
@@ -20,6 +20,7 @@ use roost_core::pb::etcd::api::{
     AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
     StatusResponse, TxnRequest,
 };
+use roost_core::tls::Connector;
 
 /// Maximum size of a reply. A larger page is requested again with fewer keys.
 const CTL_COPY_REPLY_BYTES_MAX: usize = 256 << 20;
@@ -60,7 +61,7 @@ pub struct Store {
     hint: &'static str,
     endpoints: Vec<Endpoint>,
     credentials: Option<Credentials>,
-    tls: Option<Tls>,
+    tls: Connector,
     timeout: Duration,
     tried: usize,
     session: Option<Session>,
@@ -80,10 +81,10 @@ impl Store {
         credentials: Option<Credentials>,
         timeout: Duration,
     ) -> Self {
-        Store { kind, hint, endpoints, credentials, tls: None, timeout, tried: 0, session: None }
+        Store { kind, hint, endpoints, credentials, tls: Connector::default(), timeout, tried: 0, session: None }
     }
 
-    pub fn with_tls(self, tls: Option<Tls>) -> Self {
+    pub fn with_tls(self, tls: Connector) -> Self {
         Store { tls, ..self }
     }
 
@@ -169,18 +170,8 @@ impl Store {
         }
         let unreachable = |why: String| Status::unavailable(why);
         let until = deadline.min(Instant::now() + limits::CTL_PROBE_TIMEOUT);
-        let endpoint = Channel::from_shared(format!("http://{}", self.endpoint()))
-            .map_err(|error| unreachable(error.to_string()))?
-            .connect_timeout(limits::CTL_PROBE_TIMEOUT)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(limits::CTL_KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(limits::CTL_KEEP_ALIVE_TIMEOUT);
         let opened = timeout_at(until, async {
-            let connected = match &self.tls {
-                Some(tls) => tls.connect(&endpoint).await,
-                None => endpoint.connect().await,
-            };
-            let channel = connected.map_err(|error| unreachable(exit::cause(&error)))?;
+            let channel = tls::open(&self.tls, self.endpoint()).await.map_err(unreachable)?;
             let token = match &self.credentials {
                 Some(credentials) => token(channel.clone(), credentials).await?,
                 None => None,

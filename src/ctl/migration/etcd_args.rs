@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::BufReader;
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use roost_core::config::unquoted;
 use roost_core::pb::etcd::api::{RangeRequest, ResponseHeader};
@@ -11,29 +10,13 @@ use roost_core::pb::etcd::api::{RangeRequest, ResponseHeader};
 use crate::Context;
 use crate::connect::Endpoint;
 use crate::etcd::store::{Credentials, Store};
-use crate::etcd::tls::Tls;
 use crate::exit::Failure;
 use crate::output::warn;
+use crate::tls::EtcdTlsArgs;
 use crate::user::first_line;
 
 const PASSWORD_VARIABLE: &str = "ROOSTCTL_ETCD_PASSWORD";
 const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD_PASSWORD";
-
-/// An address as in Milvus' `etcd.endpoints`.
-#[derive(Clone, Debug)]
-pub struct Address {
-    endpoint: Endpoint,
-    needs_tls: bool,
-}
-
-impl FromStr for Address {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let secured = text.trim().strip_prefix("https://");
-        Ok(Address { endpoint: secured.unwrap_or(text).parse()?, needs_tls: secured.is_some() })
-    }
-}
 
 /// The command has the option `--etcd` with the addresses.
 #[derive(clap::Args, Debug)]
@@ -44,26 +27,14 @@ pub struct Login {
     /// Read the password from the first line of this file
     #[arg(long, value_name = "FILE", requires = "etcd_user")]
     etcd_password_file: Option<PathBuf>,
-    /// Use TLS, and trust the authorities in this PEM file
-    #[arg(long, value_name = "FILE")]
-    etcd_cacert: Option<PathBuf>,
-    /// The client's certificate, as PEM
-    #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
-    etcd_cert: Option<PathBuf>,
-    /// The key of the client's certificate, as PEM
-    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
-    etcd_key: Option<PathBuf>,
+    #[command(flatten)]
+    tls: EtcdTlsArgs,
 }
 
 impl Login {
     /// Reads the files. The store connects with its first call.
-    pub fn store(&self, context: &Context, addresses: Vec<Address>) -> Result<Store, Failure> {
-        let client = self.etcd_cert.as_deref().zip(self.etcd_key.as_deref());
-        let tls = self.etcd_cacert.as_deref().map(|authorities| Tls::load(authorities, client)).transpose()?;
-        if tls.is_none() && addresses.iter().any(|address| address.needs_tls) {
-            return Err(Failure::Usage("an address with https:// needs --etcd-cacert".to_owned()));
-        }
-        let endpoints = addresses.into_iter().map(|address| address.endpoint).collect();
+    pub fn store(&self, context: &Context, endpoints: Vec<Endpoint>) -> Result<Store, Failure> {
+        let tls = self.tls.connector(&endpoints)?;
         Ok(Store::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, context.dialer.timeout).with_tls(tls))
     }
 

@@ -9,10 +9,11 @@ use roost_migration::source::{SortedKeys, Sorter, State, temporary_file};
 use roost_migration::{Report, Target};
 
 use super::calls::{Call, Calls};
-use super::etcd_args::{self, Address, Login};
+use super::etcd_args::{self, Login};
 use super::of_file;
 use super::summary::{Outcome, Summary};
 use super::target::{Content, Etcd};
+use crate::connect::Endpoint;
 use crate::exit::Failure;
 use crate::output::note;
 use crate::{Context, config, snapshot};
@@ -34,7 +35,7 @@ with Roost, use `roostctl gc release`";
 pub struct Args {
     /// Client addresses of the etcd for Milvus
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
-    etcd: Vec<Address>,
+    etcd: Vec<Endpoint>,
     /// Only report what an export would do
     #[arg(long)]
     dry_run: bool,

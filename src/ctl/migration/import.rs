@@ -11,12 +11,13 @@ use roost_migration::Meta;
 
 use super::batches::Batches;
 use super::calls::{Call, Calls};
-use super::etcd_args::{Address, Login};
+use super::etcd_args::Login;
 use super::meter::Meter;
 use super::source::Source;
 use super::status;
 use super::summary::{Outcome, Summary};
 use crate::confirm::confirm;
+use crate::connect::Endpoint;
 use crate::exit::{Failure, one_line};
 use crate::output::note;
 use crate::view::hex;
@@ -47,7 +48,7 @@ pub fn help() -> String {
 pub struct Args {
     /// Client addresses of Milvus' etcd
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    etcd: Vec<Address>,
+    etcd: Vec<Endpoint>,
     /// A file of `etcdctl snapshot save`
     #[arg(long, value_name = "FILE", conflicts_with = "Login")]
     snapshot: Option<PathBuf>,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use roost_core::cluster::replica::Replica;
-use roost_core::nodes::milvus_channel::dial_for_term;
+use roost_core::nodes::milvus_channel::{MilvusCluster, dial_for_term};
 use roost_core::pb::store::{self, WorkerRole};
 use tokio::sync::{Notify, oneshot};
 
@@ -36,8 +36,7 @@ const SLOTS_INTERVAL: Duration = Duration::from_millis(100);
 /// Assigns tasks to data nodes.
 pub(crate) struct DataNodes {
     replica: Arc<dyn Replica>,
-    /// The cluster's name in Milvus.
-    cluster: String,
+    cluster: MilvusCluster,
     known: Mutex<BTreeMap<i64, DataNode>>,
     waiting: Mutex<BTreeMap<Position, Waiting>>,
     /// Notified when a task starts to wait.
@@ -74,7 +73,7 @@ impl Drop for QueueGuard<'_> {
 }
 
 impl DataNodes {
-    pub(crate) fn new(replica: Arc<dyn Replica>, cluster: String) -> Arc<Self> {
+    pub(crate) fn new(replica: Arc<dyn Replica>, cluster: MilvusCluster) -> Arc<Self> {
         let (known, waiting) = (Mutex::default(), Mutex::default());
         Arc::new(DataNodes { replica, cluster, known, waiting, asked: Notify::new(), abandoned: Abandoned::default() })
     }
@@ -179,7 +178,7 @@ impl DataNodes {
             return Some(node.clone());
         }
         let channel = dial_for_term(&self.cluster, worker.id, &worker.address, limits::DATA_NODE_WAIT).ok()?;
-        let (id, revision, cluster) = (worker.id, worker.created_revision, self.cluster.clone());
+        let (id, revision, cluster) = (worker.id, worker.created_revision, self.cluster.name.clone());
         let node = DataNode { id, revision, cluster, channel };
         known.insert(id, node.clone());
         Some(node)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use roost_core::cluster::replica::Replica;
-use roost_core::nodes::milvus_channel::dial;
+use roost_core::nodes::milvus_channel::{MilvusCluster, dial};
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::query::GetDataDistributionRequest;
 use roost_core::pb::query::query_node_client::QueryNodeClient;
@@ -36,8 +36,7 @@ pub(super) trait Loaded: Send + Sync {
 /// The registered query nodes.
 pub(super) struct QueryNodes {
     pub replica: Arc<dyn Replica>,
-    /// The cluster's name in Milvus.
-    pub cluster: String,
+    pub cluster: MilvusCluster,
 }
 
 #[async_trait]

@@ -101,7 +101,7 @@ impl Task<'_> {
         if (earlier.node, earlier.task_id()) != (node.id, subject.task.task_id()) {
             self.shared.nodes.abandon(earlier.node, earlier.node_revision, order::dropped_name(&earlier));
         }
-        let request = order::order(&subject, slots, &self.shared.cluster, &self.shared.config.get());
+        let request = order::order(&subject, slots, &self.shared.cluster.name, &self.shared.config.get());
         node.create(&request, &order::name(&subject.task)).await?;
         self.follow(&subject, &node).await
     }

@@ -68,7 +68,7 @@ impl Shared {
         if task.kind() == TaskKind::L0Compaction && subject.has_v3() {
             return Err(Stopped::Failed("the deletes concern a segment of storage V3".to_owned()));
         }
-        let order = subject.order(&task, slots, &self.cluster, &subject.config.object_storage);
+        let order = subject.order(&task, slots, &self.cluster.name, &subject.config.object_storage);
         node.create(&order, &name(&task)).await?;
         self.follow(&task, &node, false).await
     }

@@ -43,6 +43,7 @@ use roost_core::cluster::leader::clock::{Clock, SystemClock};
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::replica::{self, Replica};
 use roost_core::config::{LiveConfig, SegmentPolicy};
+use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::nodes::proxy;
 use roost_core::state::View;
 use tokio::sync::{mpsc, oneshot};
@@ -65,8 +66,7 @@ pub struct ServingTask {
     clock: Arc<dyn Clock>,
     pub board: Arc<ServingStatus>,
     place: proxy::SessionFolder,
-    /// The cluster's name in Milvus, which its processes send to each other.
-    pub cluster: String,
+    pub cluster: MilvusCluster,
     /// The prefix of all paths in the object store (Milvus: minio.rootPath).
     files: String,
     pub(super) config: LiveConfig,
@@ -77,14 +77,20 @@ pub struct ServingTask {
 }
 
 impl ServingTask {
-    /// `root` is Milvus' etcd.rootPath, `cluster` is the cluster's name in Milvus, and `files` is minio.rootPath.
-    pub fn new(replica: Arc<dyn Replica>, root: &str, cluster: &str, files: &str, config: LiveConfig) -> Arc<Self> {
+    /// `root` is Milvus' etcd.rootPath, and `files` is minio.rootPath.
+    pub fn new(
+        replica: Arc<dyn Replica>,
+        root: &str,
+        cluster: &MilvusCluster,
+        files: &str,
+        config: LiveConfig,
+    ) -> Arc<Self> {
         Arc::new(ServingTask {
             replica,
             clock: Arc::new(SystemClock::default()),
             board: Arc::default(),
             place: proxy::SessionFolder::under(root),
-            cluster: cluster.to_owned(),
+            cluster: cluster.clone(),
             files: files.to_owned(),
             config,
             late_loads_wait: LATE_LOADS_WAIT,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
 use roost_core::error::code::INTERNAL;
-use roost_core::nodes::milvus_channel::{NodeChannel, dial, dial_for_term};
+use roost_core::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial, dial_for_term};
 use roost_core::pb::common::{self, MsgBase};
 use roost_core::pb::query::GetDataDistributionRequest;
 use roost_core::pb::query::query_node_client::QueryNodeClient;
@@ -97,7 +97,7 @@ pub fn is_streamer(worker: &Worker) -> bool {
 }
 
 /// Connects to a query node. Returns `None` if its address is invalid.
-pub fn connect(cluster: &str, worker: &Worker) -> Option<Client> {
+pub fn connect(cluster: &MilvusCluster, worker: &Worker) -> Option<Client> {
     dial(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok().map(client)
 }
 
@@ -108,7 +108,7 @@ fn client(channel: NodeChannel) -> Client {
 }
 
 impl Node {
-    pub fn new(cluster: &str, worker: Worker) -> Self {
+    pub fn new(cluster: &MilvusCluster, worker: Worker) -> Self {
         let now = Instant::now();
         Node {
             channel: dial_for_term(cluster, worker.id, &worker.address, QUERY_NODE_CONNECT_WAIT).ok(),

@@ -169,7 +169,7 @@ mod tests {
         let keeper = WindowExtender::new(oracle.clone(), clocks);
         tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
         let cache = MetadataCache::new(replica.clone(), &roost_core::config::Cache::default());
-        Catalog::new(Metastore::new(replica, proposer, oracle, Default::default()), cache, "by-dev")
+        Catalog::new(Metastore::new(replica, proposer, oracle, Default::default()), cache, &"by-dev".into())
     }
 
     fn asked<T>(sequence: u64, message: T) -> CallContext<T> {

@@ -83,7 +83,7 @@ pub(super) async fn other<S>(ingress: &Ingress, inner: S, request: Request<Body>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
-    let (is_http1, source) = (request.version() < Version::HTTP_2, source(&request));
+    let (is_grpc, source) = (is_grpc(&request), source(&request));
     let path = request.uri().path().to_owned();
     let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
     let mut ticket = ingress.others.enter(None);
@@ -98,9 +98,14 @@ where
     if grpc_code(answer.headers()) != Code::Unimplemented as i32 {
         return answer;
     }
-    if is_http1 {
-        // An HTTP/1 client would take a gRPC error for a success.
+    if !is_grpc {
+        // Such a client would take a gRPC error for a success.
         return plain(StatusCode::NOT_FOUND);
     }
     Status::unimplemented(format!("Roost {} does not serve {path} on this port", crate::BUILD)).into_http()
+}
+
+fn is_grpc(request: &Request<Body>) -> bool {
+    let content = request.headers().get(http::header::CONTENT_TYPE);
+    request.version() == Version::HTTP_2 && content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }

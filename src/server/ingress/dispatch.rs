@@ -172,7 +172,7 @@ impl Ingress {
         let known = self.methods.get(request.uri().path());
         let Some(method) = known.filter(|method| method.for_clients || side == Side::Internal) else {
             return match &self.clients.data_plane {
-                Some(plane) if side == Side::Client && rest::is_rest(&request) => {
+                Some(plane) if side == Side::Client && rest::is_path(request.uri().path()) => {
                     rest::serve(self, plane, self.clients.guard.as_deref(), request).await
                 }
                 _ => anonymous::other(self, inner, request).await,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::{Method as Verb, Request, Response, StatusCode, Version, header};
+use http::{Method as Verb, Request, Response, StatusCode, header};
 use roost_core::access::{Credential, Guard};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
@@ -45,11 +45,7 @@ impl Default for Unverified {
     }
 }
 
-/// Returns whether this is a request of Milvus' REST API.
-pub(super) fn is_rest(request: &Request<Body>) -> bool {
-    request.version() < Version::HTTP_2 && is_path(request.uri().path())
-}
-
+/// Returns whether this is a path of Milvus' REST API. With TLS, its clients choose HTTP/2 too.
 pub(super) fn is_path(path: &str) -> bool {
     REST.iter().any(|prefix| path.starts_with(prefix))
 }

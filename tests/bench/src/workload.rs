@@ -20,6 +20,7 @@ mod restart;
 mod root_coord;
 mod streaming;
 mod timestamps;
+mod tls;
 mod watch;
 mod writes;
 
@@ -74,10 +75,12 @@ pub enum Workload {
     QueryCoord,
     /// The import of a Milvus with a million segments: time, memory, growth. Roost only.
     Migration,
+    /// Puts with TLS from the clients and between the nodes, compared with plain puts. Roost only.
+    Tls,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 20] = [
+    pub const ALL: [Workload; 21] = [
         Workload::Machine,
         Workload::Writes,
         Workload::FullLog,
@@ -98,6 +101,7 @@ impl Workload {
         Workload::DataCoord,
         Workload::QueryCoord,
         Workload::Migration,
+        Workload::Tls,
     ];
 
     /// Returns whether the duration does not decrease with the size.
@@ -148,7 +152,8 @@ impl Workload {
             Workload::DataCoord if side == Side::Roost => data_coord::run(lab).await,
             Workload::QueryCoord if side == Side::Roost => query_coord::run(lab).await,
             Workload::Migration if side == Side::Roost => migration::run(lab).await,
-            Workload::DataCoord | Workload::QueryCoord | Workload::Migration => Ok(Vec::new()),
+            Workload::Tls if side == Side::Roost => tls::run(lab).await,
+            Workload::DataCoord | Workload::QueryCoord | Workload::Migration | Workload::Tls => Ok(Vec::new()),
         }
     }
 }

@@ -186,6 +186,9 @@ pub struct Run {
     /// Copy the bytes that each connection to a node receives into a file of this folder, named NODEPORT-PEERPORT
     #[arg(long, value_name = "DIR")]
     pub record: Option<PathBuf>,
+    /// The nodes accept only TLS, with the folder `milvus` of `roostctl cert create`; their own calls stay plain
+    #[arg(long, value_name = "DIR")]
+    pub tls: Option<PathBuf>,
     /// The IP address of the nodes
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     pub listen: IpAddr,

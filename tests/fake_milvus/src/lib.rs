@@ -114,6 +114,7 @@ async fn simulate(run: Run) -> io::Result<()> {
     let store = Store::new(run.store_root.clone(), run.store.clone());
     let world = World::new(wals.clone(), store, run.endpoints.clone(), run.secret.as_deref());
     let ways = Ways::of(&run);
+    let tls = run.tls.as_deref().map_or(Ok(None), wire::acceptor)?;
     let mut nodes = Vec::new();
     for (role, number) in roles(&run)?.into_iter().zip(1..) {
         let port = port(&run, role, number).ok_or_else(|| io::Error::other("there are not so many ports"))?;
@@ -121,6 +122,7 @@ async fn simulate(run: Run) -> io::Result<()> {
         let registrar = Registrar { registration: registration(&run, role), way: ways.take(run.register, number) };
         let mut node = Node::new(number, listener.local_addr()?, world.clone(), registrar);
         node.recording.clone_from(&run.record);
+        node.tls.clone_from(&tls);
         node.advertised = run.advertised.get(nodes.len()).copied();
         let node = Arc::new(node);
         tokio::spawn(node.clone().run(listener));

@@ -31,6 +31,7 @@ use roost_core::pb::sim::{self, Knobs, Metrics, Power};
 use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
 use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
 use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
+use roost_core::tls::Acceptor;
 
 /// Bytes of a message on the wire, and of a reply.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -55,6 +56,7 @@ pub struct Node {
     violations: Mutex<Vec<String>>,
     /// The folder for copies of what its connections receive.
     pub recording: Option<PathBuf>,
+    pub tls: Option<Arc<Acceptor>>,
     /// The address that it registers, if that is not its own.
     pub advertised: Option<SocketAddr>,
 }
@@ -95,6 +97,7 @@ impl Node {
             leave,
             violations,
             recording: None,
+            tls: None,
             advertised: None,
         }
     }
@@ -346,7 +349,8 @@ impl Node {
             Role::Proxy => server.accept_http1(true).add_routes(proxy::routes(&self)),
             _ => server.add_service(QueryNodeServer::new(component)),
         };
-        serving.serve_with_incoming(wire::incoming(listener, self.current.subscribe(), self.recording.clone())).await
+        let connections = wire::incoming(listener, self.current.subscribe(), self.recording.clone(), self.tls.clone());
+        serving.serve_with_incoming(connections).await
     }
 
     /// It is known to the coordinator under this id.

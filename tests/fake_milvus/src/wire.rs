@@ -3,12 +3,14 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use futures::Stream;
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use roost_core::config::{Tls, TlsMode};
+use roost_core::tls::{self, Acceptor, Links};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -31,26 +33,47 @@ pub fn incoming(
     listener: TcpListener,
     current: watch::Receiver<Current>,
     recording: Option<PathBuf>,
+    acceptor: Option<Arc<Acceptor>>,
 ) -> impl Stream<Item = io::Result<Wire>> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let state = (listener, current, slots, recording);
-    futures::stream::unfold(state, |(listener, current, slots, recording)| async move {
+    let accepted = futures::stream::unfold((listener, slots), |(listener, slots)| async move {
         // The semaphore is never closed; an error of accept ends the node's server, which is then started again.
         let slot = slots.clone().acquire_owned().await.ok()?;
-        let accepted = listener.accept().await.and_then(|(stream, peer)| {
-            // A latency matter only.
-            let _ = stream.set_nodelay(true);
-            let name = format!("{}-{}", stream.local_addr()?.port(), peer.port());
-            let copy = recording.as_ref().map(|folder| File::create(folder.join(name))).transpose()?;
-            Ok(Wire { copy, ..Wire::new(stream, current.clone(), slot) })
-        });
-        Some((accepted, (listener, current, slots, recording)))
+        Some((listener.accept().await.map(|(socket, _)| (socket, slot)), (listener, slots)))
+    });
+    let secured = accepted.map_ok(move |(socket, slot)| {
+        secure(socket, acceptor.clone()).map(|stream| Ok(stream.ok().map(|stream| (stream, slot))))
+    });
+    secured.try_buffer_unordered(CONNECTIONS_MAX).try_filter_map(futures::future::ok).map(move |secured| {
+        let (stream, slot) = secured?;
+        let copy = recording.as_ref().map(|folder| File::create(folder.join(ports(stream.socket())))).transpose()?;
+        Ok(Wire { copy, ..Wire::new(stream, current.clone(), slot) })
     })
+}
+
+fn ports(socket: &TcpStream) -> String {
+    [socket.local_addr(), socket.peer_addr()].map(|end| end.map_or(0, |end| end.port()).to_string()).join("-")
+}
+
+async fn secure(socket: TcpStream, acceptor: Option<Arc<Acceptor>>) -> io::Result<tls::Stream> {
+    // A latency matter only.
+    let _ = socket.set_nodelay(true);
+    match acceptor {
+        Some(acceptor) => acceptor.accept(socket).await,
+        None => Ok(tls::Stream::Plain(socket)),
+    }
+}
+
+/// Like Milvus' own, it takes no plain connection.
+pub fn acceptor(folder: &Path) -> io::Result<Option<Arc<Acceptor>>> {
+    let [certificate, key, authority] = ["milvus.crt", "milvus.key", "ca.crt"].map(|name| Some(folder.join(name)));
+    let settings = Tls { mode: Some(TlsMode::Require), certificate, key, authority, ..Tls::default() };
+    Ok(Links::load(&settings).map_err(io::Error::other)?.internal.acceptor)
 }
 
 /// One connection.
 pub struct Wire {
-    stream: TcpStream,
+    stream: tls::Stream,
     life: u64,
     current: watch::Receiver<Current>,
     /// Ends with the next change.
@@ -61,7 +84,7 @@ pub struct Wire {
 }
 
 impl Wire {
-    fn new(stream: TcpStream, current: watch::Receiver<Current>, slot: OwnedSemaphorePermit) -> Self {
+    fn new(stream: tls::Stream, current: watch::Receiver<Current>, slot: OwnedSemaphorePermit) -> Self {
         let life = current.borrow().life;
         let change = changed(current.clone());
         Wire { stream, life, current, change, copy: None, _slot: slot }
@@ -96,7 +119,7 @@ impl Connected for Wire {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
+        self.stream.socket().connect_info()
     }
 }
 

@@ -48,7 +48,17 @@ impl Life {
     }
 
     /// `nodes_root` is the nodes' root path in the bucket that the settings name. Without it, the store is local.
-    pub async fn begin_in_bucket(mut settings: Settings, session_s: u32, nodes_root: Option<&str>) -> Self {
+    pub async fn begin_in_bucket(settings: Settings, session_s: u32, nodes_root: Option<&str>) -> Self {
+        Self::begin_with_flags(settings, session_s, nodes_root, &[]).await
+    }
+
+    /// The flags are for the simulated nodes.
+    pub async fn begin_with_flags(
+        mut settings: Settings,
+        session_s: u32,
+        nodes_root: Option<&str>,
+        flags: &[String],
+    ) -> Self {
         let store = tempfile::Builder::new().prefix("roost-store-").tempdir().unwrap();
         let root = store.path().display().to_string();
         settings.extend(enabled());
@@ -74,6 +84,7 @@ impl Life {
             format!("--store-root={nodes_root}"),
             format!("--ttl={session_s}"),
         ]);
+        arguments.extend_from_slice(flags);
         let program = &program("roost-sim");
         let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
         soon("the streaming nodes have all channels", async || {

@@ -25,6 +25,7 @@ mod operator;
 mod partitions;
 mod root_path;
 mod tasks;
+mod tls;
 mod undrop;
 
 use std::collections::BTreeMap;

@@ -59,7 +59,7 @@ pub(in crate::config) fn shown_value(key: &Key, setting: &str, form: Form, text:
         // A computed setting has the key's value only if its default is the shipped one.
         Form::Computed(_) => {
             let is_same = match default_of(setting) {
-                Value::Null => !setting.ends_with("_ms") && !setting.ends_with("_bytes"),
+                Value::Null => !["_ms", "_bytes", ".mode"].iter().any(|end| setting.ends_with(end)),
                 Value::String(default) => default == key.shipped,
                 default => equal(&default.to_string(), key.shipped),
             };

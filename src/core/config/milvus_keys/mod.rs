@@ -20,6 +20,7 @@ mod report;
 mod root;
 mod shared;
 mod streaming;
+mod tls;
 mod translate;
 mod yaml;
 
@@ -34,6 +35,7 @@ pub use translate::Translated;
 
 const TABLE: &[&[Key]] = &[
     shared::KEYS,
+    tls::KEYS,
     root::KEYS,
     quota::KEYS,
     protections::KEYS,

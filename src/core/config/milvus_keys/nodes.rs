@@ -125,7 +125,6 @@ pub(super) const KEYS: &[Key] = &[
     Key::for_nodes("proxy.http.enableWebUI", "true"),
     Key::for_nodes("proxy.http.hstsIncludeSubDomains", "false"),
     Key::for_nodes("proxy.http.hstsMaxAge", "31536000"),
-    Key::for_nodes("proxy.http.port", ""),
     Key::for_nodes("proxy.http.requestTimeoutMs", "30000"),
     Key::for_nodes("proxy.internalPort", "19529"),
     Key::for_nodes("proxy.ip", ""),

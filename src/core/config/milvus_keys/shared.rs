@@ -72,12 +72,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused("msgChannel.subNamePrefix.dataCoordSubNamePrefix", "dataCoord", "Roost subscribes to no channel")
         .or(&["common.subNamePrefix.dataCoordSubNamePrefix"]),
     Key::same("proxy.port", "19530", "milvus.proxy_client_port"),
-    Key::refused("common.security.internaltlsEnabled", "false", "Roost calls Milvus' nodes without TLS"),
-    Key::unused(
-        "common.security.tlsMode",
-        "0",
-        "Roost cannot forward rows to proxies that require TLS; tls.certificate is for its own port",
-    ),
+    Key::same("proxy.http.port", "", "milvus.proxy_http_port"),
     Key::taken("log.level", "info", "log.level", Form::Computed(log_level)),
     Key::taken("log.format", "text", "log.format", Form::Computed(log_format)),
     Key::unused("log.stdout", "true", TO_STDERR),
@@ -157,8 +152,8 @@ fn etcd_root(value: &str, other: &Lookup<'_>) -> Setting {
 /// The libraries stay at their levels, as they do in Milvus. The audit log stays on.
 fn log_level(value: &str, _: &Lookup<'_>) -> Setting {
     let directives = match value.to_lowercase().as_str() {
-        "trace" | "debug" => "info,roost=debug,openraft=warn",
-        "info" | "" => "info,openraft=warn",
+        "trace" | "debug" => "info,roost=debug",
+        "info" | "" => "info",
         "warn" | "warning" => "warn,audit=info",
         "error" | "dpanic" | "panic" | "fatal" => "error,audit=info",
         _ => return Err("must be debug, info, warn, error, panic or fatal".to_owned()),

@@ -136,7 +136,7 @@ fn what_milvus_would_misread_is_reported() {
         ("minio.requestTimeoutMs: 10s", ["minio.requestTimeoutMs", "\"10s\"", "as 0"]),
         ("minio.address: https://s3", ["minio.address", "user.yaml", "no URL"]),
         ("minio.region: a\nminio: {region: b}", ["minio.region", "user.yaml", "by chance"]),
-        ("common.security.internaltlsEnabled: on", ["internaltlsEnabled", "refused", "without TLS"]),
+        ("common.security.tlsMode: 3", ["tlsMode", "\"3\"", "must be 0, 1 or 2"]),
     ] {
         assert_one(&user(text, &[]).settings().errors, &parts);
     }

@@ -134,7 +134,7 @@ fn digits_are_text_and_empty_values_are_unset() {
     let config = load(&yaml, &[], &[]).unwrap();
     assert_eq!(config.cluster_secret(), digits);
     assert_eq!(config.security.default_root_password.expose(), "123456789");
-    assert_eq!(config.tls.files(), None);
+    assert_eq!(config.tls, Tls::default());
     let wire = config.object_storage.to_wire();
     let texts = [wire.region, wire.root_path, wire.bucket_name, wire.secret_access_key, wire.ssl_tls_min_version];
     assert_eq!(texts, ["", "files", "20250101", "12345678", "1.2"]);
@@ -207,8 +207,8 @@ fn no_word_for_a_level_silences_the_log() {
         ("INFO, h2=Warning", "info,h2=warn", false),
         ("roost_raft", "roost_raft", false),
         ("roost::datacoord=debug", "roost::datacoord=debug", false),
-        ("verbose", "info,openraft=warn,verbose", true),
-        ("inf,h2=debug", "info,openraft=warn,inf,h2=debug", true),
+        ("verbose", "info,verbose", true),
+        ("inf,h2=debug", "info,inf,h2=debug", true),
         ("error,h2", "error,h2", true),
     ] {
         let resolved = resolved(MINIMAL, &[], &["--log-level", given]).unwrap();

@@ -20,7 +20,7 @@ use crate::cluster::leader::clock::Clock;
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::config::{LiveConfig, Quota};
 use crate::limits;
-use crate::nodes::milvus_channel::{NodeChannel, dial};
+use crate::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial};
 use crate::nodes::proxy::SessionFolder;
 use crate::pb::common;
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
@@ -40,8 +40,7 @@ pub struct Collector {
     clock: Arc<dyn Clock>,
     config: LiveConfig,
     place: SessionFolder,
-    /// Milvus' name of the cluster, which its processes send with each call.
-    cluster: String,
+    cluster: MilvusCluster,
     loads: Arc<NodeLoads>,
 }
 
@@ -62,10 +61,10 @@ impl Collector {
         clock: Arc<dyn Clock>,
         config: LiveConfig,
         root: &str,
-        cluster: &str,
+        cluster: &MilvusCluster,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        let (place, cluster) = (SessionFolder::under(root), cluster.to_owned());
+        let (place, cluster) = (SessionFolder::under(root), cluster.clone());
         Arc::new(Collector { clock, config, place, cluster, loads })
     }
 

@@ -79,13 +79,13 @@ impl Bench {
         let mut config = Config::default();
         config.query.load_timeout_ms = u64::try_from(stalled_wait.as_millis()).unwrap_or(u64::MAX);
         let config = LiveConfig::new(config);
-        let mut task = ServingTask::new(replica.clone(), ROOT, ROOT, "files", config.clone());
+        let mut task = ServingTask::new(replica.clone(), ROOT, &ROOT.into(), "files", config.clone());
         Arc::get_mut(&mut task).unwrap().late_loads_wait = late_loads_wait;
         let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
         let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
         let extender = WindowExtender::new(oracle.clone(), clocks);
         let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, config);
-        let operations = Operations::new(replica.clone(), Arc::new(Peers::new(None)));
+        let operations = Operations::new(replica.clone(), Arc::new(Peers::new(None)), ROOT.into());
         let querycoord = QueryCoord { metastore, serving: task, operations };
         let mut tasks: Vec<Arc<dyn LeaderTask>> = querycoord.leader_tasks();
         tasks.push(Arc::new(extender));

@@ -46,7 +46,7 @@ async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: 
     tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
     let metastore = Metastore::new(replica.clone(), proposer, oracle, Default::default());
     let cache = MetadataCache::new(replica.clone(), &settings);
-    Fixture { tables, catalog: Catalog::new(metastore, cache.clone(), "by-dev"), cache }
+    Fixture { tables, catalog: Catalog::new(metastore, cache.clone(), &"by-dev".into()), cache }
 }
 
 fn ask<T>(message: T) -> CallContext<T> {

@@ -241,7 +241,8 @@ async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
     let (replica, quota, loads) = (site(), settings("collection: 5"), Arc::<NodeLoads>::default());
     apply(&replica, &size(10, 100, 6));
     let clock = FakeClock::at(1);
-    let collector = Collector::new(clock, LiveConfig::new(config("collection: 5")), "by-dev", "by-dev", loads.clone());
+    let collector =
+        Collector::new(clock, LiveConfig::new(config("collection: 5")), "by-dev", &"by-dev".into(), loads.clone());
     let leader = replica.leader(1);
     let task = tokio::spawn(async move { collector.run(&leader).await });
     let now = || {
@@ -287,7 +288,7 @@ async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
     };
     let live = LiveConfig::new(changed("collection: 5", false));
     let loads = Arc::<NodeLoads>::default();
-    let collector = Collector::new(FakeClock::at(1), live.clone(), "by-dev", "by-dev", loads.clone());
+    let collector = Collector::new(FakeClock::at(1), live.clone(), "by-dev", &"by-dev".into(), loads.clone());
     let leader = replica.leader(1);
     let task = tokio::spawn(async move { collector.run(&leader).await });
     tokio::task::yield_now().await;

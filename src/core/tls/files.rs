@@ -1,0 +1,129 @@
+//! Certificates, keys and authorities in PEM files that may be replaced at any time.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{self, InconsistentKeys};
+
+use super::PROVIDER;
+use super::verifier::Verifier;
+use crate::config::{PemFile, read_text};
+
+const NOT_PEM: &str = "is not valid PEM; it may be incomplete, or have lost its line ends";
+
+/// Why TLS cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TlsError {
+    #[error("{} ({}): {why}", file.path.display(), file.setting)]
+    File { file: PemFile, why: String },
+    #[error("{0} must be set")]
+    Unset(&'static str),
+    #[error("`{0}` is neither a host name nor an IP address")]
+    Name(String),
+}
+
+pub(super) type Identity = Watched<CertifiedKey, 2>;
+pub(super) type Authorities = Watched<Verifier, 1>;
+
+pub(super) fn identity(certificate_and_key: [PemFile; 2]) -> Result<Arc<Identity>, TlsError> {
+    Watched::load("certificate", certificate_and_key, |[certificate, key]| {
+        CertifiedKey::from_der(certificate.certificates()?, key.private_key()?, &PROVIDER).map_err(
+            |error| match error {
+                rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
+                    key.fault(format!("is not the key of the first certificate in {}", certificate.file.path.display()))
+                }
+                rustls::Error::InvalidCertificate(error) => certificate.fault(error),
+                error => key.fault(error),
+            },
+        )
+    })
+}
+
+pub(super) fn authorities(file: PemFile) -> Result<Arc<Authorities>, TlsError> {
+    Watched::load("authority", [file], |[pem]| Verifier::new(pem.certificates()?).map_err(|error| pem.fault(error)))
+}
+
+type Parse<T, const N: usize> = fn(&[Pem; N]) -> Result<T, TlsError>;
+
+/// The last usable content of some files. Their times of change are no guide, because copies may keep them.
+pub(super) struct Watched<T, const N: usize> {
+    what: &'static str,
+    parse: Parse<T, N>,
+    last: Mutex<([Pem; N], Arc<T>)>,
+}
+
+impl<T, const N: usize> Watched<T, N> {
+    fn load(what: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
+        let read = files.each_ref().map(Pem::read);
+        let value = Arc::new(parse(&read)?);
+        Ok(Arc::new(Watched { what, parse, last: Mutex::new((read, value)) }))
+    }
+
+    pub(super) fn current(&self) -> Arc<T> {
+        let (seen, value) = &mut *self.last.lock();
+        let read = seen.each_ref().map(|pem| Pem::read(&pem.file));
+        if read != *seen {
+            match (self.parse)(&read) {
+                Ok(parsed) => {
+                    tracing::info!(file = %read[0].file.path.display(), "{} reloaded", self.what);
+                    *value = Arc::new(parsed);
+                }
+                Err(error) => tracing::warn!(%error, "cannot load the new {}; keeping the old one", self.what),
+            }
+            *seen = read;
+        }
+        value.clone()
+    }
+}
+
+/// A file at one moment.
+#[derive(PartialEq)]
+struct Pem {
+    file: PemFile,
+    text: Result<String, String>,
+}
+
+impl Pem {
+    fn read(file: &PemFile) -> Self {
+        // Tools write names in any code page around the blocks.
+        let lossy = |_| std::fs::read(&file.path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Pem { file: file.clone(), text: read_text(&file.path).or_else(lossy).map_err(|error| error.to_string()) }
+    }
+
+    fn fault(&self, why: impl Display) -> TlsError {
+        TlsError::File { file: self.file.clone(), why: why.to_string() }
+    }
+
+    /// Repairs what copying from YAML and joining files does: indentation, byte order marks, a missing line end.
+    fn cleaned(&self) -> Result<String, TlsError> {
+        let text = self.text.as_ref().map_err(|why| self.fault(why))?;
+        let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
+        Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        match CertificateDer::pem_slice_iter(self.cleaned()?.as_bytes()).collect::<Result<Vec<_>, _>>() {
+            Ok(chain) if chain.is_empty() => Err(self.fault("holds no certificate in PEM format")),
+            Ok(chain) => Ok(chain),
+            Err(_) => Err(self.fault(NOT_PEM)),
+        }
+    }
+
+    /// The parser's own messages may quote a line of the key.
+    fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let text = self.cleaned()?;
+        let marks = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
+        let is_encrypted = marks.iter().any(|mark| text.contains(mark));
+        PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+            self.fault(match error {
+                _ if is_encrypted => "is encrypted; write it without a passphrase: openssl pkey -in OLD -out NEW",
+                pem::Error::NoItemsFound => "holds no private key in PEM format",
+                _ => NOT_PEM,
+            })
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! TLS of a node's connections. An [`Acceptor`] serves a listener, and a [`Connector`] a kind of outgoing call.
+//!
+//! Each handshake uses the files as they are at that moment. Sessions are never resumed, so that a removed authority
+//! vouches for no new connection. Open connections stay.
+
+mod acceptor;
+mod connector;
+mod files;
+mod stream;
+mod verifier;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+
+pub use acceptor::{Acceptor, PlainCount};
+pub use connector::{ConnectService, Connector, open_socket};
+pub use files::TlsError;
+pub use stream::Stream;
+
+use crate::config::{LinkKind, LinkSettings, PemFile, Tls};
+use files::{Authorities, Identity};
+
+/// The names of protocols in a handshake (ALPN).
+const HTTP2: &[u8] = b"h2";
+const HTTP1: &[u8] = b"http/1.1";
+/// Between looks at the files. Handshakes do not wait for one, but the log does.
+const WATCH_PERIOD: Duration = Duration::from_secs(1);
+
+#[allow(deprecated, reason = "the library with post-quantum key exchange takes minutes of C to build")]
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+
+type ByListener = Family<[(&'static str, &'static str); 1], Gauge>;
+
+/// Both ends of one kind of connection.
+#[derive(Clone, Default)]
+pub struct Link {
+    /// `None`: the listener has no TLS.
+    pub acceptor: Option<Arc<Acceptor>>,
+    pub connector: Connector,
+}
+
+/// All connections of a node. By default they are plain.
+#[derive(Clone, Default)]
+pub struct Links {
+    pub client: Link,
+    pub internal: Link,
+    pub peer: Link,
+    pub http: Link,
+    pub milvus: Connector,
+    pub proxy: Connector,
+    files: Files,
+    plain_connections: ByListener,
+}
+
+impl Links {
+    /// Reads the files that the modes need.
+    pub fn load(settings: &Tls) -> Result<Self, TlsError> {
+        let mut files = Files::default();
+        let plain_connections = ByListener::default();
+        let mut link = |kind| files.link(&settings.of(kind), &plain_connections);
+        Ok(Links {
+            client: link(LinkKind::Client)?,
+            internal: link(LinkKind::Internal)?,
+            peer: link(LinkKind::Peer)?,
+            http: link(LinkKind::Http)?,
+            milvus: link(LinkKind::Milvus)?.connector,
+            proxy: link(LinkKind::Proxy)?.connector,
+            files,
+            plain_connections,
+        })
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Open connections without TLS on listeners that offer it";
+        registry.register("tls_plain_connections", help, self.plain_connections.clone());
+    }
+
+    /// Logs changes of the files, and warns if peers would refuse this node. Open connections would hide that until
+    /// the next restart.
+    pub async fn watch(self, own_peer_address: String) {
+        let mut was_sound = true;
+        while !self.files.identities.is_empty() || !self.files.authorities.is_empty() {
+            self.files.identities.values().for_each(|identity| drop(identity.current()));
+            self.files.authorities.values().for_each(|authorities| drop(authorities.current()));
+            let checked = self.peer.connector.check_own(&own_peer_address);
+            if let (true, Err(error)) = (was_sound, &checked) {
+                tracing::warn!(%error, "the other nodes will refuse this node's certificate in new connections");
+            }
+            was_sound = checked.is_ok();
+            tokio::time::sleep(WATCH_PERIOD).await;
+        }
+    }
+}
+
+/// Links share their files, so that a change is logged once.
+#[derive(Clone, Default)]
+struct Files {
+    identities: BTreeMap<[PemFile; 2], Arc<Identity>>,
+    authorities: BTreeMap<PemFile, Arc<Authorities>>,
+}
+
+impl Files {
+    fn link(&mut self, settings: &LinkSettings, plain: &ByListener) -> Result<Link, TlsError> {
+        if !settings.accepts_tls() && !settings.calls_with_tls() {
+            return Ok(Link::default());
+        }
+        let identity = shared(&mut self.identities, &settings.identity, files::identity)?;
+        let authorities = shared(&mut self.authorities, &settings.authority, files::authorities)?;
+        Ok(Link {
+            acceptor: Acceptor::of(settings, identity.clone(), authorities.clone(), plain)?,
+            connector: Connector::of(settings, identity, authorities)?,
+        })
+    }
+}
+
+fn shared<K: Ord + Clone, V>(
+    known: &mut BTreeMap<K, Arc<V>>,
+    files: &Option<K>,
+    load: fn(K) -> Result<Arc<V>, TlsError>,
+) -> Result<Option<Arc<V>>, TlsError> {
+    let Some(files) = files else { return Ok(None) };
+    Ok(Some(match known.entry(files.clone()) {
+        Entry::Occupied(entry) => entry.get().clone(),
+        Entry::Vacant(entry) => entry.insert(load(files.clone())?).clone(),
+    }))
+}
+
+#[cfg(test)]
+mod tests;

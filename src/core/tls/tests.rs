@@ -1,0 +1,252 @@
+//! Handshakes on real sockets: all pairs of modes, wrong certificates, and files that change or are damaged.
+
+use std::fs;
+use std::path::PathBuf;
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::config::TlsMode::{self, Allow, Off, Prefer, Require};
+use crate::config::{Args, Config};
+
+type Issuer = CertifiedIssuer<'static, KeyPair>;
+
+const HOST: &str = "127.0.0.1";
+
+fn authority_until(name: &str, year: i32) -> Issuer {
+    let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
+    CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
+}
+
+fn authority(name: &str) -> Issuer {
+    authority_until(name, 4000)
+}
+
+/// The files of one node.
+struct Folder(TempDir);
+
+impl Folder {
+    fn new(issuer: &Issuer, name: &str) -> Self {
+        let folder = Folder(tempfile::tempdir().unwrap());
+        folder.write("ca", issuer.pem());
+        folder.renew(issuer, name);
+        folder
+    }
+
+    fn renew(&self, issuer: &Issuer, name: &str) {
+        let key = KeyPair::generate().unwrap();
+        self.write("crt", CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, issuer).unwrap().pem());
+        self.write("key", key.serialize_pem());
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::write(self.path(name), bytes).unwrap();
+    }
+
+    fn settings(&self, mode: TlsMode) -> Tls {
+        let [certificate, key, authority] = ["crt", "key", "ca"].map(|name| Some(self.path(name)));
+        Tls { mode: Some(mode), certificate, key, authority, ..Tls::default() }
+    }
+
+    fn links(&self, mode: TlsMode) -> Links {
+        Links::load(&self.settings(mode)).unwrap()
+    }
+}
+
+/// Returns "tls", "plain", or why the call was not answered.
+async fn call(connector: &Connector, server: &Link) -> String {
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let calling = async {
+        let mut stream = connector.connect(&address, Duration::from_secs(30), open_socket).await?;
+        std::io::Result::Ok(match (stream.write_u8(b'?').await, stream.read_u8().await?, stream) {
+            (Ok(()), b'!', Stream::Tls(_)) => "tls",
+            (Ok(()), b'!', Stream::Plain(_)) => "plain",
+            _ => "refused",
+        })
+    };
+    tokio::select! {
+        outcome = calling => outcome.map_or_else(|error| format!("refused: {error}"), str::to_owned),
+        () = answer(listener, server) => unreachable!(),
+    }
+}
+
+async fn answer(listener: TcpListener, server: &Link) {
+    while let Ok((socket, _)) = listener.accept().await {
+        let accepted = match &server.acceptor {
+            Some(acceptor) => acceptor.accept(socket).await,
+            None => Ok(Stream::Plain(socket)),
+        };
+        if let Ok(mut stream) = accepted
+            && stream.read_u8().await.is_ok_and(|byte| byte == b'?')
+        {
+            stream.write_u8(b'!').await.unwrap();
+        }
+    }
+}
+
+async fn assert_call(caller: &Link, server: &Link, expected: &str) {
+    let outcome = call(&caller.connector, server).await;
+    match expected {
+        "tls" | "plain" => assert_eq!(outcome, expected),
+        cause => assert!(outcome.contains(cause), "{outcome}"),
+    }
+}
+
+#[tokio::test]
+async fn each_pair_of_modes_connects_as_the_manual_says() {
+    let folder = Folder::new(&authority("a"), HOST);
+    for (caller, outcomes) in [
+        (Off, ["plain", "plain", "plain", "refused"]),
+        (Allow, ["plain", "plain", "plain", "refused"]),
+        (Prefer, ["plain", "tls", "tls", "tls"]),
+        (Require, ["does not answer with TLS", "tls", "tls", "tls"]),
+    ] {
+        for (server, expected) in [Off, Allow, Prefer, Require].into_iter().zip(outcomes) {
+            assert_call(&folder.links(caller).peer, &folder.links(server).peer, expected).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_certificate_is_no_reason_to_call_without_tls() {
+    let (ours, theirs) = (authority("a"), authority("b"));
+    let own = Folder::new(&ours, HOST);
+    for (server, cause) in [(Folder::new(&theirs, HOST), "UnknownIssuer"), (Folder::new(&ours, "x"), "not valid for")] {
+        assert_call(&own.links(Prefer).peer, &server.links(Prefer).peer, cause).await;
+    }
+}
+
+#[tokio::test]
+async fn a_peer_needs_a_certificate_of_the_authority_with_an_allowed_name() {
+    let ours = authority("a");
+    let (own, other) = (Folder::new(&ours, HOST), Folder::new(&ours, "milvus"));
+    let (server, caller) = (own.links(Require), other.links(Require).peer);
+    let connector = Connector::new(PemFile { path: own.path("ca"), setting: String::new() }, None, None).unwrap();
+    let anonymous = Link { acceptor: None, connector };
+    assert_call(&anonymous, &server.internal, "tls").await;
+    assert_call(&anonymous, &server.peer, "refused").await;
+    assert_call(&caller, &server.peer, "tls").await;
+
+    let mut settings = own.settings(Require);
+    settings.peer.allowed_names = vec!["roost-node".to_owned()];
+    let strict = Links::load(&settings).unwrap().peer;
+    assert_call(&caller, &strict, "refused").await;
+    other.renew(&ours, "roost-node");
+    assert_call(&caller, &strict, "tls").await;
+    other.renew(&authority("b"), "roost-node");
+    assert_call(&caller, &strict, "refused").await;
+}
+
+#[tokio::test]
+async fn an_authority_is_replaced_in_three_steps_and_then_vouches_for_none() {
+    let (old, new) = (authority("old"), authority("new"));
+    let folders = [(); 3].map(|()| Folder::new(&old, HOST));
+    let [one, two, left] = folders.each_ref().map(|folder| folder.links(Require).peer);
+    let trust_both = |folder: &Folder| folder.write("ca", old.pem() + &new.pem());
+    trust_both(&folders[2]);
+    assert_call(&left, &one, "tls").await;
+    let steps: [&dyn Fn(&Folder); 4] = [
+        &trust_both,
+        &|folder| folder.write("key", "-----BEGIN PRIV"),
+        &|folder| folder.renew(&new, HOST),
+        &|folder| folder.write("ca", new.pem()),
+    ];
+    for step in steps {
+        for folder in &folders[..2] {
+            step(folder);
+            assert_call(&one, &two, "tls").await;
+            assert_call(&two, &one, "tls").await;
+        }
+    }
+    assert_call(&left, &one, "refused").await;
+    assert_call(&one, &left, "UnknownIssuer").await;
+}
+
+#[tokio::test]
+async fn a_self_signed_certificate_counts_if_it_is_listed_current_and_for_the_host() {
+    for (name, year, expected) in [(HOST, 4000, "tls"), (HOST, 2001, "expired"), ("x", 4000, "not valid for")] {
+        let own = authority_until(name, year);
+        let folder = Folder::new(&own, HOST);
+        folder.write("crt", own.pem());
+        folder.write("key", own.key().serialize_pem());
+        let link = folder.links(Require).internal;
+        assert_call(&link, &link, expected).await;
+        folder.write("ca", authority(name).pem());
+        assert_call(&link, &link, "refused").await;
+    }
+}
+
+#[test]
+fn files_are_read_as_people_save_them() {
+    let issuer = authority("a");
+    let (folder, pem, other) = (Folder::new(&issuer, HOST), issuer.pem(), authority("b").pem());
+    for bytes in [
+        format!("\u{feff}{other}\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
+        format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        format!("{}{}", other.trim(), pem.trim()).into_bytes(),
+        format!("  {}", pem.replace('\n', " \n\n  ")).into_bytes(),
+        [b"subject=M\xfcller\n", pem.as_bytes()].concat(),
+    ] {
+        folder.write("ca", bytes);
+        folder.links(Require).peer.connector.check_own("127.0.0.1:23125").unwrap();
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_used_is_refused_with_the_cause() {
+    let pem = |label: &str, body: &str| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
+    let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA";
+    for (name, text, cause) in [
+        ("key", pem("ENCRYPTED PRIVATE KEY", "AAAA"), "(tls.key): is encrypted"),
+        ("key", pem("RSA PRIVATE KEY", traditional), "(tls.key): is encrypted"),
+        ("key", pem("CERTIFICATE", "AAAA"), "(tls.key): holds no private key"),
+        ("key", "-----BEGIN PRIVATE KEY----- AAAA".to_owned(), "(tls.key): is not valid PEM"),
+        ("key", KeyPair::generate().unwrap().serialize_pem(), "(tls.key): is not the key of"),
+        ("crt", "no certificate\n".to_owned(), "crt (tls.certificate): holds no certificate"),
+        ("ca", pem("CERTIFICATE", "AAAA"), "ca (tls.authority): "),
+    ] {
+        let folder = Folder::new(&authority("a"), HOST);
+        folder.write(name, text);
+        let refusal = || Links::load(&folder.settings(Allow)).err().unwrap().to_string();
+        assert!(refusal().contains(cause), "{}", refusal());
+        fs::remove_file(folder.path(name)).unwrap();
+        assert!(refusal().contains("No such file"), "{}", refusal());
+    }
+}
+
+fn configured(variables: &[(&str, &str)], of_milvus: &str) -> Result<Tls, String> {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("user.yaml"), of_milvus).unwrap();
+    let milvus_config = (!of_milvus.is_empty()).then(|| folder.path().to_owned());
+    let variables = variables.iter().map(|(name, value)| (format!("ROOST_TLS_{name}"), value.to_string())).collect();
+    let config = Config::resolve(&Args { dev: true, milvus_config, ..Args::default() }, &variables);
+    config.map(|config| config.tls).map_err(|error| error.to_string())
+}
+
+#[test]
+fn sections_inherit_from_the_top_and_then_from_milvus() {
+    let modes = |tls: &Tls| LinkKind::ALL.map(|kind| tls.of(kind).mode);
+    let own = [("CERTIFICATE", "c"), ("KEY", "k"), ("MODE", "Prefer"), ("AUTHORITY", "a"), ("HTTP_MODE", "off")];
+    assert_eq!(modes(&configured(&own[..2], "").unwrap()), [Allow, Allow, Off, Off, Off, Off]);
+    let refusal = configured(&own[..3], "").unwrap_err();
+    assert!(refusal.contains("tls.authority") && refusal.contains("internal, peer, milvus, proxy"), "{refusal}");
+
+    let of_milvus = "common.security: { internaltlsEnabled: true, tlsMode: 1 }\ninternaltls.sni: m.example";
+    let taken = configured(&[], of_milvus).unwrap();
+    assert_eq!(modes(&taken), [Allow, Allow, Off, Off, Require, Require]);
+    assert_eq!(taken.milvus.authority, Some("configs/cert/ca.pem".into()));
+    let both = configured(&own, of_milvus).unwrap();
+    assert_eq!(modes(&both), [Prefer, Prefer, Prefer, Off, Prefer, Prefer]);
+    assert_eq!((both.internal.certificate, both.milvus.server_name), (None, Some("m.example".to_owned())));
+}

@@ -1,0 +1,92 @@
+//! The options for TLS, and connections that follow them.
+
+use std::path::PathBuf;
+
+use roost_core::config::PemFile;
+use roost_core::tls::{Connector, TlsError, open_socket};
+use tonic::transport::Channel;
+
+use crate::connect::Endpoint;
+use crate::exit::{self, Failure};
+use crate::limits;
+
+/// TLS to Roost's nodes.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct TlsArgs {
+    /// Use TLS, and trust the authorities in this PEM file
+    #[arg(long, value_name = "FILE", global = true, env = "ROOSTCTL_CACERT")]
+    cacert: Option<PathBuf>,
+    /// A client's certificate as PEM, for nodes that verify their callers
+    #[arg(long, value_name = "FILE", global = true, env = "ROOSTCTL_CERT")]
+    cert: Option<PathBuf>,
+    /// The key of --cert, as PEM
+    #[arg(long = "key", value_name = "FILE", global = true, env = "ROOSTCTL_KEY")]
+    cert_key: Option<PathBuf>,
+    /// The name in the nodes' certificates, if it is not the endpoint's host
+    #[arg(long, value_name = "NAME", global = true, env = "ROOSTCTL_SERVER_NAME")]
+    server_name: Option<String>,
+}
+
+impl TlsArgs {
+    pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, Failure> {
+        connector("--", [&self.cacert, &self.cert, &self.cert_key], self.server_name.as_deref(), endpoints)
+    }
+}
+
+/// TLS to an etcd.
+#[derive(clap::Args, Debug)]
+pub struct EtcdTlsArgs {
+    /// Use TLS to the etcd, and trust the authorities in this PEM file
+    #[arg(long, value_name = "FILE")]
+    etcd_cacert: Option<PathBuf>,
+    /// The client's certificate for the etcd, as PEM
+    #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
+    etcd_cert: Option<PathBuf>,
+    /// The key of --etcd-cert, as PEM
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    etcd_key: Option<PathBuf>,
+}
+
+impl EtcdTlsArgs {
+    pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, Failure> {
+        connector("--etcd-", [&self.etcd_cacert, &self.etcd_cert, &self.etcd_key], None, endpoints)
+    }
+}
+
+/// Reads the files of the options that begin with `prefix`.
+fn connector(
+    prefix: &str,
+    [authority, certificate, key]: [&Option<PathBuf>; 3],
+    server_name: Option<&str>,
+    endpoints: &[Endpoint],
+) -> Result<Connector, Failure> {
+    if certificate.is_some() != key.is_some() {
+        return Err(Failure::Usage(format!("{prefix}cert and {prefix}key need each other")));
+    }
+    let file = |path: &Option<PathBuf>, name| Some(PemFile { path: path.clone()?, setting: format!("{prefix}{name}") });
+    let identity = file(certificate, "cert").zip(file(key, "key")).map(<[PemFile; 2]>::from);
+    let needs_authority = |what| Err(Failure::Usage(format!("{what} needs {prefix}cacert")));
+    match file(authority, "cacert") {
+        Some(authority) => Ok(Connector::new(authority, identity, server_name)?),
+        None if endpoints.iter().any(|endpoint| endpoint.needs_tls) => needs_authority("an address with https://"),
+        None if identity.is_some() || server_name.is_some() => needs_authority("TLS"),
+        None => Ok(Connector::default()),
+    }
+}
+
+impl From<TlsError> for Failure {
+    fn from(error: TlsError) -> Self {
+        Failure::Failed(error.to_string())
+    }
+}
+
+/// Opens a connection, or returns why there is none.
+pub async fn open(connector: &Connector, endpoint: &Endpoint) -> Result<Channel, String> {
+    Channel::from_shared(format!("http://{endpoint}"))
+        .map_err(|error| error.to_string())?
+        .http2_keep_alive_interval(limits::CTL_KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(limits::CTL_KEEP_ALIVE_TIMEOUT)
+        .connect_with_connector(connector.service(limits::CTL_PROBE_TIMEOUT, open_socket))
+        .await
+        .map_err(|error| exit::cause(&error))
+}

@@ -1,0 +1,163 @@
+//! TLS with real processes, and with the TLS of other programs: Go's in etcdctl, and OpenSSL in curl.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use tempfile::TempDir;
+use tokio::process::Command;
+
+use crate::http::get;
+use crate::support::config::Settings;
+use crate::support::sim::Sim;
+use crate::support::writers::Writers;
+use crate::support::{Cluster, Etcdctl, Ran, ctl, etcd, program, soon};
+
+/// The folder of `roostctl cert create`, with one certificate for all nodes, and one for the client `app`.
+pub struct Certificates(TempDir);
+
+impl Certificates {
+    pub async fn create() -> Self {
+        let certificates = Certificates(tempfile::tempdir().unwrap());
+        certificates.issue(&["node", "--client", "app"]).await.ok();
+        certificates
+    }
+
+    async fn issue(&self, arguments: &[&str]) -> Ran {
+        ctl::run(&[], &[&["cert", "create", "--dir", &self.path("")], arguments].concat()).await
+    }
+
+    pub fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+
+    fn text(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    pub fn settings(&self, mode: &str) -> Settings {
+        vec![
+            ("ROOST_TLS_MODE", mode.to_owned()),
+            ("ROOST_TLS_CERTIFICATE", self.path("node/node.crt")),
+            ("ROOST_TLS_KEY", self.path("node/node.key")),
+            ("ROOST_TLS_AUTHORITY", self.path("node/ca.crt")),
+            ("ROOST_TLS_PEER_ALLOWED_NAMES", "roost-node".to_owned()),
+        ]
+    }
+}
+
+async fn curl(arguments: &[&str]) -> Ran {
+    let common = ["--silent", "--show-error", "--noproxy", "*", "--max-time", "30"];
+    Ran::new(Command::new("curl").args(common).args(arguments).output().await.unwrap())
+}
+
+/// Restarts a node while clients write through the next one, which must refuse nothing.
+async fn restart_under_load(cluster: &mut Cluster, id: u64, settings: Settings) {
+    let through = [id % 3 + 1];
+    let writers = Writers::start(cluster, &through, 1);
+    cluster.stop(id).await;
+    cluster.node(id).settings = settings;
+    cluster.node(id).start();
+    cluster.ready().await;
+    let before = writers.count();
+    soon("writes go on", async || (writers.count() > before).then_some(())).await;
+    assert_eq!(writers.refusals(&through), [""; 0]);
+    writers.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
+    let (old, new) = (Certificates::create().await, Certificates::create().await);
+    let mut cluster = Cluster::start(3).await;
+    // The clients of this test have no TLS.
+    let required = [old.settings("prefer"), vec![("ROOST_TLS_PEER_MODE", "require".to_owned())]].concat();
+    for settings in [old.settings("prefer"), required.clone()] {
+        for id in cluster.ids() {
+            restart_under_load(&mut cluster, id, settings.clone()).await;
+        }
+    }
+    let held = cluster.client(1);
+    held.names().await.unwrap();
+    let metrics = get(&cluster.at(1).http, "/metrics").await.1;
+    let has_none = |listener| metrics.contains(&format!("roost_tls_plain_connections{{listener=\"{listener}\"}} 0"));
+    assert!(has_none("peer") && !has_none("client"), "{metrics}");
+
+    fs::write(old.path("node/ca.crt"), old.text("ca.crt") + &new.text("ca.crt")).unwrap();
+    for name in ["node/node.key", "node/node.crt", "node/ca.crt"] {
+        fs::rename(new.path(name), old.path(name)).unwrap();
+    }
+    restart_under_load(&mut cluster, 1, required).await;
+    cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.refused(3, "UnknownIssuer");
+    let health = ["--cacert", &new.path("ca.crt"), "cluster", "health"];
+    soon("the members reach each other", async || (cluster.ctl(&health).await.code == 0).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_listener_can_require_tls() {
+    let certificates = Certificates::create().await;
+    let verifying = vec![("ROOST_TLS_INTERNAL_VERIFY_CLIENTS", "true".to_owned())];
+    let mut cluster = Cluster::prepare(1, [certificates.settings("require"), etcd::enabled(), verifying].concat());
+    cluster.start_all();
+    let at = cluster.at(1);
+    let [authority, certificate, key] =
+        ["ca.crt", "app/client.crt", "app/client.key"].map(|name| certificates.path(name));
+    let ready = ["--cacert", &authority, &format!("https://{}/readyz", at.http)];
+    soon("the node is ready", async || (curl(&ready).await.stdout == "OK").then_some(())).await;
+    for address in [&at.client, &at.internal, &at.peer, &at.http] {
+        assert_eq!(get(address, "/livez").await, (400, "This port requires TLS.\n".to_owned()));
+    }
+
+    let status = ["cluster", "status", "--cacert", &authority, "--cert", &certificate, "--key", &key];
+    let url = [format!("https://{}", at.internal)];
+    ctl::run(&url, &status).await.ok();
+    ctl::run(&url, &status[..2]).await.refused(2, "https:// needs --cacert");
+    cluster.ctl(&status[..2]).await.refused(3, "needs --cacert");
+    cluster.ctl(&status[..4]).await.refused(3, "needs --cert and --key");
+
+    let etcdctl = Etcdctl { endpoints: vec![format!("https://{}", at.client)] };
+    assert_eq!(etcdctl.lines(&["--cacert", &authority, "put", "a", "b"]).await, ["OK"]);
+    let members = etcdctl.json(&["--cacert", &authority, "member", "list"]).await;
+    assert_eq!(members["members"][0]["clientURLs"][0], etcdctl.endpoints[0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rest_reaches_a_proxy_with_tls_by_both_versions_of_http() {
+    let certificates = Certificates::create().await;
+    let mut cluster = Cluster::prepare(1, [certificates.settings("prefer"), etcd::enabled()].concat());
+    let (at, of_sim) = (cluster.at(1), cluster.at(9));
+    cluster.node(1).settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", of_sim.internal.clone()));
+    cluster.start_all();
+    let flags = [
+        "--nodes=0".to_owned(),
+        "--proxies=1".to_owned(),
+        format!("--proxy-port={}", of_sim.internal.rsplit(':').next().unwrap()),
+        format!("--endpoint={}", at.internal),
+        format!("--etcd-endpoint={}", at.client),
+        format!("--tls={}", certificates.path("milvus")),
+    ];
+    let _sim = Sim::start(&program("roost-sim"), cluster.home(), &of_sim.client, &flags).unwrap();
+    let (authority, url) = (certificates.path("ca.crt"), format!("https://{}/v2/vectordb/entities/get", at.client));
+    for version in ["--http1.1", "--http2"] {
+        let ask = async || curl(&["--cacert", &authority, version, "--data", "{}", &url]).await.stdout;
+        soon("the proxy answers", async || ask().await.contains("simulated proxy").then_some(())).await;
+    }
+}
+
+#[tokio::test]
+async fn certificates_are_renewed_by_their_own_authority_only() {
+    let (ours, other) = (Certificates::create().await, Certificates::create().await);
+    for key in ["ca.key", "node/node.key", "milvus/milvus.key"] {
+        assert_eq!(fs::metadata(ours.path(key)).unwrap().permissions().mode() & 0o777, 0o600, "{key}");
+    }
+    let files = || ["ca.crt", "milvus/milvus.crt", "node/node.crt"].map(|name| ours.text(name));
+    let before = files();
+    ours.issue(&["Node, 10.0.0.1,*.roost.example"]).await.ok();
+    let renewed = files();
+    assert!(renewed[..2] == before[..2] && renewed[2] != before[2]);
+
+    ours.issue(&["../node"]).await.refused(2, "not a host name");
+    ours.issue(&["node:23125"]).await.refused(2, "without a port");
+    ours.issue(&["node,a", "node,b"]).await.refused(2, "two certificates");
+    fs::copy(other.path("ca.key"), ours.path("ca.key")).unwrap();
+    ours.issue(&["node"]).await.refused(1, "no valid authority");
+    assert_eq!(files(), renewed);
+}
