@@ -6,6 +6,7 @@ use crate::access::{Accounts, Hasher, PolicyCache, Strictness};
 use crate::admin::operations::Operations;
 use crate::admin::readiness::Health;
 use crate::cluster::call::Requests;
+use crate::cluster::keyring::Keyring;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
 use crate::cluster::leader::tso::Oracle;
 use crate::cluster::lessor::Lessor;
@@ -28,6 +29,7 @@ pub struct Services {
     /// The settings in force, which may change at any time.
     pub config: LiveConfig,
     pub tls: Links,
+    pub keyring: Arc<Keyring>,
     pub peers: Arc<Peers>,
     pub milvus: MilvusCluster,
     pub clock: Arc<GuardedClock>,
@@ -54,12 +56,18 @@ pub struct Services {
 }
 
 impl Services {
-    /// `boot` is the number of this start.
-    pub fn new(replica: Arc<dyn Replica>, config: &Config, tls: Links, boot: u64) -> Self {
+    /// For a node without TLS.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn new(replica: Arc<dyn Replica>, config: &Config, boot: u64) -> Self {
+        Self::secured(replica, config, boot, Keyring::of(config), Links::default())
+    }
+
+    /// `boot` is the number of this start. `keyring` and `tls` are shared with the replica's own transport.
+    pub fn secured(replica: Arc<dyn Replica>, config: &Config, boot: u64, keyring: Arc<Keyring>, tls: Links) -> Self {
         let live = LiveConfig::new(config.clone());
         let metrics = Arc::new(Metrics::new());
         metrics.register(|registry| tls.register(registry));
-        let peers = Peers::new(Some(config.cluster_secret()));
+        let peers = Peers::sharing(keyring.cluster.clone());
         let peers = Arc::new(peers.secured(tls.peer.connector.clone(), tls.internal.connector.clone()));
         let milvus = MilvusCluster { name: config.names().cluster, tls: tls.milvus.clone() };
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
@@ -91,6 +99,7 @@ impl Services {
             replica,
             config: live,
             tls,
+            keyring,
             peers,
             milvus,
             clock,

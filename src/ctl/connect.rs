@@ -2,7 +2,6 @@
 //!
 //! A TCP connection proves nothing about a stopped process, so each endpoint must first answer a probe (LeaderShow).
 
-use std::convert::Infallible;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -12,11 +11,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::exit::{self, Failure};
+use super::login::Login;
 use super::session::{self, Client, Session};
 use super::tls::{self, TlsArgs};
 use super::{limits, option};
 use roost_core::cluster::peers::Peers;
-use roost_core::config::unquoted;
 use roost_core::pb::admin::{LeaderShowRequest, LeaderShowResponse};
 
 /// Maximum of `roostctl --timeout`. A day is longer than any operator waits, and can be added to an instant without
@@ -36,17 +35,6 @@ pub struct ConnectArgs {
         default_value = "127.0.0.1:22125"
     )]
     pub endpoints: Vec<Endpoint>,
-
-    /// The cluster's shared secret (prefer the environment variable, which `ps` does not show)
-    #[arg(
-        long,
-        global = true,
-        env = "ROOST_CLUSTER_SECRET",
-        hide_env_values = true,
-        hide_default_value = true,
-        value_parser = parse_secret
-    )]
-    pub secret: Option<String>,
 
     #[command(flatten)]
     pub tls: TlsArgs,
@@ -99,11 +87,6 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Takes a secret as `roostd` does.
-pub fn parse_secret(text: &str) -> Result<String, Infallible> {
-    Ok(unquoted(text).to_owned())
-}
-
 /// Parses a time with a unit, or seconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = option::duration(text, Duration::from_secs(1))?;
@@ -123,10 +106,8 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    pub fn new(args: &ConnectArgs) -> Self {
-        let secret = args.secret.as_deref().filter(|secret| !secret.is_empty());
-        let login = ["SUDO_USER", "USER"].iter().find_map(|name| std::env::var(name).ok());
-        let peers = Peers::new(secret).for_operator(login.as_deref().unwrap_or("roostctl"));
+    pub fn new(args: &ConnectArgs, login: &Login) -> Self {
+        let peers = login.peers();
         Dialer { endpoints: args.endpoints.clone(), peers, tls: args.tls.clone(), timeout: args.timeout }
     }
 
@@ -277,12 +258,11 @@ mod tests {
                 dead.to_string().parse().unwrap(),
                 silent.local_addr().unwrap().to_string().parse().unwrap(),
             ],
-            secret: None,
             tls: TlsArgs::default(),
             timeout: Duration::from_millis(300),
         };
         let started = Instant::now();
-        let failure = Dialer::new(&args).any().await.err().unwrap();
+        let failure = Dialer::new(&args, &Login::default()).any().await.err().unwrap();
         assert_eq!(failure.exit_code(), 3, "{failure}");
         let text = failure.to_string();
         assert!(text.contains(&dead.to_string()) && text.contains("no answer in time"), "{text}");

@@ -38,6 +38,7 @@ mod leader;
 mod limits;
 mod load;
 mod log;
+mod login;
 mod member;
 mod migration;
 mod node;
@@ -85,6 +86,9 @@ const BUILD: &str = env!("ROOST_BUILD");
 struct Cli {
     #[command(flatten)]
     connect: ConnectArgs,
+
+    #[command(flatten)]
+    login: login::LoginArgs,
 
     /// table for people, json for programs (documented in each command's --help)
     #[arg(short = 'o', long = "output", value_name = "FORMAT", global = true, default_value = "table")]
@@ -262,8 +266,9 @@ fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(), Failure> {
     let output = Output { format: cli.format, write };
-    let (dialer, secret) = (Dialer::new(&cli.connect), cli.connect.secret);
-    let context = Context { dialer, secret, output, yes: cli.yes };
+    let login = cli.login.read()?;
+    let dialer = Dialer::new(&cli.connect, &login);
+    let context = Context { dialer, secret: login.secret, output, yes: cli.yes };
     match cli.noun {
         Noun::Cluster(command) => cluster::run(&context, command).await,
         Noun::Member(command) => member::run(&context, command).await,

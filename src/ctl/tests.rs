@@ -285,7 +285,10 @@ fn destructive_commands_without_a_terminal_need_yes() {
         return;
     }
     // No node listens there: a command that prompts after connecting would end with another code.
-    let dialer = Dialer::new(&parse("--endpoint 127.0.0.1:1 --timeout 50ms cluster status").unwrap().connect);
+    let dialer = Dialer::new(
+        &parse("--endpoint 127.0.0.1:1 --timeout 50ms cluster status").unwrap().connect,
+        &Default::default(),
+    );
     let context =
         Context { dialer, secret: None, output: Output { format: Format::Json, write: |_| Ok(()) }, yes: false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,13 +1,15 @@
-//! Authentication for the etcd API. There is one account, `root`, whose password is the cluster's secret. Clients
-//! exchange the password for a token, as with etcd. The token is derived from the secret, so every node can check it
-//! without storing anything. It outlives restarts and fail-over, and ends when the secret is changed.
+//! Authentication for the etcd API. The password is the cluster's secret, or that of Milvus, which opens less. Clients
+//! exchange it for a token, as with etcd. The token is derived from the password, so every node can check it without
+//! storing anything. It outlives restarts and fail-over, and ends when its password is removed.
 
 use std::fmt;
 use std::sync::Arc;
 
 use http::HeaderMap;
 use roost_core::access::Strictness;
-use subtle::ConstantTimeEq;
+use roost_core::cluster::keyring::Keyring;
+use roost_core::config::{Config, Secret};
+use roost_core::rpc::Proof;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -16,13 +18,12 @@ use super::error::{AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, Refusal, U
 
 /// Metadata keys in which etcd's clients send their token, by gRPC and by HTTP.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-const CONTEXT: &str = "roost 2026 etcd token v1";
 
 /// Guards the services of one listener.
 #[derive(Clone)]
 pub struct Guard {
-    /// Without a token, every caller is accepted.
-    token: Option<Arc<str>>,
+    /// Without one, every caller is accepted.
+    keyring: Option<Arc<Keyring>>,
     /// Set on loopback, where an upgraded cluster may still accept every caller.
     strictness: Option<Arc<Strictness>>,
 }
@@ -30,7 +31,7 @@ pub struct Guard {
 /// Why a caller is accepted.
 #[derive(Clone, Copy)]
 pub enum Admission<'a> {
-    Token,
+    Token(Proof),
     /// The API has no secret.
     Open,
     /// A strict cluster would refuse the caller.
@@ -40,11 +41,18 @@ pub enum Admission<'a> {
 impl Guard {
     /// Creates the guard of a listener on loopback.
     pub fn open() -> Self {
-        Guard { token: None, strictness: None }
+        Guard { keyring: None, strictness: None }
     }
 
+    pub fn of(keyring: Arc<Keyring>) -> Self {
+        Guard { keyring: Some(keyring), strictness: None }
+    }
+
+    /// Accepts one password, which never changes.
     pub fn with_secret(secret: &str) -> Self {
-        Guard { token: Some(token_of(secret).into()), strictness: None }
+        let mut config = Config::default();
+        config.cluster.secret = Some(Secret::new(secret));
+        Guard::of(Keyring::of(&config))
     }
 
     /// Requires the token only if the cluster is strict.
@@ -57,15 +65,15 @@ impl Guard {
     }
 
     pub fn is_open(&self) -> bool {
-        self.token.is_none() || self.lenient().is_some()
+        self.keyring.is_none() || self.lenient().is_some()
     }
 
-    /// Returns the token if the password is the secret.
+    /// Returns the token if the password is right.
     pub fn authenticate(&self, password: &str) -> Result<String, Refusal> {
-        let expected = self.token.as_deref().ok_or(AUTH_NOT_ENABLED)?;
+        let keyring = self.keyring.as_deref().ok_or(AUTH_NOT_ENABLED)?;
         // Tokens are compared instead of passwords, because they have equal length whatever was sent.
-        let shown = token_of(password);
-        match same(expected, shown.as_bytes()) {
+        let shown = keyring.etcd_root.token_of(password);
+        match proof_of(keyring, shown.as_bytes()).is_some() {
             true => Ok(shown),
             // Clients go on without a token after this answer.
             false if self.is_open() => Err(AUTH_NOT_ENABLED),
@@ -78,10 +86,11 @@ impl Guard {
     }
 
     pub fn admit(&self, headers: &HeaderMap) -> Result<Admission<'_>, Refusal> {
-        let Some(expected) = self.token.as_deref() else { return Ok(Admission::Open) };
-        let refusal = match TOKEN_KEYS.iter().find_map(|key| headers.get(*key)) {
-            Some(shown) if same(expected, shown.as_bytes()) => return Ok(Admission::Token),
-            Some(_) => INVALID_AUTH_TOKEN,
+        let Some(keyring) = &self.keyring else { return Ok(Admission::Open) };
+        let shown = TOKEN_KEYS.iter().find_map(|key| headers.get(*key));
+        let refusal = match shown.map(|token| proof_of(keyring, token.as_bytes())) {
+            Some(Some(proof)) => return Ok(Admission::Token(proof)),
+            Some(None) => INVALID_AUTH_TOKEN,
             None => USER_EMPTY,
         };
         self.lenient().map(Admission::Tolerated).ok_or(refusal)
@@ -101,13 +110,12 @@ impl fmt::Debug for Guard {
     }
 }
 
-fn token_of(secret: &str) -> String {
-    let digits = blake3::derive_key(CONTEXT, secret.as_bytes());
-    blake3::Hash::from_bytes(digits).to_hex().to_string()
-}
-
-fn same(expected: &str, shown: &[u8]) -> bool {
-    expected.as_bytes().ct_eq(shown).into()
+/// Returns whose token this is.
+fn proof_of(keyring: &Keyring, token: &[u8]) -> Option<Proof> {
+    if keyring.etcd_root.accepts(token) {
+        return Some(Proof::Secret);
+    }
+    keyring.etcd_milvus.accepts(token).then_some(Proof::Milvus)
 }
 
 #[cfg(test)]

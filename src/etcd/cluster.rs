@@ -101,7 +101,7 @@ impl ClusterService {
             Row::here("MemberAdd"),
             Row::here("MemberRemove"),
             Row::here("MemberUpdate"),
-            Row::here("MemberList").unaudited(),
+            Row::here("MemberList").unaudited().for_milvus(),
             Row::here("MemberPromote"),
         ],
     };

@@ -51,11 +51,11 @@ impl ElectionService {
         service: "v3electionpb.Election",
         api: Api::Etcd,
         rows: &[
-            Row::here("Campaign").unaudited().waits(),
-            Row::here("Proclaim").unaudited(),
-            Row::here("Leader").unaudited(),
-            Row::here("Observe").unaudited(),
-            Row::here("Resign").unaudited(),
+            Row::here("Campaign").unaudited().waits().for_milvus(),
+            Row::here("Proclaim").unaudited().for_milvus(),
+            Row::here("Leader").unaudited().for_milvus(),
+            Row::here("Observe").unaudited().for_milvus(),
+            Row::here("Resign").unaudited().for_milvus(),
         ],
     };
 }

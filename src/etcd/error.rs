@@ -77,6 +77,10 @@ pub const ROLE_NOT_FOUND: Refusal = refusal(Code::FailedPrecondition, "etcdserve
 pub const AUTH_FAILED: Refusal =
     refusal(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
 pub const AUTH_NOT_ENABLED: Refusal = refusal(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
+pub const NOT_FOR_MILVUS: Refusal = refusal(
+    Code::PermissionDenied,
+    "etcdserver: permission denied: this call needs cluster.secret, not milvus.password",
+);
 pub const INVALID_AUTH_TOKEN: Refusal = refusal(Code::Unauthenticated, "etcdserver: invalid auth token");
 
 /// Converts an error of the key space.

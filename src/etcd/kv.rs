@@ -58,11 +58,11 @@ impl KvService {
         service: "etcdserverpb.KV",
         api: Api::Etcd,
         rows: &[
-            Row::here("Range").unaudited(),
-            Row::here("Put").unaudited(),
-            Row::here("DeleteRange").unaudited(),
-            Row::here("Txn").unaudited(),
-            Row::here("Compact").unaudited(),
+            Row::here("Range").unaudited().for_milvus(),
+            Row::here("Put").unaudited().for_milvus(),
+            Row::here("DeleteRange").unaudited().for_milvus(),
+            Row::here("Txn").unaudited().for_milvus(),
+            Row::here("Compact").unaudited().for_milvus(),
         ],
     };
 }

@@ -70,11 +70,11 @@ impl LeaseService {
         service: "etcdserverpb.Lease",
         api: Api::Etcd,
         rows: &[
-            Row::here("LeaseGrant").unaudited(),
-            Row::here("LeaseRevoke").unaudited(),
-            Row::here("LeaseKeepAlive").unaudited(),
-            Row::here("LeaseTimeToLive").unaudited(),
-            Row::here("LeaseLeases").unaudited(),
+            Row::here("LeaseGrant").unaudited().for_milvus(),
+            Row::here("LeaseRevoke").unaudited().for_milvus(),
+            Row::here("LeaseKeepAlive").unaudited().for_milvus(),
+            Row::here("LeaseTimeToLive").unaudited().for_milvus(),
+            Row::here("LeaseLeases").unaudited().for_milvus(),
         ],
     };
 }

@@ -28,7 +28,7 @@ impl LockService {
     pub const METHODS: MethodTable = MethodTable {
         service: "v3lockpb.Lock",
         api: Api::Etcd,
-        rows: &[Row::here("Lock").unaudited().waits(), Row::here("Unlock").unaudited()],
+        rows: &[Row::here("Lock").unaudited().waits().for_milvus(), Row::here("Unlock").unaudited().for_milvus()],
     };
 }
 

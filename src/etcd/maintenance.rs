@@ -10,12 +10,14 @@ use roost_core::pb::admin::{AlarmDisarmRequest, LeaderTransferRequest, NodeState
 use roost_core::pb::etcd::api::alarm_request::AlarmAction;
 use roost_core::pb::etcd::api::maintenance_server::Maintenance;
 use roost_core::pb::etcd::api::*;
+use roost_core::rpc::Proof;
 use roost_core::state::keyspace;
 use roost_raft::snapshot::Sealing;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::error::NOT_FOR_MILVUS;
 use super::error::{BAD_TRANSFEREE, NOT_LEADER, TOO_MANY_REQUESTS};
 use super::keyspace::{Keyspace, Reach};
 use super::operator::{Client, Operator, as_etcd};
@@ -65,8 +67,8 @@ impl MaintenanceService {
         service: "etcdserverpb.Maintenance",
         api: Api::Etcd,
         rows: &[
-            Row::here("Alarm"),
-            Row::here("Status").unaudited(),
+            Row::here("Alarm").for_milvus(),
+            Row::here("Status").unaudited().for_milvus(),
             Row::here("Defragment"),
             Row::here("Hash").unaudited(),
             Row::here("HashKV").unaudited(),
@@ -102,6 +104,7 @@ impl Maintenance for MaintenanceService {
 
     /// Lists or disarms alarms. Only the node that detects a problem raises an alarm.
     async fn alarm(&self, request: Request<AlarmRequest>) -> Answer<AlarmResponse> {
+        let is_milvus = request.extensions().get() == Some(&Proof::Milvus);
         let deadline = Call::of(&request)?.deadline;
         let request = request.into_inner();
         if AlarmType::try_from(request.alarm).is_err() {
@@ -109,6 +112,7 @@ impl Maintenance for MaintenanceService {
         }
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.raised(&request)?,
+            Ok(_) if is_milvus => return Err(NOT_FOR_MILVUS.into()),
             Ok(AlarmAction::Activate) => {
                 return Err(Status::failed_precondition(
                     "etcdserver: Roost's nodes raise alarms by themselves; they can be disarmed, not activated",

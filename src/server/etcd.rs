@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use roost_core::admin::{MemberCalls, Node as OperatedNode};
+use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lessor::Lessor;
 use roost_core::cluster::method_table::MethodTable;
@@ -59,9 +60,9 @@ pub struct EtcdSettings {
 }
 
 impl EtcdSettings {
-    pub fn of(config: &Config) -> Self {
+    pub fn of(config: &Config, keyring: &Arc<Keyring>) -> Self {
         let guard = match config.etcd_needs_secret() {
-            true => Guard::with_secret(config.cluster_secret()),
+            true => Guard::of(keyring.clone()),
             false => Guard::open(),
         };
         EtcdSettings {

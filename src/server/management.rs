@@ -40,7 +40,7 @@ pub(super) fn router(node: &Node, internal: Routes) -> Router {
     let ingress = IngressLayer { ingress: node.ingress.clone(), side: Side::Internal };
     let shared = Shared {
         services: node.services.clone(),
-        guard: ManagementGuard::new(&node.services.config.get()),
+        guard: ManagementGuard::new(&node.services.config.get(), &node.services.keyring),
         internal: Internal::new(ingress.layer(internal.prepare())),
     };
     let paths = ["/management", "/management/", "/management/{*route}"];

@@ -99,12 +99,12 @@ impl Node {
             calls_stop.clone(),
             clients,
         )?;
-        let secret = Some(config.cluster_secret());
+        let secret = Some(services.keyring.cluster.clone());
         let exemptions = InternalExemptions::new(config.listen.internal, logins, services.strictness.clone());
         Ok(Node {
-            internal_secret: ClusterSecretLayer::new(secret.filter(|_| config.internal_needs_secret()))
+            internal_secret: ClusterSecretLayer::sharing(secret.clone().filter(|_| config.internal_needs_secret()))
                 .except(exemptions),
-            peer_secret: ClusterSecretLayer::new(secret).except(Arc::new(NoExemptions(Denials::default()))),
+            peer_secret: ClusterSecretLayer::sharing(secret).except(Arc::new(NoExemptions(Denials::default()))),
             addressee: AddresseeLayer::new(replica.clone(), config.names().cluster, &config.etcd.root_path),
             services: Arc::new(services),
             settings,

@@ -9,6 +9,7 @@ use clap::{CommandFactory, FromArgMatches};
 use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::data_dir;
+use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
 use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
 use roost_core::pb::admin;
@@ -159,16 +160,18 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let listeners = Listeners::bind(&config.listen).await?.secured(&tls);
     let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
-    let host = Host::start_with(host_config(config), tls.peer.connector.dial(), Roost).await?;
+    let keyring = Keyring::of(config);
+    tokio::spawn(keyring.clone().follow());
+    let host = Host::start_with(host_config(config, &keyring), tls.peer.connector.dial(), Roost).await?;
     let replica = Arc::new(HostReplica::new(host.clone()));
     let config = &at_start(base, config, replica.as_ref());
     check_log(replica.as_ref(), config)?;
-    let services = Services::new(replica, config, tls.clone(), boot);
+    let services = Services::secured(replica, config, boot, keyring.clone(), tls.clone());
     services.metrics.register(|registry| host.register_metrics(registry));
     let own = member(&config.this_member());
     let operated =
         Arc::new(HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone()));
-    let node = Node::new(services, config, EtcdSettings::of(config), operated.clone(), base)?;
+    let node = Node::new(services, config, EtcdSettings::of(config, &keyring), operated.clone(), base)?;
     tracing::info!(
         node = config.node.id,
         version = VERSION,
@@ -209,12 +212,13 @@ fn member(configured: &roost_core::config::Member) -> Member {
     }
 }
 
-fn host_config(config: &Config) -> HostConfig {
+fn host_config(config: &Config, keyring: &Keyring) -> HostConfig {
     let initial: BTreeMap<u64, Member> =
         config.cluster.initial_members.iter().map(|listed| (listed.id, member(listed))).collect();
     let bytes = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
     let (raft, storage) = (&config.raft, &config.storage);
     HostConfig {
+        shared_secret: keyring.cluster.clone(),
         heartbeat_ms: raft.heartbeat_ms,
         election_min_ms: raft.election_min_ms,
         election_max_ms: raft.election_max_ms,

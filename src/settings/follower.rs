@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roost_core::admin::operations::Operations;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::{Config, ConfigError, LiveConfig, Overrides, Sources};
 use roost_core::error::Rejection;
@@ -28,6 +29,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Follower {
     replica: Arc<dyn Replica>,
     config: LiveConfig,
+    keyring: Arc<Keyring>,
     operations: Arc<Operations>,
     pub(super) log_level: Arc<LogLevel>,
     /// Is held from a read of the tables until its result is in force, so that an older one never replaces a newer one.
@@ -79,6 +81,7 @@ impl Follower {
         let follower = Follower {
             replica: services.replica.clone(),
             config: services.config.clone(),
+            keyring: services.keyring.clone(),
             operations: services.operations.clone(),
             log_level: LogLevel::new(services.config.clone()),
             state: Mutex::new(State { base, stored: Stored::default(), merged }),
@@ -141,6 +144,7 @@ impl Follower {
         check_log(self.replica.as_ref(), &merged.config)?;
         state.base = base;
         self.put_in_force(&mut state, merged);
+        self.keyring.configure(&self.config.get());
         Ok(())
     }
 
@@ -157,7 +161,8 @@ impl Follower {
             tracing::warn!(%key, %reason, "a setting of the cluster is ignored");
         }
         let running = self.config.get();
-        let next = running.with_live_settings_of(&merged.config);
+        let mut next = running.with_live_settings_of(&merged.config);
+        next.take_secrets_of(&merged.config);
         let pending: Vec<String> = report::differences(&next, &merged.config).into_keys().collect();
         if !pending.is_empty() {
             tracing::warn!(keys = %pending.join(", "), "changed settings need a restart of this node");

@@ -30,10 +30,11 @@ pub fn differences(running: &Config, next: &Config) -> BTreeMap<String, String> 
 }
 
 /// Returns the values that the list of settings hides.
-fn secrets(config: &Config) -> [(&'static str, Option<&Secret>); 5] {
+fn secrets(config: &Config) -> [(&'static str, Option<&Secret>); 6] {
     let storage = &config.object_storage;
     [
         ("cluster.secret", config.cluster.secret.as_ref().filter(|_| !config.random_secret)),
+        ("milvus.password", config.milvus.password.as_ref()),
         ("security.default_root_password", Some(&config.security.default_root_password)),
         ("object_storage.access_key_id", Some(&storage.access_key_id)),
         ("object_storage.secret_access_key", Some(&storage.secret_access_key)),

@@ -9,6 +9,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::batch::BatchLimits;
 use crate::error::StartError;
+use crate::network::Secret;
 use crate::storage::marker::ClusterId;
 use crate::storage::rocks::RocksBudget;
 use crate::types::{Member, NodeId};
@@ -23,8 +24,10 @@ pub struct HostConfig {
     pub data_dir: PathBuf,
     /// The members of a new cluster. A node that is not among them waits to be added.
     pub initial_members: BTreeMap<NodeId, Member>,
-    /// The cluster's shared secret, as configured.
+    /// The cluster's shared secret, as configured at the start. The id of a new cluster depends on it.
     pub secret: String,
+    /// What calls between members carry. Its other holders may replace it while the node runs.
+    pub shared_secret: Secret,
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
@@ -55,6 +58,7 @@ impl HostConfig {
             data_dir,
             initial_members,
             secret: secret.to_string(),
+            shared_secret: Secret::derive(secret),
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 500,

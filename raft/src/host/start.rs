@@ -189,7 +189,7 @@ impl<M: Machine> HostCore<M> {
         let store = StateStore::open(engine.clone(), wal.clone(), snapshot_dir.clone(), machine)?;
         let shared = store.shared();
         let lease = config.lease();
-        let identity = Arc::new(Identity::new(marker, Secret::derive(&config.secret), lease, engine));
+        let identity = Arc::new(Identity::new(marker, config.shared_secret.clone(), lease, engine));
         let configured = config.initial_members.iter().map(|(id, member)| (*id, member.peer.clone())).collect();
         let no_progress = lease.max(Duration::from_millis(500)) * 2;
         let transport = Transport::new(identity.clone(), dial, configured, no_progress, lease);

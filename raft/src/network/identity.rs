@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use subtle::ConstantTimeEq;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
+use super::secret::{SECRET_KEY, Secret};
 use crate::host::removal::removed_ms;
 use crate::kv::Read;
 use crate::storage::engine::Engine;
@@ -17,8 +17,6 @@ use crate::storage::marker::{ClusterId, Marker, Refused};
 use crate::system;
 use crate::types::NodeId;
 
-/// Metadata key of the shared secret, on the peer and internal listeners.
-pub const SECRET_KEY: &str = "roost-secret";
 const CLUSTER_KEY: &str = "roost-cluster";
 const FROM_KEY: &str = "roost-from";
 const TO_KEY: &str = "roost-to";
@@ -27,32 +25,6 @@ const TO_DISK_KEY: &str = "roost-to-disk";
 const LEASE_KEY: &str = "roost-lease-ms";
 /// Metadata of a refusal: the caller was removed, at this time (milliseconds since the epoch, 0 if that is not known).
 const REMOVED_KEY: &str = "roost-removed-ms";
-
-/// The cluster's shared secret as it is sent. It is derived, so that the configured text itself is never sent.
-#[derive(Clone)]
-pub struct Secret(Arc<str>);
-
-impl Secret {
-    pub fn derive(text: &str) -> Self {
-        let key = blake3::derive_key("roost 2026 shared secret v1", text.as_bytes());
-        Secret(blake3::Hash::from_bytes(key).to_hex().as_str().into())
-    }
-
-    /// Returns the value for the metadata.
-    pub fn token(&self) -> &str {
-        &self.0
-    }
-
-    /// Returns whether `metadata` contains this secret.
-    pub fn is_in(&self, metadata: &MetadataMap) -> bool {
-        metadata.get(SECRET_KEY).is_some_and(|given| self.is(given.as_bytes()))
-    }
-
-    /// Takes the same time for every wrong value.
-    fn is(&self, given: &[u8]) -> bool {
-        given.ct_eq(self.0.as_bytes()).into()
-    }
-}
 
 /// A caller's claims about itself and about the node that it calls. Missing values are empty or `None`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,7 +142,7 @@ impl Identity {
     /// Returns this node's claims in a call to `target`.
     pub fn claims(&self, target: NodeId) -> Claims {
         Claims {
-            secret: self.secret.token().to_owned(),
+            secret: self.secret.token(),
             cluster: self.cluster_id(),
             lease_ms: Some(self.lease_ms),
             from: Some(self.node_id),
@@ -189,7 +161,7 @@ impl Identity {
 
     /// Checks a caller. With `joins`, the call may bind a disk that does not belong to a cluster yet.
     pub fn check(&self, claims: &Claims, joins: bool) -> Result<Caller, Denied> {
-        if !self.secret.is(claims.secret.as_bytes()) {
+        if !self.secret.accepts(claims.secret.as_bytes()) {
             return Err(Denied::Call(Status::unauthenticated("the cluster's shared secret is missing or wrong")));
         }
         let refuse = |why: String| Err(Denied::Call(Status::failed_precondition(why)));

@@ -10,6 +10,7 @@ mod demux;
 mod frames;
 mod handshake;
 mod identity;
+mod secret;
 mod service;
 mod snapshot;
 
@@ -26,7 +27,8 @@ pub use client::{PeerClient, Transport};
 pub use demux::{Accepted, demux};
 pub use frames::Frames;
 pub use handshake::APPENDS;
-pub use identity::{Claims, Identity, SECRET_KEY, Secret};
+pub use identity::{Claims, Identity};
+pub use secret::{SECRET_KEY, Secret};
 pub use service::PeerService;
 pub(crate) use snapshot::remove_partial_snapshots;
 

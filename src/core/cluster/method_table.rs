@@ -52,6 +52,7 @@ pub struct Row {
     pub repeatable: bool,
     pub waits: bool,
     pub transfer: bool,
+    pub for_milvus: bool,
     pub rate: Option<RateType>,
 }
 
@@ -87,6 +88,7 @@ impl Row {
             repeatable: false,
             waits: false,
             transfer: false,
+            for_milvus: false,
             rate: None,
         }
     }
@@ -124,6 +126,11 @@ impl Row {
     /// A stream of the etcd API that has an end of its own. A stopping node waits for it.
     pub const fn transfer(self) -> Row {
         Row { transfer: true, ..self }
+    }
+
+    /// A method of the etcd API that `milvus.password` opens. All others need the cluster's secret.
+    pub const fn for_milvus(self) -> Row {
+        Row { for_milvus: true, ..self }
     }
 
     /// Clients' calls count against the quota of this kind.

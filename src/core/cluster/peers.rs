@@ -1,8 +1,7 @@
 //! Calls to the other nodes, and the proof of the secret that they carry.
 
-use std::fmt::Write;
-
 use http::HeaderValue;
+use roost_raft::network::Secret;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -13,7 +12,6 @@ use crate::tls::Connector;
 
 /// Metadata key for the proof of the cluster's secret.
 pub const SECRET: &str = "roost-secret";
-const CONTEXT: &str = "roost 2026 shared secret v1";
 /// Reply metadata key: `host:port` of the leader's listener, of the same kind as the listener that was called.
 pub const LEADER_KEY: &str = "roost-leader";
 /// Metadata key between nodes: the id of the cluster that the call belongs to.
@@ -23,17 +21,12 @@ pub const OPERATOR: &str = "operator";
 
 /// Returns the proof that a caller has `secret`: 64 hexadecimal digits.
 pub fn secret_proof(secret: &str) -> String {
-    let mut text = String::with_capacity(64);
-    for byte in blake3::derive_key(CONTEXT, secret.as_bytes()) {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    Secret::derive(secret).token()
 }
 
 /// Connects to peers and authenticates with the cluster's secret.
 pub struct Peers {
-    proof: Option<HeaderValue>,
+    secret: Option<Secret>,
     operator: Option<AsciiMetadataValue>,
     to_peer: Channels,
     to_internal: Channels,
@@ -41,8 +34,17 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(secret: Option<&str>) -> Self {
-        let proof = secret.and_then(|secret| HeaderValue::from_str(&secret_proof(secret)).ok());
-        Peers { proof, operator: None, to_peer: Channels::default(), to_internal: Channels::default() }
+        Peers {
+            secret: secret.map(Secret::derive),
+            operator: None,
+            to_peer: Channels::default(),
+            to_internal: Channels::default(),
+        }
+    }
+
+    /// Sends the value that `secret` has at the time of each call.
+    pub fn sharing(secret: Secret) -> Self {
+        Peers { secret: Some(secret), ..Peers::new(None) }
     }
 
     /// Names the operator in every call.
@@ -67,27 +69,26 @@ impl Peers {
 
     /// Returns the proof of the secret, which is the value of `roost-secret`.
     pub fn proof(&self) -> Option<HeaderValue> {
-        self.proof.clone()
+        self.secret.as_ref()?.token().try_into().ok()
     }
 
     /// Wraps `channel` for a generated client and adds the proof of the secret to every call.
     pub fn authenticated(&self, channel: Channel) -> InterceptedService<Channel, Authenticate> {
-        let proof = self.proof.as_ref().and_then(|proof| AsciiMetadataValue::try_from(proof.as_bytes()).ok());
-        InterceptedService::new(channel, Authenticate { proof, operator: self.operator.clone() })
+        InterceptedService::new(channel, Authenticate { secret: self.secret.clone(), operator: self.operator.clone() })
     }
 }
 
 /// Adds the proof of the secret to a call.
 #[derive(Clone)]
 pub struct Authenticate {
-    proof: Option<AsciiMetadataValue>,
+    secret: Option<Secret>,
     operator: Option<AsciiMetadataValue>,
 }
 
 impl Interceptor for Authenticate {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
-        if let Some(proof) = &self.proof {
-            request.metadata_mut().insert(SECRET, proof.clone());
+        if let Some(proof) = self.secret.as_ref().and_then(|secret| secret.token().try_into().ok()) {
+            request.metadata_mut().insert(SECRET, proof);
         }
         if let Some(operator) = &self.operator {
             request.metadata_mut().insert(OPERATOR, operator.clone());

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::Config;
 use super::address::HostPort;
 use super::validate::Problems;
+use super::{Config, Secret};
 use crate::limits::PROXIES_MAX;
 use crate::state::DEFAULT_PARTITION;
 use crate::state::name::partition_name;
@@ -30,6 +30,10 @@ const CLUSTER_ID_MAX: u32 = 7;
 pub struct Milvus {
     /// Milvus' own configuration, from which settings are taken: its folder, one of its files, or a ConfigMap.
     pub config_dir: Option<PathBuf>,
+    /// `etcd.auth.password` of Milvus' processes. It opens only what they need.
+    pub password: Option<Secret>,
+    /// Replaces `password` by one password a line.
+    pub password_file: Option<PathBuf>,
     /// `cluster`: processes reject calls that name another cluster. Defaults to `etcd.root_path`, as both have the same
     /// default in Milvus.
     pub cluster_name: Option<String>,
@@ -57,6 +61,8 @@ impl Default for Milvus {
     fn default() -> Self {
         Milvus {
             config_dir: None,
+            password: None,
+            password_file: None,
             cluster_name: None,
             cluster_id: 0,
             dml_channel_prefix: "rootcoord-dml".to_owned(),

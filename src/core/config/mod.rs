@@ -26,6 +26,7 @@ mod quota;
 mod reader;
 mod schema;
 mod scope;
+mod secrets;
 mod sections;
 mod shown;
 mod sources;
@@ -62,6 +63,7 @@ pub use query::{Query, SegmentPolicy};
 pub use quota::{BufferProtection, CallRates, DataRates, Protections, Quota, Rate};
 pub use schema::is_secret;
 pub use scope::{Scope, is_within};
+pub use secrets::{read_password, read_secrets};
 pub use sections::{
     Advertise, Cache, Cluster, Etcd, Listen, Log, LogFormat, Member, Node, Raft, Secret, Security, Storage, Tso,
 };
@@ -166,8 +168,8 @@ impl Config {
         }
     }
 
-    /// The cluster's secret. Without one (on loopback only), peers still send the proof of an empty one, so that other
-    /// protocols' calls are rejected.
+    /// The cluster's first secret when the files were read; the keyring has the current ones. Without one (on loopback
+    /// only), peers still send the proof of an empty one, so that other protocols' calls are rejected.
     pub fn cluster_secret(&self) -> &str {
         self.cluster.secret.as_ref().map_or("", Secret::expose)
     }

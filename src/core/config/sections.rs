@@ -32,6 +32,8 @@ impl Default for Node {
 pub struct Cluster {
     /// Sent by peers, and by callers of the internal listener beyond loopback.
     pub secret: Option<Secret>,
+    /// Replaces `secret` by one secret a line. The first is sent, and all are accepted.
+    pub secret_file: Option<PathBuf>,
     /// Networks from which Milvus' processes may call the coordinators without the secret, which they cannot send.
     /// They must log in at the etcd API from the same address. Roost's own services always require the secret.
     pub trusted_networks: Vec<Network>,
@@ -238,6 +240,8 @@ pub struct Security {
     pub authorization_enabled: bool,
     /// The password with which the first leader of a cluster creates the user root.
     pub default_root_password: Secret,
+    /// A file with that password.
+    pub default_root_password_file: Option<PathBuf>,
     /// Users who may change passwords without the old ones.
     pub super_users: Vec<String>,
     /// Root needs grants like any other user.
@@ -257,6 +261,7 @@ impl Default for Security {
         Self {
             authorization_enabled: false,
             default_root_password: Secret::new("Milvus"),
+            default_root_password_file: None,
             super_users: Vec::new(),
             root_should_bind_role: false,
             public_privileges_enabled: true,

@@ -230,7 +230,7 @@ fn quoted(key: &str, settings: &BTreeMap<String, String>) -> String {
 
 /// Turns the contents of the files that keys such as `object_storage.secret_access_key_file` name into values.
 fn read_secret_files(config: &mut Config, own: &mut Layers) {
-    let problems = config.object_storage.read_files();
+    let problems = config.read_secret_files();
     own.report(problems, Vec::new());
     for (key, of) in SECRETS {
         let file = own.entries.get(&format!("{key}_file")).filter(|file| file.node != Node::Null);

@@ -8,10 +8,6 @@ use tracing_subscriber::EnvFilter;
 use super::{Config, HostPort, Member, Problem};
 use crate::limits::{BCRYPT_BYTES_MAX, BCRYPT_COST, MAX_NAME_BYTES};
 
-/// Shorter secrets can be guessed.
-const SECRET_BYTES_MIN: usize = 16;
-/// Longer secrets are mistakes, such as a pasted file.
-const SECRET_BYTES_MAX: usize = 1024;
 /// Faster heartbeats cost more than the time that they save in a fail-over.
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// A cluster that needs longer to replace a dead leader is not useful.
@@ -77,25 +73,7 @@ impl Config {
     }
 
     fn check_cluster(&self, found: &mut Problems) {
-        match &self.cluster.secret {
-            Some(secret) => {
-                let length = secret.expose().len();
-                found.check((SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&length), "cluster.secret", || {
-                    format!("has {length} bytes, expected {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}")
-                });
-            }
-            None => {
-                let mut open = vec![("listen.peer", self.listen.peer), ("listen.internal", self.listen.internal)];
-                if self.etcd.enabled {
-                    open.push(("listen.client with etcd.enabled", self.listen.client));
-                }
-                for (key, address) in open {
-                    found.check(address.ip().is_loopback(), "cluster.secret", || {
-                        format!("must be set because {key} ({address}) is reachable from other machines")
-                    });
-                }
-            }
-        }
+        self.check_secrets(found);
         let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
         for (position, member) in self.cluster.initial_members.iter().enumerate() {
             let key = |name: &str| format!("cluster.initial_members[{position}].{name}");

@@ -8,14 +8,14 @@ use std::task::{Context, Poll};
 
 use futures::future::{BoxFuture, Either};
 use http::{HeaderValue, Request, Response};
-use subtle::ConstantTimeEq;
+use roost_raft::network::Secret;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tower::{Layer, Service};
 
 use super::local;
-use crate::cluster::peers::{SECRET, secret_proof};
+use crate::cluster::peers::SECRET;
 
 /// What a caller has shown to get in. It is an extension of the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub enum Proof {
     Password,
     /// The cluster's secret, or the etcd API's token for it.
     Secret,
+    /// The etcd API's token for `milvus.password`.
+    Milvus,
     /// The address of one of Milvus' processes.
     Address,
 }
@@ -39,14 +41,18 @@ pub trait Exemptions: Send + Sync {
 /// Accepts only calls with the right proof, or every call if no proof is expected.
 #[derive(Clone)]
 pub struct ClusterSecretLayer {
-    expected: Option<HeaderValue>,
+    expected: Option<Secret>,
     exemptions: Option<Arc<dyn Exemptions>>,
 }
 
 impl ClusterSecretLayer {
     /// `None` accepts every call, which is only for a listener that needs no guard.
     pub fn new(secret: Option<&str>) -> Self {
-        let expected = secret.and_then(|secret| HeaderValue::from_str(&secret_proof(secret)).ok());
+        Self::sharing(secret.map(Secret::derive))
+    }
+
+    /// Accepts the values that the secret has at the time of each call.
+    pub fn sharing(expected: Option<Secret>) -> Self {
         ClusterSecretLayer { expected, exemptions: None }
     }
 
@@ -58,7 +64,7 @@ impl ClusterSecretLayer {
     fn proof<B>(&self, request: &Request<B>) -> Option<Proof> {
         let Some(expected) = &self.expected else { return Some(Proof::None) };
         let shown = request.headers().get(SECRET).map_or(&[][..], HeaderValue::as_bytes);
-        bool::from(expected.as_bytes().ct_eq(shown)).then_some(Proof::Secret)
+        expected.accepts(shown).then_some(Proof::Secret)
     }
 }
 
@@ -118,6 +124,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::peers::secret_proof;
 
     fn admits(layer: &ClusterSecretLayer, shown: Option<&str>) -> bool {
         let mut request = Request::new(());

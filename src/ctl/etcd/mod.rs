@@ -12,8 +12,9 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::connect::{Endpoint, parse_secret};
+use super::connect::Endpoint;
 use super::exit::Failure;
+use super::login::parse_secret;
 use super::output::{Report, facts, warn};
 use super::tls::EtcdTlsArgs;
 use super::{Context, migration};

@@ -47,7 +47,7 @@ impl Cluster {
     async fn new() -> Self {
         let replica = SoloReplica::new();
         let config = Config::default();
-        let services = Services::new(replica.clone(), &config, Default::default(), 1);
+        let services = Services::new(replica.clone(), &config, 1);
         let proposer = services.proposer.clone();
         services.clock.settled_for(1);
         replica.lead(1);

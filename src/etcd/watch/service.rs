@@ -66,8 +66,11 @@ impl StreamingService<WatchRequest> for WatchService {
 }
 
 impl WatchService {
-    pub const METHODS: MethodTable =
-        MethodTable { service: "etcdserverpb.Watch", api: Api::Etcd, rows: &[Row::here("Watch").unaudited()] };
+    pub const METHODS: MethodTable = MethodTable {
+        service: "etcdserverpb.Watch",
+        api: Api::Etcd,
+        rows: &[Row::here("Watch").unaudited().for_milvus()],
+    };
 }
 
 impl NamedService for WatchService {

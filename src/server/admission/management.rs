@@ -5,10 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::peers::{SECRET, secret_proof};
 use roost_core::config::{Config, Network};
 use roost_core::rpc::Proof;
-use subtle::ConstantTimeEq;
+use roost_raft::network::Secret;
 
 use crate::server::ingress::Denials;
 
@@ -18,17 +19,17 @@ const BROWSER: &str = "the routes below /management refuse browsers, because any
      use curl, or send the cluster's secret (Authorization: Bearer)";
 
 pub struct ManagementGuard {
-    /// The proof of the secret, if there is one.
-    expected: Option<String>,
+    /// The cluster's secret, if there is one.
+    expected: Option<Secret>,
     networks: Vec<Network>,
     is_open_on_loopback: bool,
     denials: Denials,
 }
 
 impl ManagementGuard {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config, keyring: &Keyring) -> Self {
         ManagementGuard {
-            expected: Some(config.cluster_secret()).filter(|secret| !secret.is_empty()).map(secret_proof),
+            expected: config.cluster.secret.is_some().then(|| keyring.cluster.clone()),
             networks: config.cluster.trusted_networks.clone(),
             is_open_on_loopback: !config.internal_needs_secret(),
             denials: Denials::default(),
@@ -61,7 +62,7 @@ impl ManagementGuard {
         let Some(expected) = &self.expected else { return false };
         let bearer = headers.get(header::AUTHORIZATION).and_then(bearer).map(secret_proof);
         let shown = [headers.get(SECRET).map(HeaderValue::as_bytes), bearer.as_deref().map(str::as_bytes)];
-        shown.into_iter().flatten().any(|proof| bool::from(expected.as_bytes().ct_eq(proof)))
+        shown.into_iter().flatten().any(|proof| expected.accepts(proof))
     }
 }
 
@@ -87,7 +88,9 @@ mod tests {
         let request = headers.iter().fold(http::Request::builder(), |all, (name, value)| all.header(*name, *value));
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let source = SocketAddr::new(caller.parse().unwrap(), 40_000);
-        ManagementGuard::new(config).admit(&parts, Some(source)).map_err(|(status, _)| status.as_u16())
+        ManagementGuard::new(config, &Keyring::of(config))
+            .admit(&parts, Some(source))
+            .map_err(|(status, _)| status.as_u16())
     }
 
     #[test]

@@ -24,7 +24,7 @@ use super::metered::{Metered, Share};
 use super::methods::{EtcdCall, Method};
 use super::until_shutdown::UntilShutdown;
 use crate::etcd::access::{Admission, Guard};
-use crate::etcd::error::{NO_LEADER, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::etcd::error::{NO_LEADER, NOT_FOR_MILVUS, Refusal, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 use crate::server::admission::OpenCall;
 
@@ -57,7 +57,7 @@ where
     if LOGINS.contains(&request.uri().path()) {
         return Ok(anonymous::login(ingress, inner, request).await);
     }
-    let login = admit(ingress, guard, &mut request)?;
+    let login = admit(ingress, guard, &mut request, method)?;
     let request = ingress.inflated(Side::Client, request, method)?;
     if !method.audited {
         let response = serve(ingress, inner, request, method, kind).await;
@@ -79,15 +79,22 @@ where
     Ok(observed(pending, serve(ingress, inner, request, method, kind).await))
 }
 
-fn admit(ingress: &Ingress, guard: &Guard, request: &mut Request<Body>) -> Result<Option<OpenCall>, Status> {
+fn admit(
+    ingress: &Ingress,
+    guard: &Guard,
+    request: &mut Request<Body>,
+    method: Method,
+) -> Result<Option<OpenCall>, Status> {
     let source = source(request);
-    let admission = guard.admit(request.headers()).map_err(|refusal| {
+    let refuse = |refusal: Refusal| {
         ingress.etcd_denials.record("", source, request.uri().path(), refusal.text);
         refusal.status()
-    })?;
+    };
+    let admission = guard.admit(request.headers()).map_err(refuse)?;
     ingress.recognize(Side::Client, request.extensions().get::<TcpConnectInfo>());
     match admission {
-        Admission::Token => _ = request.extensions_mut().insert(Proof::Secret),
+        Admission::Token(Proof::Milvus) if !method.for_milvus => return Err(refuse(NOT_FOR_MILVUS)),
+        Admission::Token(proof) => _ = request.extensions_mut().insert(proof),
         Admission::Open => {}
         Admission::Tolerated(strictness) => {
             let caller = source.map(|source| source.ip().to_canonical());

@@ -70,6 +70,8 @@ pub struct Method {
     pub for_clients: bool,
     /// Set for the etcd v3 API, whose services send the leader's work to the leader themselves.
     pub etcd: Option<EtcdCall>,
+    /// Whether `milvus.password` opens this method of the etcd API.
+    pub for_milvus: bool,
     /// Whether each call leaves a line in the audit log.
     pub audited: bool,
     status: Option<StatusAt>,
@@ -168,6 +170,7 @@ impl Method {
             repeatable: row.repeatable,
             for_clients: matches!(api, Api::Milvus | Api::Etcd),
             etcd: (api == Api::Etcd).then(|| etcd_call(row, method)),
+            for_milvus: row.for_milvus,
             audited: row.audited,
             status: status_at(method.output_type(), messages),
         }
@@ -256,7 +259,7 @@ mod tests {
             for row in table.rows {
                 let path = table.path(row);
                 assert!(table.api == Api::Milvus || !(row.proxied || row.rate.is_some()), "{path}");
-                assert!(table.api == Api::Etcd || !(row.waits || row.transfer), "{path}");
+                assert!(table.api == Api::Etcd || !(row.waits || row.transfer || row.for_milvus), "{path}");
                 assert!(table.api != Api::Etcd || row.route == Route::Here, "{path}");
             }
         }

@@ -146,7 +146,7 @@ async fn cluster_before(
             publish: Publish::Never,
             proxies: proxies.clone(),
         };
-        let services = Services::new(replica.clone(), &config, Default::default(), id);
+        let services = Services::new(replica.clone(), &config, id);
         let live = services.config.clone();
         let node = Node::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
@@ -183,7 +183,7 @@ pub(super) fn tables() -> Vec<MethodTable> {
         LazyLock::new(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
     let _entered = RUNTIME.enter();
     let config = Config::default();
-    let services = Services::new(SoloReplica::new(), &config, Default::default(), 1);
+    let services = Services::new(SoloReplica::new(), &config, 1);
     let built = Node::new(services, &config, EtcdSettings::default(), MemoryNode::leading(), &base(&config));
     super::node::tables(&built.unwrap().components)
 }

@@ -130,6 +130,38 @@ async fn an_upgraded_cluster_and_its_restored_backup_warn_until_the_operator_swi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_password_of_milvus_opens_only_what_milvus_needs() {
+    const PASSWORD: &str = "the password of Milvus alone";
+    let cluster = start(1, [trusting(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
+    let at = cluster.at(1);
+    let token = log_in(&at.client, PASSWORD).await.unwrap();
+    for (path, body, expected) in [
+        ("kv/put", RANGE, 200),
+        ("kv/range", RANGE, 200),
+        ("lease/grant", r#"{"TTL":60,"ID":7}"#, 200),
+        ("lock/lock", r#"{"name":"Yg==","lease":7}"#, 200),
+        ("cluster/member/list", "{}", 200),
+        ("maintenance/status", "{}", 200),
+        ("maintenance/alarm", "{}", 200),
+        ("maintenance/alarm", r#"{"action":"DEACTIVATE"}"#, 403),
+        ("maintenance/snapshot", "{}", 403),
+        ("maintenance/transfer-leadership", "{}", 403),
+        ("cluster/member/remove", "{}", 403),
+    ] {
+        let (status, answer) = post(&at.client, &format!("/v3/{path}"), &token, body).await;
+        assert_eq!(status, expected, "{path}: {answer}");
+    }
+    assert!(log_in_from(MILVUS, &at.client, PASSWORD).await && gets_hash(MILVUS, &at.internal).await);
+    for address in [&at.internal, &at.peer] {
+        let channel = roost::cluster::peers::Peers::new(Some(PASSWORD)).authenticated(channel_from(MILVUS, address));
+        let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel);
+        let refused = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
+        assert_eq!(refused.code(), Code::Unauthenticated, "{address}");
+    }
+    assert_eq!(post(&at.http, "/management/config/alter", &format!("Bearer {PASSWORD}"), "{}").await.0, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_address_is_not_enough_to_change_settings() {
     let mut settings = secured();
     settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into()));

@@ -3,6 +3,7 @@
 mod audit;
 mod budgets;
 mod exemptions;
+mod secrets;
 
 use std::convert::Infallible;
 

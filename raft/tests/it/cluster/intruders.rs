@@ -37,7 +37,7 @@ fn signed<T>(cluster: &Cluster, secret: &str, from: u64, to: u64, message: T) ->
     let mut set = |key: &'static str, value: String| {
         request.metadata_mut().insert(key, MetadataValue::try_from(value).unwrap());
     };
-    set(SECRET_KEY, Secret::derive(secret).token().to_string());
+    set(SECRET_KEY, Secret::derive(secret).token());
     set("roost-cluster", status.cluster_id.unwrap().to_string());
     set("roost-from", from.to_string());
     set("roost-to", to.to_string());
@@ -77,7 +77,7 @@ async fn only_leaders_of_this_cluster_may_append() {
         let (code, why) = answer.unwrap().unwrap_err();
         (Code::from_i32(code), why)
     };
-    let (code, _) = refused(|claims| claims.secret = Secret::derive("guess").token().to_owned()).await;
+    let (code, _) = refused(|claims| claims.secret = Secret::derive("guess").token()).await;
     assert_eq!(code, Code::Unauthenticated);
     let (code, why) = refused(|claims| claims.cluster = "7".parse().ok()).await;
     assert!(code == Code::FailedPrecondition && why.contains("belongs to cluster"), "{why}");

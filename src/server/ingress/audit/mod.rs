@@ -172,6 +172,7 @@ impl Entry {
             Proof::None => "none",
             Proof::Password => "password",
             Proof::Secret => "secret",
+            Proof::Milvus => "milvus",
             Proof::Address => "address",
         };
         match outcome.name {

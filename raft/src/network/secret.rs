@@ -1,0 +1,84 @@
+//! A shared secret that can be replaced while it is in use.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use subtle::ConstantTimeEq;
+use tonic::metadata::MetadataMap;
+
+/// Metadata key of the shared secret, on the peer and internal listeners.
+pub const SECRET_KEY: &str = "roost-secret";
+const CLUSTER_CONTEXT: &str = "roost 2026 shared secret v1";
+
+/// The tokens of a secret's current values. The first is sent, and all are accepted. They are derived, so that the
+/// configured text itself is never sent. Clones share the tokens, and read them without a lock.
+#[derive(Clone)]
+pub struct Secret {
+    context: &'static str,
+    tokens: Arc<ArcSwap<Vec<String>>>,
+}
+
+impl Secret {
+    /// Returns a cluster's secret with one value.
+    pub fn derive(text: &str) -> Self {
+        let secret = Secret::empty(CLUSTER_CONTEXT);
+        secret.replace(&[text]);
+        secret
+    }
+
+    /// Returns a secret that accepts nothing yet. Its tokens are useless in any other `context`.
+    pub fn empty(context: &'static str) -> Self {
+        Secret { context, tokens: Arc::default() }
+    }
+
+    /// Replaces the values, for all clones.
+    pub fn replace(&self, texts: &[&str]) {
+        self.tokens.store(Arc::new(texts.iter().map(|text| self.token_of(text)).collect()));
+    }
+
+    /// Returns the token of any text: 64 hexadecimal digits.
+    pub fn token_of(&self, text: &str) -> String {
+        let key = blake3::derive_key(self.context, text.as_bytes());
+        blake3::Hash::from_bytes(key).to_hex().to_string()
+    }
+
+    /// Returns the token to send.
+    pub fn token(&self) -> String {
+        self.tokens.load().first().cloned().unwrap_or_default()
+    }
+
+    /// Takes the same time for every wrong token.
+    pub fn accepts(&self, token: &[u8]) -> bool {
+        self.tokens.load().iter().any(|known| token.ct_eq(known.as_bytes()).into())
+    }
+
+    /// Returns whether `metadata` contains this secret.
+    pub fn is_in(&self, metadata: &MetadataMap) -> bool {
+        metadata.get(SECRET_KEY).is_some_and(|given| self.accepts(given.as_bytes()))
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clones_send_the_first_value_and_accept_all() {
+        let secret = Secret::derive("old");
+        let clone = secret.clone();
+        let [old, new] = ["old", "new"].map(|text| Secret::derive(text).token());
+        secret.replace(&["new", "old"]);
+        assert_eq!(clone.token(), new);
+        assert!(clone.accepts(old.as_bytes()) && clone.accepts(new.as_bytes()));
+        secret.replace(&["new"]);
+        assert!(!clone.accepts(old.as_bytes()));
+        assert!(!Secret::empty("other").accepts(b""));
+    }
+}

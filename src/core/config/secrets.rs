@@ -1,0 +1,144 @@
+//! The cluster's secret and the passwords of Milvus and of root: their files and their lengths.
+
+use std::path::Path;
+
+use super::validate::Problems;
+use super::{Config, Problem, Secret, read_text, unquoted};
+
+/// Shorter secrets can be guessed.
+const SECRET_BYTES_MIN: usize = 16;
+/// Longer secrets are mistakes, such as a pasted file.
+const SECRET_BYTES_MAX: usize = 1024;
+/// A rotation needs two. Many more are the lines of some other file.
+const SECRETS_MAX: usize = 8;
+
+/// Reads a file with one secret a line, and returns at least one. No error quotes the content.
+pub fn read_secrets(path: &Path) -> Result<Vec<Secret>, String> {
+    parse(&read(path)?).map_err(|reason| format!("{}: {reason}", path.display()))
+}
+
+/// Reads a file with one password. White space on its line is part of it.
+pub fn read_password(path: &Path) -> Result<Secret, String> {
+    let text = read(path)?;
+    let lines: Vec<&str> = text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()).collect();
+    match lines.as_slice() {
+        [password] => Ok(Secret::new(*password)),
+        _ => Err(format!("{}: has {} lines, expected one with the password", path.display(), lines.len())),
+    }
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    read_text(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+fn parse(text: &str) -> Result<Vec<Secret>, String> {
+    let mut secrets = Vec::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        // A remark must not become a secret.
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        if line.starts_with("-----BEGIN") {
+            return Err(format!("line {number} begins a key or a certificate, expected one secret a line"));
+        }
+        let secret = Secret::new(unquoted(line));
+        check_length(&secret).map_err(|reason| format!("line {number} {reason}"))?;
+        secrets.push(secret);
+    }
+    match secrets.len() {
+        0 => Err("has no secret; write one a line, in quotes if it begins with #".to_owned()),
+        1..=SECRETS_MAX => Ok(secrets),
+        count => Err(format!("has {count} secrets, expected at most {SECRETS_MAX}")),
+    }
+}
+
+fn check_length(secret: &Secret) -> Result<(), String> {
+    match secret.expose().len() {
+        SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(()),
+        length => Err(format!("has {length} bytes, expected {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}")),
+    }
+}
+
+impl Config {
+    pub(super) fn check_secrets(&self, found: &mut Problems) {
+        for (key, secret) in [("cluster.secret", &self.cluster.secret), ("milvus.password", &self.milvus.password)] {
+            if let Some(Err(reason)) = secret.as_ref().map(check_length) {
+                found.check(false, key, || reason);
+            }
+        }
+        // A file that gave no secret has been reported.
+        if self.cluster.secret.is_some() || self.cluster.secret_file.is_some() {
+            return;
+        }
+        let mut open = vec![("listen.peer", self.listen.peer), ("listen.internal", self.listen.internal)];
+        if self.etcd.enabled {
+            open.push(("listen.client with etcd.enabled", self.listen.client));
+        }
+        for (key, address) in open {
+            found.check(address.ip().is_loopback(), "cluster.secret", || {
+                format!("must be set because {key} ({address}) is reachable from other machines")
+            });
+        }
+    }
+
+    /// Replaces each value that has a file by the first one in that file.
+    pub(super) fn read_secret_files(&mut self) -> Vec<Problem> {
+        let mut problems = self.object_storage.read_files();
+        for (key, file, value) in [
+            ("cluster.secret_file", &self.cluster.secret_file, &mut self.cluster.secret),
+            ("milvus.password_file", &self.milvus.password_file, &mut self.milvus.password),
+        ] {
+            match file.as_deref().map(read_secrets) {
+                Some(Ok(secrets)) => *value = secrets.into_iter().next(),
+                Some(Err(reason)) => problems.push(Problem { key: key.to_owned(), reason }),
+                None => {}
+            }
+        }
+        match self.security.default_root_password_file.as_deref().map(read_password) {
+            Some(Ok(password)) => self.security.default_root_password = password,
+            Some(Err(reason)) => problems.push(Problem { key: "security.default_root_password_file".into(), reason }),
+            None => {}
+        }
+        problems
+    }
+
+    /// Takes the secrets that can be replaced while a node runs. Whether the cluster has a secret at all decides which
+    /// listeners are guarded, so a change of that needs a restart.
+    pub fn take_secrets_of(&mut self, wanted: &Config) {
+        let has_secret = |config: &Config| config.cluster.secret.is_some() && !config.random_secret;
+        if has_secret(self) && has_secret(wanted) {
+            self.cluster.secret.clone_from(&wanted.cluster.secret);
+            self.cluster.secret_file.clone_from(&wanted.cluster.secret_file);
+        }
+        self.milvus.password.clone_from(&wanted.milvus.password);
+        self.milvus.password_file.clone_from(&wanted.milvus.password_file);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remarks_blanks_and_quotes_are_no_part_of_a_secret() {
+        let text = "# the new one, since Monday\r\n\r\n  0123456789abcdef \r\n\"#123456789abcde \"";
+        assert_eq!(parse(text).unwrap(), ["0123456789abcdef", "#123456789abcde "].map(Secret::new));
+    }
+
+    #[test]
+    fn a_wrong_file_is_refused_with_its_cause() {
+        let refusal = |text: &str| parse(text).unwrap_err();
+        assert!(refusal(" \n").starts_with("has no secret"));
+        assert_eq!(refusal("0123456789abcdef\n\nshort"), "line 3 has 5 bytes, expected 16 to 1024");
+        assert!(refusal("-----BEGIN CERTIFICATE-----").contains("a key or a certificate"));
+        assert!(refusal(&"0123456789abcdef\n".repeat(9)).starts_with("has 9 secrets"));
+    }
+
+    #[test]
+    fn a_running_node_does_not_give_up_its_secret() {
+        let mut running = Config::default();
+        running.cluster.secret = Some(Secret::new("old"));
+        running.take_secrets_of(&Config::default());
+        assert_eq!(running.cluster_secret(), "old");
+    }
+}

@@ -1,0 +1,60 @@
+//! What `roostctl` shows to be let in.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::exit::Failure;
+use roost_core::cluster::peers::Peers;
+use roost_core::config::{read_secrets, unquoted};
+
+#[derive(Args, Clone, Debug)]
+pub struct LoginArgs {
+    /// The cluster's shared secret (prefer the environment variable, which `ps` does not show)
+    #[arg(long, global = true, env = "ROOST_CLUSTER_SECRET", hide_env_values = true, value_parser = parse_secret)]
+    secret: Option<String>,
+
+    /// A file with the cluster's secrets, of which the first is sent; --secret wins over it
+    #[arg(long, value_name = "FILE", global = true, env = "ROOST_CLUSTER_SECRET_FILE", value_parser = parse_path)]
+    secret_file: Option<PathBuf>,
+}
+
+/// Takes a secret as `roostd` does.
+pub fn parse_secret(text: &str) -> Result<String, Infallible> {
+    Ok(unquoted(text).to_owned())
+}
+
+/// Unlike clap's own parser, accepts the empty value of a variable.
+fn parse_path(text: &str) -> Result<PathBuf, Infallible> {
+    Ok(unquoted(text.trim()).into())
+}
+
+/// The credentials, read from their files.
+#[derive(Default)]
+pub struct Login {
+    pub secret: Option<String>,
+}
+
+impl LoginArgs {
+    pub fn read(&self) -> Result<Login, Failure> {
+        Ok(Login { secret: self.secret()? })
+    }
+
+    fn secret(&self) -> Result<Option<String>, Failure> {
+        if let Some(secret) = self.secret.clone().filter(|secret| !secret.is_empty()) {
+            return Ok(Some(secret));
+        }
+        let Some(path) = self.secret_file.as_ref().filter(|path| !path.as_os_str().is_empty()) else { return Ok(None) };
+        let secrets = read_secrets(path).map_err(|reason| Failure::Usage(format!("--secret-file: {reason}")))?;
+        Ok(secrets.first().map(|secret| secret.expose().to_owned()))
+    }
+}
+
+impl Login {
+    /// Returns what adds the credentials to each call.
+    pub fn peers(&self) -> Peers {
+        let user = ["SUDO_USER", "USER"].iter().find_map(|name| std::env::var(name).ok());
+        Peers::new(self.secret.as_deref()).for_operator(user.as_deref().unwrap_or("roostctl"))
+    }
+}
