@@ -81,8 +81,8 @@ impl Failure {
             Code::DeadlineExceeded | Code::Cancelled => {
                 format!("{node}: no answer in time; the outcome is unknown, check it before repeating the command")
             }
-            Code::Unauthenticated | Code::PermissionDenied => {
-                format!("{node}: {text} (set the cluster's secret with ROOST_CLUSTER_SECRET or --secret)")
+            Code::Unauthenticated if text.contains("secret") => {
+                format!("{node}: {text} (set ROOST_CLUSTER_SECRET or --secret-file, or log in with --operator)")
             }
             Code::Unimplemented => format!("{node}: no admin API here (is it a node's internal address?): {text}"),
             _ if text.is_empty() => format!("{node}: {}", status.code()),

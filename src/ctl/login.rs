@@ -7,7 +7,9 @@ use clap::Args;
 
 use super::exit::Failure;
 use roost_core::cluster::peers::Peers;
-use roost_core::config::{read_secrets, unquoted};
+use roost_core::config::{Secret, read_password, read_secrets, unquoted};
+
+const PASSWORD_VARIABLE: &str = "ROOST_OPERATOR_PASSWORD";
 
 #[derive(Args, Clone, Debug)]
 pub struct LoginArgs {
@@ -18,6 +20,14 @@ pub struct LoginArgs {
     /// A file with the cluster's secrets, of which the first is sent; --secret wins over it
     #[arg(long, value_name = "FILE", global = true, env = "ROOST_CLUSTER_SECRET_FILE", value_parser = parse_path)]
     secret_file: Option<PathBuf>,
+
+    /// Log in as this operator, with the password in ROOST_OPERATOR_PASSWORD, in place of the secret
+    #[arg(long, value_name = "NAME", global = true, env = "ROOST_OPERATOR")]
+    operator: Option<String>,
+
+    /// A file with the operator's password; it wins over the variable
+    #[arg(long, value_name = "FILE", global = true)]
+    operator_password_file: Option<PathBuf>,
 }
 
 /// Takes a secret as `roostd` does.
@@ -34,11 +44,33 @@ fn parse_path(text: &str) -> Result<PathBuf, Infallible> {
 #[derive(Default)]
 pub struct Login {
     pub secret: Option<String>,
+    /// A name with its password.
+    pub operator: Option<(String, Secret)>,
 }
 
 impl LoginArgs {
     pub fn read(&self) -> Result<Login, Failure> {
-        Ok(Login { secret: self.secret()? })
+        match self.operator.as_deref().map(|name| unquoted(name.trim())).filter(|name| !name.is_empty()) {
+            // A variable of the whole machine may name a file of secrets that this operator cannot read.
+            Some(name) => Ok(Login {
+                secret: self.secret().unwrap_or_default(),
+                operator: Some((name.to_owned(), self.password()?)),
+            }),
+            None if self.operator_password_file.is_some() => {
+                Err(Failure::Usage("--operator-password-file needs --operator".to_owned()))
+            }
+            None => Ok(Login { secret: self.secret()?, operator: None }),
+        }
+    }
+
+    fn password(&self) -> Result<Secret, Failure> {
+        if let Some(path) = &self.operator_password_file {
+            return read_password(path).map_err(|reason| Failure::Usage(format!("--operator-password-file: {reason}")));
+        }
+        match std::env::var(PASSWORD_VARIABLE) {
+            Ok(password) if !password.is_empty() => Ok(Secret::new(unquoted(password.trim_end_matches(['\r', '\n'])))),
+            _ => Err(Failure::Usage(format!("--operator needs {PASSWORD_VARIABLE} or --operator-password-file"))),
+        }
     }
 
     fn secret(&self) -> Result<Option<String>, Failure> {
@@ -54,6 +86,9 @@ impl LoginArgs {
 impl Login {
     /// Returns what adds the credentials to each call.
     pub fn peers(&self) -> Peers {
+        if let Some((name, password)) = &self.operator {
+            return Peers::new(None).logged_in(name, password.expose());
+        }
         let user = ["SUDO_USER", "USER"].iter().find_map(|name| std::env::var(name).ok());
         Peers::new(self.secret.as_deref()).for_operator(user.as_deref().unwrap_or("roostctl"))
     }

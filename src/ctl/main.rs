@@ -43,6 +43,7 @@ mod member;
 mod migration;
 mod node;
 mod node_config;
+mod operator;
 mod option;
 mod output;
 mod partition;
@@ -186,6 +187,9 @@ enum Noun {
     /// Manage physical channels and their streaming nodes
     #[command(subcommand)]
     Channel(channel::Command),
+    /// Manage who may use roostctl, and with which role
+    #[command(subcommand)]
+    Operator(operator::Command),
     /// Manage users
     #[command(subcommand)]
     User(user::Command),
@@ -226,8 +230,7 @@ enum Noun {
 /// The context of every verb, in addition to its own arguments.
 struct Context {
     dialer: Dialer,
-    /// The cluster's shared secret, for APIs that the dialer does not use.
-    secret: Option<String>,
+    login: login::Login,
     output: Output,
     yes: bool,
 }
@@ -268,7 +271,7 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
     let output = Output { format: cli.format, write };
     let login = cli.login.read()?;
     let dialer = Dialer::new(&cli.connect, &login);
-    let context = Context { dialer, secret: login.secret, output, yes: cli.yes };
+    let context = Context { dialer, login, output, yes: cli.yes };
     match cli.noun {
         Noun::Cluster(command) => cluster::run(&context, command).await,
         Noun::Member(command) => member::run(&context, command).await,
@@ -297,6 +300,7 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
         Noun::Replica(command) => replica::run(&context, command).await,
         Noun::Group(command) => group::run(&context, command).await,
         Noun::Channel(command) => channel::run(&context, command).await,
+        Noun::Operator(command) => operator::run(&context, command).await,
         Noun::User(command) => user::run(&context, command).await,
         Noun::Role(command) => role::run(&context, command).await,
         Noun::Grant(command) => grant::run(&context, command).await,

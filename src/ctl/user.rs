@@ -1,7 +1,7 @@
 //! `roostctl user list|describe|create|password|limit|drop`.
 
 use std::fs;
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, IsTerminal};
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::output::{Done, Report, facts, named, or_dash, warn};
+use super::output::{Done, Report, facts, named, note, or_dash, warn};
 use roost_core::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
 use roost_core::pb::internal::CredentialInfo;
 use roost_core::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
@@ -147,9 +147,14 @@ async fn drop(context: &Context, name: String) -> Result<(), Failure> {
 }
 
 /// Reads and hashes the password, which never leaves this process.
-fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
+pub fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
     let password = match from.password_file.as_str() {
-        "-" => first_line(io::stdin().lock()),
+        "-" => {
+            if io::stdin().is_terminal() {
+                note("Type the new password, which is visible, and press Enter:");
+            }
+            first_line(io::stdin().lock())
+        }
         path => fs::File::open(path).and_then(|file| first_line(io::BufReader::new(file))),
     };
     let password =

@@ -56,7 +56,7 @@ impl DataCoord {
             Row::log("ListIndexes").unaudited(),
             Row::log("GcConfirm").unaudited(),
             Row::log("ReportDataNodeTtMsgs").unaudited(),
-            Row::log("GcControl"),
+            Row::log("GcControl").operator(),
             Row::log("ImportV2"),
             Row::log("GetImportProgress").unaudited(),
             Row::log("ListImports").unaudited(),

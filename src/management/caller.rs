@@ -2,9 +2,10 @@
 
 use std::convert::Infallible;
 
-use http::{Method, Request, Response, Uri, Version, header};
+use http::{Method, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
+use roost_core::access::Operator;
 use roost_core::pb::common;
 use roost_core::rpc::{Proof, fields, local};
 use tonic::body::Body;
@@ -22,6 +23,8 @@ pub struct Caller {
     pub internal: Internal,
     pub connection: TcpConnectInfo,
     pub proof: Proof,
+    /// The ingress holds an operator to its role.
+    pub operator: Option<Operator>,
 }
 
 impl Caller {
@@ -34,7 +37,10 @@ impl Caller {
         request: &dyn Encode,
     ) -> Result<R, Failure> {
         let reply = self.exchange(method, request.encoded()).await;
-        let reply = reply.map_err(|status| Failure::of_call(action, status.message()))?;
+        let reply = reply.map_err(|status| match status.code() {
+            Code::PermissionDenied => Failure::new(StatusCode::FORBIDDEN, status.message()),
+            _ => Failure::of_call(action, status.message()),
+        })?;
         R::decode(reply.as_slice()).map_err(|error| Failure::of_call(action, &error.to_string()))
     }
 
@@ -46,7 +52,10 @@ impl Caller {
     }
 
     async fn exchange(&self, method: &'static str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
-        let request = self.request(method, message)?;
+        let mut request = self.request(method, message)?;
+        if let Some(operator) = &self.operator {
+            request.extensions_mut().insert(operator.clone());
+        }
         let (parts, body) = local(self.internal.clone(), request).await.into_parts();
         let reply = body.collect().await?;
         let status = Status::from_header_map(reply.trailers().unwrap_or(&parts.headers));

@@ -21,7 +21,7 @@ pub(super) async fn alter(asked: &Asked<'_>) -> Answer {
     asked.require(&Method::POST)?;
     // Settings can turn off the proxies' authorization, and make rows expire.
     if asked.caller.proof == Proof::Address {
-        let reason = "a change of settings requires the cluster's secret (Authorization: Bearer)";
+        let reason = "a change of settings requires the cluster's secret (Authorization: Bearer) or an admin";
         return Err(Failure::new(StatusCode::UNAUTHORIZED, reason));
     }
     let request = ChangeSettingsRequest { changes: changes(&asked.json()?)?, milvus_names: true };

@@ -93,9 +93,9 @@ impl Monitor {
         service: "roost.monitor.v1.Monitor",
         api: Api::Internal,
         rows: &[
-            Row::here("ReadEvents").unaudited(),
-            Row::leader("CheckHealth").unaudited(),
-            Row::here("CheckTables").unaudited(),
+            Row::here("ReadEvents").unaudited().viewer(),
+            Row::leader("CheckHealth").unaudited().viewer(),
+            Row::here("CheckTables").unaudited().viewer(),
         ],
     };
 }

@@ -71,11 +71,11 @@ impl QueryCoord {
         service: "roost.serving.v1.Serving",
         api: Api::Internal,
         rows: &[
-            Row::leader("ListLoads").unaudited(),
-            Row::leader("PlanLoad").unaudited(),
-            Row::log("SetBalance"),
-            Row::leader("ListRecoveries").unaudited(),
-            Row::leader("CheckReplicas").unaudited(),
+            Row::leader("ListLoads").unaudited().viewer(),
+            Row::leader("PlanLoad").unaudited().viewer(),
+            Row::log("SetBalance").operator(),
+            Row::leader("ListRecoveries").unaudited().viewer(),
+            Row::leader("CheckReplicas").unaudited().viewer(),
         ],
     };
 }

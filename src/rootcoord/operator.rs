@@ -107,7 +107,7 @@ impl CatalogService {
             Row::log("CreateCollection"),
             Row::log("AlterCollection"),
             Row::log("DropCollection"),
-            Row::here("InspectCollection").unaudited(),
+            Row::here("InspectCollection").unaudited().viewer(),
         ],
     };
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::registry::Registry;
-use roost_core::access::{GrantService, GrantSweeper, RootTask};
+use roost_core::access::{GrantService, GrantSweeper, OperatorService, RootTask};
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::SystemClock;
 use roost_core::cluster::leader::tso::{Oracle, OracleGauges, PeerClocks, TimestampService, WindowExtender};
@@ -14,6 +14,7 @@ use roost_core::config::Config;
 use roost_core::nodes::proxy::SessionFolder;
 use roost_core::nodes::{Publish, SessionService, SessionTask, VersionGate, WorkerGauges, WorkerHub};
 use roost_core::pb::access::access_server::AccessServer;
+use roost_core::pb::access::operators_server::OperatorsServer;
 use roost_core::pb::session::session_server::SessionServer;
 use roost_core::pb::tso::timestamp_server::TimestampServer;
 use roost_core::process::shutdown::Shutdown;
@@ -64,6 +65,7 @@ impl Component for Timestamps {
 /// Users, roles and grants.
 pub(super) struct AccessControl {
     service: GrantService,
+    operators: OperatorService,
     root: Arc<RootTask>,
 }
 
@@ -77,6 +79,7 @@ impl AccessControl {
                 replica: replica.clone(),
                 security: security.clone(),
             },
+            operators: OperatorService(services.metastore.clone()),
             root: RootTask::new(services.hasher.clone(), security.clone()),
         }
     }
@@ -84,11 +87,13 @@ impl AccessControl {
 
 impl Component for AccessControl {
     fn methods(&self) -> &'static [MethodTable] {
-        &[GrantService::METHODS]
+        &[GrantService::METHODS, OperatorService::METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {
-        routes.add_service(limited!(AccessServer<_>, self.service.clone()))
+        routes
+            .add_service(limited!(AccessServer<_>, self.service.clone()))
+            .add_service(limited!(OperatorsServer<_>, self.operators.clone()))
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {

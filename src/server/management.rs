@@ -8,12 +8,16 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::response::Response;
 use axum::routing::any;
 use axum::serve::IncomingStream;
+use http::StatusCode;
+use http::request::Parts;
+use roost_core::rpc::Proof;
 use roost_core::services::Services;
+use tonic::Code;
 use tonic::service::Routes;
 use tonic::transport::server::{Connected as _, TcpConnectInfo};
 use tower::Layer;
 
-use super::admission::ManagementGuard;
+use super::admission::{ManagementGuard, OperatorLayer};
 use super::ingress::{IngressLayer, Side};
 use super::listener::AxumListener;
 use super::node::Node;
@@ -32,6 +36,7 @@ impl Connected<IncomingStream<'_, AxumListener>> for Ends {
 struct Shared {
     services: Arc<Services>,
     guard: ManagementGuard,
+    operators: OperatorLayer,
     internal: Internal,
 }
 
@@ -41,6 +46,7 @@ pub(super) fn router(node: &Node, internal: Routes) -> Router {
     let shared = Shared {
         services: node.services.clone(),
         guard: ManagementGuard::new(&node.services.config.get(), &node.services.keyring),
+        operators: node.operators.clone(),
         internal: Internal::new(ingress.layer(internal.prepare())),
     };
     let paths = ["/management", "/management/", "/management/{*route}"];
@@ -50,10 +56,26 @@ pub(super) fn router(node: &Node, internal: Routes) -> Router {
 async fn answer(State(shared): State<Arc<Shared>>, ConnectInfo(ends): ConnectInfo<Ends>, request: Request) -> Response {
     let Ends(connection) = ends;
     let (parts, body) = request.into_parts();
-    let proof = match shared.guard.admit(&parts, connection.remote_addr()) {
-        Ok(proof) => proof,
-        Err((status, reason)) => return management::refusal(status, reason),
-    };
-    let caller = Caller { internal: shared.internal.clone(), connection, proof };
-    management::serve(&shared.services, caller, Request::from_parts(parts, body)).await
+    match shared.admit(&parts, connection).await {
+        Ok(caller) => management::serve(&shared.services, caller, Request::from_parts(parts, body)).await,
+        Err((status, reason)) => management::refusal(status, &reason),
+    }
+}
+
+impl Shared {
+    async fn admit(&self, request: &Parts, connection: TcpConnectInfo) -> Result<Caller, (StatusCode, String)> {
+        let source = connection.remote_addr();
+        let internal = self.internal.clone();
+        let Some(login) = ManagementGuard::operator_login(&request.headers) else {
+            let proof = self.guard.admit(request, source).map_err(|(status, reason)| (status, reason.to_owned()))?;
+            return Ok(Caller { internal, connection, proof, operator: None });
+        };
+        match self.operators.log_in(&login, source, request.uri.path()).await {
+            Ok(operator) => Ok(Caller { internal, connection, proof: Proof::Password, operator: Some(operator) }),
+            Err(wrong) if wrong.code() == Code::Unauthenticated => {
+                Err((StatusCode::UNAUTHORIZED, wrong.message().into()))
+            }
+            Err(failure) => Err((StatusCode::SERVICE_UNAVAILABLE, failure.message().into())),
+        }
+    }
 }

@@ -4,7 +4,7 @@
 //! |----------|-------------------------|----------------------------|------------------------------------------|
 //! | client   | Milvus clients          | users' passwords, if set   | MilvusService                            |
 //! | client   | etcd clients, if set    | secret, if required        | the etcd v3 API                          |
-//! | internal | Milvus nodes, roostctl  | secret, if required        | RootCoord, StreamingCoord, Timestamp,    |
+//! | internal | Milvus nodes, roostctl  | secret, or an operator     | RootCoord, StreamingCoord, Timestamp,    |
 //! |          |                         |                            | Access, Catalog, Session, Streaming,     |
 //! |          |                         |                            | Admin, DataCoord, QueryCoord, Data,      |
 //! |          |                         |                            | Migration                                |
@@ -147,7 +147,8 @@ pub async fn run(
 
     let internal = services::internal(&node, health)?;
     let management = management::router(&node, internal.clone());
-    let checks = ServiceBuilder::new().layer(node.internal_secret.clone()).layer(node.addressee.clone());
+    let checks =
+        ServiceBuilder::new().layer((node.operators.clone(), node.internal_secret.clone(), node.addressee.clone()));
     let serving = builder().layer(checks.layer(ingress(Side::Internal)).into_inner()).add_routes(internal);
     let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
     let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));

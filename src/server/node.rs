@@ -20,7 +20,7 @@ use roost_querycoord::QueryCoord;
 use roost_rootcoord::RootCoordService;
 use roost_streamingcoord::{Extensions, StreamingCoord};
 
-use super::admission::{InternalExemptions, Logins, NoExemptions};
+use super::admission::{InternalExemptions, Logins, NoExemptions, OperatorLayer};
 use super::components::{AccessControl, MilvusProxies, Timestamps, Workers};
 use super::etcd::{Etcd, EtcdSettings};
 use super::ingress::{Denials, ForClients, Ingress, Methods, MethodsError};
@@ -40,6 +40,7 @@ pub struct Node {
     pub(super) gateway: Gateway,
     pub(super) etcd: Arc<Etcd>,
     pub(super) ingress: Arc<Ingress>,
+    pub(super) operators: OperatorLayer,
     pub(super) internal_secret: ClusterSecretLayer,
     pub(super) peer_secret: ClusterSecretLayer,
     /// Rejects calls of Milvus' processes that are meant for another coordinator.
@@ -102,6 +103,7 @@ impl Node {
         let secret = Some(services.keyring.cluster.clone());
         let exemptions = InternalExemptions::new(config.listen.internal, logins, services.strictness.clone());
         Ok(Node {
+            operators: OperatorLayer::new(replica.clone()),
             internal_secret: ClusterSecretLayer::sharing(secret.clone().filter(|_| config.internal_needs_secret()))
                 .except(exemptions),
             peer_secret: ClusterSecretLayer::sharing(secret).except(Arc::new(NoExemptions(Denials::default()))),

@@ -66,9 +66,9 @@ impl Settings {
         service: "roost.settings.v1.Settings",
         api: Api::Internal,
         rows: &[
-            Row::here("ShowSettings").unaudited(),
+            Row::here("ShowSettings").unaudited().viewer(),
             Row::log("ChangeSettings"),
-            Row::here("GetMilvusValues").unaudited(),
+            Row::here("GetMilvusValues").unaudited().viewer(),
             Row::here("SetLogLevel"),
         ],
     };

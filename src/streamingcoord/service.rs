@@ -161,14 +161,14 @@ impl StreamingService {
         service: "roost.streaming.v1.Streaming",
         api: Api::Internal,
         rows: &[
-            Row::here("ListChannels").unaudited(),
-            Row::here("DescribeChannel").unaudited(),
+            Row::here("ListChannels").unaudited().viewer(),
+            Row::here("DescribeChannel").unaudited().viewer(),
             // These two use the leader's balancer.
-            Row::leader("Plan").unaudited(),
-            Row::leader("Balance"),
-            Row::log("MoveChannel"),
-            Row::here("ListBroadcasts").unaudited(),
-            Row::leader("DescribeBroadcast").unaudited(),
+            Row::leader("Plan").unaudited().viewer(),
+            Row::leader("Balance").operator(),
+            Row::log("MoveChannel").operator(),
+            Row::here("ListBroadcasts").unaudited().viewer(),
+            Row::leader("DescribeBroadcast").unaudited().viewer(),
             Row::log("AbandonBroadcast"),
         ],
     };

@@ -39,9 +39,13 @@ impl Credential {
     /// Parses the header of the REST API, as a proxy does: `Basic` with base64, or plain text, also after `Bearer`.
     pub fn of_rest(headers: &HeaderMap) -> Option<Self> {
         let value = headers.get(AUTHORIZATION)?.as_bytes();
-        let basic = value.split_at_checked(BASIC.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC));
-        let basic = basic.and_then(|(_, encoded)| decode_base64(std::str::from_utf8(encoded).ok()?));
-        Credential::of_token(basic.unwrap_or_else(|| value.strip_prefix(b"Bearer ").unwrap_or(value).to_vec())).ok()
+        Credential::of_token(basic(value).unwrap_or_else(|| value.strip_prefix(b"Bearer ").unwrap_or(value).to_vec()))
+            .ok()
+    }
+
+    /// Parses `Basic` with base64.
+    pub fn of_basic(value: &[u8]) -> Option<Self> {
+        Credential::of_token(basic(value)?).ok()
     }
 
     /// Whether the header of the REST API holds an API key, which only a plug-in of a proxy can verify.
@@ -59,6 +63,11 @@ impl Credential {
         let password = password.get(1..).unwrap_or_default().to_vec();
         Ok(Credential { user, password, token })
     }
+}
+
+fn basic(value: &[u8]) -> Option<Vec<u8>> {
+    let (_, encoded) = value.split_at_checked(BASIC.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC))?;
+    decode_base64(std::str::from_utf8(encoded).ok()?)
 }
 
 fn malformed() -> Status {

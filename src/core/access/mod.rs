@@ -9,6 +9,7 @@
 //! - `guard`, `turns`, `visibility`: the check of calls, the queues of passwords, and the filter for listings
 //! - `strictness`: whether an upgraded cluster still lets in callers without the secret
 //! - `explain`, `service`: the operator's calls
+//! - `operator_guard`, `operator_service`: the logins and the accounts of the admin API
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
 //!
 //! The tables and their rules are in `src/core/state/access`.
@@ -24,6 +25,8 @@ mod groups;
 pub mod guard;
 mod judge;
 mod names;
+mod operator_guard;
+mod operator_service;
 pub mod password;
 pub mod policy;
 pub mod policy_cache;
@@ -53,6 +56,8 @@ use crate::state::{Command, Reply};
 
 pub use credential::Credential;
 pub use guard::{AccessRequest, Guard};
+pub use operator_guard::{Operator, OperatorGuard};
+pub use operator_service::OperatorService;
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;
 pub use root::{RootTask, public_grants};
@@ -109,7 +114,7 @@ impl Accounts {
     /// The user that is stored as the grantor: the caller. Without authorization the caller may be unknown and can do
     /// everything, so `root` is stored.
     fn grantor<'a>(&self, call: &'a Call) -> &'a str {
-        if call.principal.is_empty() || !self.security.authorization_enabled { ROOT } else { &call.principal }
+        call.user().filter(|_| self.security.authorization_enabled).unwrap_or(ROOT)
     }
 }
 

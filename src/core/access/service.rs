@@ -114,10 +114,10 @@ impl GrantService {
         service: "roost.access.v1.Access",
         api: Api::Internal,
         rows: &[
-            Row::here("ListGrants").unaudited(),
+            Row::here("ListGrants").unaudited().viewer(),
             Row::log("SetCondition"),
-            Row::here("Explain").unaudited(),
-            Row::here("GetCollectionUse").unaudited(),
+            Row::here("Explain").unaudited().viewer(),
+            Row::here("GetCollectionUse").unaudited().viewer(),
             Row::log("LimitCollections"),
         ],
     };

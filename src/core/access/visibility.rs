@@ -98,7 +98,7 @@ impl Accounts {
     /// Returns the visibility for a call from a Milvus process. The process has verified the name of the user that it
     /// acts for; without a name it acts for itself and sees everything.
     pub fn sight_of_process(&self, policy: &PolicyCache, call: &Call) -> Result<Visibility, CallError> {
-        match call.principal.is_empty() {
+        match call.user().is_none() {
             true => Ok(Visibility::Everything),
             false => self.sight(policy, call),
         }

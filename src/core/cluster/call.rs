@@ -16,6 +16,9 @@ pub use crate::state::RequestId;
 /// Maximum length of a principal in bytes. A longer user name is read as empty.
 const PRINCIPAL_BYTES_MAX: usize = 256;
 
+/// Begins the principal of an operator. No client can claim it, because a user's name ends at the first colon.
+pub const OPERATOR_PREFIX: &str = "operator:";
+
 /// Prefix of every metadata key that only peers may send.
 pub const RESERVED: &str = "roost-";
 /// `node.boot.sequence.acked_below`, hexadecimal.
@@ -63,6 +66,16 @@ impl Call {
 }
 
 impl Call {
+    /// Returns the verified name of the operator who calls, if one does.
+    pub fn operator(&self) -> Option<&str> {
+        self.principal.strip_prefix(OPERATOR_PREFIX)
+    }
+
+    /// Returns the user of Milvus who calls, if one does.
+    pub fn user(&self) -> Option<&str> {
+        Some(self.principal.as_str()).filter(|name| !name.is_empty() && self.operator().is_none())
+    }
+
     /// Returns the stamp that the ingress attached. A call without one has bypassed every ingress.
     pub fn of<T>(request: &tonic::Request<T>) -> Result<Call, tonic::Status> {
         let unstamped = || tonic::Status::failed_precondition("this call did not enter through an ingress");

@@ -2,6 +2,7 @@
 //! declares them beside its handlers, one row for each method. A node does not start if rows and methods differ.
 
 use crate::pb::internal::RateType;
+use crate::state::operator::Role;
 
 /// The methods of one service.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +54,8 @@ pub struct Row {
     pub waits: bool,
     pub transfer: bool,
     pub for_milvus: bool,
+    /// The least role that an operator needs. Without a mark it is the highest, so no method is open by mistake.
+    pub role: Role,
     pub rate: Option<RateType>,
 }
 
@@ -89,6 +92,7 @@ impl Row {
             waits: false,
             transfer: false,
             for_milvus: false,
+            role: Role::Admin,
             rate: None,
         }
     }
@@ -131,6 +135,16 @@ impl Row {
     /// A method of the etcd API that `milvus.password` opens. All others need the cluster's secret.
     pub const fn for_milvus(self) -> Row {
         Row { for_milvus: true, ..self }
+    }
+
+    /// Every operator may call the method. It must not return hashes or secrets.
+    pub const fn viewer(self) -> Row {
+        Row { role: Role::Viewer, ..self }
+    }
+
+    /// The role operator suffices. The method must not destroy data, or change who may do what.
+    pub const fn operator(self) -> Row {
+        Row { role: Role::Operator, ..self }
     }
 
     /// Clients' calls count against the quota of this kind.

@@ -1,5 +1,7 @@
 //! Calls to the other nodes, and the proof of the secret that they carry.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use http::HeaderValue;
 use roost_raft::network::Secret;
 use tonic::metadata::AsciiMetadataValue;
@@ -18,6 +20,8 @@ pub const LEADER_KEY: &str = "roost-leader";
 pub const CLUSTER: &str = "roost-cluster";
 /// Metadata key for the name that an operator gives for the audit log. It grants nothing.
 pub const OPERATOR: &str = "operator";
+/// Metadata key for the name and the password of an operator, in the form of HTTP's Basic authentication.
+pub const OPERATOR_LOGIN: &str = "roost-operator";
 
 /// Returns the proof that a caller has `secret`: 64 hexadecimal digits.
 pub fn secret_proof(secret: &str) -> String {
@@ -27,7 +31,8 @@ pub fn secret_proof(secret: &str) -> String {
 /// Connects to peers and authenticates with the cluster's secret.
 pub struct Peers {
     secret: Option<Secret>,
-    operator: Option<AsciiMetadataValue>,
+    /// The metadata that names the operator.
+    operator: Option<(&'static str, AsciiMetadataValue)>,
     to_peer: Channels,
     to_internal: Channels,
 }
@@ -49,7 +54,13 @@ impl Peers {
 
     /// Names the operator in every call.
     pub fn for_operator(self, name: &str) -> Self {
-        Peers { operator: name.escape_default().to_string().parse().ok(), ..self }
+        Peers { operator: name.escape_default().to_string().parse().ok().map(|name| (OPERATOR, name)), ..self }
+    }
+
+    /// Logs in as this operator in every call.
+    pub fn logged_in(self, name: &str, password: &str) -> Self {
+        let login = format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")));
+        Peers { operator: login.parse().ok().map(|login| (OPERATOR_LOGIN, login)), ..self }
     }
 
     /// Opens the connections to peer listeners and to internal listeners with these.
@@ -82,7 +93,7 @@ impl Peers {
 #[derive(Clone)]
 pub struct Authenticate {
     secret: Option<Secret>,
-    operator: Option<AsciiMetadataValue>,
+    operator: Option<(&'static str, AsciiMetadataValue)>,
 }
 
 impl Interceptor for Authenticate {
@@ -90,8 +101,8 @@ impl Interceptor for Authenticate {
         if let Some(proof) = self.secret.as_ref().and_then(|secret| secret.token().try_into().ok()) {
             request.metadata_mut().insert(SECRET, proof);
         }
-        if let Some(operator) = &self.operator {
-            request.metadata_mut().insert(OPERATOR, operator.clone());
+        if let Some((key, operator)) = &self.operator {
+            request.metadata_mut().insert(*key, operator.clone());
         }
         Ok(request)
     }

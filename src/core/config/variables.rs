@@ -12,10 +12,10 @@ pub(super) const PREFIX: &str = "ROOST_";
 const STRICT_SECTIONS: &str = "node cluster listen advertise raft storage tso cache tls etcd milvus limits quota \
     streaming broadcast object_storage compaction query security log";
 
-/// The variables of the scripts, the build and the tests. Each also stands for the longer names below it.
+/// The variables of roostctl, the scripts, the build and the tests. Each also stands for the longer names below it.
 const OF_TOOLS: &str = "azurite bin_dir build chaos commit crash etcd_requests etcd_seed etcd_skip failpoints fuzz \
-    home milvus_venv model mutation newest_venv offer_apply_version port_offset profile released_programs releases \
-    rows sdks seeds servers shim sim simulation sync_journal tools_venv venv";
+    home milvus_venv model mutation newest_venv offer_apply_version operator port_offset profile released_programs \
+    releases rows sdks seeds servers shim sim simulation sync_journal tools_venv venv";
 
 impl Layers {
     pub(super) fn add_variables(&mut self, environment: &BTreeMap<String, String>) {

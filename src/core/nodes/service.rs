@@ -158,11 +158,11 @@ impl SessionService {
             Row::log("Register"),
             Row::here("KeepAlive").unaudited(),
             Row::log("Leave"),
-            Row::log("Drain"),
-            Row::log("Freeze"),
+            Row::log("Drain").operator(),
+            Row::log("Freeze").operator(),
             // Only the leader has the loads.
-            Row::leader("List").unaudited().listing(),
-            Row::here("Watch").unaudited(),
+            Row::leader("List").unaudited().listing().viewer(),
+            Row::here("Watch").unaudited().viewer(),
         ],
     };
 }

@@ -22,7 +22,7 @@ use crate::cluster::peers::SECRET;
 pub enum Proof {
     #[default]
     None,
-    /// The password of a user.
+    /// The password of a user or of an operator.
     Password,
     /// The cluster's secret, or the etcd API's token for it.
     Secret,
@@ -62,6 +62,10 @@ impl ClusterSecretLayer {
 
     /// Returns `None` if the secret is missing or wrong.
     fn proof<B>(&self, request: &Request<B>) -> Option<Proof> {
+        // An earlier layer has verified an operator.
+        if request.extensions().get() == Some(&Proof::Password) {
+            return Some(Proof::Password);
+        }
         let Some(expected) = &self.expected else { return Some(Proof::None) };
         let shown = request.headers().get(SECRET).map_or(&[][..], HeaderValue::as_bytes);
         expected.accepts(shown).then_some(Proof::Secret)

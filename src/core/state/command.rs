@@ -20,6 +20,7 @@ pub use super::invariant::Disarm;
 pub use super::keyspace::KeyspaceCommand;
 pub use super::load::LoadCommand;
 pub use super::migration::MigrationCommand;
+pub use super::operator::ChangeOperator;
 pub use super::partition::{CreatePartition, DropPartition};
 pub use super::pchannel::PChannelCommand;
 pub use super::property::AlterCollectionProperties;
@@ -62,6 +63,7 @@ pub enum Command {
     Backup(BackupCommand),
     Settings(ChangeSettings),
     Migration(MigrationCommand),
+    Operator(ChangeOperator),
 }
 
 impl Command {
@@ -97,6 +99,7 @@ impl Command {
             Command::Disarm(_) => "disarm",
             Command::Settings(_) => "change_settings",
             Command::Migration(command) => command.name(),
+            Command::Operator(_) => "change_operator",
         }
     }
 
@@ -132,6 +135,7 @@ impl Command {
             Command::Disarm(command) => command.apply(ctx),
             Command::Settings(command) => command.apply(ctx),
             Command::Migration(command) => command.apply(ctx),
+            Command::Operator(command) => command.apply(ctx),
         }
     }
 }
@@ -169,6 +173,7 @@ impl fmt::Display for Command {
             Command::Disarm(command) => command.fmt(f),
             Command::Settings(command) => command.fmt(f),
             Command::Migration(command) => command.fmt(f),
+            Command::Operator(command) => command.fmt(f),
         }
     }
 }

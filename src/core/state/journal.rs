@@ -32,8 +32,11 @@ pub const LOAD: &str = "load";
 pub const LEADER: &str = "leader";
 pub const SETTING: &str = "setting";
 pub const MIGRATION: &str = "migration";
-pub const KINDS: [&str; 12] =
-    [DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING, MIGRATION];
+pub const OPERATOR: &str = "operator";
+pub const KINDS: [&str; 13] = [
+    DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING, MIGRATION,
+    OPERATOR,
+];
 
 /// An event that is not written yet.
 #[must_use]

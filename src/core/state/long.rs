@@ -19,6 +19,7 @@ impl Command {
             | Command::DropPartition(_)
             | Command::Conditional(_)
             | Command::Settings(_)
+            | Command::Operator(_)
             | Command::Migration(_)
             | Command::Load(_) => true,
             Command::CreateDatabase(_)

@@ -30,6 +30,7 @@
 //! | 0x0b | former row            | the row's key               | `migration.FormerRow` |
 //! | 0x0c | backup book           |                             | `BackupBook`     |
 //! | 0x0d | backup                | name                        | `Backup`         |
+//! | 0x0e | operator              | name                        | `Operator`       |
 //! | 0x10 | session               | node u64                    | `Session`        |
 //! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
 //! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
@@ -174,6 +175,7 @@ mod load;
 mod long;
 pub mod migration;
 pub mod name;
+pub mod operator;
 pub mod param_key;
 mod partition;
 pub mod pchannel;

@@ -86,6 +86,8 @@ fn properties(command: &Command) -> Properties {
         Command::Disarm(_) => since(10).frees_space(),
         // A setting may be what lets the disks recover.
         Command::Settings(_) => since(super::settings::SINCE).frees_space(),
+        // Full disks must not keep an operator in or out.
+        Command::Operator(_) => since(super::operator::SINCE).frees_space(),
         Command::Keyspace(command) => keyspace(command),
         Command::Collection(command) => collection(command),
         Command::Conditional(command) => conditional(&command.change),

@@ -103,6 +103,7 @@ pub enum Reply {
     SettingsChanged,
     /// The row of the import tells the rest.
     Migrated,
+    OperatorChanged,
 }
 
 impl Reply {

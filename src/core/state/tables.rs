@@ -21,6 +21,8 @@ pub const SETTINGS: Table<String, store::Setting> = Table::new(0x09, "setting");
 pub const MIGRATION: Table<(), migration::Import> = Table::new(0x0a, "migration");
 /// Keyed by the whole key of a row that the open import has replaced.
 pub const FORMER_ROWS: Table<Vec<u8>, migration::FormerRow> = Table::new(0x0b, "former row");
+/// Keyed by name. An import from Milvus keeps the tables with such low tags.
+pub const OPERATORS: Table<String, store::Operator> = Table::new(0x0e, "operator");
 
 /// Keyed by node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");

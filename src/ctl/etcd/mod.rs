@@ -133,7 +133,7 @@ impl EtcdArgs {
 
 /// Returns Roost's side of a copy. Its etcd API has one account, whose password is the cluster's secret.
 fn roost(context: &Context, endpoints: Vec<Endpoint>) -> Result<Store, Failure> {
-    let secret = context.secret.clone().filter(|secret| !secret.is_empty());
+    let secret = context.login.secret.clone();
     let credentials = secret.map(|password| Credentials { name: "root".to_owned(), password });
     let tls = context.dialer.tls.connector(&endpoints)?;
     let store = Store::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, context.dialer.timeout);

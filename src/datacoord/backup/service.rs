@@ -77,9 +77,9 @@ impl Backups {
         service: "roost.backup.v1.Backups",
         api: Api::Internal,
         rows: &[
-            Row::log("StartBackup"),
-            Row::leader("ListBackups").unaudited(),
-            Row::leader("VerifyBackup").unaudited(),
+            Row::log("StartBackup").operator(),
+            Row::leader("ListBackups").unaudited().viewer(),
+            Row::leader("VerifyBackup").unaudited().operator(),
             Row::log("RemoveBackup"),
         ],
     };

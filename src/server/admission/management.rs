@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use roost_core::access::Credential;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::peers::{SECRET, secret_proof};
 use roost_core::config::{Config, Network};
@@ -14,7 +15,7 @@ use roost_raft::network::Secret;
 use crate::server::ingress::Denials;
 
 const UNKNOWN_CALLER: &str = "the routes below /management require an address in cluster.trusted_networks, \
-     or the cluster's secret (Authorization: Bearer); it is missing or wrong";
+     an operator (Authorization: Basic), or the cluster's secret (Authorization: Bearer); it is missing or wrong";
 const BROWSER: &str = "the routes below /management refuse browsers, because any web page could use them; \
      use curl, or send the cluster's secret (Authorization: Bearer)";
 
@@ -48,6 +49,11 @@ impl ManagementGuard {
         };
         self.denials.record("", source, request.uri.path(), refusal.1);
         Err(refusal)
+    }
+
+    /// Returns the login of an operator. That of a browser does not count, because it repeats it for any web page.
+    pub fn operator_login(headers: &HeaderMap) -> Option<Credential> {
+        Credential::of_basic(headers.get(header::AUTHORIZATION)?.as_bytes()).filter(|_| !is_of_browser(headers))
     }
 
     fn proof_of(&self, caller: IpAddr) -> Option<Proof> {

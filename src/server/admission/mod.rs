@@ -3,10 +3,12 @@
 //! - `lobby`: bounds what they hold
 //! - `logins`: the addresses of Milvus' processes, which may call the coordinators without the secret
 //! - `management`: who may use the routes below `/management`
+//! - `operators`: the logins of operators
 
 mod lobby;
 mod logins;
 mod management;
+mod operators;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use super::ingress::Denials;
 pub use lobby::{Lobby, Ticket};
 pub use logins::{Logins, OpenCall};
 pub use management::ManagementGuard;
+pub use operators::OperatorLayer;
 
 /// Path prefixes of the calls that Milvus' processes make to their coordinators. All other calls on the internal
 /// listener are Roost's own.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
-use roost_core::access::{Guard, Rules};
+use roost_core::access::{Guard, Operator, Rules};
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call::{self, Call, OpenRequest, Requests};
 use roost_core::cluster::peers::{CLUSTER, Peers, SECRET};
@@ -274,7 +274,10 @@ impl Ingress {
         };
         Call {
             request: None,
-            principal: call::principal(request.headers()),
+            principal: request
+                .extensions()
+                .get()
+                .map_or_else(|| call::principal(request.headers()), Operator::principal),
             source: source.map(|address| address.to_string()).unwrap_or_default(),
             deadline: Instant::now() + allowed.saturating_sub((allowed / 10).min(ANSWER_MARGIN_MAX)),
         }

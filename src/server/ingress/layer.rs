@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use roost_core::access::Operator;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
@@ -46,14 +47,23 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let (IngressLayer { ingress, side }, inner) = (self.layer.clone(), self.inner.clone());
         Box::pin(async move {
             let uri = request.uri().clone();
             if let Some(refusal) = ingress.kept_out(uri.path()).await {
                 return Ok(refusal);
             }
+            let operator = request.extensions().get::<Operator>().cloned();
+            if let Some(operator) = &operator {
+                // Boxed, so that the futures of all other calls stay small.
+                request = match Box::pin(ingress.permit(operator, request)).await {
+                    Ok(request) => request,
+                    Err(refusal) => return Ok(refusal.into_http()),
+                };
+            }
             let response = ingress.serve(side, inner, request).await;
+            let response = ingress.revocable(operator, uri.path(), response);
             // A node that was behind may have met an import at the call's read barrier.
             Ok(ended_by_status(ingress.kept_out(uri.path()).await.unwrap_or(response)))
         })

@@ -13,6 +13,7 @@ use roost_core::error::Rejection;
 use roost_core::pb;
 use roost_core::rpc::body::grpc_reply;
 use roost_core::rpc::fields::FRAME_HEADER;
+use roost_core::state::operator::Role;
 use tonic::body::Body;
 
 const STATUS_TYPE: &str = ".milvus.proto.common.Status";
@@ -72,6 +73,8 @@ pub struct Method {
     pub etcd: Option<EtcdCall>,
     /// Whether `milvus.password` opens this method of the etcd API.
     pub for_milvus: bool,
+    /// The least role that an operator needs.
+    pub role: Role,
     /// Whether each call leaves a line in the audit log.
     pub audited: bool,
     status: Option<StatusAt>,
@@ -171,6 +174,7 @@ impl Method {
             for_clients: matches!(api, Api::Milvus | Api::Etcd),
             etcd: (api == Api::Etcd).then(|| etcd_call(row, method)),
             for_milvus: row.for_milvus,
+            role: row.role,
             audited: row.audited,
             status: status_at(method.output_type(), messages),
         }
@@ -260,6 +264,7 @@ mod tests {
                 let path = table.path(row);
                 assert!(table.api == Api::Milvus || !(row.proxied || row.rate.is_some()), "{path}");
                 assert!(table.api == Api::Etcd || !(row.waits || row.transfer || row.for_milvus), "{path}");
+                assert!(table.api == Api::Internal || row.role == Role::Admin, "{path}");
                 assert!(table.api != Api::Etcd || row.route == Route::Here, "{path}");
             }
         }

@@ -26,6 +26,7 @@ mod metered;
 mod methods;
 mod proxied;
 mod rest;
+mod roles;
 #[cfg(test)]
 mod tests;
 mod unary;

@@ -45,7 +45,7 @@ impl MigrationService {
         service: "roost.migration.v1.Migration",
         api: Api::Internal,
         rows: &[
-            Row::leader("GetImport").repeatable().unaudited(),
+            Row::leader("GetImport").repeatable().unaudited().viewer(),
             Row::leader("BeginImport").repeatable(),
             // Batches are many, and contain hashes of passwords.
             Row::leader("AddBatch").repeatable().unaudited(),

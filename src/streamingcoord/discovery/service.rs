@@ -95,7 +95,7 @@ impl DiscoveryService {
         api: Api::Internal,
         rows: &[
             Row::log("UpdateReplicateConfiguration"),
-            Row::log("UpdateWALBalancePolicy"),
+            Row::log("UpdateWALBalancePolicy").operator(),
             Row::here("AssignmentDiscover").unaudited(),
         ],
     };

@@ -3,6 +3,7 @@
 mod audit;
 mod budgets;
 mod exemptions;
+mod operators;
 mod secrets;
 
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Checks the stored replies, the events, the etcd key space, the workers, the backups and the settings.
+//! Checks the stored replies, the events, the etcd key space, the workers, the backups, settings and operators.
 
 use prost::Message;
 use roost_raft::kv::Space;
@@ -7,6 +7,7 @@ use super::checker::{Checker, in_key};
 use crate::pb::store::{self, WorkerName};
 use crate::state::backup::{BACKUP_BOOK, BACKUPS};
 use crate::state::keyspace;
+use crate::state::operator;
 use crate::state::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
@@ -24,6 +25,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     workers(checker);
     backups(checker);
     settings(checker);
+    operators(checker);
 }
 
 fn replies(checker: &mut Checker<'_>) {
@@ -124,6 +126,13 @@ fn settings(checker: &mut Checker<'_>) {
     checker.only(&SETTING_BOOK, |row, book| {
         row.counts("settings", book.count, settings);
         row.require(newest <= book.revision, "a setting is newer than the revision");
+        Ok(())
+    });
+}
+
+fn operators(checker: &mut Checker<'_>) {
+    checker.each(&OPERATORS, |row, _, found| {
+        row.require(operator::checked(&found).is_ok(), "it has no role or no password");
         Ok(())
     });
 }

@@ -56,7 +56,7 @@ pub fn founded_ms(read: &dyn Read) -> io::Result<u64> {
 pub(super) fn admits(command: &Command) -> bool {
     match command {
         // The oracle relies on an extension without a reply.
-        Command::Migration(_) | Command::ExtendTso(_) | Command::Disarm(_) => true,
+        Command::Migration(_) | Command::ExtendTso(_) | Command::Disarm(_) | Command::Operator(_) => true,
         // A setting may be what lets the disks recover. Those with Milvus' names are keys, which the import writes.
         Command::Settings(change) => change.milvus.is_empty(),
         _ => false,

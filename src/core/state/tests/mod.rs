@@ -20,6 +20,7 @@ mod migration;
 mod model;
 mod model_test;
 mod numbers;
+mod operator;
 mod partition;
 mod pchannel;
 mod row_layout;

@@ -9,6 +9,7 @@ use crate::pb::streaming::AckedCheckpoint;
 use crate::state::backup::{BACKUPS, BackupCommand};
 use crate::state::broadcast::{Acked, ResourceKey, Submit};
 use crate::state::keyspace::KeyspaceCommand;
+use crate::state::operator::{self, ChangeOperator};
 use crate::state::settings::ChangeSettings;
 use crate::state::tables::*;
 use crate::state::testing::*;
@@ -130,4 +131,14 @@ pub fn settings(dice: &mut Dice<'_>) -> Option<Command> {
     let mut change = || (dice.name(&["a", "b", "c", "d"]), (!dice.one_in(3)).then(|| "v".to_owned()));
     let own = vec![change(), change()];
     Some(Command::Settings(ChangeSettings { revision, root: ROOT.into(), own, milvus: vec![change()] }))
+}
+
+pub fn operators(dice: &mut Dice<'_>) -> Option<Command> {
+    let role = i32::from(!dice.one_in(4));
+    let change = match (dice.one_in(2), dice.one_in(2)) {
+        (true, _) => operator::Change::Add { role, password_hash: "h".into() },
+        (false, true) => operator::Change::Role(role),
+        (false, false) => operator::Change::Remove,
+    };
+    Some(Command::Operator(ChangeOperator { name: dice.name(&["a", "b"]), change }))
 }

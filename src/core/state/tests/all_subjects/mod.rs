@@ -18,7 +18,7 @@ use dice::Dice;
 type Subject = fn(&mut Dice<'_>) -> Option<Command>;
 
 /// The subjects with the mean length of their turns, in which long chains of commands complete, and their weights.
-const SUBJECTS: [((Subject, u32), u32); 17] = [
+const SUBJECTS: [((Subject, u32), u32); 18] = [
     ((catalogue::databases_and_collections, 5), 4),
     ((catalogue::dropped_collections, 12), 2),
     ((catalogue::parts, 5), 4),
@@ -36,6 +36,7 @@ const SUBJECTS: [((Subject, u32), u32); 17] = [
     ((data::imports, 10), 2),
     ((data::garbage, 8), 3),
     ((cluster::settings, 3), 1),
+    ((cluster::operators, 3), 1),
 ];
 
 /// Runs the commands of one seed. Returns the names of those that were accepted and changed rows of their subjects.
@@ -88,7 +89,7 @@ const REACHED: &str = "\
     drop_partition create_alias create_index alloc_id extend_tso load_collection create_resource_group record_serving \
     grant drop_role sweep_grants etcd_put etcd_revoke_lease etcd_reclaim_history register_worker assign_pchannels \
     ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
-    begin_garbage_run end_garbage_run discard_records forget_records change_settings";
+    begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator";
 
 /// Runs seeds until all these commands have had an effect.
 #[test]

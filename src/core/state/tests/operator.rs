@@ -1,0 +1,64 @@
+//! Tests of the operators' accounts.
+
+use super::golden;
+use crate::state::migration::Begin;
+use crate::state::operator::{self, Change, ChangeOperator, Role};
+use crate::state::tables::OPERATORS;
+use crate::state::testing::World;
+use crate::state::{Command, MigrationCommand, Reply, codec};
+
+fn of(name: &str, change: Change) -> Command {
+    Command::Operator(ChangeOperator { name: name.into(), change })
+}
+
+fn add(name: &str) -> Command {
+    of(name, Change::Add { role: Role::Viewer.into(), password_hash: "h".into() })
+}
+
+#[test]
+fn wrong_changes_are_refused_with_their_cause() {
+    let mut world = World::default();
+    world.run(add("olga"));
+    for (command, cause) in [
+        (add("olga"), "exists already"),
+        (add("a:b"), "letters, digits"),
+        (add(""), "letters, digits"),
+        (of("vera", Change::Remove), "there is no operator vera"),
+        (of("olga", Change::Role(4)), "viewer, operator or admin"),
+        (of("olga", Change::PasswordHash(String::new())), "hash"),
+    ] {
+        assert!(world.rejected(command).to_status().reason.contains(cause), "{cause}");
+    }
+}
+
+#[test]
+fn an_import_keeps_operators_and_lets_them_change() {
+    let mut world = World::default();
+    world.run(add("olga"));
+    let begin = Begin { digest: Default::default(), batches: 1, root: "by-dev".into(), description: String::new() };
+    assert_eq!(world.run(Command::Migration(MigrationCommand::Begin(begin))), Reply::Migrated);
+    assert_eq!(world.run(of("olga", Change::Role(Role::Admin.into()))), Reply::OperatorChanged);
+    assert_eq!(operator::all(&world.tables).unwrap()[0].1.role(), Role::Admin);
+}
+
+#[test]
+fn stored_bytes() {
+    assert_eq!(add("a").to_string(), "add operator a: role viewer");
+    let found = [
+        ("add", codec::encode(&add("a")).unwrap()),
+        ("remove", codec::encode(&of("a", Change::Remove)).unwrap()),
+        ("role", codec::encode(&of("a", Change::Role(3))).unwrap()),
+        ("hash", codec::encode(&of("a", Change::PasswordHash("h".into()))).unwrap()),
+        ("changed", Reply::OperatorChanged.encode().unwrap()),
+        ("key", OPERATORS.key(&"a".into())),
+    ];
+    let pinned = [
+        ("add", "011d016100020168"),
+        ("remove", "011d016101"),
+        ("role", "011d01610206"),
+        ("hash", "011d0161030168"),
+        ("changed", "0120"),
+        ("key", "0e61"),
+    ];
+    golden::check(&found, &pinned);
+}

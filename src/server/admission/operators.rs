@@ -1,0 +1,91 @@
+//! Lets operators into the internal listener by their passwords, before a request's body is read. The ingress then
+//! checks their roles.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::{BoxFuture, Either};
+use http::{Request, Response};
+use roost_core::access::{Credential, Operator, OperatorGuard};
+use roost_core::cluster::call::OPERATOR_PREFIX;
+use roost_core::cluster::peers::OPERATOR_LOGIN;
+use roost_core::cluster::replica::Replica;
+use roost_core::rpc::{Proof, local, source};
+use tonic::Status;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use crate::server::ingress::Denials;
+
+/// Belongs before the check of the secret. A caller that shows both is an operator, with the limits of its role.
+#[derive(Clone)]
+pub struct OperatorLayer {
+    guard: Arc<OperatorGuard>,
+    denials: Arc<Denials>,
+}
+
+impl OperatorLayer {
+    pub fn new(replica: Arc<dyn Replica>) -> Self {
+        OperatorLayer { guard: Arc::new(OperatorGuard::new(replica)), denials: Arc::default() }
+    }
+
+    /// A refusal leaves a line in the audit log.
+    pub async fn log_in(&self, shown: &Credential, source: Option<SocketAddr>, path: &str) -> Result<Operator, Status> {
+        self.guard.log_in(shown, source).await.inspect_err(|refusal| {
+            self.denials.record(&format!("{OPERATOR_PREFIX}{}", shown.user), source, path, refusal.message());
+        })
+    }
+
+    async fn admit(&self, shown: Option<Credential>, request: &mut Request<Body>) -> Result<(), Status> {
+        let malformed = || Status::unauthenticated(format!("{OPERATOR_LOGIN} must be: Basic base64(NAME:PASSWORD)"));
+        let uri = request.uri().clone();
+        let source = source(request);
+        let operator = self.log_in(&shown.ok_or_else(malformed)?, source, uri.path()).await?;
+        request.extensions_mut().insert(operator);
+        request.extensions_mut().insert(Proof::Password);
+        Ok(())
+    }
+}
+
+impl<S> Layer<S> for OperatorLayer {
+    type Service = OperatorLogin<S>;
+
+    fn layer(&self, inner: S) -> OperatorLogin<S> {
+        OperatorLogin { layer: self.clone(), inner }
+    }
+}
+
+#[derive(Clone)]
+pub struct OperatorLogin<S> {
+    layer: OperatorLayer,
+    inner: S,
+}
+
+impl<S> Service<Request<Body>> for OperatorLogin<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Some(login) = request.headers_mut().remove(OPERATOR_LOGIN) else {
+            return Either::Left(self.inner.call(request));
+        };
+        let OperatorLogin { layer, inner } = self.clone();
+        Either::Right(Box::pin(async move {
+            match layer.admit(Credential::of_basic(login.as_bytes()), &mut request).await {
+                Ok(()) => Ok(local(inner, request).await),
+                Err(refusal) => Ok(refusal.into_http()),
+            }
+        }))
+    }
+}

@@ -1,0 +1,60 @@
+//! Holds operators to their roles, on the internal listener and behind the routes of `/management`.
+
+use http::{Request, Response};
+use roost_core::access::Operator;
+use roost_core::state::operator::Role;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::audit::Audited;
+use super::dispatch::Ingress;
+use super::methods::Route;
+use super::until_shutdown::UntilShutdown;
+
+/// Health and reflection, which have no rows.
+const OF_GRPC: &str = "/grpc.";
+
+impl Ingress {
+    /// Returns the request if the operator may make it.
+    pub(super) async fn permit(&self, operator: &Operator, request: Request<Body>) -> Result<Request<Body>, Status> {
+        let Some(method) = self.methods.get(request.uri().path()) else {
+            let needed = if request.uri().path().starts_with(OF_GRPC) { Role::Viewer } else { Role::Admin };
+            return operator.require(needed, "a method that this node does not know").map(|()| request);
+        };
+        let call = self.stamp(&request, method);
+        let (parts, body) = request.into_parts();
+        let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
+        if let Err(refusal) = operator.require(method.role, name) {
+            self.audit.denied(Audited { method, call: &call, parts: &parts, body: &[] }, None, &refusal);
+            return Err(refusal);
+        }
+        if method.route != Route::Here {
+            operator.confirm(call.deadline).await?;
+        }
+        Ok(Request::from_parts(parts, body))
+    }
+
+    /// Ends a stream when the account of its operator changes.
+    pub(super) fn revocable(&self, operator: Option<Operator>, path: &str, response: Response<Body>) -> Response<Body> {
+        let is_stream = || self.methods.get(path).is_some_and(|method| method.server_streaming);
+        let Some(operator) = operator.filter(|_| is_stream()) else { return response };
+        response.map(|body| UntilShutdown::reply_until(Box::pin(operator.changed()), body, Operator::changed_error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::methods::Methods;
+    use super::*;
+
+    /// Methods are audited if they change something or return secrets.
+    #[test]
+    fn a_viewer_changes_only_its_password_and_no_lower_role_touches_access() {
+        let of_admins = ["Credential", "RBAC", "Operate", "SnapshotSave", "Log", "ChangeSettings", "SetOperator"];
+        for (path, method) in Methods::known().unwrap().iter().filter(|(_, method)| method.role < Role::Admin) {
+            assert!(method.role > Role::Viewer || !method.audited || path.ends_with("/SetOwnPassword"), "{path}");
+            assert!(!of_admins.iter().any(|word| path.contains(word)), "{path}");
+            assert!(!path.contains("/Member") || path.ends_with("/MemberList"), "{path}");
+        }
+    }
+}

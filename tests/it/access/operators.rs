@@ -1,0 +1,116 @@
+//! Operators use the admin API under their own names, within their roles.
+
+use roost::cluster::peers::Peers;
+use roost::pb::access::OperatorChange;
+use roost::pb::access::operators_client::OperatorsClient;
+use roost::pb::admin::admin_client::AdminClient;
+use roost::pb::admin::{LogTailRequest, MemberListRequest};
+use tonic::Code;
+
+use super::*;
+use crate::support::client::{channel, new_collection};
+use crate::support::ctl::command;
+
+const PASSWORD: &str = "pass: wörd";
+
+fn file_with(cluster: &Cluster, password: &str) -> String {
+    let path = cluster.home().join("password");
+    std::fs::write(&path, format!("{password}\r\n")).unwrap();
+    path.display().to_string()
+}
+
+async fn start_with_operators(size: u64) -> Cluster {
+    let cluster = start(size, secured()).await;
+    let file = file_with(&cluster, PASSWORD);
+    for (name, role) in [("ada", "admin"), ("olga", "operator"), ("vera", "viewer")] {
+        ctl(&cluster, &["operator", "add", name, "--role", role, "--password-file", &file]).await.ok();
+    }
+    cluster
+}
+
+async fn by(cluster: &Cluster, node: u64, name: &str, line: &str) -> Ran {
+    let mut command = command(&[cluster.at(node).internal], &["--yes", "--operator", name]);
+    command.args(line.split(' ')).env("ROOST_OPERATOR_PASSWORD", PASSWORD).current_dir(cluster.home());
+    Ran::new(command.output().await.unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_role_has_its_commands() {
+    let cluster = start_with_operators(1).await;
+    cluster.client(1).milvus.create_collection(by_root(new_collection("books").into_inner())).await.unwrap();
+    assert!(by(&cluster, 1, "vera", "collection list").await.ok().stdout.contains("books"));
+    let nouns = "member alarm event db alias segment index compaction task import-job gc load group channel user role \
+                 grant broadcast quota node operator";
+    let others = ["cluster status", "doctor", "config show", "state hash --all", "collection describe books"];
+    for line in nouns.split(' ').map(|noun| format!("{noun} list")).chain(others.map(String::from)) {
+        let shown = by(&cluster, 1, "vera", &format!("-o json {line}")).await.ok().stdout;
+        assert!(!shown.contains("$2b$") && !shown.contains(SECRET), "{line}");
+    }
+    for line in ["snapshot trigger", "load balance --suspend", "group create spare"] {
+        by(&cluster, 1, "vera", line).await.refused(1, "needs the role operator, but vera has the role viewer");
+        by(&cluster, 1, "olga", line).await.ok();
+    }
+    for line in [
+        "snapshot save state",
+        "log tail",
+        "log level info",
+        "role create reader",
+        "grant add reader Search",
+        "collection drop books",
+        "operator role olga admin",
+    ] {
+        by(&cluster, 1, "olga", line).await.refused(1, "needs the role admin");
+        by(&cluster, 1, "ada", line).await.ok();
+    }
+    let change = r#"{"key":"common.entityExpiration","value":"1"}"#;
+    for (name, expected) in [("nobody", 401), ("vera", 403), ("ada", 200)] {
+        let login = format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{PASSWORD}")));
+        assert_eq!(post(&cluster.at(1).http, "/management/config/alter", &login, change).await.0, expected, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_opens_only_its_own_account_and_only_while_it_exists() {
+    let cluster = start_with_operators(1).await;
+    let at = cluster.at(1);
+    let connect = |name, address: &str| Peers::new(None).logged_in(name, PASSWORD).authenticated(channel(address));
+    let at_peer = AdminClient::new(connect("ada", &at.peer)).member_list(MemberListRequest {}).await;
+    assert_eq!(at_peer.unwrap_err().code(), Code::Unauthenticated);
+    let of_ada = OperatorChange { name: "ada".into(), ..Default::default() };
+    let foreign = OperatorsClient::new(connect("vera", &at.internal)).set_own_password(of_ada).await;
+    assert_eq!(foreign.unwrap_err().code(), Code::PermissionDenied);
+
+    let file = file_with(&cluster, "another password");
+    by(&cluster, 1, "vera", "operator password vera --password-file password").await.ok();
+    by(&cluster, 1, "vera", "member list").await.refused(1, "name or password is wrong");
+    cluster.ctl(&["--operator", "vera", "--operator-password-file", &file, "member", "list"]).await.ok();
+
+    let follow = LogTailRequest { follow: true, ..Default::default() };
+    let mut log = AdminClient::new(connect("ada", &at.internal)).log_tail(follow).await.unwrap().into_inner();
+    ctl(&cluster, &["operator", "remove", "ada"]).await.ok();
+    let end = soon("the stream ends", async || log.message().await.err()).await;
+    assert_eq!(end.code(), Code::Unauthenticated);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_nodes_know_an_operator_at_once_and_without_a_quorum() {
+    let mut cluster = start_with_operators(3).await;
+    for (node, other) in [(1, 2), (2, 3), (3, 1)] {
+        by(&cluster, node, "ada", "operator role olga admin").await.ok();
+        by(&cluster, other, "olga", &format!("db create by_{other}")).await.ok();
+        by(&cluster, node, "ada", "operator role olga viewer").await.ok();
+        by(&cluster, other, "olga", "db create late").await.refused(1, "needs the role admin");
+        let log = cluster.log_of(other);
+        assert_eq!(log.matches(r#"user="operator:olga" proof="password""#).count(), 2, "{log}");
+        assert!(!log.contains("$2b$"));
+    }
+    let events = by(&cluster, 1, "vera", "event list --kind database").await.ok().stdout;
+    assert_eq!(events.matches("(by operator:olga at ").count(), 3, "{events}");
+    by(&cluster, 1, "ada", "operator remove olga").await.ok();
+    by(&cluster, 2, "olga", "member list").await.refused(1, "name or password is wrong");
+
+    cluster.node(1).kill();
+    cluster.node(3).kill();
+    by(&cluster, 2, "vera", "cluster status").await.ok();
+    assert!(by(&cluster, 2, "ada", "snapshot save state").await.ok().stderr.contains("reached no quorum"));
+}
