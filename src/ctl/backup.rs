@@ -120,9 +120,9 @@ where
 {
     let deadline = Instant::now() + context.dialer.timeout;
     loop {
-        let session = context.dialer.with_leader().await?;
+        let session = context.dialer.with_leader_until(deadline).await?;
         let call = async |channel, request| match rpc(client(channel), request).await {
-            Err(status) if is_passing(&status) && Instant::now() < deadline => Ok(Response::new(None)),
+            Err(status) if is_passing(&status) && limits::may_retry(deadline) => Ok(Response::new(None)),
             answer => answer.map(|answer| answer.map(Some)),
         };
         match session.of(message.clone(), call).await? {

@@ -95,7 +95,10 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let rpc = session.of(asked, |channel, request| async move { client(channel).balance(request).await });
             match rpc.await?.plan {
                 Some(plan) => context.output.print(&PlanView::new(plan, true)),
-                None => context.output.print(&Done { kind: "channels", name: "all", done: "are looked at" }),
+                None => context.output.print(
+                    &Done { kind: "channels", name: "all", done: "are looked at" }
+                        .worded("the balancer now looks at all channels".to_owned()),
+                ),
             }
         }
         Command::Move { channel, node, no_wait, .. } => order(context, &channel, node, no_wait).await,

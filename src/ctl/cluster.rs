@@ -14,7 +14,7 @@ use roost_core::pb::admin::{
     ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
 };
 
-const STATUS_JSON: &str = "\
+pub const STATUS_JSON: &str = "\
 JSON: {\"cluster_id\", \"asked_node\", \"leader\": id or null, \"term\", \"nodes\": [{
   \"member\": {\"id\", \"role\": voter|learner, \"address\": {\"peer\", \"client\", \"internal\"}, \"incarnation\",
              \"matched_index\", \"lag_entries\"},

@@ -119,16 +119,23 @@ impl Dialer {
 
     /// Returns a session with the first node that has a leader. Waits for an election, within the timeout.
     pub async fn with_leader(&self) -> Result<Session, Failure> {
-        let deadline = Instant::now() + self.timeout;
+        self.with_leader_until(Instant::now() + self.timeout).await
+    }
+
+    /// The same for one of several attempts, which share the timeout.
+    pub async fn with_leader_until(&self, deadline: Instant) -> Result<Session, Failure> {
+        let mut leaderless = None;
         loop {
             let outcome = self.first_answer(deadline, |answer| answer.leader.is_some()).await;
             let again_at = Instant::now() + limits::CTL_RETRY_PAUSE;
             match outcome {
-                Err(Failure::NoLeader(_) | Failure::Unreachable(_)) if again_at < deadline => {
-                    sleep_until(again_at).await
-                }
+                Err(failure @ Failure::NoLeader(_)) if again_at < deadline => leaderless = Some(failure),
+                Err(Failure::Unreachable(_)) if again_at < deadline => {}
+                // The last round may have had too little time for an answer.
+                Err(failure @ Failure::Unreachable(_)) => return Err(leaderless.unwrap_or(failure)),
                 outcome => return Ok(outcome?.0),
             }
+            sleep_until(again_at).await;
         }
     }
 
@@ -141,9 +148,9 @@ impl Dialer {
     {
         let deadline = Instant::now() + self.timeout;
         loop {
-            let session = self.with_leader().await?;
+            let session = self.with_leader_until(deadline).await?;
             match session.call(message.clone(), &rpc).await {
-                Err(Failure::NoLeader(_)) if Instant::now() + limits::CTL_RETRY_PAUSE < deadline => {
+                Err(Failure::NoLeader(_)) if limits::may_retry(deadline) => {
                     sleep(limits::CTL_RETRY_PAUSE).await;
                 }
                 outcome => return outcome,

@@ -41,7 +41,8 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     let Command::List { kind: kinds, last, after, follow } = command;
     let mut request = ReadEventsRequest { after, kinds, limit: if after.is_some() { 0 } else { last }, wait: false };
-    let mut found = read(context, &request).await?;
+    let timeout = context.dialer.timeout;
+    let mut found = read(context, &request, Instant::now() + timeout).await?;
     loop {
         if found.missed > 0 {
             note(&format!("roostctl: missed {} events, which are no longer stored", found.missed));
@@ -51,18 +52,23 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             return Ok(());
         }
         (request.after, request.limit, request.wait) = (Some(found.revision), 0, follow);
-        let began = Instant::now();
+        // A call that waits for events may use up a whole timeout before another node is tried.
+        let deadline = Instant::now() + if follow { timeout * 2 } else { timeout };
         found = loop {
-            match read(context, &request).await {
-                Err(_) if began.elapsed() < context.dialer.timeout * 2 => tokio::time::sleep(RETRY_PAUSE).await,
+            match read(context, &request, deadline.min(Instant::now() + timeout)).await {
+                Err(_) if Instant::now() + RETRY_PAUSE < deadline => tokio::time::sleep(RETRY_PAUSE).await,
                 outcome => break outcome?,
             }
         };
     }
 }
 
-async fn read(context: &Context, request: &ReadEventsRequest) -> Result<ReadEventsResponse, Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn read(
+    context: &Context,
+    request: &ReadEventsRequest,
+    deadline: Instant,
+) -> Result<ReadEventsResponse, Failure> {
+    let session = context.dialer.with_leader_until(deadline.into()).await?;
     session.of(request.clone(), |channel, it| async move { MonitorClient::new(channel).read_events(it).await }).await
 }
 

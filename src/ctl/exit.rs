@@ -110,7 +110,9 @@ impl Failure {
 
 /// Returns whether the server did nothing because it is not the leader, or because there is none.
 fn is_no_leader(status: &Status) -> bool {
-    matches!(reason(status), Some("no-leader" | "not-leader"))
+    // Only the admin service gives a reason. The others have the text of the ingress or of a read barrier.
+    let says_so = status.code() == Code::Unavailable && status.message().contains("no leader ");
+    says_so || matches!(reason(status), Some("no-leader" | "not-leader"))
 }
 
 /// Returns whether the error comes from the connection and not from the server's handler.

@@ -166,7 +166,8 @@ async fn release(context: &Context, adopt: bool) -> Result<(), Failure> {
 }
 
 fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
-    context.output.print(&Done { kind: "garbage collection", name, done })
+    let sentence = format!("garbage collection is {done} for {name}");
+    context.output.print(&Done { kind: "garbage collection", name, done }.worded(sentence))
 }
 
 async fn described(session: &Session, id: i64) -> Result<GarbageRun, Failure> {

@@ -160,7 +160,7 @@ async fn set(context: &Context, what: GrantArgs, object_type: String, condition:
     let request = SetConditionRequest { grant: Some(grant) };
     let rpc = session.grants(request, |mut client, request| async move { client.set_condition(request).await });
     rpc.await?;
-    context.output.print(&Done { kind: "grant", name: &name, done })
+    context.output.print(&Done { kind: "grant", name: &name, done }.worded(format!("grant {name} is now {done}")))
 }
 
 #[derive(Debug, Serialize)]

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 // Those that several crates share.
 pub use roost_core::limits::*;
 
@@ -13,3 +15,9 @@ pub const CTL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub const CTL_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time for the reply to such a ping.
 pub const CTL_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a pause and another attempt fit in before `deadline`. One that is cut off would hide why the others failed.
+pub fn may_retry(deadline: Instant) -> bool {
+    const ATTEMPT: Duration = Duration::from_millis(400);
+    Instant::now() + CTL_RETRY_PAUSE + ATTEMPT < deadline
+}

@@ -1,4 +1,4 @@
-//! `roostctl load list|start|release|plan|move|balance`.
+//! `roostctl load list|start|release|plan|explain|move|balance`.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -49,6 +49,9 @@ pub enum Command {
         #[arg(long)]
         explain: bool,
     },
+    /// Show how far a collection is loaded, its last error, and the plan with its reasons and scores
+    #[command(after_help = PLAN_JSON)]
+    Explain(CollectionArg),
     /// Move segments off a query node, and wait until they have left it
     #[command(after_help = DONE_JSON)]
     Move {
@@ -105,6 +108,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let plan = serving(context, request, async |api, it| api.plan_load(it).await).await?;
             context.output.print(&Planned { plan, explain })
         }
+        Command::Explain(of) => explain(context, of).await,
         Command::Move { of, from, to, segment } => {
             let request = LoadBalanceRequest {
                 collection_id: of.loaded(context).await?,
@@ -122,6 +126,20 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             context.output.print(&serving(context, request, async |api, it| api.set_balance(it).await).await?)
         }
     }
+}
+
+async fn explain(context: &Context, of: CollectionArg) -> Result<(), Failure> {
+    let (id, _) = of.find(context).await?;
+    let request = PlanLoadRequest { db_name: of.place.db, collection: of.collection, policy: String::new() };
+    let mut plan = serving(context, request, async |api, it| api.plan_load(it).await).await?;
+    let loads = serving(context, ListLoadsRequest {}, async |api, it| api.list_loads(it).await).await?.loads;
+    let progress = match loads.iter().find(|load| load.collection_id == id) {
+        None => "no load is requested; `roostctl load start` begins one".to_owned(),
+        Some(load) if load.error.is_empty() => format!("the load is at {}%", load.percent),
+        Some(load) => format!("the load is at {}%: {}", load.percent, one_line(&load.error)),
+    };
+    plan.notes.insert(0, progress);
+    context.output.print(&Planned { plan, explain: true })
 }
 
 impl Report for ListLoadsResponse {

@@ -65,6 +65,7 @@ mod tls;
 mod tso;
 mod undrop;
 mod user;
+mod version;
 mod view;
 
 use std::ffi::OsString;
@@ -106,6 +107,12 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Noun {
+    /// Show the status that each member reports; short for `cluster status`
+    #[command(after_help = cluster::STATUS_JSON)]
+    Status,
+    /// Show the versions of roostctl and of the members
+    #[command(after_help = version::JSON)]
+    Version,
     /// Check, initialize or recover the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -255,7 +262,12 @@ fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         .enable_all()
         .build()
         .map_err(|error| Failure::io("cannot start", &error))
-        .and_then(|runtime| runtime.block_on(execute(cli, output::stdout)));
+        .and_then(|runtime| {
+            let outcome = runtime.block_on(execute(cli, output::stdout));
+            // A look-up of a host name cannot be cancelled, and may outlast the timeout.
+            runtime.shutdown_timeout(limits::CTL_RETRY_PAUSE);
+            outcome
+        });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -273,6 +285,8 @@ async fn execute(cli: Cli, write: fn(&str) -> Result<(), Failure>) -> Result<(),
     let dialer = Dialer::new(&cli.connect, &login);
     let context = Context { dialer, login, output, yes: cli.yes };
     match cli.noun {
+        Noun::Status => cluster::run(&context, cluster::Command::Status).await,
+        Noun::Version => version::run(&context).await,
         Noun::Cluster(command) => cluster::run(&context, command).await,
         Noun::Member(command) => member::run(&context, command).await,
         Noun::Leader(command) => leader::run(&context, command).await,

@@ -115,6 +115,27 @@ impl Report for Done<'_> {
     }
 }
 
+/// A result whose three words make no sentence. Its JSON is that of [`Done`].
+#[derive(Debug, Serialize)]
+pub struct Worded<'a> {
+    #[serde(flatten)]
+    done: Done<'a>,
+    #[serde(skip)]
+    sentence: String,
+}
+
+impl<'a> Done<'a> {
+    pub fn worded(self, sentence: String) -> Worded<'a> {
+        Worded { done: self, sentence }
+    }
+}
+
+impl Report for Worded<'_> {
+    fn table(&self) -> String {
+        one_line(&self.sentence)
+    }
+}
+
 /// Returns things with a name, related names and a description: a single one as lines, several as rows.
 pub fn named(header: [&str; 3], things: &[(&str, &[String], &str)]) -> String {
     if let [(name, belonging, description)] = things {

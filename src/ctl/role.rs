@@ -93,9 +93,9 @@ async fn drop(context: &Context, name: String, force: bool) -> Result<(), Failur
 }
 
 async fn bind(context: &Context, role: String, user: String, operation: OperateUserRoleType) -> Result<(), Failure> {
-    let done = match operation {
-        OperateUserRoleType::AddUserToRole => "given",
-        OperateUserRoleType::RemoveUserFromRole => "taken",
+    let (done, sentence) = match operation {
+        OperateUserRoleType::AddUserToRole => ("given", format!("user {user} now has the role {role}")),
+        OperateUserRoleType::RemoveUserFromRole => ("taken", format!("user {user} no longer has the role {role}")),
     };
     let name = role.clone();
     let request = OperateUserRoleRequest {
@@ -106,7 +106,7 @@ async fn bind(context: &Context, role: String, user: String, operation: OperateU
     };
     let session = context.dialer.with_leader().await?;
     session.ask(request, |mut client, request| async move { client.operate_user_role(request).await }).await?;
-    context.output.print(&Done { kind: "role", name: &name, done })
+    context.output.print(&Done { kind: "role", name: &name, done }.worded(sentence))
 }
 
 #[derive(Debug, Serialize)]

@@ -117,7 +117,8 @@ async fn set_password(context: &Context, name: String, from: &PasswordArgs) -> R
     let request = CredentialInfo { username: name.clone(), encrypted_password, ..CredentialInfo::default() };
     let session = context.dialer.with_leader().await?;
     session.ask(request, |mut client, request| async move { client.update_credential(request).await }).await?;
-    context.output.print(&Done { kind: "password", name: &name, done: "set" })
+    let sentence = format!("user {name} has a new password");
+    context.output.print(&Done { kind: "password", name: &name, done: "set" }.worded(sentence))
 }
 
 async fn limit(context: &Context, user: String, limit: Option<u64>, none: bool) -> Result<(), Failure> {

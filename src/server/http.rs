@@ -11,17 +11,14 @@ use axum::routing::get;
 use roost_core::admin::readiness::Health;
 use roost_core::process::metrics::Metrics;
 use serde_json::json;
-use tonic::metadata::MetadataMap;
 
+use super::exposition;
 use crate::etcd::access::Guard;
 use crate::etcd::{CLUSTER_VERSION, VERSION};
 
-/// OpenMetrics, the format that Prometheus requests.
-const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
 /// Returns a router with the paths that are open to all.
 pub fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
-    probes(health).route("/metrics", get(async move || print(&metrics)))
+    probes(health).route("/metrics", get(async move |headers: HeaderMap| print(&metrics, &headers)))
 }
 
 fn probes(health: Arc<Health>) -> Router {
@@ -39,8 +36,8 @@ pub fn for_clients(health: Arc<Health>, metrics: Arc<Metrics>, etcd: Option<Guar
     let routes = probes(health.clone()).merge(Router::new().route("/health", get(health_of_etcd)).with_state(health));
     let Some(guard) = etcd else { return routes };
     let version = json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION }).to_string();
-    let guarded = async move |headers: HeaderMap| match guard.check(&MetadataMap::from_headers(headers)) {
-        Ok(()) => print(&metrics),
+    let guarded = async move |headers: HeaderMap| match guard.admit(&headers) {
+        Ok(_) => print(&metrics, &headers),
         Err(refusal) => (StatusCode::UNAUTHORIZED, format!("{refusal}\n")).into_response(),
     };
     routes
@@ -72,9 +69,10 @@ async fn ready(State(health): State<Arc<Health>>) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n")).into_response()
 }
 
-fn print(metrics: &Metrics) -> Response {
-    match metrics.text() {
-        Ok(text) => ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response(),
+fn print(metrics: &Metrics, headers: &HeaderMap) -> Response {
+    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    match metrics.text().map(|text| exposition::negotiate(accept, text)) {
+        Ok((format, text)) => ([(header::CONTENT_TYPE, format), (header::VARY, "Accept")], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }

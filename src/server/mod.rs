@@ -20,6 +20,7 @@ mod authority;
 mod components;
 mod config_command;
 mod etcd;
+mod exposition;
 pub mod http;
 pub mod ingress;
 mod listener;

@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod broadcast;
 mod cli;
+mod cli_outage;
 mod cluster;
 mod disk;
 mod etcd_copy;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -29,6 +30,8 @@ impl Collector for OracleGauges {
             let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
-        Ok(())
+        let seconds = ConstGauge::new(Duration::from_millis(bound_ms.unwrap_or(0)).as_secs_f64());
+        let help = "Timestamps are served below this Unix time; 0 if there are none";
+        seconds.encode(encoder.encode_descriptor("tso_bound_seconds", help, None, seconds.metric_type())?)
     }
 }

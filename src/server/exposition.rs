@@ -1,0 +1,56 @@
+//! The two text formats of `/metrics`. The library writes only OpenMetrics, from which Prometheus' older format differs
+//! in the lines that describe a metric.
+
+use std::collections::HashMap;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Returns the content type and the text for a request with this `Accept` header.
+pub(super) fn negotiate(accept: &str, open_metrics: String) -> (&'static str, String) {
+    let wanted = quality(accept, "application/openmetrics-text");
+    if wanted > 0.0 && wanted >= quality(accept, "text/plain") {
+        return (OPEN_METRICS, open_metrics);
+    }
+    (PROMETHEUS, older_format(&open_metrics))
+}
+
+/// Returns 0 for a type that is not named.
+fn quality(accept: &str, media_type: &str) -> f32 {
+    let of_range = |range: &str| {
+        let mut parts = range.split(';').map(str::trim);
+        parts.next().filter(|name| name.eq_ignore_ascii_case(media_type))?;
+        Some(parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
+    };
+    accept.split(',').filter_map(of_range).fold(0.0, f32::max)
+}
+
+/// Describes each counter under the name of its samples. `# UNIT` and `# EOF` are mere comments in this format.
+fn older_format(text: &str) -> String {
+    let types: HashMap<&str, &str> =
+        text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+    let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+        ["#", word @ ("HELP" | "TYPE"), name, rest] if types.get(name) == Some(&"counter") => {
+            format!("# {word} {name}_total {rest}\n")
+        }
+        _ => format!("{line}\n"),
+    };
+    text.lines().map(convert).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_caller_that_prefers_open_metrics_gets_it() {
+        let text = "# HELP a All calls.\n# TYPE a counter\na_total 1\n# TYPE b gauge\nb 2\n";
+        let older = "# HELP a_total All calls.\n# TYPE a_total counter\na_total 1\n# TYPE b gauge\nb 2\n";
+        let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
+        assert_eq!(negotiate(prometheus, text.into()), (OPEN_METRICS, text.into()));
+        for accept in ["", "*/*", "application/openmetrics-text; q=0", "application/openmetrics-text;q=0.5, text/plain"]
+        {
+            assert_eq!(negotiate(accept, text.into()), (PROMETHEUS, older.into()), "{accept}");
+        }
+    }
+}
