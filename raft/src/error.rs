@@ -1,5 +1,8 @@
 //! Errors that the host returns. Fatal errors are not among them: they stop the node (`Host::failure`).
 
+use crate::log::OpenError;
+use crate::storage::marker::Refused;
+use crate::storage::rocks::is_damage;
 use crate::types::NodeId;
 
 /// Why a proposal was not executed, or may not have been executed.
@@ -64,13 +67,24 @@ pub enum ChangeError {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
-    Refused(#[from] crate::storage::marker::Refused),
+    Refused(#[from] Refused),
     #[error(transparent)]
-    Log(#[from] crate::log::OpenError),
+    Log(#[from] OpenError),
     #[error("{0}")]
     Config(String),
     #[error("storage: {0}")]
     Io(#[from] std::io::Error),
     #[error("consensus: {0}")]
     Raft(String),
+}
+
+impl StartError {
+    /// Whether each further start on this disk would fail too.
+    pub fn is_disk_unusable(&self) -> bool {
+        match self {
+            Self::Io(error) | Self::Refused(Refused::Io(error)) | Self::Log(OpenError::Io(error)) => is_damage(error),
+            Self::Refused(_) | Self::Log(_) => true,
+            Self::Config(_) | Self::Raft(_) => false,
+        }
+    }
 }

@@ -8,6 +8,7 @@ pub mod codec;
 pub mod error;
 pub mod failpoint;
 pub mod host;
+pub mod join;
 pub mod kv;
 pub mod log;
 pub mod machine;

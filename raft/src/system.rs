@@ -1,10 +1,12 @@
 //! The host's own replicated facts: the disk of each node, the apply version that all nodes can execute, and alarms.
 //! They are stored in `Space::SYSTEM`, are part of snapshots and count towards the state hash.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::ops::ControlFlow;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::apply::StateHash;
@@ -53,6 +55,17 @@ pub struct NodeFacts {
     pub retired: bool,
 }
 
+/// The name of a node, and the terms on which it joined. It stays after the node's removal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrolment {
+    pub name: String,
+    pub peer: String,
+    /// The members whose place it takes.
+    pub replaces: BTreeSet<NodeId>,
+    /// The leader makes it a voter once it has caught up.
+    pub awaits_vote: bool,
+}
+
 /// A change to these facts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SystemCommand {
@@ -78,6 +91,11 @@ pub enum SystemCommand {
         at: u64,
         hash: StateHash,
     },
+    /// Needs the apply version [`ENROLMENT_SINCE`].
+    Enrol {
+        node: NodeId,
+        enrolment: Enrolment,
+    },
 }
 
 impl fmt::Display for SystemCommand {
@@ -91,6 +109,7 @@ impl fmt::Display for SystemCommand {
             SystemCommand::RaiseAlarm(alarm) => write!(f, "RaiseAlarm({}, node {})", alarm.kind, alarm.node),
             SystemCommand::ClearAlarm(alarm) => write!(f, "ClearAlarm({}, node {})", alarm.kind, alarm.node),
             SystemCommand::CompareHash { at, hash } => write!(f, "CompareHash(index {at}, {hash})"),
+            SystemCommand::Enrol { node, enrolment } => write!(f, "Enrol(node {node}, {})", enrolment.name),
         }
     }
 }
@@ -107,9 +126,12 @@ pub enum SystemReply {
 pub const FIRST_APPLY_VERSION: u32 = 1;
 /// The first apply version that records whether a cluster began with it.
 const FOUNDING_SINCE: u32 = 10;
+/// The first apply version in which nodes have names.
+pub const ENROLMENT_SINCE: u32 = 10;
 const VERSION: &[u8] = b"apply-version";
 const FOUNDING_VERSION: &[u8] = b"founding-version";
 const NODE: &[u8] = b"node/";
+const ENROLMENT: &[u8] = b"enrolment/";
 const ALARM: &[u8] = b"alarm/";
 
 fn node_key(node: NodeId) -> Vec<u8> {
@@ -142,9 +164,28 @@ pub fn node_facts(read: &dyn Read, node: NodeId) -> io::Result<Option<NodeFacts>
     read.get(Space::SYSTEM, &node_key(node))?.map(|bytes| codec::decode(&bytes)).transpose()
 }
 
-/// Deletes the disks and alarms of all nodes, as the first step of creating a new cluster.
+/// Returns the records of all present and former nodes.
+pub(crate) fn all_node_facts(read: &dyn Read) -> io::Result<BTreeMap<NodeId, NodeFacts>> {
+    by_node(read, NODE)
+}
+
+pub(crate) fn enrolments(read: &dyn Read) -> io::Result<BTreeMap<NodeId, Enrolment>> {
+    by_node(read, ENROLMENT)
+}
+
+fn by_node<T: DeserializeOwned>(read: &dyn Read, prefix: &[u8]) -> io::Result<BTreeMap<NodeId, T>> {
+    let mut rows = BTreeMap::new();
+    read.scan_prefix(Space::SYSTEM, prefix, &mut |key, value| {
+        let node = key.last_chunk().ok_or_else(|| codec::corrupt("the key of a node has no id"))?;
+        rows.insert(NodeId::from_be_bytes(*node), codec::decode(value)?);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(rows)
+}
+
+/// Deletes the disks, names and alarms of all nodes, as the first step of creating a new cluster.
 pub(crate) fn delete_nodes(txn: &mut Txn<'_>) -> io::Result<()> {
-    for prefix in [NODE, ALARM] {
+    for prefix in [NODE, ENROLMENT, ALARM] {
         let mut keys = Vec::new();
         txn.scan_prefix(Space::SYSTEM, prefix, &mut |key, _| {
             keys.push(key.to_vec());
@@ -197,6 +238,10 @@ pub fn apply(command: &SystemCommand, txn: &mut Txn<'_>) -> io::Result<SystemRep
             Ok(SystemReply::Done)
         }
         SystemCommand::CompareHash { .. } => Ok(SystemReply::Done),
+        SystemCommand::Enrol { node, enrolment } => {
+            txn.put(Space::SYSTEM, [ENROLMENT, &node.to_be_bytes()].concat(), codec::encode(enrolment)?);
+            Ok(SystemReply::Done)
+        }
     }
 }
 

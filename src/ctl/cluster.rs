@@ -192,6 +192,7 @@ impl Report for Cluster {
             "CLIENT",
             "INTERNAL",
             "VERSION",
+            "NAME",
         ];
         let mut text = format!("{summary}\n\n{}", table(&header, self.nodes.iter().map(Node::row)));
         for node in &self.nodes {
@@ -224,6 +225,7 @@ impl Node {
             self.member.address.client.clone(),
             self.member.address.internal.clone(),
             of(|status| status.version.clone()),
+            or_dash(self.member.name.as_ref()),
         ]
     }
 }

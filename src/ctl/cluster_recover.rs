@@ -17,7 +17,8 @@ Use it only if a majority of the voters is lost for good, and only on one node: 
 all nodes of the old cluster first. The command executes the node's whole log, and makes the node the only voter of a
 cluster with a new id. Writes that never reached this node are lost. As after a restore, ids and revisions skip ahead,
 and no files are deleted until `gc release`. The old data is kept in DIR/replaced-<time>. If the command is interrupted,
-repeat it. Then start the node, and use `member add` and `member promote`.
+repeat it. Then start the node, and the others with empty directories. Without cluster.join, they need `member add`
+and `member promote`.
 JSON: {\"data_dir\", \"node_id\", \"old_cluster_id\", \"applied_index\": before the command, \"last_log_index\",
        \"cluster_id\", \"replaced\": folder with the old data}";
 
@@ -37,7 +38,7 @@ impl RecoverArgs {
             Some(dir) if !self.files.are_given() => Ok((dir, None)),
             data_dir => {
                 let node = self.files.load(None, data_dir)?.node;
-                Ok((node.data_dir, Some(node.id)))
+                Ok((node.data_dir, Some(node.id).filter(|id| *id != 0)))
             }
         }
     }

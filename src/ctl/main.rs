@@ -40,6 +40,7 @@ mod load;
 mod log;
 mod login;
 mod member;
+mod member_replace;
 mod migration;
 mod node;
 mod node_config;

@@ -4,23 +4,22 @@ use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::Context;
 use super::confirm::confirm;
 use super::connect::Endpoint;
-use super::exit::{Failure, one_line};
-use super::limits;
+use super::exit::Failure;
+use super::member_replace::replace;
 use super::output::{Report, facts, note, or_dash};
-use super::session::Interrupted;
 use super::view::{MemberView, member_table, views};
+use roost_core::config::HostPort;
 use roost_core::pb::admin::{
     Address, Member, MemberAddRequest, MemberChangeResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest, ReplacePhase, Role,
+    MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest, Role,
 };
 
 const LIST_JSON: &str = "\
-JSON: {\"term\", \"leader\": id or null, \"members\": [{\"id\", \"role\": voter|learner,
+JSON: {\"term\", \"leader\": id or null, \"members\": [{\"id\", \"name\", \"role\": voter|learner,
        \"address\": {\"peer\", \"client\", \"internal\"}, \"incarnation\", \"matched_index\", \"lag_entries\"}]}
 Only the leader returns matched_index and lag_entries; other nodes return null.";
 const CHANGE_JSON: &str = "JSON: {\"index\": log index of the change, \"members\": [as member list]}";
@@ -36,13 +35,7 @@ pub enum Command {
     List,
     /// Add a started, empty node as a learner: it receives the log but does not vote
     #[command(after_help = CHANGE_JSON)]
-    Add {
-        /// A node id that was never used in this cluster
-        #[arg(value_name = "NODE_ID", value_parser = clap::value_parser!(u64).range(1..))]
-        id: u64,
-        #[command(flatten)]
-        address: AddressArgs,
-    },
+    Add(AddArgs),
     /// Make a caught-up learner a voter
     #[command(after_help = CHANGE_JSON)]
     Promote {
@@ -80,6 +73,54 @@ pub struct Force {
     /// Proceed even if no majority of the voters would answer: writes are then rejected until more of them return
     #[arg(long)]
     force: bool,
+}
+
+/// The node to add: its peer address alone, or its id and all addresses.
+#[derive(Args, Debug)]
+pub struct AddArgs {
+    /// The node's peer address, at which it is asked for the rest. With the three addresses: its node.id
+    #[arg(value_name = "HOST[:PORT]|NODE_ID")]
+    node: NewNode,
+    /// Peer address, for Raft
+    #[arg(long, value_name = "HOST:PORT", requires_all = ["client", "internal"])]
+    peer: Option<Endpoint>,
+    /// Client address, for MilvusService
+    #[arg(long, value_name = "HOST:PORT", requires = "peer")]
+    client: Option<Endpoint>,
+    /// Internal address, for RootCoord and this tool
+    #[arg(long, value_name = "HOST:PORT", requires = "peer")]
+    internal: Option<Endpoint>,
+}
+
+#[derive(Clone, Debug)]
+enum NewNode {
+    Id(u64),
+    At(HostPort),
+}
+
+impl FromStr for NewNode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim().parse() {
+            Ok(0) => Err("node ids begin at 1".to_owned()),
+            Ok(id) => Ok(NewNode::Id(id)),
+            Err(_) => HostPort::of_peer(text).map(NewNode::At),
+        }
+    }
+}
+
+impl AddArgs {
+    fn to_wire(&self) -> Result<MemberAddRequest, Failure> {
+        let (id, address) = match (&self.node, self.peer.clone(), self.client.clone(), self.internal.clone()) {
+            (NewNode::At(peer), None, ..) => (0, Address { peer: peer.to_string(), ..Address::default() }),
+            (NewNode::Id(id), Some(peer), Some(client), Some(internal)) => {
+                (*id, AddressArgs { peer, client, internal }.to_wire())
+            }
+            _ => return Err(Failure::Usage("give a host alone, or an id with --peer, --client and --internal".into())),
+        };
+        Ok(MemberAddRequest { id, address: Some(address) })
+    }
 }
 
 /// The addresses of a new member.
@@ -179,7 +220,7 @@ pub fn check_distinct(members: &[MemberArg]) -> Result<(), Failure> {
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List => list(context).await,
-        Command::Add { id, address } => add(context, id, &address).await,
+        Command::Add(node) => add(context, node.to_wire()?).await,
         Command::Promote { id, force: Force { force } } => promote(context, MemberPromoteRequest { id, force }).await,
         Command::Remove { id, force: Force { force } } => remove(context, MemberRemoveRequest { id, force }).await,
         Command::Replace { old_id, new_id, address, force: Force { force } } => {
@@ -193,16 +234,21 @@ async fn list(context: &Context) -> Result<(), Failure> {
     context.output.print(&Members::from(ask(context).await?))
 }
 
-async fn ask(context: &Context) -> Result<MemberListResponse, Failure> {
+pub async fn ask(context: &Context) -> Result<MemberListResponse, Failure> {
     let session = context.dialer.any().await?;
     session.call(MemberListRequest {}, |mut client, request| async move { client.member_list(request).await }).await
 }
 
-async fn add(context: &Context, id: u64, address: &AddressArgs) -> Result<(), Failure> {
-    let request = MemberAddRequest { id, address: Some(address.to_wire()) };
+async fn add(context: &Context, request: MemberAddRequest) -> Result<(), Failure> {
+    let advice = match request.id {
+        0 => {
+            "a node with cluster.join votes once it has caught up; for another, run: roostctl member promote ID".into()
+        }
+        id => format!("node {id} is a learner; once it has caught up, run: roostctl member promote {id}"),
+    };
     let rpc = context.dialer.on_leader(request, |mut client, request| async move { client.member_add(request).await });
     let change = Change::from(rpc.await?);
-    note(&format!("node {id} is a learner; once it has caught up, run: roostctl member promote {id}"));
+    note(&advice);
     context.output.print(&change)
 }
 
@@ -221,61 +267,8 @@ async fn remove(context: &Context, request: MemberRemoveRequest) -> Result<(), F
     context.output.print(&change)
 }
 
-async fn replace(context: &Context, request: MemberReplaceRequest) -> Result<(), Failure> {
-    let MemberReplaceRequest { old_id, new_id, .. } = request;
-    if old_id == new_id {
-        return Err(Failure::Usage("the new member needs a new id; ids are never reused".to_owned()));
-    }
-    confirm(context.yes, &format!("Replace member {old_id} with node {new_id}? Id {old_id} can never be used again."))?;
-    let mut progress_at = Instant::now();
-    // The operation can be resumed, so a change of leader or a broken connection is not a reason to give up.
-    while let Err(interrupted) = replace_once(context, request.clone(), &mut progress_at).await {
-        if !interrupted.passing || progress_at.elapsed() >= context.dialer.timeout {
-            note("the replacement is not finished; repeat the command to continue it");
-            return Err(interrupted.failure);
-        }
-        note(&format!("interrupted, continuing: {}", interrupted.failure));
-        sleep(limits::CTL_RETRY_PAUSE).await;
-    }
-    // The contacted node may not have applied the change yet.
-    let deadline = Instant::now() + context.dialer.timeout;
-    loop {
-        let seen = ask(context).await?;
-        if Instant::now() >= deadline || seen.members.iter().all(|member| member.id != old_id) {
-            return context.output.print(&Members::from(seen));
-        }
-        sleep(limits::CTL_RETRY_PAUSE).await;
-    }
-}
-
-/// Makes one attempt, until the server reports the end. `progress_at` is the time of the last progress.
-async fn replace_once(
-    context: &Context,
-    request: MemberReplaceRequest,
-    progress_at: &mut Instant,
-) -> Result<(), Interrupted> {
-    let session = match context.dialer.with_leader().await {
-        Ok(session) => session,
-        // The dialer has already tried for the whole timeout.
-        Err(failure) => return Err(Interrupted { failure, passing: false }),
-    };
-    let rpc = session.open(request, Some(context.dialer.timeout), |mut client, request| async move {
-        client.member_replace(request).await
-    });
-    let mut feed = rpc.await?;
-    while let Some(progress) = feed.next().await? {
-        *progress_at = Instant::now();
-        note(&one_line(&progress.text));
-        if progress.phase() == ReplacePhase::Done {
-            return Ok(());
-        }
-    }
-    let failure = Failure::Failed(format!("{}: the replacement ended without an outcome", session.node));
-    Err(Interrupted { failure, passing: true })
-}
-
 #[derive(Debug, Serialize)]
-struct Members {
+pub struct Members {
     term: u64,
     leader: Option<u64>,
     members: Vec<MemberView>,
@@ -357,7 +350,7 @@ mod tests {
         let learner = Member { id: 4, role: Role::Learner.into(), lag_entries: Some(120), ..Default::default() };
         let list = Members::from(MemberListResponse { members: vec![voter, learner], term: 3, leader: Some(1) });
         let text = list.table();
-        assert!(text.starts_with("leader: 1\nterm:   3\n\nID  ROLE     PEER  CLIENT  INTERNAL  LAG\n"), "{text}");
+        assert!(text.starts_with("leader: 1\nterm:   3\n\nID  ROLE     PEER  CLIENT  INTERNAL  LAG  NAME\n"), "{text}");
         assert!(text.contains("\n4   learner                          120"), "{text}");
         let json = serde_json::to_value(&list).unwrap();
         assert_eq!(json["members"][1]["role"], "learner");

@@ -16,7 +16,7 @@ use super::node_config::{self, ConfigFiles};
 use super::output::{Report, facts};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::restore::{self, Restore};
-use roost_core::config::{self, Config};
+use roost_core::config::{self, Config, HostPort};
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]
@@ -31,7 +31,7 @@ pub struct NodeArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub node_id: Option<u64>,
     /// A voter of the new cluster; repeat the option for each, with the same list for every node
-    /// (cluster.initial_members)
+    /// (cluster.join or cluster.initial_members)
     #[arg(long = "member", value_name = "id=N,peer=H:P,client=H:P,internal=H:P")]
     #[arg(required_unless_present_any = node_config::OPTIONS)]
     pub members: Vec<MemberArg>,
@@ -61,15 +61,29 @@ impl NodeArgs {
 
     /// Returns the node of its [`Self::configuration`].
     pub fn target_in(&self, config: &Config) -> Result<Target, Failure> {
-        self.among(&config.cluster.initial_members, config.node.data_dir.clone(), config.node.id)
+        let data_dir = config.node.data_dir.clone();
+        if !config.joins() {
+            return self.among(&config.cluster.initial_members, data_dir, config.node.id);
+        }
+        let listed = config.listed_members();
+        let members = self.voters(&listed);
+        let id_at = |peer: HostPort| members.iter().find(|(_, at)| at.peer == peer.as_str()).map(|(id, _)| *id);
+        let advertised = config.locate().map_err(|error| Failure::Usage(error.to_string()))?.peer;
+        let unlisted = Failure::Usage(format!("this node, {advertised}, is not listed: start it empty, and it joins"));
+        let node_id = id_at(advertised).or_else(|| id_at(config.own_entry().ok()?)).ok_or(unlisted)?;
+        self.among(&listed, data_dir, node_id)
+    }
+
+    fn voters(&self, configured: &[config::Member]) -> BTreeMap<u64, Member> {
+        match self.members.is_empty() {
+            true => configured.iter().map(entry).collect(),
+            false => self.members.iter().map(MemberArg::to_entry).collect(),
+        }
     }
 
     fn among(&self, configured: &[config::Member], data_dir: PathBuf, node_id: u64) -> Result<Target, Failure> {
         check_distinct(&self.members)?;
-        let mut members: BTreeMap<u64, Member> = self.members.iter().map(MemberArg::to_entry).collect();
-        if members.is_empty() {
-            members = configured.iter().map(entry).collect();
-        }
+        let members = self.voters(configured);
         if members.is_empty() {
             let text = "the configuration has no cluster.initial_members: add them, or name each voter with --member";
             return Err(Failure::Usage(text.to_owned()));

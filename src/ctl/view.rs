@@ -25,6 +25,7 @@ impl From<admin::Address> for AddressView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberView {
     pub id: u64,
+    pub name: Option<String>,
     pub role: &'static str,
     pub address: AddressView,
     pub incarnation: String,
@@ -37,6 +38,7 @@ impl From<admin::Member> for MemberView {
         MemberView {
             id: member.id,
             role: role(member.role()),
+            name: Some(member.name).filter(|name| !name.is_empty()),
             address: member.address.unwrap_or_default().into(),
             incarnation: member.incarnation,
             matched_index: member.matched_index,
@@ -92,9 +94,10 @@ pub fn member_table(members: &[MemberView]) -> String {
             member.address.client.clone(),
             member.address.internal.clone(),
             or_dash(member.lag_entries),
+            or_dash(member.name.as_ref()),
         ]
     });
-    table(&["ID", "ROLE", "PEER", "CLIENT", "INTERNAL", "LAG"], rows)
+    table(&["ID", "ROLE", "PEER", "CLIENT", "INTERNAL", "LAG", "NAME"], rows)
 }
 
 pub fn alarm_table(alarms: &[AlarmView]) -> String {

@@ -14,9 +14,8 @@ use super::Extensions;
 use super::process::EXIT_CONFIG;
 use crate::settings::Base;
 
-const EXAMPLE: &str = r#"# One of three nodes of Roost. Start it with `roostd --config FILE`.
+const EXAMPLE: &str = r#"# The file of all three nodes of Roost. Start each with `roostd --config FILE`.
 node:
-  id: 1                           # 2 and 3 on the other nodes, or use --node-id
   data_dir: /var/lib/roost
 listen:
   client: 0.0.0.0:19530           # Milvus' clients; also the etcd.endpoints of Milvus' processes
@@ -25,10 +24,7 @@ listen:
 cluster:
   secret: choose-your-own-secret  # or ROOST_CLUSTER_SECRET; Milvus' etcd.auth.password, for the user root
   trusted_networks: [10.0.0.0/8]  # the addresses of Milvus' processes, which can act as root
-  initial_members:
-    - { id: 1, peer: "roost-1:23125", client: "roost-1:19530", internal: "roost-1:22125" }
-    - { id: 2, peer: "roost-2:23125", client: "roost-2:19530", internal: "roost-2:22125" }
-    - { id: 3, peer: "roost-3:23125", client: "roost-3:19530", internal: "roost-3:22125" }
+  join: [roost-1, roost-2, roost-3]
 milvus:
   config_dir: /etc/milvus/configs # the files of Milvus' nodes; all other settings come from there
 "#;
@@ -68,7 +64,8 @@ fn report(
     environment: &BTreeMap<String, String>,
     extensions: &Extensions,
 ) -> Report {
-    let has_node = args.config.is_some() || args.dev || environment.contains_key("ROOST_CLUSTER_INITIAL_MEMBERS");
+    let lists = ["ROOST_CLUSTER_JOIN", "ROOST_CLUSTER_INITIAL_MEMBERS"];
+    let has_node = args.config.is_some() || args.dev || lists.iter().any(|name| environment.contains_key(*name));
     let read = || Sources::read(&Args { dev: args.dev || !has_node, ..args.clone() }, environment);
     let report = match command {
         ConfigCommand::Example => return Report { text: EXAMPLE.to_owned(), error: None },

@@ -20,6 +20,7 @@ mod extensions;
 mod forwarders;
 mod http;
 mod invariants;
+mod join;
 mod logs;
 mod manual;
 mod membership;

@@ -19,10 +19,10 @@ const ENDS: Duration = Duration::from_secs(30);
 
 /// Asserts that the node exits by itself with an error, and logs `expected`.
 #[track_caller]
-fn assert_stops(cluster: &mut Cluster, id: u64, expected: &str) {
+fn assert_stops(cluster: &mut Cluster, id: u64, code: i32, expected: &str) {
     let node = cluster.node(id);
     let status = node.ended(ENDS);
-    assert_eq!(status.code(), Some(1), "{status}");
+    assert_eq!(status.code(), Some(code), "{status}");
     let log = node.log();
     assert!(log.contains(expected), "expected `{expected}` in:\n{log}");
     assert!(!log.contains("panicked"), "{log}");
@@ -49,10 +49,10 @@ async fn another_nodes_disk_is_refused() {
     let disk = cluster.node(owner).data_dir();
     cluster.node(thief).settings = vec![("ROOST_NODE_DATA_DIR", disk.display().to_string())];
     cluster.node(thief).start();
-    assert_stops(&mut cluster, thief, "lock");
+    assert_stops(&mut cluster, thief, 1, "lock");
     cluster.node(owner).kill();
     cluster.node(thief).start();
-    assert_stops(&mut cluster, thief, &format!("belongs to node {owner}"));
+    assert_stops(&mut cluster, thief, 3, &format!("belongs to node {owner}"));
     cluster.node(thief).settings.clear();
     cluster.node(thief).start();
     cluster.node(owner).start();
@@ -75,7 +75,7 @@ async fn a_wiped_disk_under_a_known_id_is_refused() {
     fs::remove_dir_all(&disk).unwrap();
     for _ in 0..2 {
         cluster.node(wiped).start();
-        assert_stops(&mut cluster, wiped, "was wiped or swapped");
+        assert_stops(&mut cluster, wiped, 3, "was wiped or swapped");
         assert!(cluster.log_of(wiped).contains("member replace"), "the message contains the remedy");
     }
     assert_healthy(&mut cluster).await;

@@ -223,6 +223,9 @@ fn execute<M: Machine>(
     let command = match &entry.payload {
         Payload::Blank => return Ok(Outcome::Empty),
         Payload::Membership(membership) => {
+            if membership.get_joint_config().len() > 1 {
+                failpoint::point("joint-membership");
+            }
             let removed = position.membership.nodes().map(|(id, _)| *id).filter(|id| membership.get_node(id).is_none());
             for node in removed.collect::<Vec<_>>() {
                 system::apply(&SystemCommand::Retire { node }, txn)?;

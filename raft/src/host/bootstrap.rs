@@ -6,7 +6,6 @@ use std::time::Duration;
 use openraft::errors::{InitializeError, RaftError};
 
 use super::start::HostCore;
-use crate::apply_version;
 use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
@@ -19,7 +18,7 @@ const ANNOUNCE_PAUSE: Duration = Duration::from_millis(300);
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     if core.config.initial_members.contains_key(&core.identity.node_id) && core.log.is_pristine() {
         if let Some(why) = core.known_on_another_disk().await {
-            return core.fail(&why);
+            return core.refuse_disk(&why);
         }
         // Every first member writes the same first entry, so it does not matter which of them initialize the cluster.
         match core.raft.initialize(core.config.initial_members.clone()).await {
@@ -53,15 +52,9 @@ impl<M: Machine> HostCore<M> {
         None
     }
 
-    /// Returns the highest apply version that this node lets its cluster use.
-    pub(super) fn offered_version(&self) -> u32 {
-        let ours = apply_version::supported::<M>();
-        self.config.apply_version_max.map_or(ours, |max| ours.min(max))
-    }
-
     /// Announces this node's disk and binary until the cluster has them on record.
     async fn announce(&self) {
-        let apply_version = self.offered_version();
+        let apply_version = self.config.offered_version::<M>();
         let inforce = self.shared.system().apply_version;
         if inforce > apply_version {
             tracing::warn!(
@@ -83,7 +76,7 @@ impl<M: Machine> HostCore<M> {
             // A paused node does not see its own entry.
             if !(is_accepted && self.is_paused()) {
                 match self.submit_system(&command).await {
-                    Ok(SystemReply::Refused(why)) => return self.fail(&why),
+                    Ok(SystemReply::Refused(why)) => return self.refuse_disk(&why),
                     answer => is_accepted = answer.is_ok(),
                 }
             }

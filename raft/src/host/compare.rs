@@ -132,7 +132,7 @@ impl<M: Machine> HostCore<M> {
         if let Err(error) = marker::condemn(self.shared.engine.as_ref(), found) {
             tracing::error!(%error, "could not mark the disk as unusable");
         }
-        self.fail(&Refused::Condemned(found.to_owned()).to_string());
+        self.refuse_disk(&Refused::Condemned(found.to_owned()).to_string());
     }
 
     /// Returns a voter's hash at an index at which every node ended a batch, if the voter still has it.

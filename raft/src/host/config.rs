@@ -8,7 +8,10 @@ use openraft::StepDownPolicy;
 use openraft::{Config, SnapshotPolicy};
 
 use super::batch::BatchLimits;
+use crate::apply_version;
 use crate::error::StartError;
+use crate::join::Profile;
+use crate::machine::Machine;
 use crate::network::Secret;
 use crate::storage::marker::ClusterId;
 use crate::storage::rocks::RocksBudget;
@@ -48,6 +51,10 @@ pub struct HostConfig {
     pub min_free_bytes: u64,
     pub ballast_bytes: u64,
     pub budget: RocksBudget,
+    /// `None` for a node without a name.
+    pub profile: Option<Profile>,
+    /// How long a member must be silent before this node, as the leader, lets an empty one replace it.
+    pub replace_after: Duration,
 }
 
 impl HostConfig {
@@ -73,7 +80,15 @@ impl HostConfig {
             min_free_bytes: 512 << 20,
             ballast_bytes: 64 << 20,
             budget: RocksBudget::default(),
+            profile: None,
+            replace_after: Duration::from_secs(60),
         }
+    }
+
+    /// Returns the highest apply version that this node lets its cluster use.
+    pub fn offered_version<M: Machine>(&self) -> u32 {
+        let ours = apply_version::supported::<M>();
+        self.apply_version_max.map_or(ours, |max| ours.min(max))
     }
 
     /// Returns the lease that a follower grants and that the leader may rely on.

@@ -16,7 +16,6 @@ use super::warnings::Warnings;
 use crate::machine::Machine;
 use crate::offload::blocking;
 use crate::system::{self, SystemCommand};
-use crate::types::Member;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
@@ -55,11 +54,8 @@ impl<M: Machine> HostCore<M> {
     /// A node that has moved keeps the configured addresses, because the others may have moved with it. Its leader may
     /// be only the one that its disk remembers.
     fn follow_members(&self) {
-        let members = self.members();
-        let own = self.config.initial_members.get(&self.config.node_id);
-        let differs = |member: &Member| own.is_some_and(|own| own.peer != member.peer);
-        let has_moved = members.iter().any(|(id, member)| *id == self.config.node_id && differs(member));
-        self.transport.follow(&members, self.leadership.borrow().leader.is_some() && !has_moved);
+        let has_leader = self.leadership.borrow().leader.is_some();
+        self.transport.follow(&self.members(), has_leader && !self.has_moved());
     }
 
     async fn check_rest(&self, warnings: &mut Warnings) -> std::io::Result<()> {
@@ -134,7 +130,7 @@ impl<M: Machine> HostCore<M> {
             return Ok(());
         }
         let current = self.shared.system().apply_version;
-        let mut lowest = self.offered_version();
+        let mut lowest = self.config.offered_version::<M>();
         for (node, _) in self.members() {
             let facts = system::node_facts(self.shared.engine.as_ref(), node)?;
             lowest = lowest.min(facts.map_or(0, |facts| facts.apply_version));

@@ -108,6 +108,24 @@ impl<M: Machine> HostCore<M> {
         written(self.raft.change_membership(Change::ReplaceAllVoters(voters), true).await)
     }
 
+    /// Makes the learner `new` a voter and removes the voters among `former`, in one change.
+    pub(super) async fn succeed(&self, former: &BTreeSet<NodeId>, new: NodeId) -> Result<u64, ChangeError> {
+        let _one = self.changing.lock().await;
+        let mut voters = &self.voters() - former;
+        voters.insert(new);
+        self.can_commit(&voters, false).await?;
+        written(self.raft.change_membership(Change::ReplaceAllVoters(voters), false).await)
+    }
+
+    /// A change of voters has two entries. Writes the second, if an earlier leader wrote only the first. Returns
+    /// whether it did.
+    pub(super) async fn leave_joint_membership(&self) -> Result<bool, ChangeError> {
+        let _one = self.changing.lock().await;
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let [_, goal] = stored.membership().get_joint_config().as_slice() else { return Ok(false) };
+        written(self.raft.change_membership(Change::ReplaceAllVoters(goal.clone()), false).await).map(|_| true)
+    }
+
     /// Removes a node. Applying the membership entry retires its id. The leader must transfer its leadership first.
     pub async fn remove(&self, id: NodeId, force: bool) -> Result<u64, ChangeError> {
         self.require_member(id)?;

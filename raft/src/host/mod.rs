@@ -1,5 +1,7 @@
 //! The host: one node of the replicated state machine, as the rest of the process uses it.
 
+mod admit;
+mod arrival;
 mod barrier;
 mod batch;
 mod batch_estimator;
@@ -9,6 +11,7 @@ mod compare;
 mod config;
 mod contacts;
 mod environment;
+mod failure;
 mod housekeeping;
 mod inspect;
 mod membership;
@@ -19,6 +22,7 @@ pub(crate) mod removal;
 mod shortage;
 mod start;
 mod status;
+mod succession;
 mod warnings;
 
 pub use barrier::Confirmed;

@@ -18,11 +18,15 @@ use super::batch::{self, Batches};
 use super::clock::SuspendDetector;
 use super::config::HostConfig;
 use super::environment::Environment;
+use super::failure::watch_failure;
 use super::read::FollowerChecks;
 use super::shortage::{self, Shortage};
-use super::{bootstrap, housekeeping};
+use super::succession::{self, Heard};
+use super::{arrival, bootstrap, housekeeping};
 use crate::apply::{AppliedEvents, StateShared, StateStore};
 use crate::error::StartError;
+use crate::join::calls::Caller;
+use crate::join::{self, Founders};
 use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::network::proto::peer_server::PeerServer;
@@ -67,8 +71,15 @@ pub struct HostCore<M: Machine> {
     pub(super) started: Instant,
     votes_after: Instant,
     /// Set when Raft is stopped on purpose, so that its end is not a failure.
-    stopping: AtomicBool,
-    failure: watch::Sender<Option<String>>,
+    pub(super) stopping: AtomicBool,
+    pub(super) failure: watch::Sender<Option<String>>,
+    pub(super) disk_refused: AtomicBool,
+    /// Allows one incoming snapshot at a time: each is a file as large as the state.
+    pub(crate) receiving: Semaphore,
+    pub(super) joins: Caller,
+    /// Allows one decision about a new node at a time. It is taken before `changing`.
+    pub(super) admitting: tokio::sync::Mutex<()>,
+    pub(super) heard: Mutex<Heard>,
 }
 
 /// A running node. Dropping it without [`Host::stop`] is a crash that the disk survives.
@@ -174,16 +185,19 @@ impl<M: Machine> Drop for Host<M> {
 }
 
 impl<M: Machine> HostCore<M> {
-    async fn start(config: HostConfig, environment: Environment, machine: M) -> Result<Arc<Self>, StartError> {
+    async fn start(mut config: HostConfig, environment: Environment, machine: M) -> Result<Arc<Self>, StartError> {
         let Environment { engine, syncing, dial, gaps } = environment;
         let mut marker = Marker::open(engine.as_ref(), config.node_id)?;
-        match (marker.cluster_id, config.cluster_id()) {
-            // A restored or joined disk already has a cluster id, and the configured first members no longer matter.
-            (Some(_), _) | (None, None) => {}
-            (None, Some(cluster_id)) => marker.join(engine.as_ref(), cluster_id)?,
+        // A restored or joined disk already has a cluster id, and the configured first members no longer matter.
+        if let (None, Some(cluster_id)) = (marker.cluster_id, config.cluster_id()) {
+            marker.join(engine.as_ref(), cluster_id)?;
         }
         let wal = Wal::start_as(&syncing, engine.clone(), &config.data_dir.join("synced.mark"))?;
         let log = LogStore::open(engine.clone(), wal.clone())?;
+        let founders = join::disk::founders(engine.as_ref())?;
+        if log.is_pristine() {
+            config.initial_members.extend(founders.numbered().map(|(id, node)| (id, node.profile.member.clone())));
+        }
         let snapshot_dir = config.data_dir.join("snapshots");
         remove_partial_snapshots(&snapshot_dir)?;
         let store = StateStore::open(engine.clone(), wal.clone(), snapshot_dir.clone(), machine)?;
@@ -192,7 +206,7 @@ impl<M: Machine> HostCore<M> {
         let identity = Arc::new(Identity::new(marker, config.shared_secret.clone(), lease, engine));
         let configured = config.initial_members.iter().map(|(id, member)| (*id, member.peer.clone())).collect();
         let no_progress = lease.max(Duration::from_millis(500)) * 2;
-        let transport = Transport::new(identity.clone(), dial, configured, no_progress, lease);
+        let transport = Transport::new(identity.clone(), dial.clone(), configured, no_progress, lease);
         let pristine = log.is_pristine();
         let options = Arc::new(config.openraft(pristine)?);
         let granted = log.exchange_lease(lease)?;
@@ -201,6 +215,7 @@ impl<M: Machine> HostCore<M> {
         let leadership = publish_leadership(&raft);
         let core = Arc::new(HostCore {
             leader_checks: LeaderChecks::start(raft.clone(), lease, SuspendDetector::new(lease, gaps)),
+            joins: Caller { dial, secret: identity.secret().clone() },
             shared,
             identity,
             snapshot_dir,
@@ -220,21 +235,27 @@ impl<M: Machine> HostCore<M> {
             votes_after: if pristine { Instant::now() } else { Instant::now() + lease.max(granted) },
             stopping: AtomicBool::new(false),
             failure: watch::Sender::new(None),
+            disk_refused: AtomicBool::new(false),
+            receiving: Semaphore::new(1),
+            admitting: tokio::sync::Mutex::new(()),
+            heard: Mutex::default(),
             raft,
             config,
         });
         core.measure_disk();
-        core.spawn_tasks();
+        core.spawn_tasks(founders);
         Ok(core)
     }
 
-    fn spawn_tasks(self: &Arc<Self>) {
+    fn spawn_tasks(self: &Arc<Self>, founders: Founders) {
         tokio::spawn(watch_failure(self.clone()));
         tokio::spawn(batch::run(self.clone()));
         tokio::spawn(hold_elections(self.clone()));
         tokio::spawn(bootstrap::run(self.clone()));
         tokio::spawn(housekeeping::run(self.clone()));
         tokio::spawn(shortage::run(self.clone()));
+        tokio::spawn(arrival::run(self.clone()));
+        tokio::spawn(succession::run(self.clone(), founders));
     }
 
     /// Returns whether the lease that this node may have granted before its restart has expired.
@@ -246,23 +267,6 @@ impl<M: Machine> HostCore<M> {
     pub(super) fn allow_elections(&self) {
         let is_member = self.removal().borrow().is_none();
         self.raft.runtime_config().elect(self.may_vote() && is_member && self.withdrawal().is_none());
-    }
-
-    /// Marks this node as failed. The process should exit with this message.
-    pub(crate) fn fail(&self, why: &str) {
-        self.failure.send_if_modified(|failure| {
-            let first = failure.is_none();
-            if first {
-                tracing::error!(why, "this node failed");
-                *failure = Some(why.to_string());
-            }
-            first
-        });
-    }
-
-    /// Contains the reason once this node must stop.
-    pub fn failure(&self) -> watch::Receiver<Option<String>> {
-        self.failure.subscribe()
     }
 
     /// Returns the leader as this node sees it.
@@ -347,27 +351,6 @@ fn publish_leadership<M: Machine>(raft: &openraft::Raft<TypeConfig, StateStore<M
         }
     });
     receiver
-}
-
-/// Fails the node when Raft ends: a server must not continue without its state machine.
-async fn watch_failure<M: Machine>(core: Arc<HostCore<M>>) {
-    let mut metrics = core.raft.metrics();
-    loop {
-        let state = metrics.borrow_watched().running_state.clone();
-        if core.stopping.load(Ordering::Relaxed) {
-            return;
-        }
-        if let Err(fatal) = state {
-            core.fail(&format!("consensus stopped: {fatal}"));
-            return;
-        }
-        if metrics.changed().await.is_err() {
-            if !core.stopping.load(Ordering::Relaxed) {
-                core.fail("consensus ended without an error; see the log above for a panic");
-            }
-            return;
-        }
-    }
 }
 
 /// Enables elections once the lease that a restarted node may have granted has expired. Until then it neither campaigns

@@ -31,6 +31,7 @@ pub enum NodeState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
     pub id: NodeId,
+    pub name: Option<String>,
     pub voter: bool,
     pub member: Member,
     /// The disk that the member announced.
@@ -68,6 +69,11 @@ pub struct HostStatus {
 }
 
 impl<M: Machine> HostCore<M> {
+    /// Whether this node is receiving or installing a snapshot.
+    pub fn receives_snapshot(&self) -> bool {
+        self.receiving.available_permits() == 0
+    }
+
     /// Returns the status of this node. Errors are storage errors.
     pub fn status(&self) -> std::io::Result<HostStatus> {
         let view = self.view()?;
@@ -76,6 +82,7 @@ impl<M: Machine> HostCore<M> {
         let last_log_index = metrics.last_log_index.unwrap_or(0);
         let membership = metrics.membership_config.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
+        let enrolments = system::enrolments(&view)?;
         let member = |(id, member): (&NodeId, &Member)| -> std::io::Result<MemberStatus> {
             let matched = if *id == metrics.id && metrics.state.is_leader() {
                 Some(last_log_index)
@@ -86,6 +93,7 @@ impl<M: Machine> HostCore<M> {
             };
             Ok(MemberStatus {
                 id: *id,
+                name: enrolments.get(id).map(|enrolment| enrolment.name.clone()),
                 voter: voters.contains(id),
                 member: member.clone(),
                 incarnation: system::node_facts(&view, *id)?.map(|facts| facts.incarnation),

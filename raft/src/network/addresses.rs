@@ -51,6 +51,10 @@ impl AddressBook {
         addresses.truncate(FORMER_MAX);
     }
 
+    pub(super) fn configure(&self, node: NodeId, address: &str) {
+        self.known.write().configured.insert(node, address.to_owned());
+    }
+
     /// Forgets the configured addresses. Returns false if that has happened before.
     pub(super) fn settle(&self) -> bool {
         let configured = !self.known.read().configured.is_empty();

@@ -100,6 +100,11 @@ impl Transport {
         self.channels.retain(&kept);
     }
 
+    /// Tries this address of a peer too, until the membership is settled.
+    pub(crate) fn also_try(&self, node: NodeId, address: &str) {
+        self.addresses.configure(node, address);
+    }
+
     fn purposed(&self, target: NodeId, member: &Member, purpose: Purpose) -> PeerClient {
         // openraft keeps this client when the member moves, so the address must be known as its former one.
         self.addresses.learn(target, &member.peer);

@@ -22,6 +22,7 @@ pub mod proto {
 
 pub(crate) use append::append_service;
 pub use append::{AppendService, put_request as put_append, request as decode_append};
+pub(crate) use channel::{Channels, Purpose};
 pub use channel::{Dial, Duplex, Wire, break_when_dead, connect_tcp, dial_tcp};
 pub use client::{PeerClient, Transport};
 pub use demux::{Accepted, demux};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
-use tokio::sync::Semaphore;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -30,13 +29,11 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDat
 /// Serves the peers of one host.
 pub struct PeerService<M: Machine> {
     host: Arc<HostCore<M>>,
-    /// Allows one incoming snapshot at a time: each is a file as large as the state.
-    receiving: Arc<Semaphore>,
 }
 
 impl<M: Machine> PeerService<M> {
     pub(crate) fn server(host: Arc<HostCore<M>>) -> PeerServer<Self> {
-        let service = PeerService { host, receiving: Arc::new(Semaphore::new(1)) };
+        let service = PeerService { host };
         PeerServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -62,7 +59,7 @@ pub(super) fn admit<M: Machine>(host: &HostCore<M>, claims: &Claims, joins: bool
     host.identity.check(claims, joins).map_err(|denied| match denied {
         Denied::Call(status) => status,
         Denied::Replaced(why) => {
-            host.fail(&why);
+            host.refuse_disk(&why);
             Status::failed_precondition(why)
         }
     })
@@ -103,7 +100,7 @@ impl<M: Machine> Peer for PeerService<M> {
     async fn install_snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<Record>, Status> {
         self.check(request.metadata(), true)?;
         let busy = |_| Status::unavailable("this node is receiving another snapshot");
-        let _one = self.receiving.clone().try_acquire_owned().map_err(busy)?;
+        let _one = self.host.receiving.try_acquire().map_err(busy)?;
         let is_needed = self.host.is_needed();
         if self.host.disk.takes(0, is_needed).is_ok_and(|takes| !takes) {
             return Err(Status::resource_exhausted("this node's disk is nearly full; it accepts no snapshot"));

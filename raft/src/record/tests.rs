@@ -129,6 +129,9 @@ fn golden_bytes_of_our_own_facts() {
     unchanged(SystemCommand::RaiseAlarm(no_space), "01030002");
     unchanged(SystemCommand::ClearAlarm(Alarm { kind: AlarmKind::Corrupt, node }), "01040102");
     unchanged(SystemCommand::CompareHash { at: 300, hash: StateHash::default() }, "0105fb2c0100000000");
+    let enrolment =
+        crate::system::Enrolment { name: "a".into(), peer: "b".into(), replaces: [1].into(), awaits_vote: true };
+    unchanged(SystemCommand::Enrol { node, enrolment }, "01060201610162010101");
     unchanged(SystemReply::Refused("no".to_owned()), "0101026e6f");
     unchanged(Outcome::Replies(vec![vec![1], vec![2, 3]]), "0103020101020203");
 }

@@ -132,7 +132,7 @@ impl Marker {
         }
     }
 
-    fn store(&self, engine: &dyn Engine) -> io::Result<()> {
+    pub(crate) fn store(&self, engine: &dyn Engine) -> io::Result<()> {
         let mut batch = Batch::default();
         batch.put(Space::META, KEY, codec::encode(self)?);
         engine.write(batch)?;

@@ -90,6 +90,11 @@ fn storage(error: rocksdb::Error) -> io::Error {
     io::Error::other(format!("RocksDB: {error}"))
 }
 
+/// Whether RocksDB has found its files damaged.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.to_string().starts_with("RocksDB: Corruption")
+}
+
 impl RocksEngine {
     /// Opens or creates the database in `dir`. Fails if RocksDB detects corruption.
     pub fn open(dir: &Path, budget: RocksBudget) -> io::Result<Self> {

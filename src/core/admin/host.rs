@@ -53,6 +53,7 @@ impl<M: Machine> Node for HostNode<M> {
         let address = own.map_or(&self.advertised, |own| &own.member).clone();
         let removed = removal_text(&self.host).unwrap_or_default();
         let mut status = admin::NodeStatus { removed, ..node_status(status, address) };
+        status.receives_snapshot = self.host.receives_snapshot();
         status.alarms.extend(self.host.view().and_then(|view| invariant::alarms(&view)).map_err(unreadable)?);
         Ok(status)
     }
@@ -73,6 +74,10 @@ impl<M: Machine> Node for HostNode<M> {
 
     async fn add_learner(&self, id: u64, address: admin::Address) -> Result<u64, Error> {
         Ok(self.host.add_learner(id, member(address)).await?)
+    }
+
+    async fn invite(&self, peer: &str) -> Result<(), Error> {
+        self.host.invite(peer).await.map_err(|why| Error::Invalid(format!("cannot add the node at {peer}: {why}")))
     }
 
     async fn move_member(&self, id: u64, address: admin::Address) -> Result<u64, Error> {
@@ -201,6 +206,7 @@ fn node_status(status: HostStatus, own: Member) -> admin::NodeStatus {
         address: Some(address(own)),
         incarnation: disk(status.incarnation),
         removed: String::new(),
+        receives_snapshot: false,
     }
 }
 
@@ -220,6 +226,7 @@ fn member_status(status: MemberStatus) -> admin::Member {
     let role = if status.voter { admin::Role::Voter } else { admin::Role::Learner };
     admin::Member {
         id: status.id,
+        name: status.name.unwrap_or_default(),
         role: role.into(),
         address: Some(address(status.member)),
         incarnation: status.incarnation.map(disk).unwrap_or_default(),

@@ -37,7 +37,34 @@ pub async fn initialize(node: &dyn Node, request: InitRequest) -> Result<InitRes
     Ok(InitResponse { cluster_id })
 }
 
-pub async fn add(node: &dyn Node, request: MemberAddRequest) -> Result<MemberChangeResponse, Error> {
+pub async fn add(
+    node: &dyn Node,
+    others: &dyn AskMember,
+    request: MemberAddRequest,
+) -> Result<MemberChangeResponse, Error> {
+    match &request.address {
+        Some(at) if request.id == 0 && at.client.is_empty() && at.internal.is_empty() => {
+            add_at(node, others, &at.peer).await
+        }
+        _ => add_learner(node, request).await,
+    }
+}
+
+/// Only a node that has an id reports its status.
+async fn add_at(node: &dyn Node, others: &dyn AskMember, peer: &str) -> Result<MemberChangeResponse, Error> {
+    let status = node.status()?;
+    require(&status)?;
+    let Ok(Ok(there)) = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.status(peer)).await else {
+        node.invite(peer).await?;
+        return node.status().map(unchanged);
+    };
+    if !there.cluster_id.is_empty() && there.cluster_id != status.cluster_id {
+        return Err(Error::Invalid(format!("the node at {peer} belongs to another cluster, {}", there.cluster_id)));
+    }
+    add_learner(node, MemberAddRequest { id: there.node_id, address: there.address }).await
+}
+
+async fn add_learner(node: &dyn Node, request: MemberAddRequest) -> Result<MemberChangeResponse, Error> {
     let status = node.status()?;
     require(&status)?;
     let address = checked(request.id, request.address)?;

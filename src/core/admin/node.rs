@@ -32,6 +32,9 @@ pub trait Node: Send + Sync + 'static {
 
     async fn add_learner(&self, id: u64, address: Address) -> Result<u64, Error>;
 
+    /// Admits the node with `cluster.join` that waits at this peer address. It becomes a voter by itself.
+    async fn invite(&self, peer: &str) -> Result<(), Error>;
+
     /// Records the new addresses of a member.
     async fn move_member(&self, id: u64, address: Address) -> Result<u64, Error>;
 

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::leader::{require, step_aside};
 use super::member::{caught_up, checked, free};
 use super::status::{is_voter, member};
-use super::{Error, Node};
+use super::{AskMember, Error, Node};
 use crate::limits;
 use crate::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
 
@@ -27,7 +27,12 @@ enum Step {
 type Reports = mpsc::Sender<Result<MemberReplaceProgress, Status>>;
 
 /// Runs until the replacement is complete or cannot continue.
-pub async fn run(node: &dyn Node, request: MemberReplaceRequest, reports: &Reports) -> Result<(), Error> {
+pub async fn run(
+    node: &dyn Node,
+    others: &dyn AskMember,
+    request: MemberReplaceRequest,
+    reports: &Reports,
+) -> Result<(), Error> {
     let (old, new, force) = (request.old_id, request.new_id, request.force);
     let address = checked(new, request.new_address)?;
     if old == new {
@@ -43,7 +48,11 @@ pub async fn run(node: &dyn Node, request: MemberReplaceRequest, reports: &Repor
         }
         let due = reported_at.is_none_or(|at: Instant| at.elapsed() >= limits::REPLACE_REPORT);
         if step != Step::Wait || due {
-            report(reports, progress(&step, &status, old, new)).await?;
+            let mut progress = progress(&step, &status, old, new);
+            if step == Step::Wait {
+                explain(&mut progress, others, &address, new, &status.cluster_id).await;
+            }
+            report(reports, progress).await?;
             reported_at = Some(Instant::now());
         }
         match step {
@@ -111,7 +120,30 @@ fn progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberRepla
             (ReplacePhase::Done, format!("node {new} has replaced node {old}; stop node {old} and wipe its disk"))
         }
     };
-    MemberReplaceProgress { phase: phase.into(), text, matched_index: matched.unwrap_or_default(), target_index }
+    MemberReplaceProgress {
+        phase: phase.into(),
+        text,
+        matched_index: matched.unwrap_or_default(),
+        target_index,
+        receives_snapshot: false,
+    }
+}
+
+/// Asks the new node why it is not there yet.
+async fn explain(progress: &mut MemberReplaceProgress, others: &dyn AskMember, at: &Address, new: u64, cluster: &str) {
+    let peer = &at.peer;
+    let why = match tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.status(peer)).await {
+        Ok(Ok(there)) if there.node_id != new => format!("{peer}: node {} answers there", there.node_id),
+        Ok(Ok(there)) if !["", cluster].contains(&there.cluster_id.as_str()) => "it belongs to another cluster".into(),
+        Ok(Ok(there)) if there.receives_snapshot => {
+            progress.receives_snapshot = true;
+            "it receives a snapshot".to_owned()
+        }
+        Ok(Ok(_)) => return,
+        Ok(Err(why)) => why,
+        Err(_) => format!("{peer}: no answer in time"),
+    };
+    progress.text = format!("waiting for node {new}: {why}");
 }
 
 async fn report(reports: &Reports, progress: MemberReplaceProgress) -> Result<(), Error> {

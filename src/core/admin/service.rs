@@ -149,7 +149,7 @@ impl Admin for AdminService {
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Answer<MemberChangeResponse> {
-        answer(member::add(self.node.as_ref(), request.into_inner()).await)
+        answer(member::add(self.node.as_ref(), self.others.as_ref(), request.into_inner()).await)
     }
 
     async fn member_promote(&self, request: Request<MemberPromoteRequest>) -> Answer<MemberChangeResponse> {
@@ -171,10 +171,10 @@ impl Admin for AdminService {
         leader::require(&self.node.status()?)?;
         let permit = permit(&self.replacing, "replacements")?;
         let (reports, received) = mpsc::channel(limits::ADMIN_STREAM_BUFFER);
-        let node = self.node.clone();
+        let (node, others) = (self.node.clone(), self.others.clone());
         tokio::spawn(async move {
             let _permit = permit;
-            if let Err(error) = replace::run(node.as_ref(), request, &reports).await {
+            if let Err(error) = replace::run(node.as_ref(), others.as_ref(), request, &reports).await {
                 // A caller that is gone repeats the call if it still wants the replacement.
                 let _ = reports.send(Err(error.into())).await;
             }

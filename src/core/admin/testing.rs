@@ -112,6 +112,10 @@ impl Node for MemoryNode {
         self.reconfigure(|members| members.push(learner))
     }
 
+    async fn invite(&self, peer: &str) -> Result<(), Error> {
+        Err(Error::Invalid(format!("no node waits at {peer}")))
+    }
+
     async fn move_member(&self, id: u64, address: Address) -> Result<u64, Error> {
         self.reconfigure(|members| {
             members

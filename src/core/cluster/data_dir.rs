@@ -4,8 +4,9 @@
 //! written changes nothing. After a later crash, the next restore or the node's start completes the replacement.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -47,7 +48,25 @@ pub fn claim(dir: &Path) -> io::Result<File> {
     let held = lock(dir, FlockOperation::NonBlockingLockShared, "is being restored; start the node afterwards")?;
     complete(dir)?;
     remove(&dir.join(WRITING))?;
+    make_private(dir)?;
     Ok(held)
+}
+
+/// The data has hashes of passwords. In a directory of another owner, such as a pod's volume, its folders are closed.
+fn make_private(dir: &Path) -> io::Result<()> {
+    if !close_to_others(dir) {
+        for folder in ["db", "snapshots"].map(|name| dir.join(name)) {
+            fs::create_dir_all(&folder)?;
+            close_to_others(&folder);
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether it could. A folder with the sticky bit, such as /tmp, is meant to be shared.
+fn close_to_others(folder: &Path) -> bool {
+    let is_own = |found: fs::Metadata| found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o1000 == 0;
+    folder.metadata().is_ok_and(is_own) && fs::set_permissions(folder, Permissions::from_mode(0o700)).is_ok()
 }
 
 /// Lets `make` write a node's data into a new folder, and then puts that data in the place of the old one. The old data
@@ -56,6 +75,7 @@ pub fn replace<T>(dir: &Path, make: impl FnOnce(&Path) -> io::Result<T>) -> io::
     let is_new = !dir.exists();
     fs::create_dir_all(dir)?;
     let _held = exclusive(dir)?;
+    close_to_others(dir);
     complete(dir)?;
     let writing = dir.join(WRITING);
     remove(&writing)?;
@@ -66,6 +86,7 @@ pub fn replace<T>(dir: &Path, make: impl FnOnce(&Path) -> io::Result<T>) -> io::
     sync(&writing)?;
     rename(&writing, &dir.join(COMPLETE))?;
     let old = complete(dir)?;
+    make_private(dir)?;
     if is_new {
         sync(&dir.join(".."))?;
     }
@@ -189,6 +210,21 @@ mod tests {
         let second = replace(dir, |new| write(new, "third")).unwrap().old.unwrap();
         assert_eq!([read(&first), read(&second), read(dir)], [["first"; 2], ["second"; 2], ["third"; 2]]);
         assert!(first.parent() == Some(dir) && dir.join("lost+found").exists());
+    }
+
+    #[test]
+    fn the_directory_is_private_or_else_its_folders() {
+        for (mode, private) in [(0o755, ""), (0o1777, "db")] {
+            let [started, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            for home in [&started, &restored] {
+                fs::set_permissions(home, Permissions::from_mode(mode)).unwrap();
+            }
+            claim(started.path()).unwrap();
+            replace(restored.path(), |new| write(new, "new")).unwrap();
+            for home in [started, restored] {
+                assert_eq!(home.path().join(private).metadata().unwrap().mode() & 0o777, 0o700);
+            }
+        }
     }
 
     #[test]

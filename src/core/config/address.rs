@@ -35,6 +35,26 @@ impl HostPort {
         split(&self.0).map_or(0, |(_, port)| port)
     }
 
+    /// Reads the address of a peer listener, whose port may be left out.
+    pub fn of_peer(text: &str) -> Result<Self, String> {
+        let text = bare(text)?.to_ascii_lowercase();
+        let usual = super::Listen::default().peer.port();
+        text.parse::<Host>().map(|host| host.with_port(usual)).or_else(|_| text.parse())
+    }
+
+    /// The host, without brackets.
+    pub fn host(&self) -> &str {
+        split(&self.0).map_or("", |(host, _)| host)
+    }
+
+    pub(super) fn is_numeric(&self) -> bool {
+        self.host().parse::<IpAddr>().is_ok()
+    }
+
+    pub(super) fn with_port(&self, port: u16) -> Self {
+        Host(self.host().to_owned()).with_port(port)
+    }
+
     /// Whether another process could connect to the address. False for wildcard addresses and port 0.
     pub fn dialable(&self) -> bool {
         let Some((host, port)) = split(&self.0) else { return false };
@@ -52,6 +72,45 @@ impl HostPort {
         };
         SocketAddr::new(ip, port)
     }
+}
+
+/// A name or an IP address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Host(String);
+
+impl Host {
+    pub(super) fn with_port(&self, port: u16) -> HostPort {
+        HostPort(if self.0.contains(':') { format!("[{self}]:{port}") } else { format!("{self}:{port}") })
+    }
+}
+
+impl FromStr for Host {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let host = Host(inner.unwrap_or(text).to_ascii_lowercase());
+        let is_valid = split(host.with_port(1).as_str()).is_some();
+        is_valid.then_some(host).ok_or_else(|| format!("`{text}` is not a host name or an IP address without a port"))
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Host {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        bare(&String::deserialize(deserializer)?).and_then(Host::from_str).map_err(de::Error::custom)
+    }
+}
+
+/// Parses a list with [`HostPort::of_peer`].
+pub(super) fn peers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HostPort>, D::Error> {
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    texts.iter().map(|text| HostPort::of_peer(text).map_err(de::Error::custom)).collect()
 }
 
 /// Splits `host:port` and removes brackets. Returns `None` for any other form.

@@ -12,6 +12,7 @@ mod compaction;
 mod error;
 mod hints;
 mod index;
+mod join;
 mod layers;
 mod live;
 mod log_level;
@@ -44,7 +45,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use address::HostPort;
+pub use address::{Host, HostPort};
 pub use args::{Args, Command, ConfigCommand};
 pub use backup::{Backup, BackupLocation, BackupSchedule};
 pub use balance::{Settings, Weights};
@@ -53,6 +54,7 @@ pub use cloud::CloudProvider;
 pub use compaction::Compaction;
 pub use error::{ConfigError, Problem};
 pub use index::{BuildParams, DiskAnn, Index, ScalarIndexes};
+pub use join::Unlocated;
 pub use live::LiveConfig;
 pub use milvus::{Milvus, Names};
 pub use network::Network;
@@ -153,12 +155,19 @@ impl Config {
         Ok(Sources::read(args, environment)?.resolve(&Overrides::default())?.config)
     }
 
-    /// The addresses at which others reach this node: `advertise`, or else its entry in `cluster.initial_members`, or
-    /// else the listen addresses.
+    /// The addresses at which others reach this node: `advertise`, or else its entry in `cluster.initial_members` or
+    /// `cluster.join`, or else the listen addresses. [`Config::locate`] also finds an entry without the node's name.
     pub fn this_member(&self) -> Member {
+        self.member_at(self.advertise.peer.as_ref().or(self.named_entry()).filter(|_| self.joins()))
+    }
+
+    /// `entry` gives the host unless `advertise` does.
+    fn member_at(&self, entry: Option<&HostPort>) -> Member {
         let listed = self.cluster.initial_members.iter().find(|member| member.id == self.node.id);
-        let pick = |advertised: &Option<HostPort>, listed: Option<&HostPort>, listen| {
-            advertised.clone().or_else(|| listed.cloned()).unwrap_or_else(|| HostPort::from(listen))
+        let pick = |advertised: &Option<HostPort>, listed: Option<&HostPort>, listen: std::net::SocketAddr| {
+            let at_host = self.advertise.host.as_ref().map(|host| host.with_port(listen.port()));
+            let at_entry = entry.map(|entry| entry.with_port(listen.port()));
+            advertised.clone().or(at_host).or(listed.cloned()).or(at_entry).unwrap_or_else(|| listen.into())
         };
         Member {
             id: self.node.id,

@@ -90,6 +90,7 @@ impl<'a> Reader<'a> {
         let text = self.text(Kind::Other)?;
         let number = match value::integer(text) {
             Ok(number) => number,
+            Err(_) if self.key == "node.id" && text.trim().eq_ignore_ascii_case("auto") => 0,
             Err(_) if self.key.ends_with("_ms") => value::duration_ms(text)?.into(),
             Err(_) if self.key.contains("_bytes") || self.key.ends_with("_length") => value::bytes(text)?.into(),
             Err(reason) => return Err(reason.into()),

@@ -7,27 +7,29 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::address::{self, HostPort};
+use super::address::{self, Host, HostPort};
 use super::network::Network;
 
 /// This node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Unique in the cluster and never reused. Has no default; 0 is invalid.
+    /// Unique in the cluster and never reused. 0 stands for `auto`: the disk or `cluster.join` gives it.
     pub id: u64,
+    /// The name under which a node with an empty disk replaces its former self.
+    pub name: Option<String>,
     /// The directory for RocksDB and snapshots. Must not be shared with other nodes.
     pub data_dir: PathBuf,
 }
 
 impl Default for Node {
     fn default() -> Self {
-        Self { id: 0, data_dir: PathBuf::from("/var/lib/roost") }
+        Self { id: 0, name: None, data_dir: PathBuf::from("/var/lib/roost") }
     }
 }
 
 /// Settings that all nodes of a cluster share.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
     /// Sent by peers, and by callers of the internal listener beyond loopback.
@@ -39,6 +41,23 @@ pub struct Cluster {
     pub trusted_networks: Vec<Network>,
     /// The voters of a new cluster. A node with an empty disk that is not listed waits until it is added.
     pub initial_members: Vec<Member>,
+    /// The peer addresses at which a node with an empty disk finds or founds its cluster.
+    #[serde(deserialize_with = "address::peers")]
+    pub join: Vec<HostPort>,
+    /// How long a member must be silent before an empty node of its name replaces it.
+    pub replace_after_ms: u64,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self {
+            secret: None,
+            trusted_networks: Vec::new(),
+            initial_members: Vec::new(),
+            join: Vec::new(),
+            replace_after_ms: 60_000,
+        }
+    }
 }
 
 /// A member of the cluster and its addresses.
@@ -89,6 +108,8 @@ impl Default for Listen {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Advertise {
+    /// The host of all three, with the ports of the listeners.
+    pub host: Option<Host>,
     /// For Milvus clients.
     pub client: Option<HostPort>,
     /// For the other nodes.

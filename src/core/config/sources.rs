@@ -125,6 +125,7 @@ impl Sources {
     pub fn resolve(&self, overrides: &Overrides) -> Result<Resolved, ConfigError> {
         let mut layers = self.layers(overrides);
         let mut config = layers.apply(&self.base)?;
+        config.listen_for_join(&layers);
         if let Some(dev) = &self.dev {
             dev.complete(&mut config);
         } else if self.of_milvus.is_some() {

@@ -43,6 +43,7 @@ impl Config {
         let mut found = Problems::default();
         self.check_node(&mut found);
         self.check_cluster(&mut found);
+        self.check_join(&mut found);
         self.check_addresses(&mut found);
         self.tls.check(&mut found);
         self.check_raft(&mut found);
@@ -67,8 +68,8 @@ impl Config {
     }
 
     fn check_node(&self, found: &mut Problems) {
-        let hint = "must be set to this node's number, 1 or more (or start with --dev)";
-        found.check(self.node.id != 0, "node.id", || hint.to_owned());
+        let hint = "must be set to this node's number, unless cluster.join lists the nodes (or start with --dev)";
+        found.check(self.node.id != 0 || self.joins(), "node.id", || hint.to_owned());
         found.check(!self.node.data_dir.as_os_str().is_empty(), "node.data_dir", || "must not be empty".to_owned());
     }
 
@@ -101,7 +102,8 @@ impl Config {
                 found.check(!clash, *key, || format!("{address} is already taken by {other} ({taken})"));
             }
         }
-        for (name, address) in named(&self.this_member()) {
+        // A node may find its own entry only when it starts. Any other will do for the check.
+        for (name, address) in named(&self.member_at(self.cluster.join.first())) {
             let key = format!("advertise.{name}");
             found.check(address.dialable(), key, || {
                 format!("must be set: others cannot connect to {address}, the address of listen.{name}")

@@ -7,5 +7,6 @@ pub mod manuals;
 pub mod metrics;
 mod repeats;
 pub mod shutdown;
+pub mod supervisor;
 pub mod telemetry;
 pub mod throttle;

@@ -65,6 +65,18 @@ impl Cluster {
         self.node(id).start();
     }
 
+    /// Gives a node a name and `cluster.join` with the `listed` nodes. `id` is then only its number in this test.
+    pub fn configure_join(&mut self, id: u64, listed: &[u64]) {
+        self.make(id, &[]);
+        let list: Vec<String> = listed.iter().map(|id| self.at(*id).peer).collect();
+        self.node(id).settings.extend([
+            ("ROOST_NODE_ID", "auto".to_owned()),
+            ("ROOST_NODE_NAME", format!("roost-{id}")),
+            ("ROOST_CLUSTER_JOIN", list.join(",")),
+            ("ROOST_CLUSTER_REPLACE_AFTER_MS", "1s".to_owned()),
+        ]);
+    }
+
     pub fn node(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).unwrap()
     }

@@ -25,8 +25,8 @@ fn text(node: u64, removal: Removal) -> String {
     let when = when.map(|when| when.format(" at %Y-%m-%d %H:%M:%S UTC").to_string()).unwrap_or_default();
     format!(
         "node {node} was removed from this cluster{when}, for good. To use its machine again: stop it, empty \
-         node.data_dir, set a new node.id, leave it out of cluster.initial_members, start it, and run `roostctl member \
-         add`"
+         node.data_dir, start it, and run `roostctl member add`. Without cluster.join it needs a new node.id, and no \
+         cluster.initial_members"
     )
 }
 

@@ -1,0 +1,85 @@
+//! What a node with a name does for itself after its start: it finds moved peers, catches up, and records its name.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::admit::QUORUM_WAIT;
+use super::start::HostCore;
+use crate::join::{Profile, Standing, disk};
+use crate::machine::Machine;
+use crate::offload::blocking;
+use crate::system::{self, ENROLMENT_SINCE, Enrolment, SystemCommand};
+
+const PAUSE: Duration = Duration::from_millis(300);
+
+pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
+    let Some(profile) = &core.config.profile else { return };
+    while core.removal().borrow().is_none() {
+        if core.has_moved() {
+            core.find_peers(profile).await;
+        } else if core.member(core.node_id()).is_some() && core.record_name(profile).await {
+            return;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+impl<M: Machine> HostCore<M> {
+    /// Whether this node came with an empty disk by a list of addresses, and has never had the cluster's state.
+    pub fn is_joining(&self) -> io::Result<bool> {
+        let has_list = self.config.profile.as_ref().is_some_and(|profile| !profile.list.is_empty());
+        Ok(has_list && disk::has_ticket(self.shared.engine.as_ref())?)
+    }
+
+    /// Waits until this node has applied all that is committed, and has its vote. That ends its joining.
+    pub async fn catch_up(&self) -> io::Result<()> {
+        while !self.is_current().await || self.enrolment()?.awaits_vote {
+            tokio::time::sleep(self.retry_pause).await;
+        }
+        let engine = self.shared.engine.clone();
+        blocking(move || disk::delete_ticket(engine.as_ref())).await
+    }
+
+    fn enrolment(&self) -> io::Result<Enrolment> {
+        Ok(system::enrolments(self.shared.engine.as_ref())?.remove(&self.node_id()).unwrap_or_default())
+    }
+
+    async fn is_current(&self) -> bool {
+        self.read_barrier(Instant::now() + QUORUM_WAIT).await.is_ok()
+    }
+
+    /// Whether the membership has another peer address for this node than its configuration.
+    pub(super) fn has_moved(&self) -> bool {
+        let listed = self.config.initial_members.get(&self.node_id());
+        let own = self.config.profile.as_ref().map(|profile| &profile.member).or(listed);
+        own.zip(self.member(self.node_id())).is_some_and(|(own, known)| own.peer != known.peer)
+    }
+
+    /// The others may have moved with this node, and the list does not say which is where.
+    async fn find_peers(&self, profile: &Profile) {
+        let answers = join_all(profile.list.iter().map(|address| self.joins.describe(address))).await;
+        for (address, answer) in profile.list.iter().zip(answers) {
+            if let Ok(Standing::Member { seat, .. }) = answer
+                && Some(seat.cluster) == self.cluster_id()
+            {
+                self.transport.also_try(seat.node, address);
+            }
+        }
+    }
+
+    /// Returns whether the cluster has this node's name on record.
+    async fn record_name(&self, profile: &Profile) -> bool {
+        if self.shared.system().apply_version < ENROLMENT_SINCE || !self.is_current().await {
+            return false;
+        }
+        let node = self.node_id();
+        let Ok(known) = self.enrolment() else { return false };
+        let enrolment = Enrolment { name: profile.name.clone(), peer: profile.member.peer.clone(), ..known.clone() };
+        // The leader writes the row until the node votes.
+        enrolment == known || (!known.awaits_vote && self.try_submit(&SystemCommand::Enrol { node, enrolment }).await)
+    }
+}

@@ -1,0 +1,32 @@
+//! What the process tells its supervisor, and the limits that it inherits from it.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Sends a state such as `READY=1` to systemd, if that has asked for it: see sd_notify(3).
+pub fn notify(state: &str) {
+    if let Err(error) = send(state) {
+        tracing::warn!(%error, state, "cannot write to NOTIFY_SOCKET");
+    }
+}
+
+fn send(state: &str) -> io::Result<()> {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return Ok(()) };
+    let address = match path.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&path)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
+/// Raises the soft limit to the hard one. The usual 1024 are fewer than the connections of one listener.
+pub fn raise_open_files_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!(%error, limit = limit.current, "cannot raise the limit of open files");
+    }
+}

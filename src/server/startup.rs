@@ -1,0 +1,153 @@
+//! A node before it can serve: it opens its disk and, if that is empty, joins its cluster and copies the state.
+//!
+//! Meanwhile it answers probes and peers. A joining node keeps its other ports closed, so that clients which still have
+//! its address go to another node at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use futures::{FutureExt, TryStreamExt};
+use parking_lot::Mutex;
+use roost_core::cluster::replica::log_when_removed;
+use roost_core::config::{Config, Unlocated};
+use roost_core::process::shutdown::Shutdown;
+use roost_core::process::supervisor;
+use roost_core::state::Roost;
+use roost_raft::Host;
+use roost_raft::error::StartError;
+use roost_raft::host::HostConfig;
+use roost_raft::join::{Disk, Newcomer, Profile};
+use roost_raft::network::{AppendService, Dial, demux};
+use roost_raft::types::Member;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{JoinSet, block_in_place};
+use tonic::Status;
+use tonic::service::Routes;
+
+use super::process::{Error, member};
+use super::{Connection, Listener, RaftServices, builder};
+
+const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+
+/// A server that stops when this is dropped.
+type Interim = oneshot::Sender<()>;
+
+/// The interim servers of a starting node. They share their sockets with the final ones, so no caller is turned away.
+pub(super) struct Startup {
+    reason: Arc<Mutex<String>>,
+    peer: Listener,
+    peer_server: Option<Interim>,
+    shutdown: Shutdown,
+    _probes: Interim,
+}
+
+impl Startup {
+    pub fn begin(http: Listener, peer: Listener, shutdown: Shutdown) -> Startup {
+        let reason = Arc::new(Mutex::new("this node is opening its disk".to_owned()));
+        let shown = reason.clone();
+        let not_ready = async move || (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", shown.lock()));
+        let router = Router::new().route("/livez", get(async || "OK")).fallback(not_ready);
+        let (probes, dropped) = oneshot::channel();
+        tokio::spawn(axum::serve(http.for_axum(), router).with_graceful_shutdown(dropped.map(drop)).into_future());
+        Startup { reason, peer, peer_server: None, shutdown, _probes: probes }
+    }
+
+    /// Returns the running host and its advertised addresses. `settings` lacks the profile, and may lack the id.
+    pub async fn start_host(
+        &mut self,
+        config: &Config,
+        mut settings: HostConfig,
+        dial: Dial,
+    ) -> Result<(Arc<Host<Roost>>, Member), Error> {
+        let own = self.locate(config).await?;
+        let list = config.join_list().iter().map(ToString::to_string).collect();
+        settings.profile = config.node_name().map(|name| Profile { name, member: own.clone(), list });
+        if let Some(profile) = settings.profile.clone().filter(|_| config.joins()) {
+            settings.node_id = self.find_id(&settings, profile, dial.clone()).await?;
+        }
+        Ok((Host::start_with(settings, dial, Roost).await?, own))
+    }
+
+    async fn locate(&self, config: &Config) -> Result<Member, Error> {
+        loop {
+            match block_in_place(|| config.locate()) {
+                Ok(own) => return Ok(member(&own)),
+                Err(passing @ Unlocated::Unresolved(..)) => self.waits(&passing.to_string()),
+                Err(error) => return Err(error.into()),
+            }
+            self.unless_stopped(tokio::time::sleep(RESOLVE_PAUSE)).await?;
+        }
+    }
+
+    async fn find_id(&mut self, settings: &HostConfig, profile: Profile, dial: Dial) -> Result<u64, Error> {
+        let disk = block_in_place(|| Disk::open(&settings.data_dir, settings.budget))?;
+        if let Some(id) = disk.node_id() {
+            return Ok(id);
+        }
+        let version = settings.offered_version::<Roost>();
+        let newcomer = Newcomer::new(disk, profile, version, dial, settings.shared_secret.clone());
+        let newcomer = newcomer.map_err(StartError::Io)?;
+        // The leader may still send entries for the node that was here.
+        let appends: AppendService = Arc::new(|_| Box::pin(async {}));
+        self.serve_peers(RaftServices { calls: Routes::new(newcomer.service()), appends }, &Handle::current());
+        let joined = self.unless_stopped(newcomer.join(|why| self.waits(why))).await?;
+        self.peer_server = None;
+        Ok(joined.map_err(StartError::Io)?)
+    }
+
+    /// Waits until a joining node has the cluster's state, which includes settings that its components start with.
+    pub async fn catch_up(&mut self, host: &Arc<Host<Roost>>) -> Result<(), Error> {
+        if !host.is_joining().map_err(StartError::Io)? {
+            return Ok(());
+        }
+        self.serve_peers(raft_services(host), host.runtime());
+        self.waits("this node needs the cluster's state and its vote from a leader");
+        let mut failure = host.failure();
+        let mut logging = JoinSet::new();
+        logging.spawn(log_when_removed(host.clone()));
+        logging.spawn_on(host.log_contacts(), host.runtime());
+        tokio::select! {
+            caught_up = self.unless_stopped(host.catch_up()) => Ok(caught_up?.map_err(StartError::Io)?),
+            Ok(why) = failure.wait_for(Option::is_some) => {
+                Err(Error::of_running(host, super::Error::Fatal(why.clone().unwrap_or_default())))
+            }
+        }
+    }
+
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            done = work => Ok(done),
+            reason = self.shutdown.requested() => {
+                tracing::info!(reason, "shutting down");
+                supervisor::notify("STOPPING=1");
+                Err(Error::Stopped)
+            }
+        }
+    }
+
+    fn waits(&self, why: &str) {
+        let mut reason = self.reason.lock();
+        if *reason != why {
+            tracing::info!(why, "waiting to join");
+            why.clone_into(&mut reason);
+        }
+    }
+
+    fn serve_peers(&mut self, raft: RaftServices, runtime: &Handle) {
+        // To all other calls this node is as good as down.
+        let absent = async || Status::unavailable("the node there is new, and has not joined yet").into_http::<axum::body::Body>();
+        let routes = Routes::from(raft.calls.into_axum_router().fallback(absent));
+        let calls = demux(self.peer.clone().incoming().inspect_ok(Connection::break_when_dead), raft.appends);
+        let (server, dropped) = oneshot::channel();
+        runtime.spawn(builder().add_routes(routes).serve_with_incoming_shutdown(calls, dropped.map(drop)));
+        self.peer_server = Some(server);
+    }
+}
+
+pub(super) fn raft_services(host: &Host<Roost>) -> RaftServices {
+    RaftServices { calls: Routes::new(host.peer_service()).add_service(host.join_service()), appends: host.append_service() }
+}

@@ -1,0 +1,95 @@
+//! Nodes that return with an empty disk.
+
+use std::fs;
+
+use super::{ALL, founded, prepared, voters, waits, wipe};
+use crate::http::get;
+use crate::support::writers::Writers;
+use crate::support::{Cluster, soon};
+
+async fn aborts(cluster: &mut Cluster, node: u64) {
+    soon("the node reaches its failpoint", async || cluster.node(node).has_ended().then_some(())).await;
+    assert!(cluster.log_of(node).contains("failpoint"));
+    cluster.node(node).settings.retain(|(name, _)| *name != "ROOST_FAILPOINTS");
+}
+
+fn start_with_failpoint(cluster: &mut Cluster, node: u64, point: &str) {
+    cluster.node(node).settings.push(("ROOST_FAILPOINTS", point.to_owned()));
+    cluster.node(node).start();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_and_a_follower_replace_themselves_under_writes() {
+    let mut cluster = founded().await;
+    cluster.transfer_to(1).await;
+    let writers = Writers::start(&cluster, &[3], 1);
+    let (disk, old_disk) = (cluster.node(2).data_dir(), cluster.home().join("old"));
+    cluster.node(2).kill();
+    fs::rename(&disk, &old_disk).unwrap();
+    cluster.node(2).start();
+    assert_eq!(voters(&cluster, &ALL).await, [1, 4, 3]);
+    wipe(&mut cluster, 1);
+    cluster.node(1).start();
+    assert_eq!(voters(&cluster, &ALL).await, [5, 4, 3]);
+    cluster.hash().await;
+
+    cluster.node(2).settings.push(("ROOST_NODE_DATA_DIR", old_disk.display().to_string()));
+    cluster.restart(2);
+    let is_refused = async || get(&cluster.at(2).http, "/readyz").await.1.contains("was removed").then_some(());
+    soon("the old disk learns of its removal", is_refused).await;
+
+    assert_eq!(writers.refusals(&[3]), Vec::<String>::new());
+    let written = writers.finish().await;
+    let kept = cluster.client(1).names().await.unwrap();
+    assert!(!written.is_empty() && written.iter().all(|name| kept.contains(name)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replacement_outlives_a_second_wipe_and_a_leader_that_dies_between_its_two_entries() {
+    let mut cluster = prepared();
+    start_with_failpoint(&mut cluster, 1, "joint-membership");
+    cluster.node(2).start();
+    cluster.node(3).start();
+    voters(&cluster, &ALL).await;
+    cluster.transfer_to(1).await;
+    wipe(&mut cluster, 3);
+    start_with_failpoint(&mut cluster, 3, "join-before-seat");
+    aborts(&mut cluster, 3).await;
+    wipe(&mut cluster, 3);
+    // This time the disk stays, and gets the same id again.
+    start_with_failpoint(&mut cluster, 3, "join-before-seat");
+    aborts(&mut cluster, 3).await;
+    cluster.node(3).start();
+    aborts(&mut cluster, 1).await;
+    cluster.node(1).start();
+    assert_eq!(voters(&cluster, &ALL).await, [1, 2, 5]);
+    cluster.hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_is_wiped_after_its_promise_gets_a_new_id() {
+    let mut cluster = prepared();
+    cluster.node(1).start();
+    cluster.node(2).start();
+    start_with_failpoint(&mut cluster, 3, "join-before-seat");
+    aborts(&mut cluster, 3).await;
+    wipe(&mut cluster, 3);
+    cluster.node(3).start();
+    assert_eq!(voters(&cluster, &ALL).await, [1, 2, 4]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_namesake_waits_while_the_member_lives() {
+    let mut cluster = founded().await;
+    cluster.configure_join(4, &ALL);
+    cluster.node(4).settings.push(("ROOST_NODE_NAME", "roost-3".to_owned()));
+    cluster.node(4).start();
+    waits(&cluster, 4, "has the same name and is alive").await;
+    assert_eq!(voters(&cluster, &ALL).await, ALL);
+    cluster.node(3).kill();
+    soon("the namesake serves", async || cluster.client(4).names().await.ok()).await;
+    assert!(cluster.log_of(4).contains("once that has been silent for 1s"));
+    cluster.node(4).settings.pop();
+    cluster.restart(4);
+    assert_eq!(voters(&cluster, &[1, 2, 4]).await, [1, 2, 4]);
+}
