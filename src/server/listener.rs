@@ -31,9 +31,10 @@ const FIRST_BYTE_WAIT: Duration = Duration::from_secs(10);
 /// Pause after `accept` failed, e.g. for lack of file descriptors. The next attempt would fail at once as well.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A listening socket with a limit on its connections.
+/// A listening socket with a limit on its connections. Clones share both.
+#[derive(Clone)]
 pub struct Listener {
-    socket: TcpListener,
+    socket: Arc<TcpListener>,
     slots: Arc<Semaphore>,
     acceptor: Option<Arc<Acceptor>>,
     lobby: Option<Arc<Lobby>>,
@@ -42,7 +43,7 @@ pub struct Listener {
 impl Listener {
     /// Binds `address`. Port 0 selects any free port.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = TcpListener::bind(address).await?;
+        let socket = Arc::new(TcpListener::bind(address).await?);
         Ok(Listener { socket, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)), acceptor: None, lobby: None })
     }
 

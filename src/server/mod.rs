@@ -29,6 +29,7 @@ mod migration;
 mod node;
 mod process;
 mod services;
+mod startup;
 #[cfg(test)]
 mod tests;
 
@@ -38,6 +39,7 @@ use std::net::SocketAddr;
 use futures::TryStreamExt;
 use roost_core::config::Listen;
 use roost_core::process::shutdown::{self, Shutdown};
+use roost_core::process::supervisor;
 use roost_core::rpc::ForwardedCallLayer;
 use roost_core::tls::Links;
 use roost_raft::network::{AppendService, demux};
@@ -91,8 +93,6 @@ pub struct Listeners {
 
 impl Listeners {
     pub async fn bind(listen: &Listen) -> Result<Self, Error> {
-        let bind =
-            async |key, address| Listener::bind(address).await.map_err(|source| Error::Bind { key, address, source });
         Ok(Listeners {
             client: bind("client", listen.client).await?,
             internal: bind("internal", listen.internal).await?,
@@ -109,6 +109,10 @@ impl Listeners {
             http: self.http.secured(tls.http.acceptor.clone()),
         }
     }
+}
+
+async fn bind(key: &'static str, address: SocketAddr) -> Result<Listener, Error> {
+    Listener::bind(address).await.map_err(|source| Error::Bind { key, address, source })
 }
 
 /// Raft's services on the peer listener.
@@ -178,6 +182,7 @@ pub async fn run(
         }
         why = replica.failed() => Err(Error::Fatal(why)),
     };
+    supervisor::notify("STOPPING=1");
     node.services.health.stopping();
     if outcome.is_ok() {
         // Leadership is transferred first, so that remaining callers are sent to the next leader.

@@ -11,9 +11,9 @@ use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
-use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
+use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources, Unlocated};
 use roost_core::pb::admin;
-use roost_core::process::{boot_id, manuals, shutdown, telemetry};
+use roost_core::process::{boot_id, manuals, shutdown, supervisor, telemetry};
 use roost_core::services::Services;
 use roost_core::state::{Roost, invariant};
 use roost_core::tls::{Links, TlsError};
@@ -24,20 +24,22 @@ use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
-use tonic::service::Routes;
 
 use super::ingress::MethodsError;
-use super::{EtcdSettings, Extensions, Listeners, Node, RaftServices, config_command};
+use super::startup::{Startup, raft_services};
+use super::{EtcdSettings, Extensions, Listeners, Node, config_command};
 use crate::settings::{Base, Follower, at_start, check_log, one_line};
 
 /// Exit code for a configuration that cannot be used.
 pub(super) const EXIT_CONFIG: u8 = 2;
+/// Exit code for a disk that cannot be used. A supervisor restarts the node after neither.
+const EXIT_DISK: u8 = 3;
 /// How long the process waits for its last tasks.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the node ended.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(super) enum Error {
     #[error("data directory: {0}")]
     Boot(std::io::Error),
     /// The configuration contradicts what the cluster has stored.
@@ -53,6 +55,28 @@ enum Error {
     Tls(#[from] TlsError),
     #[error("cannot listen for signals: {0}")]
     Signals(std::io::Error),
+    #[error(transparent)]
+    Unlocated(#[from] Unlocated),
+    /// The running node has found that its disk cannot be used.
+    #[error(transparent)]
+    Disk(super::Error),
+    #[error("stopped before it had joined")]
+    Stopped,
+}
+
+impl Error {
+    pub(super) fn of_running(host: &Host<Roost>, error: super::Error) -> Error {
+        if host.is_disk_unusable() { Error::Disk(error) } else { Error::Server(error) }
+    }
+
+    fn exit_code(&self) -> u8 {
+        match self {
+            Error::Config(_) | Error::Tls(_) | Error::Unlocated(_) => EXIT_CONFIG,
+            Error::Disk(_) => EXIT_DISK,
+            Error::Start(error) if error.is_disk_unusable() => EXIT_DISK,
+            _ => 1,
+        }
+    }
 }
 
 /// Runs `roostd`.
@@ -88,6 +112,7 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     }
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     stop_when_raft_panics();
+    supervisor::raise_open_files_limit();
     let outcome = runtime.block_on(serve(&config, &base, Reloads { args, hangups }));
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
@@ -97,9 +122,8 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
         let _ = std::fs::remove_dir_all(&config.node.data_dir);
     }
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error @ (Error::Config(_) | Error::Tls(_))) => complain(&error, EXIT_CONFIG),
-        Err(error) => complain(&error, 1),
+        Ok(()) | Err(Error::Stopped) => ExitCode::SUCCESS,
+        Err(error) => complain(&error, error.exit_code()),
     }
 }
 
@@ -162,18 +186,24 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
     let keyring = Keyring::of(config);
     tokio::spawn(keyring.clone().follow());
-    let host = Host::start_with(host_config(config, &keyring), tls.peer.connector.dial(), Roost).await?;
+    let mut startup = Startup::begin(config, listeners, shutdown.clone());
+    supervisor::notify("READY=1");
+    let own = startup.locate(config).await?;
+    let mut background = JoinSet::new();
+    background.spawn(tls.clone().watch(own.peer.clone()));
+    let host = startup.start_host(config, &own, host_config(config, &keyring), tls.peer.connector.dial()).await?;
     let replica = Arc::new(HostReplica::new(host.clone()));
     let config = &at_start(base, config, replica.as_ref());
     check_log(replica.as_ref(), config)?;
     let services = Services::secured(replica, config, boot, keyring.clone(), tls.clone());
     services.metrics.register(|registry| host.register_metrics(registry));
-    let own = member(&config.this_member());
     let operated =
         Arc::new(HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone()));
     let node = Node::new(services, config, EtcdSettings::of(config, &keyring), operated.clone(), base)?;
+    let listeners = startup.finish(&config.listen, &tls).await?;
     tracing::info!(
-        node = config.node.id,
+        node = host.node_id(),
+        name = config.node_name(),
         version = VERSION,
         build = crate::BUILD,
         boot,
@@ -184,18 +214,16 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
         data = %config.node.data_dir.display(),
         "roostd serves"
     );
-    let mut background = JoinSet::new();
     background.spawn(reloads.run(node.settings.clone()));
     background.spawn(log_when_removed(host.clone()));
     background.spawn_on(host.log_contacts(), host.runtime());
-    background.spawn(tls.watch(own.peer.clone()));
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
     background.spawn(check_own_addresses(config.listen.clone(), address.clone()));
-    let configured = config.cluster.initial_members.iter().map(|listed| member(listed).peer).collect();
+    let fixed = config.cluster.initial_members.iter().map(|listed| &listed.peer);
+    let configured = fixed.chain(&config.cluster.join).map(ToString::to_string).collect();
     background.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
-    let raft = RaftServices { calls: Routes::new(host.peer_service()), appends: host.append_service() };
-    let raft_runtime = host.runtime().clone();
-    Ok(super::run(node, listeners, raft, &raft_runtime, &shutdown).await?)
+    let outcome = super::run(node, listeners, raft_services(&host), host.runtime(), &shutdown).await;
+    outcome.map_err(|error| Error::of_running(&host, error))
 }
 
 async fn check_own_addresses(listen: Listen, own: admin::Address) {
@@ -204,7 +232,7 @@ async fn check_own_addresses(listen: Listen, own: admin::Address) {
     moved::check_own("peer", listen.peer, &own.peer).await;
 }
 
-fn member(configured: &roost_core::config::Member) -> Member {
+pub(super) fn member(configured: &roost_core::config::Member) -> Member {
     Member {
         peer: configured.peer.as_str().to_owned(),
         client: configured.client.as_str().to_owned(),
@@ -219,6 +247,7 @@ fn host_config(config: &Config, keyring: &Keyring) -> HostConfig {
     let (raft, storage) = (&config.raft, &config.storage);
     HostConfig {
         shared_secret: keyring.cluster.clone(),
+        replace_after: Duration::from_millis(config.cluster.replace_after_ms),
         heartbeat_ms: raft.heartbeat_ms,
         election_min_ms: raft.election_min_ms,
         election_max_ms: raft.election_max_ms,

@@ -12,10 +12,11 @@ use axum::routing::get;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use roost_core::cluster::replica::log_when_removed;
-use roost_core::config::{Config, Unlocated};
+use roost_core::config::{Config, Listen, Unlocated};
 use roost_core::process::shutdown::Shutdown;
 use roost_core::process::supervisor;
 use roost_core::state::Roost;
+use roost_core::tls::Links;
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::HostConfig;
@@ -29,7 +30,7 @@ use tonic::Status;
 use tonic::service::Routes;
 
 use super::process::{Error, member};
-use super::{Connection, Listener, RaftServices, builder};
+use super::{Connection, Listener, Listeners, RaftServices, bind, builder};
 
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -39,6 +40,9 @@ type Interim = oneshot::Sender<()>;
 /// The interim servers of a starting node. They share their sockets with the final ones, so no caller is turned away.
 pub(super) struct Startup {
     reason: Arc<Mutex<String>>,
+    /// The client and the internal listener, unless they are closed for now.
+    for_callers: Option<(Listener, Listener)>,
+    http: Listener,
     peer: Listener,
     peer_server: Option<Interim>,
     shutdown: Shutdown,
@@ -46,33 +50,52 @@ pub(super) struct Startup {
 }
 
 impl Startup {
-    pub fn begin(http: Listener, peer: Listener, shutdown: Shutdown) -> Startup {
+    pub fn begin(config: &Config, listeners: Listeners, shutdown: Shutdown) -> Startup {
+        let Listeners { client, internal, peer, http } = listeners;
+        let for_callers = (!config.joins()).then_some((client, internal));
         let reason = Arc::new(Mutex::new("this node is opening its disk".to_owned()));
         let shown = reason.clone();
         let not_ready = async move || (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", shown.lock()));
         let router = Router::new().route("/livez", get(async || "OK")).fallback(not_ready);
         let (probes, dropped) = oneshot::channel();
-        tokio::spawn(axum::serve(http.for_axum(), router).with_graceful_shutdown(dropped.map(drop)).into_future());
-        Startup { reason, peer, peer_server: None, shutdown, _probes: probes }
+        tokio::spawn(
+            axum::serve(http.clone().for_axum(), router).with_graceful_shutdown(dropped.map(drop)).into_future(),
+        );
+        Startup { reason, for_callers, http, peer, peer_server: None, shutdown, _probes: probes }
     }
 
-    /// Returns the running host and its advertised addresses. `settings` lacks the profile, and may lack the id.
+    /// Stops the interim servers, and returns all listeners.
+    pub async fn finish(self, listen: &Listen, tls: &Links) -> Result<Listeners, Error> {
+        let (client, internal) = match self.for_callers {
+            Some(open) => open,
+            None => (bind("client", listen.client).await?, bind("internal", listen.internal).await?),
+        };
+        Ok(Listeners { client, internal, peer: self.peer, http: self.http }.secured(tls))
+    }
+
+    /// Returns the running host. `settings` lacks the profile, and may lack the id.
     pub async fn start_host(
         &mut self,
         config: &Config,
+        own: &Member,
         mut settings: HostConfig,
         dial: Dial,
-    ) -> Result<(Arc<Host<Roost>>, Member), Error> {
-        let own = self.locate(config).await?;
+    ) -> Result<Arc<Host<Roost>>, Error> {
         let list = config.join_list().iter().map(ToString::to_string).collect();
         settings.profile = config.node_name().map(|name| Profile { name, member: own.clone(), list });
         if let Some(profile) = settings.profile.clone().filter(|_| config.joins()) {
             settings.node_id = self.find_id(&settings, profile, dial.clone()).await?;
         }
-        Ok((Host::start_with(settings, dial, Roost).await?, own))
+        let host = Host::start_with(settings, dial, Roost).await?;
+        if let Err(error) = self.catch_up(&host).await {
+            host.stop().await;
+            return Err(error);
+        }
+        Ok(host)
     }
 
-    async fn locate(&self, config: &Config) -> Result<Member, Error> {
+    /// Returns the advertised addresses.
+    pub async fn locate(&self, config: &Config) -> Result<Member, Error> {
         loop {
             match block_in_place(|| config.locate()) {
                 Ok(own) => return Ok(member(&own)),
@@ -100,7 +123,7 @@ impl Startup {
     }
 
     /// Waits until a joining node has the cluster's state, which includes settings that its components start with.
-    pub async fn catch_up(&mut self, host: &Arc<Host<Roost>>) -> Result<(), Error> {
+    async fn catch_up(&mut self, host: &Arc<Host<Roost>>) -> Result<(), Error> {
         if !host.is_joining().map_err(StartError::Io)? {
             return Ok(());
         }
@@ -139,7 +162,9 @@ impl Startup {
 
     fn serve_peers(&mut self, raft: RaftServices, runtime: &Handle) {
         // To all other calls this node is as good as down.
-        let absent = async || Status::unavailable("the node there is new, and has not joined yet").into_http::<axum::body::Body>();
+        let absent = async || {
+            Status::unavailable("the node there is new, and has not joined yet").into_http::<axum::body::Body>()
+        };
         let routes = Routes::from(raft.calls.into_axum_router().fallback(absent));
         let calls = demux(self.peer.clone().incoming().inspect_ok(Connection::break_when_dead), raft.appends);
         let (server, dropped) = oneshot::channel();
@@ -149,5 +174,8 @@ impl Startup {
 }
 
 pub(super) fn raft_services(host: &Host<Roost>) -> RaftServices {
-    RaftServices { calls: Routes::new(host.peer_service()).add_service(host.join_service()), appends: host.append_service() }
+    RaftServices {
+        calls: Routes::new(host.peer_service()).add_service(host.join_service()),
+        appends: host.append_service(),
+    }
 }

@@ -1,6 +1,5 @@
 //! Both sides of the service `Join`. Its calls carry only the secret, because one side has no id yet.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Applicant, Founders, Seat, Standing};
 use crate::codec;
+use crate::host::innermost_cause;
 use crate::network::proto::Record;
 use crate::network::proto::join_client::JoinClient;
 use crate::network::proto::join_server::{Join, JoinServer};
@@ -111,9 +111,4 @@ async fn answer<T: DeserializeOwned>(timeout: Duration, call: impl Future<Output
         _ => innermost_cause(&status),
     })?;
     codec::decode(&reply.into_inner().record).map_err(|error| error.to_string())
-}
-
-fn innermost_cause(status: &Status) -> String {
-    let causes = std::iter::successors(status.source(), |&cause| cause.source());
-    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }

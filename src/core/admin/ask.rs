@@ -16,6 +16,11 @@ use crate::pb::admin::{NodeStatus, StatusRequest};
 pub trait AskMember: Send + Sync + 'static {
     /// Returns the status of the node at this address, or why there is none. The caller limits the time.
     async fn status(&self, address: &str) -> Result<NodeStatus, String>;
+
+    /// Does the same at a peer address, which may need other TLS settings.
+    async fn peer_status(&self, address: &str) -> Result<NodeStatus, String> {
+        self.status(address).await
+    }
 }
 
 /// Queries members over the channels to the other nodes.
@@ -37,6 +42,10 @@ impl MemberCalls {
 
 #[tonic::async_trait]
 impl AskMember for MemberCalls {
+    async fn peer_status(&self, address: &str) -> Result<NodeStatus, String> {
+        MemberCalls::at_peer_addresses(self.peers.clone()).status(address).await
+    }
+
     async fn status(&self, address: &str) -> Result<NodeStatus, String> {
         let channel =
             (self.channel)(&self.peers, address).map_err(|error| format!("bad address {address}: {error}"))?;

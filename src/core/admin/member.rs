@@ -54,7 +54,7 @@ pub async fn add(
 async fn add_at(node: &dyn Node, others: &dyn AskMember, peer: &str) -> Result<MemberChangeResponse, Error> {
     let status = node.status()?;
     require(&status)?;
-    let Ok(Ok(there)) = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.status(peer)).await else {
+    let Ok(Ok(there)) = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.peer_status(peer)).await else {
         node.invite(peer).await?;
         return node.status().map(unchanged);
     };
@@ -91,8 +91,11 @@ pub async fn relocate(
         return Ok(unchanged(status));
     }
     free(&status, &address, Some(id))?;
-    for (name, at) in [("peer", &address.peer), ("internal", &address.internal)] {
-        let asked = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.status(at)).await;
+    let Address { peer, internal, .. } = &address;
+    for (name, at, asking) in
+        [("peer", peer, others.peer_status(peer)), ("internal", internal, others.status(internal))]
+    {
+        let asked = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, asking).await;
         let unlike = match asked {
             Ok(Ok(there)) if there.node_id == id && there.cluster_id == status.cluster_id => continue,
             Ok(Ok(there)) => format!("node {} answers there", there.node_id),

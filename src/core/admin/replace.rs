@@ -132,7 +132,7 @@ fn progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberRepla
 /// Asks the new node why it is not there yet.
 async fn explain(progress: &mut MemberReplaceProgress, others: &dyn AskMember, at: &Address, new: u64, cluster: &str) {
     let peer = &at.peer;
-    let why = match tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.status(peer)).await {
+    let why = match tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.peer_status(peer)).await {
         Ok(Ok(there)) if there.node_id != new => format!("{peer}: node {} answers there", there.node_id),
         Ok(Ok(there)) if !["", cluster].contains(&there.cluster_id.as_str()) => "it belongs to another cluster".into(),
         Ok(Ok(there)) if there.receives_snapshot => {
