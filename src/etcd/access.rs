@@ -15,6 +15,7 @@ use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
 use super::error::{AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, Refusal, USER_EMPTY};
+use super::setting_keys::SettingKeys;
 
 /// Metadata keys in which etcd's clients send their token, by gRPC and by HTTP.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
@@ -26,6 +27,7 @@ pub struct Guard {
     keyring: Option<Arc<Keyring>>,
     /// Set on loopback, where an upgraded cluster may still accept every caller.
     strictness: Option<Arc<Strictness>>,
+    settings: Option<SettingKeys>,
 }
 
 /// Why a caller is accepted.
@@ -41,11 +43,11 @@ pub enum Admission<'a> {
 impl Guard {
     /// Creates the guard of a listener on loopback.
     pub fn open() -> Self {
-        Guard { keyring: None, strictness: None }
+        Guard { keyring: None, strictness: None, settings: None }
     }
 
     pub fn of(keyring: Arc<Keyring>) -> Self {
-        Guard { keyring: Some(keyring), strictness: None }
+        Guard { keyring: Some(keyring), ..Guard::open() }
     }
 
     /// Accepts one password, which never changes.
@@ -58,6 +60,11 @@ impl Guard {
     /// Requires the token only if the cluster is strict.
     pub fn on_loopback(self, strictness: Arc<Strictness>) -> Self {
         Guard { strictness: Some(strictness), ..self }
+    }
+
+    /// Keeps Milvus' password from changing the settings below this root path.
+    pub fn protecting(self, root: &str) -> Self {
+        Guard { settings: Some(SettingKeys::below(root)), ..self }
     }
 
     fn lenient(&self) -> Option<&Strictness> {
@@ -98,8 +105,12 @@ impl Guard {
 }
 
 impl Interceptor for Guard {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        self.check(request.metadata())?;
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Admission::Token(Proof::Milvus) = self.admit(request.metadata().as_ref())?
+            && let Some(settings) = &self.settings
+        {
+            request.extensions_mut().insert(settings.clone());
+        }
         Ok(request)
     }
 }

@@ -16,6 +16,7 @@ use roost_core::pb::etcd::kv::event::EventType;
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, Missed, QueuedKey, as_client, lost, step};
+use super::setting_keys;
 use super::watch::Subscription;
 
 const NOT_LEADER: &str = "election: not leader";
@@ -63,6 +64,7 @@ impl ElectionService {
 #[tonic::async_trait]
 impl Election for ElectionService {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
+        setting_keys::check(&request)?;
         let call = Call::of(&request)?;
         let CampaignRequest { name, lease, value } = request.into_inner();
         let lease = self.locks.lease(&call, lease).await?;
@@ -88,6 +90,7 @@ impl Election for ElectionService {
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
+        setting_keys::check(&request)?;
         let call = Call::of(&request)?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;
@@ -122,6 +125,7 @@ impl Election for ElectionService {
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+        setting_keys::check(&request)?;
         let call = step(&Call::of(&request)?);
         let leader = request.into_inner().leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;
         let delete = Op::RequestDeleteRange(DeleteRangeRequest { key: leader.key.clone(), ..Default::default() });

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::error::{TIMEOUT, TOO_MANY_REQUESTS};
 use super::keyspace::Keyspace;
+use super::setting_keys;
 use crate::limits;
 
 /// Maximum number of bytes in large replies that are being sent, because clients may read slowly. Further replies wait.
@@ -76,17 +77,20 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Answer<PutResponse> {
+        setting_keys::check(&request)?;
         let call = Call::of(&request)?;
         self.keyspace.put(&call, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> Answer<DeleteRangeResponse> {
+        setting_keys::check(&request)?;
         let call = Call::of(&request)?;
         let reply = self.keyspace.delete_range(&call, request.into_inner()).await?;
         self.weighed(&call, reply).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Answer<TxnResponse> {
+        setting_keys::check(&request)?;
         let call = Call::of(&request)?;
         let reply = self.keyspace.txn(&call, request.into_inner()).await?;
         self.weighed(&call, reply).await

@@ -8,6 +8,7 @@ use roost_core::pb::etcd::lock::{LockRequest, LockResponse, UnlockRequest, Unloc
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, Missed, as_client, step};
+use super::setting_keys;
 
 /// The error for a waiter whose own key is gone, because its lease ended.
 const EXPIRED: &str = "mutex: session is expired";
@@ -35,6 +36,7 @@ impl LockService {
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+        setting_keys::check(&request)?;
         let call = Call::of(&request)?;
         let LockRequest { name, lease } = request.into_inner();
         let lease = self.locks.lease(&call, lease).await?;
@@ -55,6 +57,7 @@ impl Lock for LockService {
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+        setting_keys::check(&request)?;
         let call = step(&Call::of(&request)?);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
         let deleted = self.locks.keyspace.delete_range(&call, delete).await.map_err(as_client)?;

@@ -16,6 +16,7 @@ mod lock_queue;
 mod maintenance;
 mod metrics;
 mod operator;
+mod setting_keys;
 #[cfg(test)]
 mod testing;
 mod validate;

@@ -62,7 +62,7 @@ pub struct EtcdSettings {
 impl EtcdSettings {
     pub fn of(config: &Config, keyring: &Arc<Keyring>) -> Self {
         let guard = match config.etcd_needs_secret() {
-            true => Guard::of(keyring.clone()),
+            true => Guard::of(keyring.clone()).protecting(&config.etcd.root_path),
             false => Guard::open(),
         };
         EtcdSettings {

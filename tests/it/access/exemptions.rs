@@ -162,6 +162,39 @@ async fn the_password_of_milvus_opens_only_what_milvus_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_password_of_milvus_changes_no_setting_through_its_key() {
+    const PASSWORD: &str = "the password of Milvus alone";
+    let cluster = start(1, [secured(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
+    let address = cluster.at(1).client;
+    let token = log_in(&address, PASSWORD).await.unwrap();
+    let key = |key: &str| BASE64_STANDARD.encode(key);
+    let range = |from: &str, to: &str| json!({ "key": key(from), "range_end": key(to) });
+    let setting = json!({ "key": key("by-dev/config/loglevel"), "value": key("info") });
+    let only_key = json!({ "key": setting["key"] });
+    for (path, body, expected) in [
+        ("kv/range", only_key.clone(), 200),
+        ("kv/put", json!({ "key": key("by-dev/config/mqtype") }), 200),
+        ("kv/put", setting.clone(), 403),
+        ("kv/deleterange", only_key.clone(), 403),
+        ("kv/deleterange", range("by-dev/", "by-dev0"), 403),
+        ("kv/deleterange", range("a", "\0"), 403),
+        ("kv/deleterange", range("a", "by-dev/config/"), 200),
+        ("kv/deleterange", range("by-dev/config0", "by-dev/d"), 200),
+        ("kv/txn", json!({ "failure": [{ "request_txn": { "success": [{ "request_put": setting }] } }] }), 403),
+        ("lock/lock", json!({ "name": key("by-dev/config") }), 403),
+        ("lock/unlock", only_key.clone(), 403),
+        ("election/campaign", json!({ "name": key("by-dev/config") }), 403),
+        ("election/proclaim", json!({ "leader": only_key }), 403),
+        ("election/resign", json!({ "leader": only_key }), 403),
+    ] {
+        let (status, answer) = post(&address, &format!("/v3/{path}"), &token, &body.to_string()).await;
+        assert_eq!(status, expected, "{path} {body}: {answer}");
+    }
+    let token = log_in(&address, SECRET).await.unwrap();
+    assert_eq!(post(&address, "/v3/kv/put", &token, &setting.to_string()).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_address_is_not_enough_to_change_settings() {
     let mut settings = secured();
     settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into()));
