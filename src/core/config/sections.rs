@@ -52,6 +52,7 @@ impl Default for Cluster {
     fn default() -> Self {
         Self {
             secret: None,
+            secret_file: None,
             trusted_networks: Vec::new(),
             initial_members: Vec::new(),
             join: Vec::new(),

@@ -171,7 +171,7 @@ impl Store {
         let unreachable = |why: String| Status::unavailable(why);
         let until = deadline.min(Instant::now() + limits::CTL_PROBE_TIMEOUT);
         let opened = timeout_at(until, async {
-            let channel = tls::open(&self.tls, self.endpoint()).await.map_err(unreachable)?;
+            let channel = tls::open(&self.tls, &self.endpoint()).await.map_err(unreachable)?;
             let token = match &self.credentials {
                 Some(credentials) => token(channel.clone(), credentials).await?,
                 None => None,
