@@ -84,6 +84,8 @@ impl Failure {
             Code::Unauthenticated if text.contains("secret") => {
                 format!("{node}: {text} (set ROOST_CLUSTER_SECRET or --secret-file, or log in with --operator)")
             }
+            // A service that exists has this code too, for what it cannot do yet.
+            Code::Unimplemented if text.contains("unsupported operation") => format!("{node}: {text}"),
             Code::Unimplemented => format!("{node}: no admin API here (is it a node's internal address?): {text}"),
             _ if text.is_empty() => format!("{node}: {}", status.code()),
             _ => format!("{node}: {text}"),

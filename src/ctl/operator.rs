@@ -54,7 +54,7 @@ pub enum Command {
 pub enum Role {
     /// Reads the state of the cluster
     Viewer = OperatorRole::Viewer as isize,
-    /// Also loads, balances, drains, compacts and backs up
+    /// Also loads, balances, drains and compacts
     Operator = OperatorRole::Operator as isize,
     /// May do everything
     Admin = OperatorRole::Admin as isize,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::registry::Registry;
-use roost_core::access::{GrantService, GrantSweeper, OperatorService, RootTask};
+use roost_core::access::{GrantService, GrantSweeper, RootTask};
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::SystemClock;
 use roost_core::cluster::leader::tso::{Oracle, OracleGauges, PeerClocks, TimestampService, WindowExtender};
@@ -26,6 +26,7 @@ use roost_core::services::Services;
 use tonic::service::Routes;
 
 use super::etcd::EtcdSettings;
+use super::operator_service::OperatorService;
 use crate::dataplane::{DataPlane, Proxies};
 
 /// The timestamp oracle.

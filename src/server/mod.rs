@@ -27,6 +27,7 @@ mod listener;
 mod management;
 mod migration;
 mod node;
+mod operator_service;
 mod process;
 mod services;
 mod startup;

@@ -11,7 +11,8 @@ use crate::support::{Cluster, ctl, soon};
 async fn commands_name_an_outage_within_their_timeout() {
     let mut cluster = Cluster::start(3).await;
     cluster.client(1).create("books").await.unwrap();
-    assert!(cluster.ctl(&["load", "explain", "books"]).await.ok().stdout.contains("no load is requested"));
+    let unserved = cluster.ctl(&["load", "explain", "books"]).await.refused(1, "no streaming node");
+    assert!(!unserved.stderr.contains("no admin API"));
     let leader = cluster.leader().await;
     for follower in cluster.followers().await {
         cluster.node(follower).kill();

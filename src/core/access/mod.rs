@@ -9,7 +9,7 @@
 //! - `guard`, `turns`, `visibility`: the check of calls, the queues of passwords, and the filter for listings
 //! - `strictness`: whether an upgraded cluster still lets in callers without the secret
 //! - `explain`, `service`: the operator's calls
-//! - `operator_guard`, `operator_service`: the logins and the accounts of the admin API
+//! - `operator_guard`: the logins of the admin API
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
 //!
 //! The tables and their rules are in `src/core/state/access`.
@@ -26,7 +26,6 @@ pub mod guard;
 mod judge;
 mod names;
 mod operator_guard;
-mod operator_service;
 pub mod password;
 pub mod policy;
 pub mod policy_cache;
@@ -57,7 +56,6 @@ use crate::state::{Command, Reply};
 pub use credential::Credential;
 pub use guard::{AccessRequest, Guard};
 pub use operator_guard::{Operator, OperatorGuard};
-pub use operator_service::OperatorService;
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;
 pub use root::{RootTask, public_grants};
@@ -65,6 +63,7 @@ pub use rules::{ObjectField, Rule, Rules};
 pub use service::GrantService;
 pub use strictness::Strictness;
 pub use sweep::GrantSweeper;
+pub use users::bcrypt_hash;
 pub use visibility::{Visibility, keep_lines};
 
 /// The calls that manage users, roles, grants and groups, for clients and for proxies.

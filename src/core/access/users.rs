@@ -234,7 +234,7 @@ pub(super) fn all_users(view: AccessView<'_>) -> Result<Vec<(String, store::User
 
 /// Rejects anything but a bcrypt hash of an allowed cost. An invalid hash would lock the user out, and a hash of
 /// excessive cost would block everyone's logins.
-pub(super) fn bcrypt_hash(hash: &str) -> Result<&str, Rejection> {
+pub fn bcrypt_hash(hash: &str) -> Result<&str, Rejection> {
     match hash.parse::<bcrypt::HashParts>() {
         Ok(parts) if BCRYPT_COST.contains(&parts.get_cost()) => Ok(hash),
         Ok(parts) => {

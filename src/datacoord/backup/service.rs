@@ -77,7 +77,8 @@ impl Backups {
         service: "roost.backup.v1.Backups",
         api: Api::Internal,
         rows: &[
-            Row::log("StartBackup").operator(),
+            // For admins, because new backups push out the kept ones.
+            Row::log("StartBackup"),
             Row::leader("ListBackups").unaudited().viewer(),
             Row::leader("VerifyBackup").unaudited().operator(),
             Row::log("RemoveBackup"),

@@ -64,6 +64,7 @@ impl Life {
 async fn segments_and_replicas_move_as_an_operator_says() {
     let (mut life, plan) = (Life::on_two_nodes().await, format!("load plan {NAME}"));
     let mut nodes = holders(&life.until(&plan, |plan| holders(plan).len() == 2).await);
+    life.until(&format!("load explain {NAME}"), |plan| plan["notes"][0] == "the load is at 100%").await;
     let emptied = nodes.pop_first().unwrap();
     life.ctl(&format!("load move {NAME} --from {emptied}")).await;
     life.until(&plan, |plan| holders(plan) == nodes).await;

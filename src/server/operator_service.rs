@@ -1,16 +1,17 @@
 //! The calls that manage operators (`proto/roost/operators.proto`).
 
+use roost_core::access::bcrypt_hash;
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::grpc;
+use roost_core::cluster::metastore::{Metastore, reply};
+use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::pb::access::operators_server::Operators;
+use roost_core::pb::access::{
+    ListOperatorsRequest, ListOperatorsResponse, ListedOperator, OperatorChange, OperatorChanged,
+};
+use roost_core::state::operator::{self, Change, ChangeOperator};
+use roost_core::state::{Command, Reply};
 use tonic::{Request, Response, Status};
-
-use super::users::bcrypt_hash;
-use crate::cluster::call::Call;
-use crate::cluster::call_error::grpc;
-use crate::cluster::metastore::{Metastore, reply};
-use crate::cluster::method_table::{Api, MethodTable, Row};
-use crate::pb::access::operators_server::Operators;
-use crate::pb::access::{ListOperatorsRequest, ListOperatorsResponse, ListedOperator, OperatorChange, OperatorChanged};
-use crate::state::operator::{self, Change, ChangeOperator};
-use crate::state::{Command, Reply};
 
 type Answer<T> = Result<Response<T>, Status>;
 
