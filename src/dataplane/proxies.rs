@@ -14,13 +14,17 @@ use roost_core::state::Event;
 use roost_core::tls::Connector;
 use tokio::sync::{Notify, watch};
 
-use super::relay::{Client, grpc_client, probe};
-use std::time::Duration;
+use super::relay::{Client, PROXY_CONNECT_WAIT, grpc_client, probe};
+use std::time::{Duration, Instant};
 
 /// Interval between two probes of a proxy that answers.
 const PROXY_PROBE_EVERY: Duration = Duration::from_secs(5);
 /// Number of probes missed in a row after which a proxy counts as hung and its open calls are abandoned.
 const PROXY_PROBES_MISSED_MAX: u32 = 4;
+
+/// For so long after the last answer of a proxy, the proxies count as restarting. Milvus' processes must all restart
+/// together to begin with TLS.
+const RESTART_WAIT: Duration = Duration::from_secs(300);
 
 /// The addresses at which clients reach proxies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +123,8 @@ pub struct Proxies {
     /// Rotates among equally busy proxies.
     turn: AtomicUsize,
     client: Client,
+    /// See [`Proxies::are_expected`].
+    expected_until: Arc<Mutex<Instant>>,
 }
 
 impl Proxies {
@@ -129,12 +135,25 @@ impl Proxies {
         tls: &Connector,
     ) -> Arc<Self> {
         let (known, turn, client) = (RwLock::default(), AtomicUsize::new(0), grpc_client(tls));
-        Arc::new(Proxies { replica, place, addresses, known, turn, client })
+        Arc::new(Proxies {
+            replica,
+            place,
+            addresses,
+            known,
+            turn,
+            client,
+            expected_until: Arc::new(Mutex::new(Instant::now())),
+        })
     }
 
     /// Returns whether any proxy answers. If `for_users` is set, only proxies that authenticate callers count.
     pub fn answer(&self, for_users: bool) -> bool {
         self.known.read().iter().any(|proxy| fits(proxy, for_users))
+    }
+
+    /// Returns whether a proxy should answer soon: one has done so lately, or is being probed for the first time.
+    pub fn are_expected(&self) -> bool {
+        Instant::now() < *self.expected_until.lock()
     }
 
     /// Returns the least busy proxy that answers and is not in `tried`.
@@ -204,12 +223,15 @@ impl Proxies {
     /// Probes the proxy periodically until it is removed from the list.
     fn keep_probing(&self, proxy: &Arc<Proxy>) {
         let (client, probe_now, waiting) = (self.client.clone(), proxy.probe_now.clone(), Arc::downgrade(proxy));
+        let expected_until = self.expected_until.clone();
+        extend(&expected_until, PROXY_CONNECT_WAIT);
         tokio::spawn(async move {
             let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
             let mut missed = 0;
             while let Some(proxy) = waiting.upgrade() {
                 match probe(&client, &proxy.address).await {
                     Ok(answers) => {
+                        extend(&expected_until, RESTART_WAIT);
                         proxy.record_answer(answers);
                         backoff.reset();
                         missed = 0;
@@ -225,6 +247,11 @@ impl Proxies {
             }
         });
     }
+}
+
+fn extend(deadline: &Mutex<Instant>, from_now: Duration) {
+    let mut deadline = deadline.lock();
+    *deadline = (Instant::now() + from_now).max(*deadline);
 }
 
 fn fits(proxy: &Proxy, for_users: bool) -> bool {

@@ -23,7 +23,7 @@ use super::proxies::{Answers, Busy, Proxies};
 use crate::limits;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
-const PROXY_CONNECT_WAIT: Duration = Duration::from_secs(2);
+pub(super) const PROXY_CONNECT_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes buffered for requests that read rows, and again for those that write. Further requests fail
 /// with code 8.
 const ROWS_BYTES_IN_FLIGHT_MAX: usize = 512 << 20;
@@ -158,8 +158,8 @@ impl DataPlane {
                 () = busy.0.hung() => (false, "it does not answer any more".to_owned()),
             };
             tracing::debug!(address, %why, "proxy did not answer");
-            // If the body was still arriving, the client may have caused the failure.
-            if unsent || whole {
+            // If the body was still arriving, the client may have caused the failure. REST may have its own port.
+            if (unsent || whole) && protocol == Protocol::Grpc {
                 self.proxies.lost(&busy.0);
             }
             if !unsent && !repeatable {
@@ -172,7 +172,7 @@ impl DataPlane {
                 break;
             }
         }
-        let why = failed.unwrap_or_else(|| "none is left".to_owned());
+        let why = failed.unwrap_or_else(|| "none answers".to_owned());
         Err(Rejection::Unavailable { detail: format!("no proxy of Milvus took the request ({why})") })
     }
 }
@@ -202,7 +202,8 @@ fn builder() -> legacy::Builder {
 /// A proxy that has not restarted with the port yet still serves the REST API at its client port.
 async fn open_rest_socket(address: String, port: Option<u16>) -> io::Result<TcpStream> {
     if let Some(((host, _), port)) = address.rsplit_once(':').zip(port)
-        && let Ok(socket) = open_socket(format!("{host}:{port}")).await
+        && let Ok(Ok(socket)) =
+            tokio::time::timeout(PROXY_CONNECT_WAIT / 2, open_socket(format!("{host}:{port}"))).await
     {
         return Ok(socket);
     }

@@ -214,7 +214,7 @@ impl Ingress {
         self.recognize(side, request.extensions().get());
         let request = self.inflated(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
-        let mut response = match plane.filter(|plane| plane.proxies().answer(false)) {
+        let mut response = match plane.filter(|plane| plane.proxies().answer(false) || plane.proxies().are_expected()) {
             Some(plane) => proxied::serve(plane, request, method, &stamped, &checks, &self.audit).await,
             None if method.client_streaming => {
                 let (parts, body) = request.into_parts();

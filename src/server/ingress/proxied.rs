@@ -2,6 +2,7 @@
 //! proxy without being decoded.
 
 use http::{Request, Response};
+use roost_core::error::Rejection;
 use roost_core::limits;
 use roost_core::rpc::body::{BodyError, BufferedBody, begin, keep_up_to};
 use tonic::body::Body;
@@ -49,7 +50,11 @@ pub(super) async fn serve(
     let (begun, repeatable) = (kept.bytes.clone(), method.repeatable);
     let passing =
         ForwardedRequest { protocol: Protocol::Grpc, parts: &parts, begun, rest, repeatable, for_users: false };
-    plane.pass(passing).await.unwrap_or_else(|rejection| method.refuse(&rejection))
+    plane.pass(passing).await.unwrap_or_else(|rejection| match rejection {
+        // SDKs repeat a call after this status, as they do when they call a proxy that is down. Milvus' code would fail.
+        Rejection::Unavailable { detail } => tonic::Status::unavailable(detail).into_http(),
+        rejection => method.refuse(&rejection),
+    })
 }
 
 /// Whether a call that begins with these bytes is too large to be buffered. Its length follows the first byte.

@@ -118,8 +118,8 @@ async fn inserted(node: &Running) {
                     status if status.detail == SAID => return,
                     status => assert!([2, 100].contains(&status.code), "{status:?}"),
                 },
-                // Root is created by the leader's first work.
-                Err(status) => assert_eq!(status.code(), Code::Unauthenticated),
+                // Root is created by the leader's first work, and a proxy is first probed.
+                Err(status) => assert!([Code::Unauthenticated, Code::Unavailable].contains(&status.code()), "{status}"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -188,6 +188,18 @@ async fn another_proxy_takes_the_calls_of_a_dead_one() {
         assert_eq!(found.status.unwrap().detail, SAID);
     }
     assert_eq!(to_two.lock().len(), 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_are_told_to_retry_while_the_only_proxy_restarts() {
+    let (listener, address) = listen().await;
+    let proxy = serve(listener);
+    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, Security::default()).await;
+    inserted(&nodes[0]).await;
+    drop(proxy);
+    let mut client = nodes[0].milvus().await;
+    assert_eq!(client.search(SearchRequest::default()).await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(client.insert(rows(0)).await.unwrap_err().code(), Code::Unavailable);
 }
 
 /// Returns the whole answer to a request of the REST API.
