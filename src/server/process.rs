@@ -181,6 +181,7 @@ fn complain(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
 async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Error> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
     let tls = Links::load(&config.tls)?;
+    tokio::spawn(tls.clone().follow());
     let listeners = Listeners::bind(&config.listen).await?.secured(&tls);
     let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
     let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
@@ -190,7 +191,7 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     supervisor::notify("READY=1");
     let own = startup.locate(config).await?;
     let mut background = JoinSet::new();
-    background.spawn(tls.clone().watch(own.peer.clone()));
+    background.spawn(tls.clone().warn_of_refusal(own.peer.clone()));
     let host = startup.start_host(config, &own, host_config(config, &keyring), tls.peer.connector.dial()).await?;
     let replica = Arc::new(HostReplica::new(host.clone()));
     let config = &at_start(base, config, replica.as_ref());

@@ -50,6 +50,11 @@ async fn curl(arguments: &[&str]) -> Ran {
     Ran::new(Command::new("curl").args(common).args(arguments).output().await.unwrap())
 }
 
+async fn reloaded(cluster: &Cluster, times: usize) {
+    let has_reloaded = |id| cluster.log_of(id).matches(" reloaded file=").count() == times;
+    soon("all nodes take the file", async || cluster.ids().into_iter().all(has_reloaded).then_some(())).await;
+}
+
 /// Restarts a node while clients write through the next one, which must refuse nothing.
 async fn restart_under_load(cluster: &mut Cluster, id: u64, settings: Settings) {
     let through = [id % 3 + 1];
@@ -81,10 +86,15 @@ async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
     let has_none = |listener| metrics.contains(&format!("roost_tls_plain_connections{{listener=\"{listener}\"}} 0"));
     assert!(has_none("peer") && !has_none("client"), "{metrics}");
 
-    fs::write(old.path("node/ca.crt"), old.text("ca.crt") + &new.text("ca.crt")).unwrap();
-    for name in ["node/node.key", "node/node.crt", "node/ca.crt"] {
-        fs::rename(new.path(name), old.path(name)).unwrap();
-    }
+    fs::write(new.path("both.crt"), old.text("ca.crt") + &new.text("ca.crt")).unwrap();
+    let install = |name, target| fs::rename(new.path(name), old.path(target)).unwrap();
+    install("both.crt", "node/ca.crt");
+    reloaded(&cluster, 1).await;
+    install("node/node.key", "node/node.key");
+    install("node/node.crt", "node/node.crt");
+    reloaded(&cluster, 2).await;
+    install("node/ca.crt", "node/ca.crt");
+    reloaded(&cluster, 3).await;
     restart_under_load(&mut cluster, 1, required).await;
     cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.refused(3, "UnknownIssuer");
     let health = ["--cacert", &new.path("ca.crt"), "cluster", "health"];
@@ -160,4 +170,7 @@ async fn certificates_are_renewed_by_their_own_authority_only() {
     fs::copy(other.path("ca.key"), ours.path("ca.key")).unwrap();
     ours.issue(&["node"]).await.refused(1, "no valid authority");
     assert_eq!(files(), renewed);
+
+    let made = other.issue(&["-o", "json", "--milvus", "node"]).await.json();
+    assert_eq!([0, 1].map(|at| &made["certificates"][at]["names"][0]), ["node", "milvus"]);
 }

@@ -136,6 +136,7 @@ impl Sources {
         let mut problems = config.problems();
         problems.retain(|problem| !self.tolerated.contains(problem));
         problems.extend(contradicted_scheme(&config, &layers));
+        problems.extend(self.way_around_proxies());
         layers.report(problems, doubts);
         if !layers.problems.is_empty() {
             return Err(ConfigError::Invalid { problems: layers.problems });
@@ -167,6 +168,14 @@ impl Sources {
     fn inherits_own_tls(&self, key: &str) -> bool {
         let name = key.strip_prefix("tls.").and_then(|below| below.rsplit('.').next());
         name.is_some_and(|name| self.own.is_set(&format!("tls.{name}")))
+    }
+
+    /// Roost shows the proxies its own certificate for all its clients, so the operator must decide about theirs.
+    fn way_around_proxies(&self) -> Option<Problem> {
+        let key = "tls.client.verify_clients";
+        let reason = "must be set, as Milvus has tlsMode 2; with false, clients of Roost's port need no certificate";
+        let is_open = self.milvus.proxies_verify_clients() && !self.own.is_set(key);
+        is_open.then(|| Problem { key: key.to_owned(), reason: reason.to_owned() })
     }
 
     fn origins(&self, config: &Config, layers: &Layers) -> BTreeMap<String, Origin> {

@@ -24,7 +24,8 @@ pub enum TlsMode {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// Unset: `allow` for a client or internal listener that has a certificate, and else `off`.
+    /// Unset: `require` for a listener that is told to verify its callers, `allow` for a client or internal listener
+    /// that has a certificate, and else `off`.
     pub mode: Option<TlsMode>,
     /// The node's certificate, followed by the intermediate certificates.
     pub certificate: Option<PathBuf>,
@@ -161,13 +162,19 @@ impl Tls {
         let certificate = file("certificate", &section.certificate, &self.certificate);
         let identity = certificate.zip(file("key", &section.key, &self.key)).map(<[PemFile; 2]>::from);
         let is_offered = identity.is_some() && matches!(kind, LinkKind::Client | LinkKind::Internal);
+        let verifies = section.verify_clients || !section.allowed_names.is_empty();
+        let default_mode = match (verifies, is_offered) {
+            (true, _) => TlsMode::Require,
+            (false, true) => TlsMode::Allow,
+            (false, false) => TlsMode::Off,
+        };
         let default_name = (!kind.has_listener()).then(|| MILVUS_SERVER_NAME.to_owned());
         LinkSettings {
             kind,
-            mode: section.mode.or(self.mode).unwrap_or(if is_offered { TlsMode::Allow } else { TlsMode::Off }),
+            mode: section.mode.or(self.mode).unwrap_or(default_mode),
             identity,
             authority: file("authority", &section.authority, &self.authority),
-            verify_clients: section.verify_clients || !section.allowed_names.is_empty() || kind == LinkKind::Peer,
+            verify_clients: verifies || kind == LinkKind::Peer,
             allowed_names: section.allowed_names,
             server_name: section.server_name.or(default_name),
         }

@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{self, ServerConfig};
@@ -109,12 +109,21 @@ impl Acceptor {
     async fn handshake(&self, socket: TcpStream) -> io::Result<Stream> {
         let config = self.config().map_err(io::Error::other)?;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let holds = |name| shown.is_some_and(|certificate| check_name(certificate, name).is_ok());
-        if !self.allowed_names.is_empty() && !self.allowed_names.iter().any(holds) {
-            return Err(refusal("the caller's certificate holds none of the allowed_names"));
-        }
+        self.check_names(stream.get_ref().1.peer_certificates().unwrap_or_default())?;
         Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    /// Checks that the listener's own certificate has one of the names that it demands of others.
+    pub(super) fn check_own(&self) -> io::Result<()> {
+        self.check_names(&self.identity.current().cert)
+    }
+
+    fn check_names(&self, chain: &[CertificateDer<'_>]) -> io::Result<()> {
+        let holds = |name| chain.first().is_some_and(|certificate| check_name(certificate, name).is_ok());
+        if self.allowed_names.is_empty() || self.allowed_names.iter().any(holds) {
+            return Ok(());
+        }
+        Err(refusal("the certificate holds none of the allowed_names"))
     }
 
     fn config(&self) -> Result<ServerConfig, rustls::Error> {

@@ -91,7 +91,12 @@ impl Connector {
         let connecting = async {
             let socket = open(address.to_owned()).await?;
             let Some(client) = &self.0 else { return Ok(Stream::Plain(socket)) };
-            match client.handshake(address, socket).await {
+            let mut shaken = client.handshake(address, socket).await;
+            if !client.is_required && shaken.as_ref().is_err_and(has_hung_up) {
+                // A server with TLS hangs up too while it starts or stops, and the connection may last for weeks.
+                shaken = client.handshake(address, open(address.to_owned()).await?).await;
+            }
+            match shaken {
                 Ok(stream) => Ok(stream),
                 Err(error) if !lacks_tls(&error) => Err(failed(&error.to_string())),
                 Err(_) if client.is_required => Err(failed("the server does not answer with TLS")),
@@ -182,10 +187,13 @@ pub async fn open_socket(address: String) -> io::Result<TcpStream> {
 
 /// A plain server answers a handshake in its own protocol, or hangs up.
 fn lacks_tls(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    matches!(cause, Some(rustls::Error::InvalidMessage(_)))
-        || matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+    matches!(cause, Some(rustls::Error::InvalidMessage(_))) || has_hung_up(error)
+}
+
+fn has_hung_up(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 fn failed(why: &str) -> io::Error {

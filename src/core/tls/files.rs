@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -53,30 +54,35 @@ type Parse<T, const N: usize> = fn(&[Pem; N]) -> Result<T, TlsError>;
 pub(super) struct Watched<T, const N: usize> {
     what: &'static str,
     parse: Parse<T, N>,
-    last: Mutex<([Pem; N], Arc<T>)>,
+    seen: Mutex<[Pem; N]>,
+    value: ArcSwap<T>,
 }
 
 impl<T, const N: usize> Watched<T, N> {
     fn load(what: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
         let read = files.each_ref().map(Pem::read);
-        let value = Arc::new(parse(&read)?);
-        Ok(Arc::new(Watched { what, parse, last: Mutex::new((read, value)) }))
+        let value = ArcSwap::from_pointee(parse(&read)?);
+        Ok(Arc::new(Watched { what, parse, seen: Mutex::new(read), value }))
     }
 
     pub(super) fn current(&self) -> Arc<T> {
-        let (seen, value) = &mut *self.last.lock();
+        self.value.load_full()
+    }
+
+    /// Reads the files again. Blocks.
+    pub(super) fn refresh(&self) {
+        let mut seen = self.seen.lock();
         let read = seen.each_ref().map(|pem| Pem::read(&pem.file));
         if read != *seen {
             match (self.parse)(&read) {
                 Ok(parsed) => {
+                    self.value.store(Arc::new(parsed));
                     tracing::info!(file = %read[0].file.path.display(), "{} reloaded", self.what);
-                    *value = Arc::new(parsed);
                 }
                 Err(error) => tracing::warn!(%error, "cannot load the new {}; keeping the old one", self.what),
             }
             *seen = read;
         }
-        value.clone()
     }
 }
 

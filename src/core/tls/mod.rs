@@ -1,6 +1,6 @@
 //! TLS of a node's connections. An [`Acceptor`] serves a listener, and a [`Connector`] a kind of outgoing call.
 //!
-//! Each handshake uses the files as they are at that moment. Sessions are never resumed, so that a removed authority
+//! Each handshake uses the files as they were last read. Sessions are never resumed, so that a removed authority
 //! vouches for no new connection. Open connections stay.
 
 mod acceptor;
@@ -30,7 +30,7 @@ use files::{Authorities, Identity};
 /// The names of protocols in a handshake (ALPN).
 const HTTP2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
-/// Between looks at the files. Handshakes do not wait for one, but the log does.
+/// Between looks at the files.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 #[allow(deprecated, reason = "the library with post-quantum key exchange takes minutes of C to build")]
@@ -82,14 +82,22 @@ impl Links {
         registry.register("tls_plain_connections", help, self.plain_connections.clone());
     }
 
-    /// Logs changes of the files, and warns if peers would refuse this node. Open connections would hide that until
-    /// the next restart.
-    pub async fn watch(self, own_peer_address: String) {
-        let mut was_sound = true;
+    /// Puts changed files in force. A slow file system must not delay handshakes, so these read none.
+    pub async fn follow(self) {
         while !self.files.identities.is_empty() || !self.files.authorities.is_empty() {
-            self.files.identities.values().for_each(|identity| drop(identity.current()));
-            self.files.authorities.values().for_each(|authorities| drop(authorities.current()));
-            let checked = self.peer.connector.check_own(&own_peer_address);
+            tokio::time::sleep(WATCH_PERIOD).await;
+            let files = self.files.clone();
+            // A panic has been printed, and the next round tries again.
+            let _ = tokio::task::spawn_blocking(move || files.refresh()).await;
+        }
+    }
+
+    /// Warns when peers would refuse this node. Open connections would hide that until the next restart.
+    pub async fn warn_of_refusal(self, own_peer_address: String) {
+        let Link { acceptor: Some(acceptor), connector } = self.peer else { return };
+        let mut was_sound = true;
+        loop {
+            let checked = connector.check_own(&own_peer_address).and_then(|()| Ok(acceptor.check_own()?));
             if let (true, Err(error)) = (was_sound, &checked) {
                 tracing::warn!(%error, "the other nodes will refuse this node's certificate in new connections");
             }
@@ -107,6 +115,11 @@ struct Files {
 }
 
 impl Files {
+    fn refresh(&self) {
+        self.authorities.values().for_each(|authorities| authorities.refresh());
+        self.identities.values().for_each(|identity| identity.refresh());
+    }
+
     fn link(&mut self, settings: &LinkSettings, plain: &ByListener) -> Result<Link, TlsError> {
         if !settings.accepts_tls() && !settings.calls_with_tls() {
             return Ok(Link::default());

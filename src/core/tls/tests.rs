@@ -1,5 +1,6 @@
 //! Handshakes on real sockets: all pairs of modes, wrong certificates, and files that change or are damaged.
 
+use std::cell::RefCell;
 use std::fs;
 use std::path::PathBuf;
 
@@ -28,12 +29,12 @@ fn authority(name: &str) -> Issuer {
     authority_until(name, 4000)
 }
 
-/// The files of one node.
-struct Folder(TempDir);
+/// The files of one node, and the links that follow them.
+struct Folder(TempDir, RefCell<Vec<Links>>);
 
 impl Folder {
     fn new(issuer: &Issuer, name: &str) -> Self {
-        let folder = Folder(tempfile::tempdir().unwrap());
+        let folder = Folder(tempfile::tempdir().unwrap(), RefCell::default());
         folder.write("ca", issuer.pem());
         folder.renew(issuer, name);
         folder
@@ -51,6 +52,7 @@ impl Folder {
 
     fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         fs::write(self.path(name), bytes).unwrap();
+        self.1.borrow().iter().for_each(|links| links.files.refresh());
     }
 
     fn settings(&self, mode: TlsMode) -> Tls {
@@ -59,7 +61,9 @@ impl Folder {
     }
 
     fn links(&self, mode: TlsMode) -> Links {
-        Links::load(&self.settings(mode)).unwrap()
+        let links = Links::load(&self.settings(mode)).unwrap();
+        self.1.borrow_mut().push(links.clone());
+        links
     }
 }
 
@@ -141,6 +145,7 @@ async fn a_peer_needs_a_certificate_of_the_authority_with_an_allowed_name() {
     let mut settings = own.settings(Require);
     settings.peer.allowed_names = vec!["roost-node".to_owned()];
     let strict = Links::load(&settings).unwrap().peer;
+    assert!(strict.acceptor.as_ref().unwrap().check_own().is_err());
     assert_call(&caller, &strict, "refused").await;
     other.renew(&ours, "roost-node");
     assert_call(&caller, &strict, "tls").await;
@@ -246,7 +251,16 @@ fn sections_inherit_from_the_top_and_then_from_milvus() {
     let taken = configured(&[], of_milvus).unwrap();
     assert_eq!(modes(&taken), [Allow, Allow, Off, Off, Require, Require]);
     assert_eq!(taken.milvus.authority, Some("configs/cert/ca.pem".into()));
+    assert_eq!(taken.proxy.authority, Some("configs/cert/server.pem".into()));
     let both = configured(&own, of_milvus).unwrap();
     assert_eq!(modes(&both), [Prefer, Prefer, Prefer, Off, Prefer, Prefer]);
     assert_eq!((both.internal.certificate, both.milvus.server_name), (None, Some("m.example".to_owned())));
+}
+
+#[test]
+fn the_client_port_is_no_silent_way_around_a_proxy_that_verifies_its_callers() {
+    let own = [("CERTIFICATE", "c"), ("KEY", "k"), ("AUTHORITY", "a"), ("CLIENT_VERIFY_CLIENTS", "true")];
+    let of_milvus = "common.security.tlsMode: 2";
+    assert!(configured(&own[..3], of_milvus).unwrap_err().contains("tls.client.verify_clients"));
+    assert_eq!(configured(&own, of_milvus).unwrap().of(LinkKind::Client).mode, Require);
 }

@@ -30,10 +30,14 @@ pub(super) struct Authority {
 }
 
 impl Authority {
+    pub fn is_in(folder: &Path) -> bool {
+        folder.join(CERTIFICATE).exists() || folder.join(KEY).exists()
+    }
+
     /// Reads the authority in `folder`, or makes one.
     pub fn open(folder: &Path) -> Result<Self, Failure> {
         let (file, key_file) = (folder.join(CERTIFICATE), folder.join(KEY));
-        let is_new = !file.exists() && !key_file.exists();
+        let is_new = !Self::is_in(folder);
         if is_new {
             let key = KeyPair::generate()?;
             write(&key_file, &key.serialize_pem(), PRIVATE)?;

@@ -43,7 +43,7 @@ pub struct CreateArgs {
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     /// Make Milvus' certificate anew, with these further names; without this option only a missing one is made
-    #[arg(long, value_name = "NAMES", num_args = 0..=1, default_missing_value = MILVUS)]
+    #[arg(long, value_name = "NAMES", num_args = 0..=1, require_equals = true, default_missing_value = MILVUS)]
     milvus: Option<Names>,
     /// Also make a certificate for this client; repeat the option for several
     #[arg(long, value_name = "NAME")]
@@ -91,7 +91,7 @@ impl CreateArgs {
         let mut holders: Vec<Holder> = self.nodes.iter().map(node).collect();
         let further = self.milvus.iter().flat_map(|names| names.0.clone());
         let milvus = self.holder(MILVUS, std::iter::once(MILVUS.to_owned()).chain(further).collect(), true);
-        if self.milvus.is_some() || !milvus.certificate.exists() {
+        if self.milvus.is_some() || !Authority::is_in(&self.dir) || !milvus.certificate.exists() {
             holders.push(milvus);
         }
         holders.extend(self.client.iter().map(|names| self.holder("client", names.0.clone(), false)));

@@ -134,7 +134,7 @@ fn digits_are_text_and_empty_values_are_unset() {
     let config = load(&yaml, &[], &[]).unwrap();
     assert_eq!(config.cluster_secret(), digits);
     assert_eq!(config.security.default_root_password.expose(), "123456789");
-    assert_eq!(config.tls, Tls::default());
+    assert_eq!(config.tls, crate::config::Tls::default());
     let wire = config.object_storage.to_wire();
     let texts = [wire.region, wire.root_path, wire.bucket_name, wire.secret_access_key, wire.ssl_tls_min_version];
     assert_eq!(texts, ["", "files", "20250101", "12345678", "1.2"]);

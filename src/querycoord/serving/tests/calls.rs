@@ -230,7 +230,7 @@ async fn a_hung_streaming_node_does_not_keep_analyzers_from_their_verdict() {
     let check = async |params: &str, seconds| {
         let call = call(Duration::from_secs(seconds));
         let infos = vec![AnalyzerInfo { params: params.into(), ..Default::default() }];
-        let verdict = crate::validate_analyzers(&metastore, "by-dev", &call, infos).await;
+        let verdict = crate::validate_analyzers(&metastore, &"by-dev".into(), &call, infos).await;
         assert!(Instant::now() < call.deadline, "no time is left for the change");
         verdict
     };
