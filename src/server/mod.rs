@@ -136,10 +136,7 @@ pub async fn run(
     let (stop_peers, peers_stop) = shutdown::channel();
     let ingress = |side| IngressLayer { ingress: node.ingress.clone(), side };
     let (health, health_task) = services::health(&node);
-    let mut components = JoinSet::new();
-    for component in &node.components {
-        components.spawn(component.serve(calls_stop.clone()));
-    }
+    let mut components: JoinSet<_> = node.components.iter().map(|part| part.serve(calls_stop.clone())).collect();
 
     let client = services::client(&node, health.clone())?;
     // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.

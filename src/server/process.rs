@@ -11,7 +11,7 @@ use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
-use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources, Unlocated};
+use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
 use roost_core::pb::admin;
 use roost_core::process::{boot_id, manuals, shutdown, supervisor, telemetry};
 use roost_core::services::Services;
@@ -55,8 +55,6 @@ pub(super) enum Error {
     Tls(#[from] TlsError),
     #[error("cannot listen for signals: {0}")]
     Signals(std::io::Error),
-    #[error(transparent)]
-    Unlocated(#[from] Unlocated),
     /// The running node has found that its disk cannot be used.
     #[error(transparent)]
     Disk(super::Error),
@@ -71,7 +69,7 @@ impl Error {
 
     fn exit_code(&self) -> u8 {
         match self {
-            Error::Config(_) | Error::Tls(_) | Error::Unlocated(_) => EXIT_CONFIG,
+            Error::Config(_) | Error::Tls(_) => EXIT_CONFIG,
             Error::Disk(_) => EXIT_DISK,
             Error::Start(error) if error.is_disk_unusable() => EXIT_DISK,
             _ => 1,
@@ -123,6 +121,9 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     }
     match outcome {
         Ok(()) | Err(Error::Stopped) => ExitCode::SUCCESS,
+        Err(error) if config.joins() && error.exit_code() == EXIT_DISK => {
+            complain(&format_args!("{error}. With cluster.join, a start on an empty directory is enough"), EXIT_DISK)
+        }
         Err(error) => complain(&error, error.exit_code()),
     }
 }
@@ -188,7 +189,6 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let keyring = Keyring::of(config);
     tokio::spawn(keyring.clone().follow());
     let mut startup = Startup::begin(config, listeners, shutdown.clone());
-    supervisor::notify("READY=1");
     let own = startup.locate(config).await?;
     let mut background = JoinSet::new();
     background.spawn(tls.clone().warn_of_refusal(own.peer.clone()));
@@ -201,7 +201,7 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let operated =
         Arc::new(HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone()));
     let node = Node::new(services, config, EtcdSettings::of(config, &keyring), operated.clone(), base)?;
-    let listeners = startup.finish(&config.listen, &tls).await?;
+    let listeners = startup.finish(&host, &config.listen, &tls).await?;
     tracing::info!(
         node = host.node_id(),
         name = config.node_name(),

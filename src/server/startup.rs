@@ -3,7 +3,7 @@
 //! Meanwhile it answers probes and peers. A joining node keeps its other ports closed, so that clients which still have
 //! its address go to another node at once.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use axum::Router;
@@ -11,8 +11,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
-use roost_core::cluster::replica::log_when_removed;
-use roost_core::config::{Config, Listen, Unlocated};
+use roost_core::config::{Config, Listen};
 use roost_core::process::shutdown::Shutdown;
 use roost_core::process::supervisor;
 use roost_core::state::Roost;
@@ -25,7 +24,7 @@ use roost_raft::network::{AppendService, Dial, demux};
 use roost_raft::types::Member;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::{JoinSet, block_in_place};
+use tokio::task::block_in_place;
 use tonic::Status;
 use tonic::service::Routes;
 
@@ -46,6 +45,7 @@ pub(super) struct Startup {
     peer: Listener,
     peer_server: Option<Interim>,
     shutdown: Shutdown,
+    started: Once,
     _probes: Interim,
 }
 
@@ -61,15 +61,19 @@ impl Startup {
         tokio::spawn(
             axum::serve(http.clone().for_axum(), router).with_graceful_shutdown(dropped.map(drop)).into_future(),
         );
-        Startup { reason, for_callers, http, peer, peer_server: None, shutdown, _probes: probes }
+        Startup { reason, for_callers, http, peer, peer_server: None, shutdown, started: Once::new(), _probes: probes }
     }
 
-    /// Stops the interim servers, and returns all listeners.
-    pub async fn finish(self, listen: &Listen, tls: &Links) -> Result<Listeners, Error> {
-        let (client, internal) = match self.for_callers {
+    /// Waits for the vote of a joining node. Then stops the interim servers, and returns all listeners.
+    pub async fn finish(mut self, host: &Host<Roost>, listen: &Listen, tls: &Links) -> Result<Listeners, Error> {
+        if self.peer_server.is_some() {
+            self.beside(host, host.await_vote(|why| self.waits(why))).await?.map_err(StartError::Io)?;
+        }
+        let (client, internal) = match self.for_callers.take() {
             Some(open) => open,
             None => (bind("client", listen.client).await?, bind("internal", listen.internal).await?),
         };
+        self.report_started();
         Ok(Listeners { client, internal, peer: self.peer, http: self.http }.secured(tls))
     }
 
@@ -87,9 +91,10 @@ impl Startup {
             settings.node_id = self.find_id(&settings, profile, dial.clone()).await?;
         }
         let host = Host::start_with(settings, dial, Roost).await?;
-        if let Err(error) = self.catch_up(&host).await {
-            host.stop().await;
-            return Err(error);
+        // The state includes settings that the components start with.
+        if host.is_joining().map_err(StartError::Io)? {
+            self.serve_peers(raft_services(&host), host.runtime());
+            self.beside(&host, host.catch_up(|why| self.waits(why))).await?;
         }
         Ok(host)
     }
@@ -99,8 +104,8 @@ impl Startup {
         loop {
             match block_in_place(|| config.locate()) {
                 Ok(own) => return Ok(member(&own)),
-                Err(passing @ Unlocated::Unresolved(..)) => self.waits(&passing.to_string()),
-                Err(error) => return Err(error.into()),
+                // The machine may not have its address yet, or DNS its name.
+                Err(why) => self.waits(&why.to_string()),
             }
             self.unless_stopped(tokio::time::sleep(RESOLVE_PAUSE)).await?;
         }
@@ -122,23 +127,24 @@ impl Startup {
         Ok(joined.map_err(StartError::Io)?)
     }
 
-    /// Waits until a joining node has the cluster's state, which includes settings that its components start with.
-    async fn catch_up(&mut self, host: &Arc<Host<Roost>>) -> Result<(), Error> {
-        if !host.is_joining().map_err(StartError::Io)? {
-            return Ok(());
-        }
-        self.serve_peers(raft_services(host), host.runtime());
-        self.waits("this node needs the cluster's state and its vote from a leader");
+    /// Waits for `work`. If the host fails first or the process must stop, stops the host.
+    async fn beside<T>(&self, host: &Host<Roost>, work: impl Future<Output = T>) -> Result<T, Error> {
         let mut failure = host.failure();
-        let mut logging = JoinSet::new();
-        logging.spawn(log_when_removed(host.clone()));
-        logging.spawn_on(host.log_contacts(), host.runtime());
-        tokio::select! {
-            caught_up = self.unless_stopped(host.catch_up()) => Ok(caught_up?.map_err(StartError::Io)?),
+        let outcome = tokio::select! {
+            done = self.unless_stopped(work) => done,
             Ok(why) = failure.wait_for(Option::is_some) => {
                 Err(Error::of_running(host, super::Error::Fatal(why.clone().unwrap_or_default())))
             }
+        };
+        if outcome.is_err() {
+            host.stop().await;
         }
+        outcome
+    }
+
+    /// A supervisor must wait for the disk, so that nodes can be restarted in turn, but not for other nodes.
+    fn report_started(&self) {
+        self.started.call_once(|| supervisor::notify("READY=1"));
     }
 
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
@@ -153,6 +159,7 @@ impl Startup {
     }
 
     fn waits(&self, why: &str) {
+        self.report_started();
         let mut reason = self.reason.lock();
         if *reason != why {
             tracing::info!(why, "waiting to join");

@@ -13,6 +13,7 @@ use crate::join::{Applicant, Founders, JoinService, Seat, Standing, disk};
 use crate::machine::Machine;
 use crate::network::proto::join_server::JoinServer;
 use crate::system::{self, ENROLMENT_SINCE, SystemCommand, SystemReply};
+use crate::types::{Member, NodeId};
 
 /// How long a node waits for its leader to be confirmed.
 pub(super) const QUORUM_WAIT: Duration = Duration::from_secs(2);
@@ -44,7 +45,8 @@ impl<M: Machine> Party for HostCore<M> {
         let founders = disk::founders(self.shared.engine.as_ref()).map_err(|error| error.to_string())?;
         let leader = self.leadership.borrow().leader;
         let leader = leader.and_then(|leader| self.member(leader)).map(|member| member.peer);
-        Ok(Standing::Member { seat: Seat { cluster, node: self.node_id(), founders }, leader })
+        let can_serve = self.has_ticket().is_ok_and(|has_ticket| !has_ticket);
+        Ok(Standing::Member { seat: Seat { cluster, node: self.node_id(), founders }, leader, can_serve })
     }
 
     fn promise(&self, _: &Founders) -> Result<(), String> {
@@ -69,8 +71,8 @@ impl<M: Machine> HostCore<M> {
         let node = roster.id_for(applicant.disk).ok_or("the highest node id is taken")?;
         let seat = Seat { cluster: self.cluster_id().ok_or(NO_QUORUM)?, node, founders: Founders::default() };
         let member = &applicant.profile.member;
-        if let Some(known) = roster.members.get(&node) {
-            return self.check_unused(&roster, &seat, known == member).map(|()| seat);
+        if roster.members.contains_key(&node) {
+            return self.readmit(&roster, node, member).await.map(|()| seat);
         }
         self.check_applicant(applicant).await?;
         let enrolment = roster.enrolment(&applicant.profile, is_invited)?;
@@ -84,12 +86,26 @@ impl<M: Machine> HostCore<M> {
         Ok(seat)
     }
 
-    /// A node may have missed the answer to its admission. But if its id votes, this is an early copy of a disk.
-    fn check_unused(&self, roster: &Roster, seat: &Seat, is_in_place: bool) -> Result<(), String> {
-        if is_in_place && !roster.voters.contains(&seat.node) {
-            return Ok(());
+    /// A node asks again if it has missed the answer, or if no entries reach it, as after a change of its address.
+    async fn readmit(&self, roster: &Roster, node: NodeId, member: &Member) -> Result<(), String> {
+        let runs = self.ask_can_serve(node, member).await.is_some();
+        // An early copy of a voter's disk lacks its votes.
+        if !runs && roster.voters.contains(&node) {
+            return Err(format!(
+                "this disk is that of the voter {node}, which does not answer at {member}; correct the address, or \
+                 empty node.data_dir"
+            ));
         }
-        Err(format!("this disk was admitted before, as node {}; empty node.data_dir and start again", seat.node))
+        if runs && roster.members.get(&node) != Some(member) {
+            self.move_member(node, member.clone()).await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` unless this node of this cluster answers at that address.
+    pub(super) async fn ask_can_serve(&self, node: NodeId, at: &Member) -> Option<bool> {
+        let Ok(Standing::Member { seat, can_serve, .. }) = self.joins.describe(&at.peer).await else { return None };
+        (seat.node == node && Some(seat.cluster) == self.cluster_id()).then_some(can_serve)
     }
 
     async fn check_applicant(&self, applicant: &Applicant) -> Result<(), String> {
@@ -106,6 +122,9 @@ impl<M: Machine> HostCore<M> {
         let peer = &applicant.profile.member.peer;
         let why = match self.joins.describe(peer).await {
             Ok(Standing::Empty(found)) if found.disk == applicant.disk => return Ok(()),
+            Ok(Standing::Member { seat, .. }) if self.member(seat.node).is_none() => {
+                return Err(format!("node {} at {peer} is no longer a member; empty its node.data_dir", seat.node));
+            }
             Ok(_) => "another node answers there".to_owned(),
             Err(why) => why,
         };
@@ -140,6 +159,6 @@ impl<M: Machine> HostCore<M> {
 }
 
 /// Returns the command that binds an id to a disk.
-pub(super) fn announcement(node: u64, applicant: &Applicant) -> SystemCommand {
+pub(super) fn announcement(node: NodeId, applicant: &Applicant) -> SystemCommand {
     SystemCommand::Announce { node, incarnation: applicant.disk, apply_version: applicant.apply_version }
 }

@@ -9,12 +9,14 @@ use tokio::time::Instant;
 
 use super::admit::QUORUM_WAIT;
 use super::start::HostCore;
-use crate::join::{Profile, Standing, disk};
+use crate::join::{Applicant, Profile, Standing, disk};
 use crate::machine::Machine;
 use crate::offload::blocking;
 use crate::system::{self, ENROLMENT_SINCE, Enrolment, SystemCommand};
 
 const PAUSE: Duration = Duration::from_millis(300);
+/// Longer than an election takes.
+const REAPPLY_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let Some(profile) = &core.config.profile else { return };
@@ -29,19 +31,52 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 }
 
 impl<M: Machine> HostCore<M> {
-    /// Whether this node came with an empty disk by a list of addresses, and has never had the cluster's state.
+    /// Whether this node came with an empty disk by a list of addresses, and still lacks the state or its vote.
     pub fn is_joining(&self) -> io::Result<bool> {
-        let has_list = self.config.profile.as_ref().is_some_and(|profile| !profile.list.is_empty());
-        Ok(has_list && disk::has_ticket(self.shared.engine.as_ref())?)
+        Ok(self.has_ticket()? || (self.enrolment()?.awaits_vote && !self.voters().contains(&self.node_id())))
     }
 
-    /// Waits until this node has applied all that is committed, and has its vote. That ends its joining.
-    pub async fn catch_up(&self) -> io::Result<()> {
-        while !self.is_current().await || self.enrolment()?.awaits_vote {
+    pub(super) fn has_ticket(&self) -> io::Result<bool> {
+        disk::has_ticket(self.shared.engine.as_ref())
+    }
+
+    /// Waits until this node has applied all that is committed. `waits` gets the reasons.
+    pub async fn catch_up(&self, waits: impl Fn(&str)) {
+        const COPYING: &str = "this node needs the cluster's state from the leader";
+        waits(COPYING);
+        let mut asked_at = Instant::now();
+        while !self.is_current().await {
+            if asked_at.elapsed() >= REAPPLY_AFTER {
+                waits(self.reapply().await.err().as_deref().unwrap_or(COPYING));
+                asked_at = Instant::now();
+            }
             tokio::time::sleep(self.retry_pause).await;
         }
+    }
+
+    /// Tells the leader where this node is now. The answer says if its wait is in vain.
+    async fn reapply(&self) -> Result<(), String> {
+        let Some(profile) = self.config.profile.clone() else { return Ok(()) };
+        let answers = join_all(profile.list.iter().map(|address| self.joins.describe(address))).await;
+        let leaders = answers.into_iter().filter_map(|answer| match answer {
+            Ok(Standing::Member { leader, .. }) => leader,
+            _ => None,
+        });
+        let leaders = leaders.collect();
+        let apply_version = self.config.offered_version::<M>();
+        let own = Applicant { profile, disk: self.identity.incarnation, apply_version, promised: None };
+        self.joins.apply(&own, &leaders).await.map(drop)
+    }
+
+    /// Lets the leader make this node a voter, and waits for that. Call it once nothing can keep the node from serving.
+    pub async fn await_vote(&self, waits: impl Fn(&str)) -> io::Result<()> {
         let engine = self.shared.engine.clone();
-        blocking(move || disk::delete_ticket(engine.as_ref())).await
+        blocking(move || disk::delete_ticket(engine.as_ref())).await?;
+        while self.enrolment()?.awaits_vote {
+            waits("this node has the state, and the leader gives it a vote unless a member of its name is alive");
+            tokio::time::sleep(self.retry_pause).await;
+        }
+        Ok(())
     }
 
     fn enrolment(&self) -> io::Result<Enrolment> {

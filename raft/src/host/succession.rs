@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::admit::announcement;
 use super::start::HostCore;
+use crate::join::Founders;
 use crate::join::admission::Roster;
-use crate::join::{Founders, Standing};
 use crate::machine::Machine;
 use crate::system::{Enrolment, SystemCommand};
 use crate::types::NodeId;
@@ -74,7 +74,12 @@ impl<M: Machine> HostCore<M> {
                 Enrolment { awaits_vote: false, replaces: &enrolment.replaces - &former, ..enrolment.clone() };
             return self.record(&SystemCommand::Enrol { node, enrolment }).await;
         }
-        self.check_caught_up(node)?;
+        let is_back = |id: &NodeId| self.silence(*id) < self.config.lease() || *id == self.node_id();
+        if former.iter().any(is_back) && self.check_silent(node).await.is_ok() {
+            tracing::info!(node, "removing a silent learner, because the member that it was to replace is back");
+            return self.remove(node, false).await.map(drop).map_err(|error| error.to_string());
+        }
+        self.check_caught_up(node).await?;
         for id in &former {
             self.check_silent(*id).await?;
         }
@@ -90,21 +95,20 @@ impl<M: Machine> HostCore<M> {
         Ok(())
     }
 
-    fn check_caught_up(&self, node: NodeId) -> Result<(), String> {
+    async fn check_caught_up(&self, node: NodeId) -> Result<(), String> {
+        let member = self.member(node).ok_or("it was removed")?;
+        let can_serve = self.ask_can_serve(node, &member).await == Some(true);
         let status = self.status().map_err(|error| error.to_string())?;
         let lag = status.members.iter().find(|member| member.id == node).and_then(|member| member.lag_entries);
         let is_close = lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && self.silence(node) < self.config.lease();
-        if is_close { Ok(()) } else { Err("it has not caught up".to_owned()) }
+        if can_serve && is_close { Ok(()) } else { Err("it has not caught up".to_owned()) }
     }
 
     /// Fails unless the member has been silent for long enough to be replaced.
     pub(super) async fn check_silent(&self, node: NodeId) -> Result<(), String> {
         let Some(member) = self.member(node) else { return Ok(()) };
         // A member may run and take no entries, as with a full disk.
-        let answers = matches!(
-            self.joins.describe(&member.peer).await,
-            Ok(Standing::Member { seat, .. }) if seat.node == node && Some(seat.cluster) == self.cluster_id()
-        );
+        let answers = self.ask_can_serve(node, &member).await.is_some();
         if answers || node == self.node_id() {
             self.heard.lock().at.insert(node, Instant::now());
             return Err(format!(

@@ -1,5 +1,6 @@
 //! Both sides of the service `Join`. Its calls carry only the secret, because one side has no id yet.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use serde::de::DeserializeOwned;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::admission::NO_QUORUM;
 use super::{Applicant, Founders, Seat, Standing};
 use crate::codec;
 use crate::host::innermost_cause;
@@ -87,8 +89,22 @@ impl Caller {
         answer(CHANGE_TIMEOUT, client.promise(request)).await?
     }
 
+    /// Asks each possible leader for admission.
+    pub async fn apply(&self, own: &Applicant, leaders: &BTreeSet<String>) -> Result<Seat, String> {
+        let mut refusal = None;
+        for leader in leaders {
+            match self.admit(leader, own).await {
+                Ok(Ok(seat)) => return Ok(seat),
+                Ok(Err(why)) if why == NO_QUORUM => {}
+                Ok(Err(why)) => refusal = Some(why),
+                Err(why) => refusal = refusal.or(Some(format!("{NO_QUORUM} (its last leader, {leader}: {why})"))),
+            }
+        }
+        Err(refusal.unwrap_or_else(|| NO_QUORUM.to_owned()))
+    }
+
     /// The outer error says why there is no answer, and the inner one is a refusal.
-    pub async fn admit(&self, address: &str, applicant: &Applicant) -> Result<Result<Seat, String>, String> {
+    async fn admit(&self, address: &str, applicant: &Applicant) -> Result<Result<Seat, String>, String> {
         let (mut client, request) = self.prepare(address, applicant)?;
         answer(CHANGE_TIMEOUT, client.admit(request)).await
     }

@@ -13,7 +13,7 @@ use crate::storage::marker::{ClusterId, FORMAT, Marker, Refused};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::types::NodeId;
 
-/// The incarnation and the promise. The row exists until the node has caught up for the first time.
+/// The incarnation and the promise. The row exists until the node can serve for the first time.
 const TICKET: &[u8] = b"join/ticket";
 const FOUNDERS: &[u8] = b"join/founders";
 

@@ -63,7 +63,7 @@ impl Applicant {
         let mut clusters = BTreeSet::new();
         let mut leaders = BTreeSet::new();
         for answer in answers {
-            let Ok(Standing::Member { seat, leader }) = answer else { continue };
+            let Ok(Standing::Member { seat, leader, .. }) = answer else { continue };
             if self.seat_among(&seat.founders).is_some() {
                 return Step::Follow(seat.founders.clone());
             }

@@ -61,5 +61,7 @@ pub(crate) enum Standing {
     Member {
         seat: Seat,
         leader: Option<String>,
+        /// It has the state, and has found its configuration usable with it.
+        can_serve: bool,
     },
 }

@@ -1,6 +1,5 @@
 //! A node with an empty disk, until it has an id. It runs no Raft, so it can neither vote nor acknowledge an entry.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +75,7 @@ impl Newcomer {
         match own.next_step(&answers) {
             Step::Wait(why) => Err(why),
             Step::Follow(founders) => Ok(Offer::Founder(founders)),
-            Step::Apply(leaders) => self.apply(&own, &leaders).await.map(Offer::Admitted),
+            Step::Apply(leaders) => self.caller.apply(&own, &leaders).await.map(Offer::Admitted),
             Step::Propose(founders) => {
                 try_join_all(founders.0.iter().map(|founder| self.ask_promise(founder, &founders))).await?;
                 Ok(Offer::Founder(founders))
@@ -90,19 +89,6 @@ impl Newcomer {
         // Each disk promises only once, so two addresses that lead to one node cannot both succeed.
         let promised = self.caller.promise(&member.peer, founders).await;
         promised.map_err(|why| format!("{name} does not agree at its advertised address {member}: {why}"))
-    }
-
-    async fn apply(&self, own: &Applicant, leaders: &BTreeSet<String>) -> Result<Seat, String> {
-        let mut refusal = None;
-        for leader in leaders {
-            match self.caller.admit(leader, own).await {
-                Ok(Ok(seat)) => return Ok(seat),
-                Ok(Err(why)) if why == NO_QUORUM => {}
-                Ok(Err(why)) => refusal = Some(why),
-                Err(why) => refusal = refusal.or(Some(format!("{NO_QUORUM} (its last leader, {leader}: {why})"))),
-            }
-        }
-        Err(refusal.unwrap_or_else(|| NO_QUORUM.to_owned()))
     }
 
     /// Returns `None` if a later promise forbids it.

@@ -76,7 +76,7 @@ impl World {
                 let asked = &self.nodes[self.listed[answers.len()]];
                 answers.push(match asked.seat.clone() {
                     _ if is_lost => Err("lost".into()),
-                    Some(seat) => Ok(Standing::Member { seat, leader: None }),
+                    Some(seat) => Ok(Standing::Member { seat, leader: None, can_serve: true }),
                     None => Ok(Standing::Empty(asked.own.clone())),
                 });
                 self.nodes[at].phase = Phase::Asking(answers);

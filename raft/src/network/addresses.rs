@@ -51,6 +51,11 @@ impl AddressBook {
         addresses.truncate(FORMER_MAX);
     }
 
+    /// Forgets former members, whose addresses may have passed to their successors.
+    pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.known.write().nodes.retain(|node, _| is_member(*node));
+    }
+
     pub(super) fn configure(&self, node: NodeId, address: &str) {
         self.known.write().configured.insert(node, address.to_owned());
     }
@@ -153,5 +158,10 @@ mod tests {
         dialled.write().clear();
         assert!(dial("old".into()).await.is_err());
         assert_eq!(*dialled.read(), ["old"]);
+        // Its successor at that address moves on.
+        book.learn(5, "old");
+        book.retain(|node| node == 5);
+        book.learn(5, "new");
+        assert_eq!(book.of("old"), ["new"]);
     }
 }

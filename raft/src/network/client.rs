@@ -92,6 +92,7 @@ impl Transport {
     /// leader is known, so that the membership's addresses work for a majority.
     pub fn follow(&self, members: &[(NodeId, Member)], settled: bool) {
         members.iter().for_each(|(id, member)| self.addresses.learn(*id, &member.peer));
+        self.addresses.retain(|node| members.iter().any(|(id, _)| *id == node));
         let kept = match settled && self.addresses.settle() {
             // Some connections may lead to a node that has taken a configured address.
             true => Vec::new(),

@@ -13,7 +13,6 @@ const NAME_BYTES_MAX: usize = 253;
 /// Why a node does not know the addresses at which others reach it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unlocated {
-    /// This may pass.
     #[error("cannot tell whether {0} of cluster.join is this node ({1}); advertise.host would say it")]
     Unresolved(HostPort, io::Error),
     #[error("advertise.host: must be set, because {0} entries of cluster.join lead to listen.peer on this machine")]

@@ -93,3 +93,25 @@ async fn a_namesake_waits_while_the_member_lives() {
     cluster.restart(4);
     assert_eq!(voters(&cluster, &[1, 2, 4]).await, [1, 2, 4]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_goes_if_the_old_disk_returns_and_is_found_if_it_moves() {
+    let mut cluster = founded().await;
+    let (disk, old_disk) = (cluster.node(3).data_dir(), cluster.home().join("old"));
+    cluster.node(3).kill();
+    fs::rename(&disk, &old_disk).unwrap();
+    start_with_failpoint(&mut cluster, 3, "join-before-seat");
+    aborts(&mut cluster, 3).await;
+    wipe(&mut cluster, 3);
+    fs::rename(&old_disk, &disk).unwrap();
+    cluster.node(3).start();
+    assert_eq!(voters(&cluster, &ALL).await, ALL);
+
+    cluster.configure_join(4, &ALL);
+    start_with_failpoint(&mut cluster, 4, "join-before-seat");
+    aborts(&mut cluster, 4).await;
+    cluster.configure_join(5, &ALL);
+    fs::rename(cluster.node(4).data_dir(), cluster.node(5).data_dir()).unwrap();
+    cluster.node(5).start();
+    assert_eq!(voters(&cluster, &[1, 2, 3, 5]).await, [1, 2, 3, 5]);
+}
