@@ -31,7 +31,7 @@ async fn commands_name_an_outage_within_their_timeout() {
     cluster.node(leader).pause();
     let began = Instant::now();
     let lines = ["status", "health", "backup now", "event list --follow", "log tail --follow", "leader transfer"];
-    for ran in join_all(lines.map(|line| run(line))).await {
+    for ran in join_all(lines.map(run)).await {
         ran.refused(3, "no answer in time");
     }
     assert!(began.elapsed() < Duration::from_secs(8), "the default timeout is 10 s");

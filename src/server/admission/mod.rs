@@ -22,7 +22,7 @@ use super::ingress::Denials;
 pub use lobby::{Lobby, Ticket};
 pub use logins::{Logins, OpenCall};
 pub use management::ManagementGuard;
-pub use operators::OperatorLayer;
+pub use operators::{OperatorLayer, deduct_wait};
 
 /// Path prefixes of the calls that Milvus' processes make to their coordinators. All other calls on the internal
 /// listener are Roost's own.

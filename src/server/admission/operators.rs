@@ -5,11 +5,12 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use futures::future::{BoxFuture, Either};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use roost_core::access::{Credential, Operator, OperatorGuard};
-use roost_core::cluster::call::OPERATOR_PREFIX;
+use roost_core::cluster::call::{OPERATOR_PREFIX, time_asked};
 use roost_core::cluster::peers::OPERATOR_LOGIN;
 use roost_core::cluster::replica::Replica;
 use roost_core::rpc::{Proof, local, source};
@@ -42,10 +43,23 @@ impl OperatorLayer {
         let malformed = || Status::unauthenticated(format!("{OPERATOR_LOGIN} must be: Basic base64(NAME:PASSWORD)"));
         let uri = request.uri().clone();
         let source = source(request);
+        let began = Instant::now();
         let operator = self.log_in(&shown.ok_or_else(malformed)?, source, uri.path()).await?;
+        deduct_wait(request.headers_mut(), began);
         request.extensions_mut().insert(operator);
         request.extensions_mut().insert(Proof::Password);
         Ok(())
+    }
+}
+
+/// Shortens a call's timeout by the time since `began`. The ingress counts from its own start, and would answer too
+/// late.
+pub fn deduct_wait(headers: &mut HeaderMap, began: Instant) {
+    let Some(asked) = time_asked(headers) else { return };
+    // gRPC allows eight digits.
+    let left_ms = asked.saturating_sub(began.elapsed()).as_millis().clamp(1, 99_999_999);
+    if let Ok(value) = format!("{left_ms}m").try_into() {
+        headers.insert("grpc-timeout", value);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Holds operators to their roles, on the internal listener and behind the routes of `/management`.
 
+use std::time::Instant;
+
 use http::{Request, Response};
 use roost_core::access::Operator;
 use roost_core::state::operator::Role;
@@ -10,6 +12,7 @@ use super::audit::Audited;
 use super::dispatch::Ingress;
 use super::methods::Route;
 use super::until_shutdown::UntilShutdown;
+use crate::server::admission::deduct_wait;
 
 /// Health and reflection, which have no rows.
 const OF_GRPC: &str = "/grpc.";
@@ -22,14 +25,16 @@ impl Ingress {
             return operator.require(needed, "a method that this node does not know").map(|()| request);
         };
         let call = self.stamp(&request, method);
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
         if let Err(refusal) = operator.require(method.role, name) {
             self.audit.denied(Audited { method, call: &call, parts: &parts, body: &[] }, None, &refusal);
             return Err(refusal);
         }
         if method.route != Route::Here {
+            let began = Instant::now();
             operator.confirm(call.deadline).await?;
+            deduct_wait(&mut parts.headers, began);
         }
         Ok(Request::from_parts(parts, body))
     }

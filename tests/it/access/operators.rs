@@ -109,8 +109,10 @@ async fn all_nodes_know_an_operator_at_once_and_without_a_quorum() {
     by(&cluster, 1, "ada", "operator remove olga").await.ok();
     by(&cluster, 2, "olga", "member list").await.refused(1, "name or password is wrong");
 
+    by(&cluster, 2, "ada", "leader transfer 2").await.ok();
     cluster.node(1).kill();
     cluster.node(3).kill();
     by(&cluster, 2, "vera", "cluster status").await.ok();
+    by(&cluster, 2, "vera", "health --timeout 2s").await.refused(4, "no leader");
     assert!(by(&cluster, 2, "ada", "snapshot save state").await.ok().stderr.contains("reached no quorum"));
 }
