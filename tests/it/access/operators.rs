@@ -112,6 +112,7 @@ async fn all_nodes_know_an_operator_at_once_and_without_a_quorum() {
     by(&cluster, 2, "ada", "leader transfer 2").await.ok();
     cluster.node(1).kill();
     cluster.node(3).kill();
+    soon("the lease ends", async || (get(&cluster.at(2).http, "/readyz").await.0 == 503).then_some(())).await;
     by(&cluster, 2, "vera", "cluster status").await.ok();
     by(&cluster, 2, "vera", "health --timeout 2s").await.refused(4, "no leader");
     assert!(by(&cluster, 2, "ada", "snapshot save state").await.ok().stderr.contains("reached no quorum"));
