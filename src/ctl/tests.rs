@@ -190,7 +190,7 @@ fn wrong_usage_is_refused() {
         "partition create c",
         "completion klingon",
         "import etcd --prefix by-dev",
-        "import etcd --endpoints https://a:1 --prefix by-dev",
+        "import etcd --endpoints ftp://a:1 --prefix by-dev",
         "export etcd --endpoints a:1 --prefix p --user u",
         "import milvus",
         "import milvus --etcd a:1 --snapshot f",

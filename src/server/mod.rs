@@ -174,10 +174,7 @@ pub async fn run(
     let tasks = tokio::spawn(migration::run_tasks(&node));
 
     let outcome = tokio::select! {
-        reason = shutdown.requested() => {
-            tracing::info!(reason, "shutting down");
-            Ok(())
-        }
+        () = stop_requested(shutdown) => Ok(()),
         why = replica.failed() => Err(Error::Fatal(why)),
     };
     supervisor::notify("STOPPING=1");
@@ -197,6 +194,12 @@ pub async fn run(
         task.abort();
     }
     outcome
+}
+
+async fn stop_requested(shutdown: &Shutdown) {
+    let reason = shutdown.requested().await;
+    tracing::info!(reason, "shutting down");
+    roost_core::process::telemetry::stopping();
 }
 
 /// Returns a server with the settings that all gRPC listeners share.

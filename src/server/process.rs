@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
+use futures::FutureExt;
 use roost_core::VERSION;
 use roost_core::admin::{HostNode, moved};
 use roost_core::cluster::data_dir;
@@ -217,7 +218,9 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     );
     background.spawn(reloads.run(node.settings.clone()));
     background.spawn(log_when_removed(host.clone()));
-    background.spawn_on(host.log_contacts(), host.runtime());
+    let contacts = background.spawn_on(host.log_contacts(), host.runtime());
+    // The peers may be stopping too, which is no outage.
+    background.spawn(super::stopped(&shutdown).map(move |()| contacts.abort()));
     let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
     background.spawn(check_own_addresses(config.listen.clone(), address.clone()));
     let fixed = config.cluster.initial_members.iter().map(|listed| &listed.peer);

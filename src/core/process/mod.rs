@@ -5,7 +5,7 @@ pub mod boot_id;
 pub mod host_stats;
 pub mod manuals;
 pub mod metrics;
-mod repeats;
+mod noise;
 pub mod shutdown;
 pub mod supervisor;
 pub mod telemetry;

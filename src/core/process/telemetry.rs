@@ -2,7 +2,8 @@
 //! only from the configuration, not from `RUST_LOG`.
 
 use std::io::{self, IsTerminal};
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use thiserror::Error;
 use tracing_subscriber::filter::{EnvFilter, ParseError};
@@ -10,7 +11,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-use super::repeats::Repeats;
+use super::noise::Noise;
 use crate::config::{Log, LogFormat};
 
 /// Log targets of released versions, and where their code is now.
@@ -41,6 +42,7 @@ type Reload = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
 /// Replaces the filter. Each statement caches whether it is disabled, so only enabled ones take the filter's lock.
 static RELOAD: OnceLock<Reload> = OnceLock::new();
+static IS_STOPPING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Logging could not be started or changed.
 #[derive(Debug, Error)]
@@ -65,13 +67,13 @@ pub fn init(log: &Log) -> Result<(), Error> {
             // Colours are for terminals, not for files.
             let builder = builder.with_ansi(io::stderr().is_terminal()).with_filter_reloading();
             let handle = builder.reload_handle();
-            builder.finish().with(Repeats::default()).try_init()?;
+            builder.finish().with(Noise::new(IS_STOPPING.clone())).try_init()?;
             Box::new(move |filter| handle.reload(filter))
         }
         LogFormat::Json => {
             let builder = builder.json().flatten_event(true).with_current_span(true).with_filter_reloading();
             let handle = builder.reload_handle();
-            builder.finish().with(Repeats::default()).try_init()?;
+            builder.finish().with(Noise::new(IS_STOPPING.clone())).try_init()?;
             Box::new(move |filter| handle.reload(filter))
         }
     };
@@ -83,6 +85,11 @@ pub fn init(log: &Log) -> Result<(), Error> {
 pub fn set_level(directives: &str) -> Result<(), Error> {
     let filter = filter(directives)?;
     Ok(RELOAD.get().map_or(Ok(()), |reload| reload(filter))?)
+}
+
+/// From now on, the work that this process gives up logs no warnings.
+pub fn stopping() {
+    IS_STOPPING.store(true, Ordering::Relaxed);
 }
 
 /// Parses tracing directives. One for `roost::MODULE` also holds in the crate that defines the module, and one for a

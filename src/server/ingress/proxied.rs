@@ -51,7 +51,7 @@ pub(super) async fn serve(
     let passing =
         ForwardedRequest { protocol: Protocol::Grpc, parts: &parts, begun, rest, repeatable, for_users: false };
     plane.pass(passing).await.unwrap_or_else(|rejection| match rejection {
-        // SDKs repeat a call after this status, as they do when they call a proxy that is down. Milvus' code would fail.
+        // SDKs repeat a call after this status, as at a proxy that is down, but not after Milvus' code.
         Rejection::Unavailable { detail } => tonic::Status::unavailable(detail).into_http(),
         rejection => method.refuse(&rejection),
     })

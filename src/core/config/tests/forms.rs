@@ -92,7 +92,7 @@ fn any_mix_of_forms_and_layers_gives_the_same_settings() {
 #[test]
 fn every_key_is_set_by_its_variable() {
     let member = "{id: 1, peer: 'a:1', client: 'a:2', internal: 'a:3'}";
-    let samples = ["77", "true", "false", "127.0.0.1:7", "10.0.0.0/8", "json", "local", "scorebased", member];
+    let samples = ["77", "true", "false", "127.0.0.1:7", "10.0.0.0/8", "json", "local", "scorebased", "prefer", member];
     let add = |layers: &mut Layers, key: &str, text: &str| {
         layers.add_variables(&environment(&[(&variable_of(key), text)]));
     };
@@ -117,7 +117,9 @@ fn every_key_is_set_by_its_variable() {
 
 #[test]
 fn every_secret_is_known() {
-    let settings = Config::dev(None).unwrap().settings();
+    let mut config = Config::dev(None).unwrap();
+    config.milvus.password.clone_from(&config.cluster.secret);
+    let settings = config.settings();
     let hidden: Vec<&String> = settings.keys().filter(|key| settings[*key] == "(secret)").collect();
     assert!(hidden.iter().all(|key| is_secret(key)), "{hidden:?}");
     assert_eq!(hidden.len(), SECRETS.len());
