@@ -17,7 +17,7 @@ use roost_core::pb::admin::{
 pub const STATUS_JSON: &str = "\
 JSON: {\"cluster_id\", \"asked_node\", \"leader\": id or null, \"term\", \"nodes\": [{
   \"member\": {\"id\", \"role\": voter|learner, \"address\": {\"peer\", \"client\", \"internal\"}, \"incarnation\",
-             \"matched_index\", \"lag_entries\"},
+             \"matched_index\", \"lag_entries\", \"name\"},
   \"reachable\": bool, \"error\": text or null, \"took_us\",
   \"status\": null or {\"state\": leader|follower|candidate|learner|uninitialized|shutdown|removed,
              \"removed\": since when and how to go on, or null, \"term\", \"leader\",

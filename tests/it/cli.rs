@@ -51,7 +51,7 @@ async fn every_command_prints_its_documented_json() {
     assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
     for node in status["nodes"].as_array().unwrap() {
         assert_keys(node, &["member", "reachable", "error", "took_us", "status"]);
-        assert_keys(&node["member"], &["id", "role", "address", "incarnation", "matched_index", "lag_entries"]);
+        assert_keys(&node["member"], &["id", "name", "role", "address", "incarnation", "matched_index", "lag_entries"]);
         assert_keys(&node["status"], &STATUS_KEYS);
         let leads = node["member"]["id"].as_u64() == Some(leader);
         assert_eq!(node["status"]["state"], if leads { "leader" } else { "follower" });
