@@ -239,7 +239,7 @@ async fn an_operator_moves_a_channel_and_its_history_records_the_move() {
     assert_eq!((plan["policy"].as_str(), plan["nodes"].as_array().unwrap().len()), (Some("vchannelFair"), 3));
     assert!(cluster.ctl(&["channel", "describe", &name]).await.ok().stdout.contains(&node));
     cluster.ctl(&["channel", "describe", "nonsense"]).await.refused(1, "there is no pchannel nonsense");
-    assert!(cluster.ctl(&["channel", "balance", "--no-wait"]).await.ok().stdout.contains("looked at"));
+    assert!(cluster.ctl(&["channel", "balance", "--no-wait"]).await.ok().stdout.contains("looks at all"));
     assert_invariants(&sim).await;
 }
 

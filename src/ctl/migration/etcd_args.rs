@@ -20,6 +20,8 @@ const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD
 
 /// The command has the option `--etcd` with the addresses.
 #[derive(clap::Args, Debug)]
+// clap leaves the group of a struct empty if that flattens another.
+#[group(args = ["etcd_user", "etcd_password_file", "etcd_cacert", "etcd_cert", "etcd_key"])]
 pub struct Login {
     /// User name for the etcd; its password is in ROOSTCTL_ETCD_PASSWORD or --etcd-password-file
     #[arg(long, value_name = "NAME")]

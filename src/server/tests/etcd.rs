@@ -218,7 +218,7 @@ async fn members_are_listed_and_changed_by_the_leader() {
     assert_eq!(listed[0].peer_ur_ls, [format!("http://{}", nodes[0].peer)]);
 
     let add = |url: &str| MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: false };
-    for bad in ["h:1", "https://h:1", "http://h", "http://a@h:1"] {
+    for bad in ["h:1", "ftp://h:1", "http://h", "http://a@h:1"] {
         let refused = client.member_add(add(bad)).await;
         assert_told(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
