@@ -75,6 +75,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     for message in ["SlowCall", "Phase"] {
         config.message_attribute(format!(".roost.calls.v1.{message}"), "#[derive(serde::Serialize)]");
     }
+    for message in ["ListFeaturesResponse", "Feature"] {
+        config.message_attribute(format!(".roost.session.v1.{message}"), "#[derive(serde::Serialize)]");
+    }
     config.message_attribute(".roost.settings.v1", "#[derive(serde::Serialize)]");
     config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
     for (message, optional) in PRINTED_DATA {

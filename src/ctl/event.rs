@@ -25,7 +25,7 @@ pub enum Command {
     #[command(after_help = JSON)]
     List {
         /// Only events of these kinds
-        #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = option::word(&KINDS))]
+        #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = option::word(KINDS))]
         kind: Vec<String>,
         /// Number of the newest events to show
         #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20, conflicts_with = "after")]

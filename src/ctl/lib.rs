@@ -47,6 +47,7 @@ mod member_replace;
 mod migration;
 mod node;
 mod node_config;
+mod node_features;
 mod operator;
 mod option;
 mod output;

@@ -1,4 +1,4 @@
-//! `roostctl node list|describe|drain|freeze|recoveries`.
+//! `roostctl node list|describe|drain|freeze|recoveries|features`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,9 @@ use super::session::Secured;
 use roost_core::limits;
 use roost_core::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
 use roost_core::pb::session::session_client::SessionClient;
-use roost_core::pb::session::{DrainRequest, FreezeRequest, ListRequest, ListResponse, LoadReport, Resources, Worker};
+use roost_core::pb::session::{
+    DrainRequest, FreezeRequest, ListFeaturesRequest, ListRequest, ListResponse, LoadReport, Resources, Worker,
+};
 use roost_core::pb::store::WorkerRole;
 use roost_core::state::worker::role_name;
 
@@ -72,6 +74,9 @@ pub enum Command {
     /// Show how failed and draining query nodes are replaced
     #[command(after_help = RECOVERIES_JSON)]
     Recoveries,
+    /// Show which features of Milvus 3.0 are open, and whether nodes can still go back to 2.6
+    #[command(after_help = super::node_features::JSON)]
+    Features,
 }
 
 /// Accepts the ids of nodes. In a request, 0 means every node.
@@ -116,6 +121,11 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Recoveries => {
             let found = serving(context, ListRecoveriesRequest {}, async |api, it| api.list_recoveries(it).await);
             context.output.print(&found.await?)
+        }
+        Command::Features => {
+            let session = context.dialer.with_leader().await?;
+            let call = |channel, request| async move { workers(channel).list_features(request).await };
+            context.output.print(&session.of(ListFeaturesRequest {}, call).await?)
         }
         Command::Drain { id, undo } => {
             let session = context.dialer.with_leader().await?;

@@ -58,8 +58,8 @@ impl Monitor {
 
     /// Returns what is wrong with the node's version. A Milvus that uses this cluster only as its etcd may have any.
     fn unsupported(&self, worker: &Worker) -> Option<String> {
-        let complaint = self.versions.complaint(worker)?;
         let view = self.replica.view().ok()?;
+        let complaint = self.versions.at(&view).ok()?.complaint(worker)?;
         let foreign = SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &self.replica.members());
         (!foreign.ok()?).then_some(complaint)
     }

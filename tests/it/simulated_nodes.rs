@@ -173,12 +173,12 @@ async fn a_node_of_an_unsupported_version_is_named_and_gets_no_channel() {
         ];
         Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(place).client, &arguments).unwrap()
     };
-    let newer = run(8, "3.0.0");
-    soon("the log names the node", async || cluster.log_of(1).contains("unsupported version 3.0.0").then_some(()))
+    let newer = run(8, "3.1.0");
+    soon("the log names the node", async || cluster.log_of(1).contains("unsupported version 3.1.0").then_some(()))
         .await;
     assert!(cluster.ctl(&["node", "list"]).await.ok().stdout.contains("unsupported version"));
     let health = cluster.ctl(&["health"]).await.code_is(6).stdout;
-    assert!(health.contains("unsupported version 3.0.0, Roost serves 2.6.14 to 2.6.x; it gets no work"), "{health}");
+    assert!(health.contains("unsupported version 3.1.0, Roost serves 2.6.14 to 3.0.x; it gets no work"), "{health}");
     assert_eq!(node(&newer, 1).await.channels, []);
 
     let oldest = run(9, "2.6.14");

@@ -18,7 +18,7 @@ const CLUSTER: &str = "by-dev";
 /// Older nodes start imports in another way, and do not know all messages that Roost writes to their logs.
 const OLDEST_SUPPORTED: [u32; 3] = [2, 6, 14];
 /// With the `v`, YAML takes it for text and not for a number.
-const NEWEST_TESTED: &str = "v2.6";
+const NEWEST_TESTED: &str = "v3.0";
 /// Leaves room for the numbers of the partitions of a partition key.
 const PARTITION_BYTES_MAX: usize = 240;
 /// Milvus has three bits for it.
@@ -91,7 +91,7 @@ impl Milvus {
     pub(super) fn check(&self, found: &mut Problems) {
         let Milvus { cluster_name, dml_channel_prefix, proxy_addresses, proxy_client_port, newest_version, .. } = self;
         let is_version = parse_version(newest_version).is_some_and(|version| version >= OLDEST_SUPPORTED);
-        found.check(is_version, "milvus.newest_version", || format!("must be {NEWEST_TESTED} or a later version"));
+        found.check(is_version, "milvus.newest_version", || "must be v2.6 or a later version".to_owned());
         let named =
             [("milvus.cluster_name", cluster_name.as_ref()), ("milvus.dml_channel_prefix", Some(dml_channel_prefix))];
         for (key, name) in named {

@@ -14,6 +14,7 @@
 
 mod addressee;
 pub mod exit;
+mod features;
 mod metrics;
 pub mod milvus_channel;
 pub mod proxy;

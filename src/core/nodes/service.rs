@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::VersionGate;
 use super::metrics::Counts;
 use super::watch::WorkerHub;
-use super::wire;
+use super::{features, wire};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::{self, CallError};
 use crate::cluster::loads::Loads;
@@ -122,6 +122,7 @@ impl SessionService {
         let versions = self.versions;
         move |view| {
             let revision = view.worker_book()?.revision;
+            let versions = versions.at(view)?;
             let wanted =
                 |row: &store::Worker| (role == 0 || row.role == role) && (server_id == 0 || row.id == server_id);
             let rows = view.workers()?.into_iter().filter(wanted);
@@ -163,6 +164,7 @@ impl SessionService {
             // Only the leader has the loads.
             Row::leader("List").unaudited().listing().viewer(),
             Row::here("ListStale").unaudited().listing().viewer(),
+            Row::here("ListFeatures").unaudited().viewer(),
             Row::here("Watch").unaudited().viewer(),
         ],
     };
@@ -219,6 +221,11 @@ impl Session for SessionService {
     async fn list_stale(&self, request: Request<ListRequest>) -> Answer<ListResponse> {
         let read = self.listing(request.into_inner());
         call_error::grpc(self.metastore.now().and_then(|view| read(&view)))
+    }
+
+    async fn list_features(&self, request: Request<ListFeaturesRequest>) -> Answer<ListFeaturesResponse> {
+        let call = Call::of(&request)?;
+        call_error::grpc(self.metastore.list(&call, |view| Ok(features::list(view)?)).await)
     }
 
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;

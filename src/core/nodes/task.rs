@@ -92,9 +92,10 @@ impl SessionTask {
         if SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &leader.replica().members())? {
             return Ok(());
         }
+        let versions = self.versions.at(&view)?;
         let before = std::mem::take(named);
         for worker in view.workers()? {
-            let Some(complaint) = self.versions.complaint(&worker) else { continue };
+            let Some(complaint) = versions.complaint(&worker) else { continue };
             if named.insert(worker.id) && !before.contains(&worker.id) {
                 let role = worker::role_name(worker.role());
                 tracing::warn!(server = worker.id, role, address = worker.address, "{complaint}");

@@ -295,11 +295,12 @@ async fn the_published_address_follows_a_leader_that_has_moved() {
 async fn nodes_of_unsupported_versions_are_named_and_drained_unless_the_cluster_was_upgraded() {
     const VERSIONS: [&str; 4] = ["2.6.10", "2.6.20", "3.0.0", "3.1.0"];
     for (yaml, is_upgraded, named, drained) in [
-        ("{}", false, [true, false, true, true], true),
-        ("{newest_version: v3.0}", false, [true, false, false, true], true),
-        ("{refuse_unsupported_versions: false}", false, [true, false, true, true], false),
-        ("{}", true, [true, false, true, true], false),
-        ("{refuse_unsupported_versions: true}", true, [true, false, true, true], true),
+        ("{}", false, [true, false, false, true], true),
+        ("{newest_version: v2.6}", false, [true, false, true, true], true),
+        ("{newest_version: v3.1}", false, [true, false, false, false], true),
+        ("{refuse_unsupported_versions: false}", false, [true, false, false, true], false),
+        ("{}", true, [true, false, false, true], false),
+        ("{refuse_unsupported_versions: true}", true, [true, false, false, true], true),
     ] {
         let replica = SoloReplica::new();
         if is_upgraded {
@@ -324,7 +325,7 @@ async fn nodes_of_unsupported_versions_are_named_and_drained_unless_the_cluster_
 #[tokio::test(flavor = "multi_thread")]
 async fn the_served_versions_apply_to_nodes_that_are_already_there() {
     let solo = solo_on(SoloReplica::new(), Publish::Never, Milvus::default()).await;
-    let (id, _) = solo.register_version("new", 60, "3.0.0").await;
+    let (id, _) = solo.register_version("new", 60, "3.1.0").await;
     let is_draining = |view: &View<'_>| view.worker(id).unwrap().unwrap().draining;
     let mut changes = solo.replica.changes();
     solo.submit(Command::Worker(WorkerCommand::Configure { root: "by-dev".into(), served: None })).await;

@@ -33,9 +33,10 @@ pub const LEADER: &str = "leader";
 pub const SETTING: &str = "setting";
 pub const MIGRATION: &str = "migration";
 pub const OPERATOR: &str = "operator";
-pub const KINDS: [&str; 13] = [
+pub const FEATURE: &str = "feature";
+pub const KINDS: &[&str] = &[
     DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING, MIGRATION,
-    OPERATOR,
+    OPERATOR, FEATURE,
 ];
 
 /// An event that is not written yet.

@@ -80,6 +80,7 @@
 //! | 0xa1 | worker book           |                             | `WorkerBook`     |
 //! | 0xa2 | worker change         | revision u64                | `WorkerName`     |
 //! | 0xa3 | worker request        | request bytes               | `WorkerName`     |
+//! | 0xa4 | first use             | feature's name              | `FirstUse`       |
 //! | 0xb0 | pchannel              | name                        | `PChannel`       |
 //! | 0xb1 | streaming             |                             | `Streaming`      |
 //! | 0xb2 | assigning pchannel    | name                        | `Present`        |

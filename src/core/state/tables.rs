@@ -140,6 +140,8 @@ pub const WORKERS: Table<(i64, u8), store::Worker> = Table::new(0xa0, "worker");
 pub const WORKER_CHANGES: Table<u64, store::WorkerName> = Table::new(0xa2, "worker change");
 /// Keyed by the request id with which a live worker was registered.
 pub const WORKER_REQUESTS: Table<Vec<u8>, store::WorkerName> = Table::new(0xa3, "worker request");
+/// Keyed by the name of a feature that nodes of Milvus 2.6 cannot live with.
+pub const FIRST_USES: Table<String, store::FirstUse> = Table::new(0xa4, "first use");
 
 /// Keyed by name.
 pub const USERS: Table<String, store::User> = Table::new(0x70, "user");

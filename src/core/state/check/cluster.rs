@@ -97,6 +97,7 @@ fn workers(checker: &mut Checker<'_>) {
         (!request.is_empty()).then_some((request, WorkerName { id, role }))
     };
     checker.index((&WORKERS, &WORKER_REQUESTS), request, |_, name| (name.id, in_key(name.role)));
+    checker.count(&FIRST_USES);
     let mut newest = 0;
     checker.each(&WORKER_CHANGES, |_, revision, _| {
         newest = *revision;

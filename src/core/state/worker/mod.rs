@@ -7,6 +7,7 @@
 //! One process may have several roles under one server id, each with its own session.
 
 mod command;
+mod feature;
 mod register;
 mod rows;
 mod session;
@@ -22,6 +23,8 @@ use super::tables::{WORKER_BOOK, WORKER_CHANGES, WORKERS};
 use crate::pb::store::{self, WorkerRole};
 
 pub use command::{WorkerCommand, WorkerReply};
+pub use feature::{Feature, MILVUS_3, check_open, first_uses, has_way_back_ended, is_3, obstacle, runs_3};
+pub(super) use feature::{begin_use, record_use};
 pub use register::{Capacity, RegisterWorker, counted, counter_key};
 pub(super) use rows::follow;
 pub use rows::{forget_all, skip_revisions};
