@@ -6,6 +6,8 @@ SIM_HOME=$ROOST_HOME/sim
 # Streaming nodes; the numbers of the others come after theirs.
 SIM_NODES=3
 SIM_OTHERS=(--query-nodes 1 --data-nodes 1 --proxies 1)
+# Their version of Milvus; empty: roost-sim's default.
+SIM_VERSION=''
 # A node without a keep-alive for this many seconds is dead.
 SIM_TTL=5
 # How long registering and moving channels may take, in seconds.
@@ -43,7 +45,7 @@ sim_start() {
     mkdir -p "$SIM_HOME"
     ROOST_CLUSTER_SECRET=$(nodes_secret) setsid "$ROOST_SIM" run --control "$(sim_control)" --nodes "$SIM_NODES" \
         "${SIM_OTHERS[@]}" --proxy-port "$(proxy_port)" --ttl "$SIM_TTL" --register etcd "${endpoints[@]}" \
-        </dev/null >"$(sim_log)" 2>&1 9>&- &
+        ${SIM_VERSION:+"--milvus-version=$SIM_VERSION"} </dev/null >"$(sim_log)" 2>&1 9>&- &
     pid=$!
     echo "$pid" >"$SIM_HOME/roost-sim.pid"
     disown "$pid"

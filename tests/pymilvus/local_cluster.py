@@ -50,6 +50,18 @@ class LocalCluster:
         assert done.returncode == 0 or not check, f"scripts/cluster {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
 
+    def simulate(self, version: str) -> None:
+        """Starts simulated nodes of this version: 1 to 3 streaming nodes, 4 a query node, 5 a data node, 6 a proxy."""
+        self.command("milvus", f"--simulated={version}")
+
+    def replace_simulated(self, number: int, version: str) -> None:
+        """Stops a simulated node in good order, and waits until it has registered with this version."""
+        self.command("sim", "switch", str(number), "--milvus-version", version)
+        deadline = time.monotonic() + RECONNECT_SECONDS
+        while self.command("sim", "nodes").splitlines()[number].split("\t")[1] == "0":
+            assert time.monotonic() < deadline, f"simulated node {number} does not register"
+            time.sleep(0.05)
+
     def pid(self, node: int) -> int:
         return int((self.home / f"node{node}/roostd.pid").read_text())
 

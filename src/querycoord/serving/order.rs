@@ -152,12 +152,13 @@ impl Order {
         }
     }
 
-    /// Returns the segment whose files the call contains.
+    /// Returns the segment whose files the call may contain.
     pub fn loads(&self) -> Option<i64> {
         match self {
-            Order::Load { segment, .. } | Order::Route { segment, .. } | Order::Complete { segment, .. } => {
-                Some(*segment)
-            }
+            Order::Load { segment, .. }
+            | Order::Route { segment, .. }
+            | Order::Complete { segment, .. }
+            | Order::DropIndexes { segment, .. } => Some(*segment),
             _ => None,
         }
     }

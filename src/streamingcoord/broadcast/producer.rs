@@ -206,7 +206,13 @@ impl Owner {
 
 /// Passes answers to the callers that wait for them, until the stream ends.
 async fn pump(mut answers: Streaming<ProduceResponse>, waiting: Arc<Waiting>) {
-    while let Ok(Some(ProduceResponse { response: Some(Answer::Produce(answer)) })) = answers.message().await {
+    while let Ok(Some(frame)) = answers.message().await {
+        let answer = match frame.response {
+            Some(Answer::Produce(answer)) => answer,
+            Some(Answer::Close(_)) => break,
+            // Rate limits concern only inserts and deletes, and newer nodes may send frames that are unknown here.
+            Some(Answer::RateLimit(_) | Answer::Create(_)) | None => continue,
+        };
         let sender = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&answer.request_id));
         let outcome = match answer.response {
             Some(Outcome::Result(result)) => Ok(result),

@@ -44,6 +44,9 @@ pub enum Command {
         /// Its number, from 1
         number: u32,
         power: Option<Power>,
+        /// It stops, or crashes if told so, and starts again with this version of Milvus
+        #[arg(long, value_name = "VERSION")]
+        milvus_version: Option<String>,
         #[command(flatten)]
         knobs: Knobs,
         #[command(flatten)]
@@ -204,9 +207,12 @@ pub struct Run {
     /// Without a keep-alive for so long a node is declared dead
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=3600))]
     pub ttl: u32,
-    /// The version of Milvus that the nodes report; they behave like the default one
+    /// The version of Milvus that the nodes report; from 3.0 on they behave like 3.0.0, below like the default one
     #[arg(long, value_name = "VERSION", default_value = roost_core::MILVUS_VERSION)]
     pub milvus_version: String,
+    /// Another version for the node with this number; repeatable
+    #[arg(long = "node-version", value_name = "NUMBER=VERSION", value_parser = node_version)]
+    pub node_versions: Vec<(u32, String)>,
     /// KEY=VALUE, of all nodes; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,
@@ -233,4 +239,9 @@ pub struct Run {
 fn label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("a label is KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
+}
+
+fn node_version(text: &str) -> Result<(u32, String), String> {
+    let parsed = text.split_once('=').and_then(|(number, version)| Some((number.parse().ok()?, version.to_owned())));
+    parsed.ok_or_else(|| "a node's version is NUMBER=VERSION".to_owned())
 }

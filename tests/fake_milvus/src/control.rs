@@ -46,7 +46,11 @@ impl Sim for Control {
         if let Some(knobs) = request.knobs {
             node.turn(knobs);
         }
-        node.power(power).await;
+        match (request.milvus_version, power) {
+            (version, _) if version.is_empty() => node.power(power).await,
+            (version, Power::Crashed) => node.replace(Power::Crashed, version).await,
+            (version, _) => node.replace(Power::Stopped, version).await,
+        }
         tracing::info!(node = node.number(), ?power, knobs = ?request.knobs, "switched");
         Ok(Response::new(SwitchResponse {}))
     }

@@ -24,6 +24,7 @@ use roost_core::pb::etcd::api::{
     RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use roost_core::pb::session::Role;
+use roost_core::state::worker::is_3;
 
 /// Attempts to move the counter on before others are let through.
 const COUNTER_ATTEMPTS: usize = 64;
@@ -125,6 +126,8 @@ impl Etcd {
     ) -> Result<PutRequest, Status> {
         let role = role_name(registration.role);
         let Membership { server_id, lease_id, .. } = *membership;
+        // Those of Milvus 3.0.0, and of 2.6.20.
+        let (vector_most, scalar_most) = if is_3(&registration.version) { (11, 4) } else { (10, 3) };
         let session = Session {
             server_id,
             server_name: role,
@@ -136,9 +139,8 @@ impl Etcd {
             lease_id,
             host_name: &registration.hostname,
             server_labels: &registration.labels,
-            // Those of Milvus 2.6.20.
-            index_engine_version: EngineVersion { current_index_version: 8, maximum_index_version: 10 },
-            scalar_index_engine_version: EngineVersion { current_index_version: 3, maximum_index_version: 3 },
+            index_engine_version: EngineVersion { current_index_version: 8, maximum_index_version: vector_most },
+            scalar_index_engine_version: EngineVersion { current_index_version: 3, maximum_index_version: scalar_most },
             index_non_encoding: true,
         };
         let value = serde_json::to_vec(&session).map_err(|error| Status::internal(error.to_string()))?;

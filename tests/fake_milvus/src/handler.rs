@@ -29,8 +29,8 @@ use roost_core::pb::streaming::{
     CloseProducerResponse, ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateConsumerResponse,
     CreateProducerRequest, CreateProducerResponse, GetReplicateCheckpointRequest, GetReplicateCheckpointResponse,
     GetSalvageCheckpointRequest, GetSalvageCheckpointResponse, PChannelInfo, ProduceMessageResponse,
-    ProduceMessageResponseResult, ProduceRequest, ProduceResponse, StreamingCode, StreamingError, consume_response,
-    produce_message_response, produce_request, produce_response,
+    ProduceMessageResponseResult, ProduceRateLimitResponse, ProduceRequest, ProduceResponse, StreamingCode,
+    StreamingError, WalRateLimitState, consume_response, produce_message_response, produce_request, produce_response,
 };
 
 /// Metadata with a CreateProducerRequest, or a CreateConsumerRequest, in base64.
@@ -146,6 +146,9 @@ impl Producer {
             if self.answers.send(sent).await.is_err() || last {
                 return;
             }
+            if self.node.is_3() {
+                self.tell_rate().await;
+            }
             let request = tokio::select! {
                 () = self.open.closed() => None,
                 request = requests.message() => match request {
@@ -166,6 +169,14 @@ impl Producer {
                 Some(None) => Err(refusal(StreamingCode::InvaildArgument, "an empty request")),
             };
         }
+    }
+
+    /// Milvus 3.0 tells its rate limit after the first answer, and between any two when the limit changes.
+    async fn tell_rate(&self) {
+        let limit = ProduceRateLimitResponse { state: WalRateLimitState::Normal.into(), rate: 0 };
+        let frame = ProduceResponse { response: Some(produce_response::Response::RateLimit(limit)) };
+        // If the client has gone, its requests end too.
+        let _ = self.answers.send(Ok(frame)).await;
     }
 
     async fn append(&self, message: Option<messages::Message>) -> produce_message_response::Response {

@@ -40,6 +40,7 @@ mod saved;
 mod shards;
 mod shown;
 mod store;
+mod switched;
 #[cfg(test)]
 mod tests;
 mod wal;
@@ -120,7 +121,8 @@ async fn simulate(run: Run) -> io::Result<()> {
     for (role, number) in roles(&run)?.into_iter().zip(1..) {
         let port = port(&run, role, number).ok_or_else(|| io::Error::other("there are not so many ports"))?;
         let listener = TcpListener::bind(SocketAddr::new(run.listen, port)).await?;
-        let registrar = Registrar { registration: registration(&run, role), way: ways.take(run.register, number) };
+        let registrar =
+            Registrar { registration: registration(&run, role, number), way: ways.take(run.register, number) };
         let mut node = Node::new(number, listener.local_addr()?, world.clone(), registrar);
         node.recording.clone_from(&run.record);
         node.tls.clone_from(&tls);
@@ -178,10 +180,11 @@ fn roles(run: &Run) -> io::Result<Vec<Role>> {
     }
 }
 
-fn registration(run: &Run, role: Role) -> Registration {
+fn registration(run: &Run, role: Role, number: u32) -> Registration {
+    let own = run.node_versions.iter().rfind(|(of, _)| *of == number);
     Registration {
         role,
-        version: run.milvus_version.clone(),
+        version: own.map_or(&run.milvus_version, |(_, version)| version).clone(),
         hostname: "roost-sim".to_owned(),
         labels: run.labels.iter().cloned().collect(),
         capacity: Some(Resources {

@@ -19,6 +19,7 @@ use super::orders::Orders;
 use super::proxy;
 use super::reads::Reads;
 use super::register::{Registrar, role_name};
+use super::switched::Switched;
 use super::wal::Wals;
 use super::wire::{self, Current};
 use super::world::World;
@@ -31,6 +32,7 @@ use roost_core::pb::sim::{self, Knobs, Metrics, Power};
 use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
 use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
 use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
+use roost_core::state::worker::is_3;
 use roost_core::tls::Acceptor;
 
 /// Bytes of a message on the wire, and of a reply.
@@ -45,6 +47,8 @@ pub struct Node {
     pub world: Arc<World>,
     pub wals: Arc<Wals>,
     registrar: Registrar,
+    /// Its version of Milvus, which changes only while it is off.
+    version: Mutex<String>,
     current: watch::Sender<Current>,
     knobs: watch::Sender<Knobs>,
     metrics: Mutex<Metrics>,
@@ -61,22 +65,6 @@ pub struct Node {
     pub advertised: Option<SocketAddr>,
 }
 
-/// Tells of changes of a node's switches.
-pub struct Switched {
-    current: watch::Receiver<Current>,
-    knobs: watch::Receiver<Knobs>,
-}
-
-impl Switched {
-    pub async fn changed(&mut self) {
-        // The senders live as long as the node.
-        tokio::select! {
-            _ = self.current.changed() => {}
-            _ = self.knobs.changed() => {}
-        }
-    }
-}
-
 impl Node {
     pub fn new(number: u32, address: SocketAddr, world: Arc<World>, registrar: Registrar) -> Self {
         let wals = world.wals.clone();
@@ -88,6 +76,7 @@ impl Node {
             address,
             world,
             wals,
+            version: Mutex::new(registrar.registration.version.clone()),
             registrar,
             current,
             knobs,
@@ -117,6 +106,22 @@ impl Node {
     /// Milvus' name of its role.
     pub fn role_name(&self) -> &'static str {
         role_name(self.role())
+    }
+
+    pub fn version(&self) -> String {
+        self.version.lock().clone()
+    }
+
+    /// Whether it behaves like Milvus 3.0.
+    pub fn is_3(&self) -> bool {
+        is_3(&self.version.lock())
+    }
+
+    /// Ends it in this way, and starts it again with another version.
+    pub async fn replace(&self, end: Power, version: String) {
+        self.power(end).await;
+        *self.version.lock() = version;
+        self.power(Power::Running).await;
     }
 
     /// As it registers.
@@ -287,6 +292,7 @@ impl Node {
             channels: channels.map(|channels| channels.served()).unwrap_or_default(),
             role: self.role_name().to_owned(),
             metrics: Some(self.metrics()),
+            milvus_version: self.version(),
         }
     }
 

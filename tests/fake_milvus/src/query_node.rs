@@ -58,12 +58,12 @@ impl Component {
         }
         let info = request.infos.first().ok_or_else(|| Refusal(code::OTHER, "no segment".to_owned()))?;
         if request.need_transfer {
-            let loaded = self.delegator(&info.insert_channel)?.load(request, info);
+            let loaded = self.delegator(&info.insert_channel)?.load(request, info, self.node.is_3());
             self.node.reads().touch();
             return loaded;
         }
         let reads = self.node.reads();
-        reads.segments.load(&self.node.world.store, request, info)?;
+        reads.segments.load(&self.node.world.store, request, info, self.node.is_3())?;
         reads.touch();
         Ok(())
     }
@@ -147,6 +147,9 @@ impl QueryNode for Component {
 
     async fn drop_index(&self, request: Request<query::DropIndexRequest>) -> Answer<common::Status> {
         self.called(&request).await?;
+        if self.node.is_3() {
+            return Err(Status::unimplemented("unknown method DropIndex for service milvus.proto.query.QueryNode"));
+        }
         let request = request.into_inner();
         if request.need_transfer {
             let dropped = self.delegator(&request.channel).and_then(|delegator| delegator.drop_indexes(&request));

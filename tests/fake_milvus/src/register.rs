@@ -18,7 +18,7 @@ use roost_core::state::worker;
 
 #[derive(Clone)]
 pub struct Registrar {
-    /// What every node says of itself but for its address.
+    /// What every node says of itself but for its address. The version is that of its first life.
     pub registration: Registration,
     pub way: Way,
 }
@@ -39,7 +39,7 @@ impl Registrar {
     /// Keeps a node registered until it leaves, and then does nothing, without end.
     pub async fn keep(&self, node: &Node) {
         let address = node.advertised.unwrap_or(node.address()).to_string();
-        let registration = Registration { address, ..self.registration.clone() };
+        let registration = Registration { address, version: node.version(), ..self.registration.clone() };
         match &self.way {
             Way::Sessions(coordinators) => by_sessions(coordinators, registration, node).await,
             Way::Etcd(etcd) => by_etcd(etcd, &registration, node).await,

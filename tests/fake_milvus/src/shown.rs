@@ -17,7 +17,7 @@ pub async fn ask(command: Command) -> io::Result<()> {
         Command::Run(_) => Ok(()),
         Command::Nodes { control } => {
             let answer = client(&control).await?.nodes(NodesRequest {}).await.map_err(io::Error::other)?;
-            writeln!(out, "number\tserver id\taddress\tpower\tpchannels\trole")?;
+            writeln!(out, "number\tserver id\taddress\tpower\tpchannels\trole\tversion")?;
             answer.into_inner().nodes.into_iter().try_for_each(|node| writeln!(out, "{}", line(&node)))
         }
         Command::Wals { control, pchannel } => {
@@ -31,10 +31,11 @@ pub async fn ask(command: Command) -> io::Result<()> {
             }
             if answer.violations.is_empty() { Ok(()) } else { Err(io::Error::other(answer.violations.join("\n"))) }
         }
-        Command::Switch { control, number, power, knobs, reports } => {
+        Command::Switch { control, number, power, milvus_version, knobs, reports } => {
             let power = power.map_or(sim::Power::Unspecified, sim::Power::from).into();
             let (knobs, metrics) = (Some(knobs.into()), Some(reports.into()));
-            let request = SwitchRequest { number, power, knobs, metrics };
+            let milvus_version = milvus_version.unwrap_or_default();
+            let request = SwitchRequest { number, power, knobs, metrics, milvus_version };
             client(&control).await?.switch(request).await.map(drop).map_err(io::Error::other)
         }
     }
@@ -43,8 +44,8 @@ pub async fn ask(command: Command) -> io::Result<()> {
 fn line(node: &sim::Node) -> String {
     let names: Vec<String> = node.channels.iter().map(|info| format!("{}@{}", info.name, info.term)).collect();
     let power = node.power().as_str_name().trim_start_matches("POWER_").to_lowercase();
-    let sim::Node { number, server_id, address, role, .. } = node;
-    format!("{number}\t{server_id}\t{address}\t{power}\t{}\t{role}", names.join(" "))
+    let sim::Node { number, server_id, address, role, milvus_version, .. } = node;
+    format!("{number}\t{server_id}\t{address}\t{power}\t{}\t{role}\t{milvus_version}", names.join(" "))
 }
 
 async fn client(at: &At) -> io::Result<SimClient<Channel>> {

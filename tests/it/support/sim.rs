@@ -67,6 +67,14 @@ impl Sim {
         self.switch(SwitchRequest { number, power: power.into(), ..SwitchRequest::default() }).await
     }
 
+    /// Stops a node in good order, and starts it with another version of Milvus.
+    pub async fn replace(&self, number: u32, version: &str) -> Result<(), Status> {
+        let mut control = self.control();
+        let request = SwitchRequest { number, milvus_version: version.to_owned(), ..SwitchRequest::default() };
+        let answer = tokio::time::timeout(USER, control.switch(request)).await;
+        answer.map_err(|_| Status::deadline_exceeded("roost-sim"))?.map(drop)
+    }
+
     pub async fn turn(&self, number: u32, knobs: Knobs) -> Result<(), Status> {
         self.switch(SwitchRequest { number, knobs: Some(knobs), ..SwitchRequest::default() }).await
     }

@@ -8,6 +8,7 @@ mod segments;
 mod upkeep;
 
 use std::collections::BTreeMap;
+use std::io;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::common::{LoadPriority, MsgBase, MsgType};
@@ -18,6 +19,7 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::{data, index, store};
+use roost_core::state::worker::is_3;
 use roost_core::state::{View, pairs};
 
 use super::order::Order;
@@ -132,17 +134,22 @@ impl<'t> Frame<'t> {
             }
             Order::Complete { segment, channel, worker, delegator, replica, lack } => {
                 let info = self.load_info(*segment, channel, LoadPriority::Low);
-                info.map(|info| self.complete(self.load(info, *worker, *delegator, *replica, stamp), lack))
+                let request = info.map(|info| self.load(info, *worker, *delegator, *replica, stamp));
+                let reopens = reopens(view, *worker)?;
+                request.map(|request| if reopens { upkeep::reopen(request) } else { self.complete(request, lack) })
             }
             Order::Route { segment, channel, worker, delegator, replica } => {
                 let info = self.load_info(*segment, channel, LoadPriority::High);
                 info.map(|info| Call::Route(Box::new(self.route(info, *worker, *delegator, *replica, stamp))))
             }
+            Order::DropIndexes { segment, worker, indexes, .. } if reopens(view, *worker)? => {
+                self.reopen_without(*segment, *worker, indexes, stamp)
+            }
             Order::DropIndexes { segment, worker, indexes, .. } => self.drop_indexes(*segment, *worker, indexes, stamp),
             Order::PartitionStatistics { channel, node, replica, versions } => {
                 Some(self.partition_statistics(channel, *node, *replica, versions, stamp))
             }
-            Order::Define { node, .. } => Some(self.define(*node, stamp)),
+            Order::Define { node, .. } => Some(self.define(*node, reopens(view, *node)?, stamp)),
             // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This
             // call removes the route to any worker, so a delayed one has the effect of a late release.
             Order::Unroute { segment, channel, delegator } => {
@@ -237,6 +244,12 @@ impl<'t> Frame<'t> {
             index_info_list: self.indexes.clone(),
         }
     }
+}
+
+/// Whether a worker changes a loaded segment by reopening it, as 3.0 does. Delegators of both versions pass on both
+/// ways.
+fn reopens(view: &View<'_>, worker: i64) -> io::Result<bool> {
+    Ok(view.worker_as(worker, store::WorkerRole::QueryNode)?.is_some_and(|worker| is_3(&worker.version)))
 }
 
 /// Creates the call that releases data, even of a collection that is no longer loaded.

@@ -1,6 +1,9 @@
 //! The calls that change the indexes and statistics of loaded data.
+//!
+//! A 2.6 worker has a call for each change, and does not report the indexes that a reopening brings. A 3.0 worker only
+//! reopens.
 
-use roost_core::pb::common::MsgType;
+use roost_core::pb::common::{LoadPriority, MsgType};
 use roost_core::pb::query::{
     DropIndexRequest, LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SyncAction, SyncDistributionRequest, SyncType,
 };
@@ -9,8 +12,14 @@ use super::super::node_data::LoadedIndex;
 use super::super::order::Lack;
 use super::{Call, Frame, Stamp, base};
 
+/// Makes a 3.0 worker load what is new in the description of a segment, and drop each index that it leaves out.
+pub(super) fn reopen(mut request: LoadSegmentsRequest) -> Call {
+    request.set_load_scope(LoadScope::Reopen);
+    Call::Load(Box::new(request))
+}
+
 impl Frame<'_> {
-    /// Limits the load of a segment to what its worker lacks.
+    /// Limits the load of a segment to what its 2.6 worker lacks.
     pub(super) fn complete(&self, mut request: LoadSegmentsRequest, lack: &Lack) -> Call {
         match lack {
             Lack::Statistics(_) => request.set_load_scope(LoadScope::Stats),
@@ -32,8 +41,7 @@ impl Frame<'_> {
     pub(super) fn drop_indexes(&self, segment: i64, worker: i64, held: &[LoadedIndex], stamp: Stamp) -> Option<Call> {
         let key = self.schema.fields.iter().find(|field| field.is_primary_key).map(|field| field.field_id);
         let mut ids = Vec::new();
-        // The node may have an index that is newer than the target.
-        for index in held.iter().filter(|held| self.indexes.iter().all(|live| live.index_id != held.id)) {
+        for index in held.iter().filter(|held| self.is_dropped(held)) {
             ids.push(index.id);
             // A node keeps an index of the primary key under the field's id if it came after the segment.
             ids.extend(key.filter(|key| *key == index.field));
@@ -46,6 +54,18 @@ impl Frame<'_> {
                 ..Default::default()
             })
         })
+    }
+
+    /// Makes a 3.0 worker drop indexes. This call too goes to the worker itself.
+    pub(super) fn reopen_without(&self, segment: i64, worker: i64, held: &[LoadedIndex], stamp: Stamp) -> Option<Call> {
+        held.iter().find(|held| self.is_dropped(held))?;
+        let info = self.load_info(segment, &self.files.get(&segment)?.insert_channel, LoadPriority::Low)?;
+        Some(reopen(LoadSegmentsRequest { need_transfer: false, ..self.load(info, worker, worker, 0, stamp) }))
+    }
+
+    /// An index that the target lacks may also be newer than the target.
+    fn is_dropped(&self, held: &LoadedIndex) -> bool {
+        self.indexes.iter().all(|live| live.index_id != held.id)
     }
 
     pub(super) fn partition_statistics(
@@ -72,13 +92,13 @@ impl Frame<'_> {
         }))
     }
 
-    /// No call carries only definitions. A node takes them from every load, and then ignores the indexes of a segment
-    /// that it does not have.
-    pub(super) fn define(&self, node: i64, stamp: Stamp) -> Call {
+    /// No call carries only definitions. A node takes them from every load, and then ignores the indexes or deletes of
+    /// a segment that it does not have.
+    pub(super) fn define(&self, node: i64, is_3: bool, stamp: Stamp) -> Call {
         let no_segment = SegmentLoadInfo { collection_id: self.collection_id, ..Default::default() };
         let mut request = self.load(no_segment, node, node, 0, stamp);
         request.need_transfer = false;
-        request.set_load_scope(LoadScope::Index);
+        request.set_load_scope(if is_3 { LoadScope::Delta } else { LoadScope::Index });
         Call::Load(Box::new(request))
     }
 }

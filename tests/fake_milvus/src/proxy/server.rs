@@ -23,7 +23,6 @@ use super::rows::{
 use super::told::Told;
 use crate::component::Answer;
 use crate::node::Node;
-use roost_core::MILVUS_VERSION;
 use roost_core::error::{Rejection, ok_status};
 use roost_core::pb::common::{self, ServerInfo, StateCode};
 use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
@@ -148,7 +147,7 @@ macro_rules! handlers {
 #[tonic::async_trait]
 impl MilvusService for Server {
     async fn connect(&self, _: Request<Unread>) -> Answer<Connected> {
-        let server_info = ServerInfo { build_tags: MILVUS_VERSION.to_owned(), ..ServerInfo::default() };
+        let server_info = ServerInfo { build_tags: self.node.version(), ..ServerInfo::default() };
         let identifier = i64::try_from(self.proxy.world.wals.tick()).unwrap_or_default();
         let connected = Connected { status: Some(ok_status()), server_info: Some(server_info), identifier };
         answer(self.ready().await.map(|()| connected))
@@ -156,7 +155,7 @@ impl MilvusService for Server {
 
     async fn get_version(&self, _: Request<Unread>) -> Answer<Version> {
         self.node.awake().await;
-        Ok(Response::new(Version { status: Some(ok_status()), version: MILVUS_VERSION.to_owned() }))
+        Ok(Response::new(Version { status: Some(ok_status()), version: self.node.version() }))
     }
 
     async fn get_component_states(&self, _: Request<Unread>) -> Answer<States> {

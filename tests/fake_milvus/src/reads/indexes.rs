@@ -24,7 +24,7 @@ struct Held {
 }
 
 impl Indexes {
-    /// Loads what comes with a segment. Here an index may lack files.
+    /// Loads what comes with a segment, or replaces all when 3.0 reopens it. Here an index may lack files.
     pub fn first(store: &Store, schema: &CollectionSchema, info: &SegmentLoadInfo) -> Result<Self, Refusal> {
         let mut all = Indexes::default();
         for index in &info.index_infos {

@@ -25,11 +25,23 @@ struct Loaded {
 
 impl Segments {
     /// Loads one segment, or a further part of one that is here. A part of a missing segment is ignored.
-    pub fn load(&self, store: &Store, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
+    pub fn load(
+        &self,
+        store: &Store,
+        request: &LoadSegmentsRequest,
+        info: &SegmentLoadInfo,
+        is_3: bool,
+    ) -> Result<(), Refusal> {
+        if is_3 && request.load_scope() == LoadScope::Index {
+            return Err(Refusal(code::OTHER, "load scope 2 is no longer supported".to_owned()));
+        }
         let schema = request.schema.as_ref().ok_or_else(|| Refusal(code::OTHER, "no schema".to_owned()))?;
         let mut by_id = self.by_id.lock();
         if let Some(loaded) = by_id.get_mut(&info.segment_id) {
             match request.load_scope() {
+                LoadScope::Reopen | LoadScope::Stats if is_3 => loaded.indexes = Indexes::first(store, schema, info)?,
+                // 2.6 does not report what it has loaded in this way.
+                LoadScope::Reopen => {}
                 LoadScope::Index => loaded.indexes.load(store, schema, info)?,
                 LoadScope::Stats => loaded.indexes.load_statistics(info),
                 _ => loaded.version = loaded.version.max(request.version),

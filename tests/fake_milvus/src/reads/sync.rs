@@ -11,20 +11,25 @@ use roost_core::pb::query::{
 impl Delegator {
     /// Has a worker load a segment, makes up for the deletes that its files lack, and sends searches there. Milvus
     /// keeps its deletes once a load has arrived. This delegator does not, so a switch overtakes more loads.
-    pub fn load(&self, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
+    pub fn load(&self, request: &LoadSegmentsRequest, info: &SegmentLoadInfo, is_3: bool) -> Result<(), Refusal> {
         let worker = self.world().node(request.dst_node_id).ok_or_else(|| no_node(request.dst_node_id))?;
         if info.level() == SegmentLevel::L0 {
             return Err(Refusal(code::OTHER, "load L0 segment is not supported".to_owned()));
         }
         let said = request.load_meta.as_ref().map_or(0, |meta| meta.schema_version);
-        let routes = request.load_scope() != LoadScope::Index;
+        let routes = match request.load_scope() {
+            LoadScope::Reopen => false,
+            // 3.0 does not know this scope, and treats it like a load once the worker has accepted it.
+            LoadScope::Index => is_3,
+            _ => true,
+        };
         if routes && said < self.state().schema_tick {
             return Err(Refusal(code::OTHER, "schema version changed".to_owned()));
         }
         let reads = worker.reads();
         let (segment, delete_files) = (info.segment_id, info.deltalogs.iter().flat_map(|group| &group.binlogs).count());
         tracing::debug!(segment, worker = request.dst_node_id, delete_files, "loading");
-        reads.segments.load(&self.world().store, request, info)?;
+        reads.segments.load(&self.world().store, request, info, worker.is_3())?;
         reads.touch();
         if routes {
             let route = (request.dst_node_id, request.version, info.partition_id);
