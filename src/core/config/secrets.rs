@@ -33,7 +33,8 @@ fn read(path: &Path) -> Result<String, String> {
 
 fn parse(text: &str) -> Result<Vec<Secret>, String> {
     let mut secrets = Vec::new();
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+    let lines = text.lines().flat_map(|line| line.split('\r'));
+    for (number, line) in (1..).zip(lines.map(str::trim)) {
         // A remark must not become a secret.
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -123,6 +124,7 @@ mod tests {
     fn remarks_blanks_and_quotes_are_no_part_of_a_secret() {
         let text = "# the new one, since Monday\r\n\r\n  0123456789abcdef \r\n\"#123456789abcde \"";
         assert_eq!(parse(text).unwrap(), ["0123456789abcdef", "#123456789abcde "].map(Secret::new));
+        assert_eq!(parse(&text.replace('\n', "")), parse(text), "a carriage return alone ends a line too");
     }
 
     #[test]
