@@ -2,6 +2,7 @@
 
 mod damage;
 mod examples;
+mod features;
 mod golden;
 mod model_test;
 
