@@ -26,6 +26,7 @@ def pytest_configure(config):
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
     # The ORM is served as long as pymilvus 2.6 has it; it says with each call that 3.1 will not.
     config.addinivalue_line("filterwarnings", "ignore:.*is an ORM-style PyMilvus API")
+    config.addinivalue_line("markers", "long: only for scripts/test --long")
 
 
 @pytest.fixture(scope="session")
