@@ -19,6 +19,7 @@ use crate::pb::store::WorkerRole;
 
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER: &str = "woodpecker/";
+const WOODPECKER_BELOW_ROOT: &[u8] = b"/woodpecker/";
 /// The folder of the streaming nodes' recovery state, below Milvus' root path.
 const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
 /// Its value is the length of the quarantine in seconds.
@@ -27,6 +28,17 @@ const KEY: &[u8] = b"roost/quarantine";
 const RESTORED: &[u8] = b"roost/restored";
 /// Milvus' shipped `common.session.ttl`, for a backup without a session of a streaming node.
 const SHIPPED_TTL_S: i64 = 15;
+
+/// Returns the prefixes of Woodpecker's keys. Milvus 3.0 begins new clusters below its root path.
+pub fn woodpecker_prefixes(read: &dyn Read) -> io::Result<Vec<String>> {
+    let below_root = worker::root(read)?.map(|root| format!("{root}/{WOODPECKER}"));
+    Ok([WOODPECKER.to_owned()].into_iter().chain(below_root).collect())
+}
+
+/// Whether Woodpecker has keys below this root path.
+pub fn has_logs_below(read: &dyn Read, root_path: &str) -> io::Result<bool> {
+    keyspace::has_below(read, format!("{root_path}/{WOODPECKER}").as_bytes())
+}
 
 /// Begins the quarantine if streaming nodes have ever used the cluster. Their sessions must still exist.
 pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
@@ -61,9 +73,8 @@ pub fn is_restored(read: &dyn Read) -> io::Result<bool> {
 
 /// Whether clients may not change this key during a quarantine.
 pub fn covers(key: &[u8]) -> bool {
-    key == KEY
-        || key.starts_with(WOODPECKER.as_bytes())
-        || key.windows(RECOVERY_STATE.len()).any(|part| part == RECOVERY_STATE)
+    let has = |folder: &[u8]| key.windows(folder.len()).any(|part| part == folder);
+    key == KEY || key.starts_with(WOODPECKER.as_bytes()) || has(WOODPECKER_BELOW_ROOT) || has(RECOVERY_STATE)
 }
 
 /// Returns the command that ends the quarantine.

@@ -65,7 +65,7 @@ impl QuarantineTask {
             self.put_all(leader, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()))).await?;
         }
         let skip = woodpecker::skip_log_ids(leader.view()?.as_ref())?;
-        self.put_all(leader, Vec::from_iter(skip)).await
+        self.put_all(leader, skip).await
     }
 
     /// Returns the store and the logs' segments in it, or `None` if Woodpecker's files cannot be there.

@@ -12,7 +12,7 @@ use roost_core::objects::Store;
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::etcd::kv::KeyValue;
 use roost_core::state::keyspace;
-use roost_core::state::quarantine::WOODPECKER;
+use roost_core::state::quarantine::woodpecker_prefixes;
 use roost_raft::kv::Read;
 
 /// The folder of the logs, below the root path.
@@ -56,8 +56,16 @@ pub(super) struct Log {
 }
 
 pub(super) fn logs(read: &dyn Read) -> io::Result<Vec<Log>> {
-    let prefix = format!("{WOODPECKER}logs/");
-    let range_end = format!("{WOODPECKER}logs0").into_bytes();
+    let mut logs = Vec::new();
+    for folder in woodpecker_prefixes(read)? {
+        logs.extend(logs_in(read, &folder)?);
+    }
+    Ok(logs)
+}
+
+fn logs_in(read: &dyn Read, folder: &str) -> io::Result<Vec<Log>> {
+    let prefix = format!("{folder}logs/");
+    let range_end = format!("{folder}logs0").into_bytes();
     let all = RangeRequest { key: prefix.clone().into_bytes(), range_end, ..RangeRequest::default() };
     let mut logs = BTreeMap::new();
     // The key of a log sorts before those of its segments.
@@ -78,9 +86,13 @@ pub(super) fn logs(read: &dyn Read) -> io::Result<Vec<Log>> {
     Ok(logs.into_values().collect())
 }
 
-/// Returns the write after which a new log does not get the folder of one that was created after the backup.
-pub(super) fn skip_log_ids(read: &dyn Read) -> io::Result<Option<PutRequest>> {
-    let key = format!("{WOODPECKER}logidgen").into_bytes();
+/// Returns the writes after which a new log does not get the folder of one that was created after the backup.
+pub(super) fn skip_log_ids(read: &dyn Read) -> io::Result<Vec<PutRequest>> {
+    woodpecker_prefixes(read)?.iter().filter_map(|folder| skip_log_ids_in(read, folder).transpose()).collect()
+}
+
+fn skip_log_ids_in(read: &dyn Read, folder: &str) -> io::Result<Option<PutRequest>> {
+    let key = format!("{folder}logidgen").into_bytes();
     let last = keyspace::get(read, &key)?.and_then(|row| String::from_utf8(row.value).ok()?.parse::<i64>().ok());
     let value = last.map(|last| last.saturating_add(LOG_MARGIN).to_string().into_bytes());
     Ok(value.map(|value| PutRequest { key, value, ..PutRequest::default() }))
