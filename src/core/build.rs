@@ -22,9 +22,10 @@ const ELSEWHERE: [(&str, &str); 6] = [
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
 /// Messages of `roost.data.v1` that roostctl prints as they are, and their fields that are null if they are 0 or empty.
-const PRINTED_DATA: [(&str, &[&str]); 17] = [
+const PRINTED_DATA: [(&str, &[&str]); 19] = [
     ("Cause", &[]),
     ("Compaction", &["kind", "partition_id", "vchannel", "node", "request", "started_ms"]),
+    ("FileResource", &[]),
     ("GarbagePause", &["collection_id"]),
     ("GarbageRun", &["started_ms", "ended_ms", "foreign_written_ms"]),
     ("ImportFile", &[]),
@@ -35,6 +36,7 @@ const PRINTED_DATA: [(&str, &[&str]); 17] = [
     ("ListGarbageRunsResponse", &["held"]),
     ("ListImportJobsResponse", &["next"]),
     ("ListIndexesResponse", &["next"]),
+    ("ListResourcesResponse", &[]),
     ("ListSegmentsResponse", &["next"]),
     ("RunCompactionResponse", &[]),
     ("Segment", &["dropped_ms"]),

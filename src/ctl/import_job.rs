@@ -1,4 +1,4 @@
-//! `roostctl import-job list|show|abort`.
+//! `roostctl import-job list|show|commit|abort`.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -9,17 +9,19 @@ use super::exit::{Failure, one_line};
 use super::output::{Done, Report, facts, table};
 use super::{Context, option};
 use roost_core::client::data::{
-    AbortImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile, ImportJob,
-    ListImportJobsResponse,
+    AbortImportJobRequest, CommitImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile,
+    ImportJob, ListImportJobsResponse,
 };
 
+const STATES: &[&str] =
+    &["announced", "scanning", "writing", "building", "uncommitted", "committing", "completed", "failed"];
 const LIST_JSON: &str = "\
 JSON: {\"jobs\": [{\"id\", \"database\": or null, \"collection\", \"collection_id\", \"state\", \"reason\": or null,
   \"created_ms\", \"ended_ms\": or null, \"tasks_left\"}], \"next\": value for --after, or null at the end}";
 const SHOW_JSON: &str = "\
 JSON: as in list, and \"percent\", \"rows\", \"imported_rows\",
   \"files\": [{\"name\", \"bytes\", \"rows\", \"percent\"}]";
-const ABORT_JSON: &str = "JSON: {\"kind\": \"import\", \"name\", \"done\"}";
+const DONE_JSON: &str = "JSON: {\"kind\": \"import\", \"name\", \"done\"}";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -33,14 +35,17 @@ pub enum Command {
         partition: Option<String>,
         /// Only those in this state
         #[arg(long, ignore_case = true)]
-        #[arg(value_parser = option::word(&["announced", "scanning", "writing", "building", "completed", "failed"]))]
+        #[arg(value_parser = option::word(STATES))]
         state: Option<String>,
     },
     /// Show one bulk import with its files
     #[command(after_help = SHOW_JSON)]
     Show { id: i64 },
+    /// Show the rows of a bulk import with auto_commit=false that is uncommitted
+    #[command(after_help = DONE_JSON)]
+    Commit { id: i64 },
     /// End a bulk import; none of its rows becomes visible
-    #[command(after_help = ABORT_JSON)]
+    #[command(after_help = DONE_JSON)]
     Abort { id: i64 },
 }
 
@@ -56,6 +61,14 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let rpc = ask(context, asked, |mut data, asked| async move { data.describe_import_job(asked).await });
             context.output.print(&Shown::from(rpc.await?))
         }
+        Command::Commit { id } => {
+            let session = context.dialer.with_leader().await?;
+            let asked = CommitImportJobRequest { id };
+            let rpc =
+                session.of(asked, |channel, request| async move { client(channel).commit_import_job(request).await });
+            rpc.await?;
+            context.output.print(&Done { kind: "import", name: &id.to_string(), done: "committed" })
+        }
         Command::Abort { id } => {
             confirm(context.yes, &format!("End import {id} without its rows?"))?;
             let session = context.dialer.with_leader().await?;
@@ -63,7 +76,9 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let rpc =
                 session.of(asked, |channel, request| async move { client(channel).abort_import_job(request).await });
             if !rpc.await?.changed {
-                return Err(Failure::Failed(format!("import {id} was not aborted, because it has ended")));
+                return Err(Failure::Failed(format!(
+                    "import {id} was not aborted, because it has ended or is committed"
+                )));
             }
             context.output.print(&Done { kind: "import", name: &id.to_string(), done: "aborted" })
         }

@@ -31,6 +31,7 @@ pub mod embedded;
 mod etcd;
 mod event;
 mod exit;
+mod file_resource;
 mod gc;
 mod grant;
 mod group;
@@ -196,9 +197,12 @@ enum Noun {
     /// Show and cancel the tasks of data nodes
     #[command(subcommand)]
     Task(task::Command),
-    /// Show and abort bulk imports
+    /// Show, commit and abort bulk imports
     #[command(subcommand)]
     ImportJob(import_job::Command),
+    /// Manage the dictionaries and word lists of analyzers
+    #[command(subcommand)]
+    FileResource(file_resource::Command),
     /// Control the deletion of files that are no longer needed
     #[command(subcommand)]
     Gc(gc::Command),
@@ -327,6 +331,7 @@ async fn dispatch(context: Context, noun: Noun) -> Result<(), Failure> {
         Noun::Storage(command) => storage::run(&context, command).await,
         Noun::Task(command) => task::run(&context, command).await,
         Noun::ImportJob(command) => import_job::run(&context, command).await,
+        Noun::FileResource(command) => file_resource::run(&context, command).await,
         Noun::Gc(command) => gc::run(&context, command).await,
         Noun::Health(command) => health::run(&context, command).await,
         Noun::Problems(command) => problems::run(&context, command).await,

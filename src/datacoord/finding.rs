@@ -49,6 +49,11 @@ pub enum Finding {
     },
     /// Imports may read any folder of the leader.
     OpenImportFolders(String),
+    /// `reason` is that of one of the nodes.
+    FileResourcesFail {
+        nodes: usize,
+        reason: String,
+    },
 }
 
 impl fmt::Display for Finding {
@@ -94,6 +99,7 @@ impl fmt::Display for Finding {
             }
             Self::ImportFails { job, reason } => write!(f, "import job {job}: {reason}"),
             Self::OpenImportFolders(sentence) => f.write_str(sentence),
+            Self::FileResourcesFail { nodes, reason } => write!(f, "nodes lack file resources ({nodes}): {reason}"),
         }
     }
 }

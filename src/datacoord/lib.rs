@@ -7,6 +7,7 @@
 //! - `task`: the tasks of data nodes; `data_nodes`: the nodes that run tasks and imports;
 //! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
 //! - `loops`: the leader's tasks for all of these; `shared`: what they share during a term;
+//! - `file_resources`: the files that analyzers read;
 //! - `restored`: prepares Milvus' logs after a restore;
 //! - `undrop`: dropped collections that can be brought back;
 //! - `backup`: backups of the whole state, whose files garbage collection keeps;
@@ -17,6 +18,7 @@
 pub mod backup;
 mod compaction;
 mod data_nodes;
+mod file_resources;
 mod finding;
 mod flush;
 mod gc;
@@ -76,6 +78,7 @@ pub struct DataCoord {
     storage: Arc<ObjectStorage>,
     probe: Arc<StoreProbe>,
     quarantine: Arc<QuarantineTask>,
+    resources: Arc<file_resources::ResourceSync>,
     tolerated_imports: Arc<import::Tolerated>,
     loops: Arc<Loops>,
     rejected_saves: segments::RejectedSaves,
@@ -99,6 +102,7 @@ impl DataCoord {
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),
             quarantine: QuarantineTask::new(storage.clone()),
+            resources: file_resources::ResourceSync::new(services.milvus.clone()),
             storage,
             tolerated_imports: Arc::default(),
             rejected_saves: Default::default(),
@@ -126,6 +130,7 @@ impl Component for DataCoord {
         let mut tasks = self.loops.leader_tasks();
         tasks.push(self.probe.clone());
         tasks.push(self.quarantine.clone());
+        tasks.push(self.resources.clone());
         tasks.push(Arc::new(segments::Sweeper));
         tasks.push(Arc::new(dropped));
         tasks

@@ -60,6 +60,9 @@ impl DataCoord {
             Row::log("ImportV2"),
             Row::log("GetImportProgress").unaudited(),
             Row::log("ListImports").unaudited(),
+            Row::log("CommitImport").patient(),
+            Row::log("AbortImport"),
+            Row::log("HandleCommitVchannel").unaudited().repeatable(),
             Row::log("AddFileResource"),
             Row::log("RemoveFileResource"),
             Row::log("ListFileResources").unaudited(),
@@ -156,6 +159,11 @@ impl data::data_coord_server::DataCoord for DataCoord {
             |this, asked| this.import_progress(asked);
         list_imports(internal::ListImportsRequestInternal) -> internal::ListImportsResponse =
             |this, asked| this.list_imports(asked);
+        commit_import(data::CommitImportRequest) -> common::Status =
+            |this, asked| this.commit_import(&asked.call, asked.message.job_id);
+        abort_import(data::AbortImportRequest) -> common::Status =
+            |this, asked| this.roll_back_import(&asked.call, asked.message.job_id);
+        handle_commit_vchannel(data::HandleCommitVchannelRequest) -> common::Status = |this, _| this.commit_was_read();
         add_file_resource(milvus::AddFileResourceRequest) -> common::Status =
             |_, _| not_served::<()>("AddFileResource");
         remove_file_resource(milvus::RemoveFileResourceRequest) -> common::Status =

@@ -120,8 +120,8 @@ impl Gateway {
             Row::here("ReplicateMessage"),
             Row::here("ListIndexedSegment").unaudited(),
             Row::here("DescribeSegmentIndexData").unaudited(),
-            Row::here("AddFileResource"),
-            Row::here("RemoveFileResource"),
+            Row::log("AddFileResource"),
+            Row::log("RemoveFileResource"),
             Row::here("ListFileResources").unaudited(),
         ],
     };

@@ -4,6 +4,7 @@
 mod data_plane;
 mod ddl;
 mod describe;
+mod file_resources;
 mod methods;
 mod retired;
 mod service;

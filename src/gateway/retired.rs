@@ -1,4 +1,4 @@
-//! Calls that Milvus itself rejects, in its own words: some are obsolete, others are not implemented yet.
+//! Calls that Milvus itself rejects as obsolete, in its own words.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -10,11 +10,6 @@ use super::Gateway;
 /// Rejects a call that Milvus no longer serves, whatever its reply type.
 pub(super) async fn retired<T>(reason: &str) -> Result<T, CallError> {
     Err(Rejection::Retired { reason: reason.to_owned() }.into())
-}
-
-/// Rejects a call that Milvus does not serve yet, whatever its reply type.
-pub(super) async fn not_implemented<T>(call: &str) -> Result<T, CallError> {
-    Err(Rejection::NotImplemented { call: call.to_owned() }.into())
 }
 
 impl Gateway {

@@ -58,7 +58,7 @@ use roost_rootcoord::{Catalog, Lister, Listing, RootCoordService};
 use roost_streamingcoord::broadcast::Replication;
 use tonic::{Request, Response, Status};
 
-use super::retired::{not_implemented, retired};
+use super::retired::retired;
 
 /// The service; cheap to clone.
 #[derive(Clone)]
@@ -359,11 +359,11 @@ impl MilvusService for Gateway {
             |_, _| retired("unimp");
         describe_segment_index_data(feder::DescribeSegmentIndexDataRequest) -> feder::DescribeSegmentIndexDataResponse =
             |_, _| retired("unimp");
-        add_file_resource(AddFileResourceRequest) -> common::Status =
-            |_, _| not_implemented::<()>("AddFileResource");
-        remove_file_resource(RemoveFileResourceRequest) -> common::Status =
-            |_, _| not_implemented::<()>("RemoveFileResource");
+
+        // File resources.
+        add_file_resource(AddFileResourceRequest) -> common::Status = |this, asked| this.add_resource(asked);
+        remove_file_resource(RemoveFileResourceRequest) -> common::Status = |this, asked| this.remove_resource(asked);
         list_file_resources(ListFileResourcesRequest) -> ListFileResourcesResponse =
-            |_, _| not_implemented("ListFileResources");
+            |this, asked| this.list_resources(asked);
     }
 }

@@ -1,12 +1,14 @@
 //! Text analyzers run in Milvus' nodes. Any query node inside a streaming node can validate and run them. The analyzer
 //! of a field runs only on the delegators of a loaded collection.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::error::Rejection;
+use roost_core::nodes::file_resources;
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::pb::common;
 use roost_core::pb::milvus::{self, RunAnalyzerResponse};
@@ -15,6 +17,7 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::file_resource;
 use tokio::task::JoinSet;
 use tonic::Request;
 
@@ -81,12 +84,43 @@ pub async fn validate_analyzers(
         return Ok(());
     }
     let are_built_in = analyzer_infos.iter().all(|info| is_built_in(&info.params));
+    let named = supply_resources(metastore, cluster, call, &analyzer_infos).await?;
     let request = ValidateAnalyzerRequest { base: None, analyzer_infos };
     match ask_to_validate(metastore, cluster, call, &request).await {
-        Ok(answer) => Ok(verdict(&answer.status.unwrap_or_default())?),
+        Ok(answer) => {
+            verdict(&answer.status.unwrap_or_default())?;
+            Ok(check_resources(&answer.resource_ids, &named)?)
+        }
         Err(CallError::Rejected(Rejection::Unavailable { .. })) if are_built_in => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Returns the ids of the file resources that the analyzers name, once all streaming nodes have their files.
+async fn supply_resources(
+    metastore: &Metastore,
+    cluster: &MilvusCluster,
+    call: &Call,
+    infos: &[AnalyzerInfo],
+) -> Result<Vec<i64>, CallError> {
+    let names: BTreeSet<String> = infos.iter().flat_map(|info| file_resource::named_by(&info.params)).collect();
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (list, mut nodes) = {
+        let view = metastore.view(call).await?;
+        (file_resource::list(view.as_ref())?, file_resources::receivers(view.as_ref())?)
+    };
+    nodes.retain(Worker::is_embedded);
+    file_resources::send_to_all(cluster, &nodes, &list, until(call, Some(limits::QUERY_NODE_CALL_WAIT))).await?;
+    Ok(list.resources.iter().filter(|resource| names.contains(&resource.name)).map(|resource| resource.id).collect())
+}
+
+/// The log finds the resources of a collection by their names. One that it missed could be removed while it is in use.
+fn check_resources(read_by_node: &[i64], named: &[i64]) -> Result<(), Rejection> {
+    let Some(id) = read_by_node.iter().find(|id| !named.contains(id)) else { return Ok(()) };
+    let detail = format!("Roost does not support the way in which an analyzer names the file resource {id}");
+    Err(Rejection::Unimplemented { detail })
 }
 
 async fn ask_to_validate(

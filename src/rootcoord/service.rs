@@ -32,6 +32,9 @@ use roost_core::pb::milvus::{
     ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse, ShowSegmentsRequest, ShowSegmentsResponse,
     ShowType, StringResponse, TruncateCollectionRequest, TruncateCollectionResponse,
 };
+use roost_core::pb::milvus::{
+    AddFileResourceRequest, ListFileResourcesRequest, ListFileResourcesResponse, RemoveFileResourceRequest,
+};
 use roost_core::pb::proxy::InvalidateCollMetaCacheRequest;
 use roost_core::pb::rootcoord::root_coord_server::RootCoord;
 use roost_core::pb::rootcoord::{
@@ -189,6 +192,9 @@ impl RootCoordService {
             Row::here("HasPartition").unaudited(),
             Row::here("ShowPartitions").unaudited().listing().viewer(),
             Row::here("ShowPartitionsInternal").unaudited().listing(),
+            Row::log("AddFileResource"),
+            Row::log("RemoveFileResource"),
+            Row::here("ListFileResources").unaudited(),
             Row::log("CreateAlias"),
             Row::log("DropAlias"),
             Row::log("AlterAlias"),
@@ -321,6 +327,14 @@ impl RootCoord for RootCoordService {
         describe_alias(DescribeAliasRequest) -> DescribeAliasResponse =
             |this, asked| this.catalog.describe_alias(asked);
         list_aliases(ListAliasesRequest) -> ListAliasesResponse = |this, asked| this.catalog.list_aliases(asked);
+
+        // File resources.
+        add_file_resource(AddFileResourceRequest) -> common::Status =
+            |this, asked| this.datacoord.add_file_resource(asked);
+        remove_file_resource(RemoveFileResourceRequest) -> common::Status =
+            |this, asked| this.datacoord.remove_file_resource(asked);
+        list_file_resources(ListFileResourcesRequest) -> ListFileResourcesResponse =
+            |this, asked| this.datacoord.list_file_resources(&asked.call);
 
         // Databases.
         create_database(CreateDatabaseRequest) -> common::Status = |this, asked| this.catalog.create_database(asked);

@@ -42,6 +42,7 @@ interface Reports {
   "config diff": { nodes: number[]; settings: Difference[] };
   "config show": { node: number; settings: Setting[]; ignored: { key: string; reason: string }[] };
   "event list": Change[];
+  "file-resource list": { resources: FileResource[] };
   "gc list": { held: string | null; pauses: Pause[]; runs: GarbageRun[] };
   "grant explain": { allowed: boolean; reason: string };
   "grant list": { grants: Grant[] };
@@ -216,6 +217,12 @@ interface Task {
   failures: number;
   error: string | null;
   waits_for: string;
+}
+interface FileResource {
+  name: string;
+  path: string;
+  uses: number;
+  used_by: string[];
 }
 interface ImportJob {
   id: Id;

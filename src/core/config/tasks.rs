@@ -35,6 +35,8 @@ pub struct Tasks {
     /// The part of the rows in which such a key must occur.
     pub json_column_ratio: f64,
     pub json_batch_rows: i64,
+    /// Whether data nodes fetch file resources for each task. Nodes that keep all of them fail such a task.
+    pub file_resources_by_task: bool,
     /// The files of one task that counts rows.
     pub import_files_per_scan: u32,
     /// The largest size of the files of one task that writes rows. A larger file has its own task.
@@ -71,6 +73,7 @@ impl Default for Tasks {
             json_max_columns: 1024,
             json_column_ratio: 0.3,
             json_batch_rows: 81_920,
+            file_resources_by_task: false,
             import_files_per_scan: 2,
             import_task_bytes: 16 << 30,
             import_ids_per_value: 10,

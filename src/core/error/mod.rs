@@ -193,6 +193,8 @@ pub enum Rejection {
     ImportLimit,
     /// The node of a transfer is unknown or stopping.
     NodeNotAvailable { node: i64 },
+    /// No import has the id that a commit or an abort names.
+    ImportJobMissing { job: i64 },
 }
 
 impl Rejection {

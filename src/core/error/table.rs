@@ -150,6 +150,7 @@ impl Rejection {
             }
             ImportNotFound { job } => kind::IMPORT_FAILED.detail(format!("import job does not exist, jobID={job}")),
             ImportInvalid { detail } => kind::IMPORT_INVALID.detail(detail),
+            ImportJobMissing { job } => kind::IMPORT_FAILED.detail(format!("job {job} not found")),
             ImportLimit => kind::IMPORT_FAILED.detail(
                 "The number of jobs has reached the limit, please try again later. If your request is set to only \
                  import a single file, please consider importing multiple files in one request for better efficiency.",

@@ -7,7 +7,7 @@
 //!   address (`publish`), so that Milvus' processes find it;
 //! - `version_gate`: nodes of unsupported versions; `wal_kind`: nodes with different logs; `metrics`;
 //! - `milvus_channel`: connections to Milvus' processes; `streaming`: calls to streaming nodes, with their errors in
-//!   `streaming_error`;
+//!   `streaming_error`; `file_resources`: gives nodes the files of analyzers;
 //! - `addressee`: rejects calls that are meant for another coordinator; `proxy`: the registered proxies.
 //!
 //! The node's side is `crate::client`.
@@ -15,6 +15,7 @@
 mod addressee;
 pub mod exit;
 mod features;
+pub mod file_resources;
 mod metrics;
 pub mod milvus_channel;
 pub mod proxy;

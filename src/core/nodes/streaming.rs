@@ -56,6 +56,10 @@ impl Nodes {
         Nodes { cluster, links: Mutex::default(), exited: Mutex::default() }
     }
 
+    pub fn cluster(&self) -> &MilvusCluster {
+        &self.cluster
+    }
+
     pub fn set_exited(&self, node: i64, has_exited: bool) {
         let mut exited = self.exited.lock();
         _ = if has_exited { exited.insert(node) } else { exited.remove(&node) };

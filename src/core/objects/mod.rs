@@ -100,6 +100,14 @@ impl Store {
         }
     }
 
+    pub async fn has(&self, file: &str) -> Result<bool, String> {
+        match async { self.inner.head(&self.path(file)?).await }.await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound { .. } | Error::InvalidPath { .. }) => Ok(false),
+            Err(error) => Err(self.explain(&error)),
+        }
+    }
+
     /// Whether the store refuses the credentials for this file. The type of a listing's error does not tell.
     pub async fn refuses(&self, file: &str) -> bool {
         let answer = async { self.inner.get(&self.path(file)?).await }.await;

@@ -64,6 +64,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::CheckpointsChanged { .. }
         | Event::TasksChanged { .. }
         | Event::ImportsChanged { .. }
+        | Event::FileResourcesChanged
         | Event::SettingChanged { .. }
         | Event::MigrationChanged
         | Event::GarbageChanged => Vec::new(),
@@ -97,6 +98,7 @@ pub fn is_irrelevant(event: &Event) -> bool {
             | Event::CheckpointsChanged { .. }
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
+            | Event::FileResourcesChanged
             | Event::SettingChanged { .. }
             | Event::MigrationChanged
             | Event::GarbageChanged

@@ -14,11 +14,10 @@ use crate::pb::common::KeyValuePair;
 use crate::pb::schema::CollectionSchema;
 
 /// Names for the error: fields that Milvus 3.0 has added, by message and number. Others are refused by their number.
-const NEWER_FIELDS: [(&str, u32, &str); 11] = [
+const NEWER_FIELDS: [(&str, u32, &str); 10] = [
     ("CollectionSchema", 11, "external_source"),
     ("CollectionSchema", 12, "external_spec"),
     ("CollectionSchema", 13, "do_physical_backfill"),
-    ("CollectionSchema", 14, "file_resource_ids"),
     ("FieldSchema", 17, "external_field"),
     ("FieldSchema", 18, "type_schema"),
     ("FieldSchema", 19, "element_nullable"),

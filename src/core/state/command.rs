@@ -12,6 +12,7 @@ pub use super::broadcast::BroadcastCommand;
 pub use super::collection::{CollectionChange, Conditional, CreateCollection, DropCollection};
 use super::context::{CommandContext, Outcome};
 pub use super::database::{AlterDatabase, CreateDatabase, DropDatabase};
+pub use super::file_resource::FileResourceCommand;
 pub use super::garbage::GarbageCommand;
 pub use super::id::AllocId;
 pub use super::import::ImportCommand;
@@ -64,6 +65,7 @@ pub enum Command {
     Settings(ChangeSettings),
     Migration(MigrationCommand),
     Operator(ChangeOperator),
+    FileResource(FileResourceCommand),
 }
 
 impl Command {
@@ -100,6 +102,7 @@ impl Command {
             Command::Settings(_) => "change_settings",
             Command::Migration(command) => command.name(),
             Command::Operator(_) => "change_operator",
+            Command::FileResource(command) => command.name(),
         }
     }
 
@@ -136,6 +139,7 @@ impl Command {
             Command::Settings(command) => command.apply(ctx),
             Command::Migration(command) => command.apply(ctx),
             Command::Operator(command) => command.apply(ctx),
+            Command::FileResource(command) => command.apply(ctx),
         }
     }
 }
@@ -174,6 +178,7 @@ impl fmt::Display for Command {
             Command::Settings(command) => command.fmt(f),
             Command::Migration(command) => command.fmt(f),
             Command::Operator(command) => command.fmt(f),
+            Command::FileResource(command) => command.fmt(f),
         }
     }
 }

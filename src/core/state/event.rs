@@ -158,6 +158,8 @@ pub enum Event {
     ImportsChanged {
         job: i64,
     },
+    /// A file resource was added or removed.
+    FileResourcesChanged,
     /// Garbage collection was paused, resumed or run, or an operator asks for a run.
     GarbageChanged,
     /// The target of the collection's query nodes changed. Id 0 means the resource groups or the balance.

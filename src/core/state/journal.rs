@@ -34,9 +34,25 @@ pub const SETTING: &str = "setting";
 pub const MIGRATION: &str = "migration";
 pub const OPERATOR: &str = "operator";
 pub const FEATURE: &str = "feature";
+pub const FILE_RESOURCE: &str = "file-resource";
+pub const IMPORT: &str = "import";
 pub const KINDS: &[&str] = &[
-    DATABASE, COLLECTION, PARTITION, INDEX, SEGMENT, COMPACTION, CHANNEL, NODE, LOAD, LEADER, SETTING, MIGRATION,
-    OPERATOR, FEATURE,
+    DATABASE,
+    COLLECTION,
+    PARTITION,
+    INDEX,
+    SEGMENT,
+    COMPACTION,
+    CHANNEL,
+    NODE,
+    LOAD,
+    LEADER,
+    SETTING,
+    MIGRATION,
+    OPERATOR,
+    FEATURE,
+    FILE_RESOURCE,
+    IMPORT,
 ];
 
 /// An event that is not written yet.

@@ -20,6 +20,7 @@ impl Command {
             | Command::Conditional(_)
             | Command::Settings(_)
             | Command::Operator(_)
+            | Command::FileResource(_)
             | Command::Migration(_)
             | Command::Load(_) => true,
             Command::CreateDatabase(_)
@@ -146,7 +147,8 @@ fn import(command: &ImportCommand) -> bool {
     match command {
         Submit(_) | Assign(_) | Scan { .. } | Write(_) | Release { .. } | Complete { .. } => true,
         Fail { .. } | Drop { .. } | Forget { .. } | Retry { .. } => true,
-        Advance { .. } | Size { .. } => false,
+        SubmitInTwoPhases(_) | Commit { .. } => true,
+        Advance { .. } | Size { .. } | Abort { .. } => false,
     }
 }
 

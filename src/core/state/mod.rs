@@ -64,6 +64,9 @@
 //! | 0x91 | serving               | collection i64              | `Serving`        |
 //! | 0x92 | resource group        | name                        | `ResourceGroup`  |
 //! | 0x93 | balance               |                             | `Balance`        |
+//! | 0x9a | file resource         | name                        | `FileResource`   |
+//! | 0x9b | file resource book    |                             | `FileResourceBook` |
+//! | 0x9c | file resource's user  | resource, collection i64    | `Present`        |
 //! | 0x70 | user                  | name                        | `User`           |
 //! | 0x71 | role                  | name                        | `Role`           |
 //! | 0x72 | user's role           | user n, role                | `Present`        |
@@ -164,6 +167,7 @@ mod database;
 mod dedup;
 mod entry;
 mod event;
+pub mod file_resource;
 pub mod garbage;
 pub mod id;
 pub mod import;
@@ -226,6 +230,7 @@ pub use command::{
 pub use database::max_collections;
 pub use entry::{Entry, RequestId};
 pub use event::Event;
+pub use file_resource::FileResourceCommand;
 pub use garbage::{GarbageCommand, GarbageReply};
 pub use import::{ImportCommand, ImportReply};
 pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};

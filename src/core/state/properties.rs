@@ -88,6 +88,7 @@ fn properties(command: &Command) -> Properties {
         Command::Settings(_) => since(super::settings::SINCE).frees_space(),
         // Full disks must not keep an operator in or out.
         Command::Operator(_) => since(super::operator::SINCE).frees_space(),
+        Command::FileResource(_) => since(super::file_resource::SINCE),
         Command::Keyspace(command) => keyspace(command),
         Command::Collection(command) => collection(command),
         Command::Conditional(command) => conditional(&command.change),
@@ -239,6 +240,8 @@ fn import(command: &ImportCommand) -> Properties {
         Release { .. } | Complete { .. } | Drop { .. } | Forget { .. } => since(9),
         Fail { .. } => since(9).frees_space(),
         Size { .. } | Retry { .. } => since(10),
+        SubmitInTwoPhases(_) | Commit { .. } => since(10),
+        Abort { .. } => since(10).frees_space(),
     }
 }
 

@@ -104,6 +104,11 @@ pub enum Reply {
     /// The row of the import tells the rest.
     Migrated,
     OperatorChanged,
+    /// The file resource was added or removed.
+    FileResourceSet {
+        /// False if it was there already, or missing.
+        changed: bool,
+    },
 }
 
 impl Reply {

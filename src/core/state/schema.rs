@@ -85,6 +85,7 @@ fn declared(schema: &CollectionSchema) -> CollectionSchema {
     let mut schema = schema.clone();
     schema.version = 0;
     schema.db_name.clear();
+    schema.file_resource_ids.clear();
     strip(&mut schema.fields);
     for parent in &mut schema.struct_array_fields {
         parent.field_id = 0;

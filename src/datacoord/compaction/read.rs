@@ -158,7 +158,11 @@ impl Reader<'_> {
             has_stale_index: self.has_stale_index(row.id)?,
             clustered: row.level() == SegmentLevel::L2,
             outdated: row.storage_version != STORAGE_VERSION,
-            expires_ms: self.ttl_ms.map_or(NEVER, |ttl_ms| expires_ms(&files.binlogs, rows, ttl_ms, self.settings)),
+            expires_ms: self.ttl_ms.map_or(NEVER, |ttl_ms| {
+                // The rows of an import in two phases are younger than their files say.
+                let since_commit = physical_ms(row.commit_ts).saturating_add(ttl_ms).saturating_add(1);
+                expires_ms(&files.binlogs, rows, ttl_ms, self.settings).max(since_commit)
+            }),
         })
     }
 
@@ -183,7 +187,7 @@ fn group_of(groups: &mut BTreeMap<i64, Group>, partition_id: i64) -> &mut Group 
 /// Records that rows from the segment's beginning on may be outside of final files. Without a position, all may be.
 fn add_unsaved(group: &mut Group, row: &store::Segment) {
     if row.level() != SegmentLevel::L0 {
-        group.unsaved_from = group.unsaved_from.min(ts(row.start_position.as_ref()));
+        group.unsaved_from = group.unsaved_from.min(row.begin_ts());
     }
 }
 

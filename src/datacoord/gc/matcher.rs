@@ -19,7 +19,7 @@ use super::names::{JSON, OLD_JSON, TEXTS, id_of_log};
 use crate::compaction::clustering::FOLDER as PARTITION_STATS;
 
 /// The folders whose files are checked.
-pub(super) const FOLDERS: [&str; 10] = [
+pub(crate) const FOLDERS: [&str; 10] = [
     "insert_log",
     "stats_log",
     "delta_log",

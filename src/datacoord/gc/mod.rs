@@ -44,6 +44,7 @@ use self::loaded::QueryNodes;
 use crate::shared::Shared;
 
 pub(crate) use marker::Markers;
+pub(crate) use matcher::FOLDERS;
 pub use matcher::is_orphan;
 pub use probe::Fault as StoreFault;
 pub(super) use probe::StoreProbe;

@@ -14,7 +14,7 @@ use roost_core::pb::internal::{
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::import::{ImportView, SubmitImport};
-use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply};
+use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, worker};
 
 use super::folders::Folders;
 use super::{backup, options, progress};
@@ -26,7 +26,10 @@ impl DataCoord {
         let request = &asked.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
-        options::check(&request.options, &self.storage.bucket)?;
+        let has_two_phases = options::has_two_phases(&request.options);
+        // Without a node of 3.0 the option is unknown, as it always was.
+        let is_known = has_two_phases && worker::knows_3(self.metastore.view(&asked.call).await?.as_ref())?;
+        options::check(&request.options, &self.storage.bucket, is_known)?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
             let is_upgraded = self.metastore.now()?.has_old_defaults()?;
@@ -42,26 +45,33 @@ impl DataCoord {
             is_l0: options::is_l0(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,
         };
-        let command = Command::Import(ImportCommand::Submit(Box::new(submit)));
+        let kind = if has_two_phases { ImportCommand::SubmitInTwoPhases } else { ImportCommand::Submit };
+        let command = Command::Import(kind(Box::new(submit)));
         let submitted = reply!(Reply::Import(ImportReply::Submitted { job }) => job);
         let job = self.metastore.propose(&asked.call, command, submitted).await?;
-        self.announced(&asked.call, job).await?;
+        let waiting = format!("import job {job} waits for streaming nodes, and starts when they have it");
+        self.import_after(&asked.call, job, ImportStage::Announced, waiting).await?;
         Ok(ImportResponse { status: Some(common::Status::default()), job_id: job.to_string() })
     }
 
-    /// Waits until all logs contain the import.
-    async fn announced(&self, call: &Call, id: i64) -> Result<(), CallError> {
+    /// Returns the job once it has left a stage in which it waits for the logs. `detail` tells that it has not.
+    pub(super) async fn import_after(
+        &self,
+        call: &Call,
+        id: i64,
+        stage: ImportStage,
+        detail: String,
+    ) -> Result<Option<store::ImportJob>, CallError> {
         let mut changes = self.metastore.replica().changes();
         loop {
             let job = self.metastore.now()?.imports().job(id)?;
-            if job.is_none_or(|job| job.stage() != ImportStage::Announced) {
-                return Ok(());
+            if job.as_ref().is_none_or(|job| job.stage() != stage) {
+                return Ok(job);
             }
             let changed = async {
                 while !changes.next().await.may_include(|event| *event == Event::ImportsChanged { job: id }) {}
             };
             if tokio::time::timeout_at(call.deadline.into(), changed).await.is_err() {
-                let detail = format!("import job {id} waits for streaming nodes, and starts when they have it");
                 return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
             }
         }
@@ -110,7 +120,7 @@ impl DataCoord {
         self.read_imports(call, move |view| existing(view, id).map(drop)).await
     }
 
-    /// Aborts an import for an operator. None of its rows was visible. Returns false if it had ended already.
+    /// Aborts an import for an operator. None of its rows was visible. Returns false if it is too late.
     pub async fn abort_import(&self, call: &Call, id: i64) -> Result<bool, CallError> {
         self.require_import(call, id).await?;
         let command = ImportCommand::Fail { job: id, reason: "aborted by an operator".to_owned() };

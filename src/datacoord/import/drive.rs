@@ -66,7 +66,8 @@ impl Job {
             return Ok(true);
         }
         match row.stage() {
-            ImportStage::Announced => self.wait().await,
+            ImportStage::Announced | ImportStage::Uncommitted => self.wait().await,
+            ImportStage::Committing => self.changed.notified().await,
             ImportStage::Writing if space::exceeds_quota(&self.shared, &row)? => {
                 let reason = DISK_QUOTA_USED.reason().to_owned();
                 propose(&self.shared, ImportCommand::Fail { job: self.id, reason }).await?;
@@ -116,6 +117,7 @@ impl Job {
             deadline_ms => Instant::now().checked_add(Duration::from_millis(deadline_ms.saturating_sub(now_ms))),
         };
         let is_late = self.limit.get_or_init(limit).is_some_and(|limit| limit <= Instant::now());
+        let is_late = is_late && row.stage() != ImportStage::Committing;
         let trouble = imports.dropped(&row)?.or_else(|| is_late.then(|| TIMED_OUT.to_owned()));
         Ok(Some((row, trouble)))
     }

@@ -61,6 +61,11 @@ impl<'t> Folders<'t> {
     }
 }
 
+/// Whether clients may name this path, without the tolerance for upgraded clusters.
+pub(crate) async fn is_in_folders(storage: &ObjectStorage, path: &str) -> bool {
+    Folders::of(storage, false, &Tolerated::default()).await.check(path).await.is_ok()
+}
+
 /// Returns the longest part of a path that exists, without symbolic links. `None` if the path contains `..`.
 async fn resolved(path: &str) -> Option<PathBuf> {
     // The store reads all names from the top of the file system.

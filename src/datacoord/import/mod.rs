@@ -3,6 +3,7 @@
 //!
 //! - `calls`: the calls of proxies and clients; `options`: the options of a request; `progress`: what users see of a
 //!   job; `space`: the size of segments, and disk quotas;
+//! - `commit`: the calls about the second phase of a job;
 //! - `backup`: finds the segments of a backup; `folders`: where it may be;
 //! - `jobs`: the leader's task; `drive`: executes one job; `task`: executes one task of a job on data nodes;
 //! - `order`: the requests to a node, as Milvus' own coordinator sends them; `answer`: interprets its answers.
@@ -10,6 +11,7 @@
 mod answer;
 mod backup;
 mod calls;
+mod commit;
 mod drive;
 mod folders;
 mod jobs;
@@ -21,6 +23,6 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use folders::Tolerated;
+pub(crate) use folders::{Tolerated, is_in_folders};
 pub(super) use jobs::run;
 pub(crate) use progress::reason;

@@ -40,17 +40,18 @@ fn is_set(options: &[KeyValuePair], key: &str) -> bool {
 }
 
 /// Refuses options that neither Roost nor a data node would follow.
-pub(super) fn check(options: &[KeyValuePair], bucket: &str) -> Result<(), Rejection> {
+pub(super) fn check(options: &[KeyValuePair], bucket: &str, serves_two_phases: bool) -> Result<(), Rejection> {
     for KeyValuePair { key, value } in options {
         let why = match key.as_str() {
             AUTO_COMMIT if value.eq_ignore_ascii_case("true") => continue,
+            AUTO_COMMIT if serves_two_phases && value.eq_ignore_ascii_case("false") => continue,
             ENCRYPTION_KEY if value.is_empty() => continue,
             BUCKET if value.is_empty() || value == bucket => continue,
             BUCKET => {
                 "must be empty or name the cluster's own bucket (object_storage.bucket), the only one that is read"
             }
             key if HARMLESS.contains(&key) => continue,
-            AUTO_COMMIT => "with a value other than true is not served by Roost: rows are visible when the job ends",
+            AUTO_COMMIT => "must be true, or false with nodes of Milvus 3.0",
             ENCRYPTION_KEY => "is not served by Roost, which cannot import an encrypted backup",
             key if SERVED.contains(&key) || TIME_RANGE.iter().any(|known| known.eq_ignore_ascii_case(key)) => continue,
             _ => &format!("is unknown; the options are {}, start_ts and end_ts", SERVED.join(", ")),
@@ -73,6 +74,10 @@ pub(super) fn timeout_ms(options: &[KeyValuePair]) -> Result<u64, Rejection> {
 /// Whether the import may exceed the quotas of disk space. Only restored backups may.
 pub(super) fn skips_disk_quota(options: &[KeyValuePair]) -> bool {
     is_set(options, WITHOUT_QUOTA) && (is_set(options, OF_BACKUP) || is_set(options, OF_DELETES))
+}
+
+pub(super) fn has_two_phases(options: &[KeyValuePair]) -> bool {
+    option(options, AUTO_COMMIT).is_some_and(|value| value.eq_ignore_ascii_case("false"))
 }
 
 pub(super) fn of_backup(options: &[KeyValuePair]) -> bool {

@@ -31,6 +31,8 @@ pub(super) fn outline(view: &ImportView<'_>, job: &store::ImportJob) -> io::Resu
                 false => 80 + part(10, number(standing.indexed), number(all)),
             })
         }
+        ImportStage::Uncommitted => (ImportJobState::Uncommitted, WHOLE - 1),
+        ImportStage::Committing => (ImportJobState::Committing, WHOLE - 1),
         ImportStage::Completed => (ImportJobState::Completed, WHOLE),
         ImportStage::Failed => (ImportJobState::Failed, 0),
     })

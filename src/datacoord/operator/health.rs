@@ -32,6 +32,7 @@ impl DataCoord {
         });
         let mut problems = reading.await.map_err(io::Error::other)??;
         problems.extend(self.tolerated_imports.problem().map(Finding::OpenImportFolders));
+        problems.extend(self.resources.problem());
         Ok(problems)
     }
 }

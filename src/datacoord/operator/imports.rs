@@ -13,7 +13,8 @@ use roost_raft::kv::Read;
 
 use super::page::{self, Cursor};
 
-const STATES: [&str; 6] = ["announced", "scanning", "writing", "building", "completed", "failed"];
+const STATES: [&str; 8] =
+    ["announced", "scanning", "writing", "building", "uncommitted", "committing", "completed", "failed"];
 
 /// Returns one page by id, which is the order of their requests.
 pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListImportJobsResponse, CallError> {
@@ -64,6 +65,8 @@ fn state(job: &store::ImportJob) -> &'static str {
         ImportStage::Scanning => "scanning",
         ImportStage::Writing => "writing",
         ImportStage::Building => "building",
+        ImportStage::Uncommitted => "uncommitted",
+        ImportStage::Committing => "committing",
         ImportStage::Completed => "completed",
         ImportStage::Failed => "failed",
     }

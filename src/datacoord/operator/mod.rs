@@ -130,6 +130,10 @@ impl OperatorService {
             Row::here("ListImportJobs").unaudited().viewer(),
             Row::here("DescribeImportJob").unaudited().viewer(),
             Row::log("AbortImportJob").operator(),
+            Row::log("CommitImportJob").patient().operator(),
+            Row::here("ListResources").unaudited().viewer(),
+            Row::log("AddResource"),
+            Row::log("RemoveResource"),
             Row::here("ListGarbageRuns").unaudited().viewer(),
             Row::here("DescribeGarbageRun").unaudited().viewer(),
             Row::log("StartGarbageRun").operator(),
@@ -210,6 +214,29 @@ impl Data for OperatorService {
     async fn abort_import_job(&self, request: Request<AbortImportJobRequest>) -> Answer<AbortImportJobResponse> {
         let aborted = self.0.abort_import(&Call::of(&request)?, request.get_ref().id).await;
         grpc(aborted.map(|changed| AbortImportJobResponse { changed }))
+    }
+
+    async fn commit_import_job(&self, request: Request<CommitImportJobRequest>) -> Answer<CommitImportJobResponse> {
+        let (call, id) = (Call::of(&request)?, request.get_ref().id);
+        let committing = async {
+            self.0.require_import(&call, id).await?;
+            self.0.commit_import(&call, id).await
+        };
+        grpc(committing.await.map(|()| CommitImportJobResponse {}))
+    }
+
+    async fn list_resources(&self, request: Request<ListResourcesRequest>) -> Answer<ListResourcesResponse> {
+        self.read(request, |read, _| crate::file_resources::list_for_operators(read)).await
+    }
+
+    async fn add_resource(&self, request: Request<AddResourceRequest>) -> Answer<ResourceChanged> {
+        let AddResourceRequest { name, path } = request.get_ref();
+        grpc(self.0.add_resource(&Call::of(&request)?, name, path).await.map(|changed| ResourceChanged { changed }))
+    }
+
+    async fn remove_resource(&self, request: Request<RemoveResourceRequest>) -> Answer<ResourceChanged> {
+        let removed = self.0.remove_resource(&Call::of(&request)?, &request.get_ref().name).await;
+        grpc(removed.map(|changed| ResourceChanged { changed }))
     }
 
     async fn list_garbage_runs(&self, request: Request<ListGarbageRunsRequest>) -> Answer<ListGarbageRunsResponse> {

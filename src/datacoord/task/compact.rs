@@ -44,6 +44,7 @@ fn deletes(subject: &Subject, common: CompactionPlan) -> CompactionPlan {
         segment_binlogs: segments,
         total_rows: subject.deletes(),
         collection_ttl: 0,
+        file_resources: Vec::new(),
         pre_allocated_segment_i_ds: None,
         max_size: 0,
         current_scalar_index_version: 0,

@@ -35,6 +35,7 @@ pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &
         max_size: i64::try_from(subject.full_bytes).unwrap_or(i64::MAX),
         pre_allocated_log_i_ds: ids(task.first_log, task.logs),
         json_params: params(&subject.config, storage),
+        file_resources: subject.resources.clone(),
         current_scalar_index_version: subject.versions.scalar,
         ..CompactionPlan::default()
     }
@@ -52,6 +53,7 @@ pub(super) fn input(segment: &store::Segment, files: &store::SegmentFiles) -> Co
         collection_id: segment.collection_id,
         partition_id: segment.partition_id,
         is_sorted: segment.sorted,
+        commit_timestamp: segment.commit_ts,
         storage_version: segment.storage_version,
         manifest: segment.manifest_path.clone(),
     }

@@ -43,6 +43,7 @@ pub(super) fn request(
         json_stats_shredding_ratio_threshold: subject.config.tasks.json_column_ratio,
         json_stats_write_batch_size: subject.config.tasks.json_batch_rows,
         manifest_path: segment.manifest_path.clone(),
+        file_resources: if of_texts { subject.resources.clone() } else { Vec::new() },
         ..CreateStatsRequest::default()
     }
 }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use prost::Message;
 use roost_core::config::{Config, ObjectStorage};
 use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::internal::FileResourceInfo;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::vector::is_vector_field;
-use roost_core::state::{View, pairs};
+use roost_core::state::{View, file_resource, pairs};
 use roost_raft::kv::Read;
 
 use super::slots::{for_deletes, slots};
@@ -36,6 +37,8 @@ pub(super) struct Subject {
     /// The schema in the form that data nodes expect.
     pub(super) schema: CollectionSchema,
     pub(super) properties: Vec<store::Property>,
+    /// The file resources that the node must fetch for this task.
+    pub(super) resources: Vec<FileResourceInfo>,
     /// The index to build, if the task builds one.
     pub(super) index: Option<store::Index>,
     pub(super) versions: Versions,
@@ -72,12 +75,18 @@ impl Subject {
             ..row.decoded_schema()?
         };
         let indexes = view.indexes(task.collection_id)?;
+        let mut resources = Vec::new();
+        if config.tasks.file_resources_by_task && !schema.file_resource_ids.is_empty() {
+            resources = file_resource::list(read)?.resources;
+            resources.retain(|resource| schema.file_resource_ids.contains(&resource.id));
+        }
         Ok(Some(Subject {
             full_bytes: full_bytes(&schema, &indexes, &config.compaction),
             index: indexes.into_iter().find(|index| index.id == task.index_id),
             versions: Versions::read(&view, &config.index)?,
             now_ms: view.clock_ms()?,
             properties: row.properties,
+            resources,
             segment,
             files,
             others,

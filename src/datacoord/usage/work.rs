@@ -61,6 +61,10 @@ impl DataCoord {
         })?;
         for id in view.imports().open()? {
             let Some(job) = view.imports().job(id)?.filter(|job| !job.has_ended()) else { continue };
+            // It waits for its user, and is no work of the cluster.
+            if job.stage() == ImportStage::Uncommitted {
+                continue;
+            }
             let started_ms = (job.stage() != ImportStage::Announced).then_some(job.created_ms);
             work.entry(IMPORT).or_default().add(job.created_ms, started_ms);
         }

@@ -11,8 +11,8 @@ use roost_datacoord::{Finding as Data, StoreFault, task_name};
 use super::draft::{Draft, degraded, ended, full_name, sentence};
 use super::serving::has_lost_channels;
 use super::{
-    CHECKPOINT_LAG, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE, OPEN_ACCESS, STORAGE_FORMAT,
-    Scene, TASKS_FAILING,
+    CHECKPOINT_LAG, FILE_RESOURCES, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE, OPEN_ACCESS,
+    STORAGE_FORMAT, Scene, TASKS_FAILING,
 };
 use crate::monitor::finding::Finding;
 
@@ -53,6 +53,7 @@ impl Scene<'_> {
             Data::StorageV3 { segment, .. } => Some(storage_v3(*segment)),
             Data::ImportFails { job, reason } => Some(failing_import(*job, reason)),
             Data::OpenImportFolders(why) => Some(open_folders(why)),
+            Data::FileResourcesFail { nodes, reason } => Some(missing_resources(*nodes, reason)),
         };
         Vec::from_iter(one)
     }
@@ -227,6 +228,15 @@ fn failing_import(job: i64, reason: &str) -> Draft {
         .cause(sentence(reason))
         .remedy("Remove the cause of this error; Roost tries again by itself. If the files are wrong, abort the job.")
         .command_with("import-job show", &[&job.to_string()])
+}
+
+fn missing_resources(nodes: usize, reason: &str) -> Draft {
+    let who = if nodes == 1 { "A node".to_owned() } else { format!("{nodes} nodes") };
+    degraded(FILE_RESOURCES, "file resources")
+        .title(format!("{who} cannot fetch the file resources, so analyzers that need them fail there"))
+        .cause(sentence(reason))
+        .remedy("Put a missing file back into the object store, or remove its resource. Roost tries again by itself.")
+        .command("file-resource list")
 }
 
 fn open_folders(why: &str) -> Draft {

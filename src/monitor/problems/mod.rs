@@ -62,6 +62,7 @@ kinds! {
     INDEX_FAILING = "index_failing",
     TASKS_FAILING = "tasks_failing",
     IMPORT_FAILING = "import_failing",
+    FILE_RESOURCES = "file_resources",
     CHECKPOINT_LAG = "checkpoint_lag",
     BACKUP_FAILING = "backup_failing",
     GC_HELD = "gc_held",

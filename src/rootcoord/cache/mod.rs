@@ -316,6 +316,7 @@ impl Invalidation {
             | Event::CheckpointsChanged { .. }
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
+            | Event::FileResourcesChanged
             | Event::SettingChanged { .. }
             | Event::MigrationChanged
             | Event::GarbageChanged

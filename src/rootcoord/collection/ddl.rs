@@ -52,6 +52,10 @@ impl Catalog {
             self.require_database(&asked.call, database).await?;
             return self.judged(&asked.call, Err(refusal)).await;
         }
+        // A described schema has them. The log finds them anew.
+        if !wanted.schema.file_resource_ids.is_empty() {
+            state::worker::check_open(self.metastore.now()?.as_ref(), state::worker::Feature::FileResourcesInSchema)?;
+        }
         self.set_channels(&asked.call, &config.streaming).await?;
         let command = CreateCollection {
             database: database.to_owned(),

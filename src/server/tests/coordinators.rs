@@ -24,8 +24,12 @@ const REFUSED: [(&str, &str); 7] = [
 ];
 
 /// Reports of older nodes, whose information now comes from elsewhere.
-const PLAIN: [&str; 3] =
-    ["DataCoord/BroadcastAlteredCollection", "DataCoord/ReportDataNodeTtMsgs", "DataCoord/UpdateSegmentStatistics"];
+const PLAIN: [&str; 4] = [
+    "DataCoord/BroadcastAlteredCollection",
+    "DataCoord/HandleCommitVchannel",
+    "DataCoord/ReportDataNodeTtMsgs",
+    "DataCoord/UpdateSegmentStatistics",
+];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_call_is_served_or_refused_with_a_reason() {

@@ -14,6 +14,7 @@ mod channel_collections;
 mod control_loop;
 mod exits;
 mod failures;
+mod file_resources;
 mod health;
 mod interceptor;
 mod metrics;

@@ -65,7 +65,11 @@ impl Operation {
         let node = self.row.node.clone().unwrap_or_default();
         join_all(self.row.histories.iter().map(|past| self.removed(past, started))).await;
         let channel = self.info(self.row.term);
-        let outcome = match self.nodes.assign(&node, channel, self.wait).await {
+        let taking = async {
+            self.supply(node.server_id).await?;
+            self.nodes.assign(&node, channel, self.wait).await
+        };
+        let outcome = match taking.await {
             Ok(()) => Outcome::Taken,
             Err(error) => Outcome::Failed(error),
         };

@@ -61,5 +61,9 @@ fn check_filter(filter: &Value) -> Result<(), String> {
         name @ "regex" => (name, "expr"),
         name => return Err(format!("unsupport filter type: {name}")),
     };
-    filter.get(needed).map(drop).ok_or_else(|| format!("the filter {name} needs {needed}"))
+    filter
+        .get(needed)
+        .or(filter.get(format!("{needed}_file")))
+        .map(drop)
+        .ok_or_else(|| format!("the filter {name} needs {needed}"))
 }

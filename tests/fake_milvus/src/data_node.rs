@@ -20,6 +20,7 @@ use roost_core::pb::index::index_node_server::IndexNode;
 use roost_core::pb::index::{
     CreateJobRequest, CreateStatsRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
 };
+use roost_core::pb::internal::SyncFileResourceRequest;
 use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 
 /// Milvus' codes for a task that is here already.
@@ -66,7 +67,13 @@ impl Component {
         let unreadable = |error: prost::DecodeError| Refusal(code::OTHER, error.to_string());
         let (bytes, store) = (request.payload.as_slice(), &self.node.world.store);
         let outcome = match kind.as_str() {
-            "Compaction" => work::compact(store, &CompactionPlan::decode(bytes).map_err(unreadable)?),
+            "Compaction" => {
+                let plan = CompactionPlan::decode(bytes).map_err(unreadable)?;
+                if plan.file_resources.is_empty() {
+                    self.node.reads().file_resources.check(plan.schema.as_ref())?;
+                }
+                work::compact(store, &plan)
+            }
             "Index" if self.node.knobs().full_disk => {
                 work::without_space(&CreateJobRequest::decode(bytes).map_err(unreadable)?)
             }
@@ -144,6 +151,11 @@ impl DataNode for Component {
 
     async fn get_metrics(&self, request: Request<GetMetricsRequest>) -> Answer<GetMetricsResponse> {
         self.metrics(request).await
+    }
+
+    async fn sync_file_resource(&self, request: Request<SyncFileResourceRequest>) -> Answer<common::Status> {
+        self.tasks(&request).await?;
+        self.sync_resources(request.into_inner())
     }
 
     async fn query_slot(&self, request: Request<QuerySlotRequest>) -> Answer<QuerySlotResponse> {

@@ -19,11 +19,12 @@ use crate::limits;
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::data::{
-    AllocSegmentRequest, DropVirtualChannelRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest, SegmentInfo,
-    UpdateChannelCheckpointRequest,
+    AllocSegmentRequest, DropVirtualChannelRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest,
+    HandleCommitVchannelRequest, SegmentInfo, UpdateChannelCheckpointRequest,
 };
 use roost_core::pb::messages::{
-    DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, MessageType,
+    CommitImportMessageHeader, DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader,
+    InsertMessageHeader, MessageType,
 };
 use roost_core::pb::msg::MsgPosition;
 use std::time::Duration;
@@ -154,6 +155,24 @@ impl Flusher {
         Ok(Vec::new())
     }
 
+    /// Nothing else is read from the log until the coordinator has accepted the commit.
+    async fn tell_commit(&self, vchannel: &str, record: &Record) -> Result<(), Status> {
+        if !self.node.is_3() {
+            self.node.dies("a node of Milvus 2.6 has read the commit of an import");
+        }
+        let CommitImportMessageHeader { job_id, .. } = message::header(&record.message.properties);
+        let (base, vchannel, commit_timestamp) = (self.base(), vchannel.to_owned(), record.time_tick);
+        let request = HandleCommitVchannelRequest { base, job_id, vchannel, commit_timestamp };
+        loop {
+            let coordinator = &self.node.world.coordinator;
+            let answer = ask!(coordinator, DataCoordClient, handle_commit_vchannel, request.clone()).await?;
+            if said(Some(&answer)) == Said::Yes {
+                return Ok(());
+            }
+            tokio::time::sleep(limits::RETRY_MIN).await;
+        }
+    }
+
     fn base(&self) -> Option<MsgBase> {
         Some(MsgBase { source_id: self.open.server_id, ..MsgBase::default() })
     }
@@ -168,6 +187,9 @@ impl Flusher {
         if kind == MessageType::CreateCollection {
             self.begin(&vchannel, record);
             return Ok(());
+        }
+        if kind == MessageType::CommitImport {
+            return self.tell_commit(&vchannel, record).await;
         }
         if kind == MessageType::FlushAll {
             self.advance(record, 0);

@@ -23,6 +23,7 @@ mod coordinator;
 mod data_node;
 mod etcd;
 mod fields;
+mod file_resources;
 mod flusher;
 mod handler;
 mod import;

@@ -48,6 +48,7 @@ impl Component {
         if ![0, 1].iter().all(|system| fields.iter().any(|field| field.field_id == *system)) {
             return Err(Refusal(code::OTHER, "the schema lacks the system fields".to_owned()));
         }
+        self.node.reads().file_resources.check(request.schema.as_ref())?;
         self.node.reads().add(Delegator::watch(&self.node.world, request)?);
         Ok(())
     }
@@ -63,6 +64,7 @@ impl Component {
             return loaded;
         }
         let reads = self.node.reads();
+        reads.file_resources.check(request.schema.as_ref())?;
         reads.segments.load(&self.node.world.store, request, info, self.node.is_3())?;
         reads.touch();
         Ok(())
@@ -215,8 +217,16 @@ impl QueryNode for Component {
         request: Request<query::ValidateAnalyzerRequest>,
     ) -> Answer<query::ValidateAnalyzerResponse> {
         self.called(&request).await?;
-        let refusal = crate::analyzer::refusal(&request.get_ref().analyzer_infos);
-        let refusal = refusal.map(|why| Refusal(1100, format!("{why}: invalid parameter")));
-        Ok(Response::new(query::ValidateAnalyzerResponse { status: Some(status(refusal.map_or(Ok(()), Err))) }))
+        let infos = &request.get_ref().analyzer_infos;
+        let found =
+            crate::analyzer::refusal(infos).map_or_else(|| self.node.reads().file_resources.resolve(infos), Err);
+        let resource_ids = found.clone().unwrap_or_default();
+        let verdict = found.map(drop).map_err(|why| Refusal(1100, format!("{why}: invalid parameter")));
+        Ok(Response::new(query::ValidateAnalyzerResponse { status: Some(status(verdict)), resource_ids }))
+    }
+
+    async fn sync_file_resource(&self, request: Request<internal::SyncFileResourceRequest>) -> Answer<common::Status> {
+        self.called(&request).await?;
+        self.sync_resources(request.into_inner())
     }
 }

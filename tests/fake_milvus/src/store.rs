@@ -32,6 +32,12 @@ impl Row {
     }
 }
 
+/// Gives rows the time at which their import was committed, if they have one.
+pub fn committed(mut rows: Vec<Row>, commit_ts: u64) -> Vec<Row> {
+    rows.iter_mut().for_each(|row| row.time_tick = row.time_tick.max(commit_ts));
+    rows
+}
+
 /// Milvus' fields for the row's number and time.
 const SYSTEM_FIELDS: [i64; 2] = [0, 1];
 /// The column group of all scalars but those of the first.

@@ -5,6 +5,8 @@
 //! files without records only on request, and so never during a flush: nothing but the tolerance protects a file of
 //! deletes that a streaming node has not reported yet.
 
+mod two_phases;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
@@ -19,7 +21,7 @@ use roost::client::data::{
     ListGarbageRunsRequest, PauseGarbageCollectionRequest, ResumeGarbageCollectionRequest, RunCompactionRequest,
     StartGarbageRunRequest,
 };
-use roost::pb::common::SegmentState;
+use roost::pb::common::{KeyValuePair, SegmentState};
 use roost::pb::data::{GcConfirmRequest, GetRecoveryInfoRequestV2};
 use roost::pb::internal::{ImportFile, ImportRequestInternal};
 use roost::pb::milvus::{DropCollectionRequest, DropIndexRequest};
@@ -51,6 +53,8 @@ enum Step {
     /// An import without another step meanwhile, whose delay is measured.
     CalmImport,
     AbortedImport,
+    /// An import that waits for its commit, and one that is aborted instead. Nodes are upgraded for them.
+    TwoPhaseImport,
     DropPartition,
     DropIndex,
     /// Searches return to the inputs of a merge.
@@ -70,12 +74,13 @@ const SHORT: [Step; 7] = [
     Step::Lose("streamingnode"),
     Step::KillLeader,
 ];
-const LONG: [Step; 8] = [
+const LONG: [Step; 9] = [
     Step::Merge,
     Step::ApplyDeletes,
     Step::Import,
     Step::CalmImport,
     Step::AbortedImport,
+    Step::TwoPhaseImport,
     Step::DropPartition,
     Step::DropIndex,
     Step::FallBack,
@@ -155,6 +160,7 @@ impl Model {
                 let aborted = async || (!self.import(step).await).then_some(());
                 eventually("an import is aborted before it completes", RECOVERY, aborted).await;
             }
+            Step::TwoPhaseImport => self.import_in_two_phases().await,
             Step::DropPartition => self.drop_partition().await,
             Step::DropIndex => self.drop_index().await,
             Step::FallBack => eventually("inputs are loaded", RECOVERY, async || self.fall_back().await).await,
@@ -254,7 +260,7 @@ impl Model {
         let (count, partition_id) = (*[100, MANY_ROWS].choose(&mut self.random).unwrap(), self.any_partition());
         let keys = self.new_keys(count, partition_id);
         self.life.unknown.extend(keys.clone());
-        let id = self.submit(&keys, partition_id).await;
+        let id = self.submit(&keys, partition_id, Vec::new()).await;
         self.delete(vec![keys.start, keys.start + 1]).await;
         if step == Step::Import {
             let stage = self.random.random_range(1..=3);
@@ -281,12 +287,13 @@ impl Model {
     }
 
     /// Starts an import, and waits until later deletes affect its rows. Returns its id.
-    async fn submit(&mut self, keys: &Range<i64>, partition_id: i64) -> i64 {
+    async fn submit(&mut self, keys: &Range<i64>, partition_id: i64, options: Vec<KeyValuePair>) -> i64 {
         let request = ImportRequestInternal {
             collection_id: self.life.collection_id,
             partition_i_ds: vec![partition_id],
             schema: Some(self.life.schema.clone()),
             files: vec![ImportFile { id: 0, paths: vec![format!("/import/{}-{}.json", keys.start, keys.end - 1)] }],
+            options,
             ..Default::default()
         };
         let before = self.last_import().await;

@@ -13,6 +13,7 @@ import {
   heading,
   legend,
   moment,
+  mono,
   notice,
   pager,
   pill,
@@ -33,6 +34,7 @@ export function storage() {
   const total = page.data?.total;
   const key = legend(["first", "Rows"], ["second", "Indexes"], ["stored", "Garbage"]);
   const runs = read("gc list");
+  const resources = read("file-resource list", { everyMs: 5000 }).data?.resources ?? [];
   return [
     heading("Storage", "The files of segments and indexes in the object store. Milvus' log is not counted."),
     tiles([
@@ -43,7 +45,25 @@ export function storage() {
     ]),
     card("By collection", when(page, list), key, search("match", "Find by name")),
     card("Garbage collection", when(runs, garbage), runs.data && actions(runs.data)),
+    resources.length > 0 && card("File resources", resourceTable(resources)),
   ];
+}
+
+/** @param {FileResource[]} resources */
+function resourceTable(resources) {
+  const remove = (/** @type {FileResource} */ { name }) =>
+    button("Remove", {
+      question: `Remove the file resource ${name}?`,
+      effect: "Analyzers can no longer name it. Its file stays.",
+      command: { verb: "file-resource remove", arguments: [name] },
+      isGrave: true,
+    });
+  return table(resources, "There is no file resource.", [
+    ["Name", (one) => h("b", {}, one.name)],
+    ["File", (one) => mono(one.path), "wide"],
+    ["Used by", (one) => [counted(one.uses, "collection"), detail(one.used_by.join(", "))]],
+    ["Actions", (one) => one.uses === 0 && remove(one), "actions"],
+  ]);
 }
 
 /** @param {Reports["storage list"]} page */

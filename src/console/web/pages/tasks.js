@@ -90,7 +90,13 @@ function loadTable({ loads }) {
 /** @param {Reports["import-job list"]} page */
 function importTable(page) {
   /** @type {Record<string, Tone>} */
-  const tones = { completed: "good", failed: "bad" };
+  const tones = { completed: "good", failed: "bad", uncommitted: "warn" };
+  const commit = (/** @type {ImportJob} */ { id }) =>
+    button("Commit", {
+      question: `Commit import ${id}?`,
+      effect: "Searches find its rows. It cannot be aborted afterwards.",
+      command: { verb: "import-job commit", arguments: [id] },
+    });
   const abort = (/** @type {ImportJob} */ { id }) =>
     button("Abort", {
       question: `Abort import ${id}?`,
@@ -98,13 +104,17 @@ function importTable(page) {
       command: { verb: "import-job abort", arguments: [id] },
       isGrave: true,
     });
+  const actions = (/** @type {ImportJob} */ job) => [
+    job.state === "uncommitted" && commit(job),
+    job.ended_ms === null && job.state !== "committing" && abort(job),
+  ];
   const rows = table(page.jobs, "There is no bulk import.", [
     ["Import", (job) => mono(job.id)],
     ["Collection", collectionOf],
     ["State", (job) => pill(tones[job.state] ?? "accent", sentence(job.state))],
     ["Since", (job) => moment(job.ended_ms ?? job.created_ms)],
     ["Last error", (job) => failure(job.reason) ?? "–", "wide"],
-    ["Actions", (job) => job.ended_ms === null && abort(job), "actions"],
+    ["Actions", actions, "actions"],
   ]);
   return [rows, continuation("imports", page.next)];
 }

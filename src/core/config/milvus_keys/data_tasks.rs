@@ -28,6 +28,13 @@ pub(super) const KEYS: &[Key] = &[
         .or(&["dataCoord.jsonStatsShreddingRatioThreshold"]),
     Key::same("dataCoord.jsonShreddingWriteBatchSize", "81920", "tasks.json_batch_rows")
         .or(&["dataCoord.jsonStatsWriteBatchSize"]),
+    Key::taken(
+        "common.fileResource.mode.dataNode",
+        "sync",
+        "tasks.file_resources_by_task",
+        Form::Computed(|mode, _| Ok(Some((mode == "ref").to_string()))),
+    ),
+    Key::for_nodes("common.fileResource.mode.queryNode", "sync"),
     Key::same("dataCoord.import.filesPerPreImportTask", "2", "tasks.import_files_per_scan"),
     Key::taken("dataCoord.import.maxSizeInMBPerImportTask", "16384", "tasks.import_task_bytes", Form::MIB),
     Key::same("dataCoord.import.preAllocateIDExpansionFactor", "10", "tasks.import_ids_per_value"),

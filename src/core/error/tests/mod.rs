@@ -317,6 +317,7 @@ fn table() -> Vec<Row> {
             2101,
             "import job does not exist, jobID=7: importing data failed on server side",
         ),
+        row(R::ImportJobMissing { job: 7 }, 2101, "job 7 not found: importing data failed on server side"),
         row(R::Retired { reason: d() }, 2, "service unavailable: why").passing(),
         row(R::NotImplemented { call: text("Call") }, 65535, "Call is not implemented").grpc(FailedPrecondition),
         row(R::ImportInvalid { detail: d() }, 2100, "why: importing data failed").input(),

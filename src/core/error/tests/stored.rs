@@ -87,6 +87,7 @@ const STORED: &[&str] = &[
     "ImportInvalid",
     "ImportLimit",
     "NodeNotAvailable",
+    "ImportJobMissing",
 ];
 
 #[test]

@@ -7,15 +7,16 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 
+use super::message;
 use crate::pb::common::{MessageId, WalName};
-use crate::pb::messages::MessageType;
+use crate::pb::messages::{CommitImportMessageHeader, MessageType};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, CollectionState};
 use crate::pb::streaming::AckedCheckpoint;
 use crate::state::collection::revision;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::tables::COLLECTIONS;
+use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS};
 use crate::state::{import, segment};
 
 /// Older apply versions ignored the positions that the logs returned.
@@ -44,6 +45,9 @@ pub(super) fn record(
         let data_ts = task.channels.iter().filter_map(checkpoint).map(|checkpoint| checkpoint.time_tick).max();
         return import::announced(ctx, task.id, data_ts.unwrap_or(0));
     }
+    if kind == MessageType::CommitImport && task.left() == 0 {
+        return committed(ctx, task);
+    }
     if !matches!(kind, MessageType::CreateCollection | MessageType::AlterCollection) {
         return Ok(());
     }
@@ -64,6 +68,16 @@ pub(super) fn record(
         ctx.events.push(Event::CollectionAltered { database_id, collection_id, name });
     }
     Ok(())
+}
+
+/// Completes the import whose commit all logs have.
+fn committed(ctx: &mut CommandContext<'_, '_>, task: &store::BroadcastTask) -> Result<(), Refusal> {
+    let properties = BROADCAST_MESSAGES.get_or_default(ctx.txn, &task.id)?.properties;
+    let header = properties.iter().find(|property| property.key == message::HEADER);
+    let header: Option<CommitImportMessageHeader> = header.and_then(|property| message::decoded(&property.value));
+    let all: Vec<_> = task.channels.iter().map(|own| (own.vchannel.clone(), own.checkpoint.clone())).collect();
+    let times = decoded(&all).map(|(vchannel, checkpoint)| (vchannel, checkpoint.time_tick)).collect();
+    import::committed(ctx, header.unwrap_or_default().job_id, &times)
 }
 
 /// Decodes the checkpoints. Skips those that were too long to be kept or that a node left empty.

@@ -8,6 +8,7 @@ mod catalogue;
 mod checker;
 mod cluster;
 mod dropped;
+mod file_resources;
 mod segments;
 mod streaming;
 mod tasks;
@@ -45,6 +46,7 @@ pub fn run(read: &dyn Read, must_stop: &dyn Fn() -> bool) -> io::Result<Report> 
     cluster::check(&mut checker);
     catalogue::check(&mut checker);
     dropped::check(&mut checker);
+    file_resources::check(&mut checker);
     access::check(&mut checker);
     streaming::check(&mut checker);
     segments::check(&mut checker);

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{creator, lookup, revision};
+use super::{creator, edit, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
@@ -17,7 +17,7 @@ use crate::state::limits::Limits;
 use crate::state::property::{self, Properties};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
-use crate::state::{TIME_ZONE, alias, database, id, name, partition, pchannel, schema, totals};
+use crate::state::{TIME_ZONE, alias, database, file_resource, id, name, partition, pchannel, schema, totals};
 
 /// Idempotent: creating an identical collection succeeds, creating a different one with the same name does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ const LIMITS_FIRST_SINCE: u32 = 9;
 
 impl CreateCollection {
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let (declared, mut properties) = self.check(ctx.apply_version)?;
+        let (mut declared, mut properties) = self.check(ctx.apply_version)?;
         self.check_channels(ctx)?;
         let database = database::find(ctx, &self.database)?;
         let partitions = self.partitions.len() as u64;
@@ -81,11 +81,12 @@ impl CreateCollection {
         for partition in &self.partitions {
             partition::insert(ctx, id, partition, self.ts)?;
         }
+        let has_other_resources = file_resource::bind(ctx, id, &mut declared)?;
         let mut row = store::Collection {
             id,
             database_id: database.id,
             name: self.name.clone(),
-            schema: self.schema.clone(),
+            schema: if has_other_resources { edit::encoded(&declared)? } else { self.schema.clone() },
             shards: self.shards,
             consistency: self.consistency,
             properties,

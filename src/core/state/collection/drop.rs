@@ -15,7 +15,7 @@ use crate::state::event::Event;
 use crate::state::limits::{ERASED_ROWS, scaled};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
-use crate::state::{access, alias, channel, database, index, load, name, partition, segment, totals};
+use crate::state::{access, alias, channel, database, file_resource, index, load, name, partition, segment, totals};
 
 /// Idempotent: dropping a missing collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,7 @@ impl DropCollection {
         let store::Collection { id, database_id, .. } = row;
         outbox::collection_dropped(ctx, &row)?;
         undrop::keep_collection(ctx, &database.name, &row)?;
+        file_resource::release(ctx, &row)?;
         totals::remove_capacity(ctx.txn, row.partitions.into(), row.shards)?;
         totals::remove_collection(ctx.txn)?;
         creator::remove(ctx.txn, &row.created_by)?;

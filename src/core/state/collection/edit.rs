@@ -10,6 +10,7 @@ use crate::pb::store;
 use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::event::Event;
+use crate::state::file_resource;
 use crate::state::limits::MAX_SCHEMA_BYTES;
 use crate::state::reply::Reply;
 
@@ -35,6 +36,7 @@ pub(super) fn schema(
     if !edit(&mut schema)? {
         return Ok(Reply::CollectionAltered { collection_id: row.id, changed: false });
     }
+    file_resource::bind(ctx, row.id, &mut schema)?;
     row.schema_version = row.schema_version.saturating_add(1);
     schema.version = row.schema_version;
     row.schema = encoded(&schema)?;

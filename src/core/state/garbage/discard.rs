@@ -139,7 +139,7 @@ fn is_saved(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
         return Ok(COLLECTIONS.get(read, &row.collection_id)?.is_some_and(|own| own.has_retired(&row.vchannel)));
     }
     // Without a position, the segment began at some time before it was dropped.
-    let end = row.dml_position.as_ref().map_or(row.dropped_at_ms << LOGICAL_BITS, |position| position.timestamp);
+    let end = row.end_ts().unwrap_or(row.dropped_at_ms << LOGICAL_BITS);
     Ok(saved.is_some_and(|saved| saved.timestamp >= end))
 }
 

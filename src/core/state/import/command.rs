@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::submit::SubmitImport;
 use super::task::{self, AssignImport, WriteImport};
-use super::{IMPORT_SEGMENTS_AT_ONCE, end};
+use super::{IMPORT_SEGMENTS_AT_ONCE, commit, end};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::limits::scaled;
 use crate::state::reply::Reply;
@@ -65,6 +65,15 @@ pub enum ImportCommand {
         job: i64,
         reason: String,
     },
+    /// Begins a job that waits for `Commit` before it shows its rows.
+    SubmitInTwoPhases(Box<SubmitImport>),
+    Commit {
+        job: i64,
+    },
+    /// The user ends a job in two phases without its rows.
+    Abort {
+        job: i64,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -102,13 +111,17 @@ impl ImportCommand {
             ImportCommand::Drop { .. } => "import_drop",
             ImportCommand::Size { .. } => "import_size",
             ImportCommand::Retry { .. } => "import_retry",
+            ImportCommand::SubmitInTwoPhases(_) => "import_submit_in_two_phases",
+            ImportCommand::Commit { .. } => "import_commit",
+            ImportCommand::Abort { .. } => "import_abort",
         }
     }
 
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
             ImportCommand::Forget { job } => end::forget(ctx, *job),
-            ImportCommand::Submit(command) => command.apply(ctx),
+            ImportCommand::Submit(command) => command.apply(ctx, false),
+            ImportCommand::SubmitInTwoPhases(command) => command.apply(ctx, true),
             ImportCommand::Assign(command) => command.apply(ctx),
             ImportCommand::Scan { job, task, attempt, files } => task::scan(ctx, (*job, *task), *attempt, files),
             ImportCommand::Advance { job, task, attempt, rows } => task::advance(ctx, (*job, *task), *attempt, *rows),
@@ -119,6 +132,8 @@ impl ImportCommand {
             ImportCommand::Drop { job } => end::drop_segments(ctx, *job, scaled(IMPORT_SEGMENTS_AT_ONCE)),
             ImportCommand::Size { job, segment_bytes } => task::size(ctx, *job, *segment_bytes),
             ImportCommand::Retry { job, reason } => task::retry(ctx, *job, reason),
+            ImportCommand::Commit { job } => commit::begin(ctx, *job),
+            ImportCommand::Abort { job } => commit::abort(ctx, *job),
         }
         .map(Reply::Import)
     }
@@ -129,7 +144,7 @@ impl fmt::Display for ImportCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ImportCommand::Forget { job } => write!(f, "import forget {job}"),
-            ImportCommand::Submit(submit) => {
+            ImportCommand::Submit(submit) | ImportCommand::SubmitInTwoPhases(submit) => {
                 let SubmitImport { collection_id, files, .. } = submit.as_ref();
                 write!(f, "import submit collection={collection_id} files={}", files.len())
             }
@@ -149,6 +164,8 @@ impl fmt::Display for ImportCommand {
             ImportCommand::Release { job, task } => write!(f, "import release {job} task={task}"),
             ImportCommand::Complete { job } => write!(f, "import complete {job}"),
             ImportCommand::Fail { job, reason } => write!(f, "import fail {job}: {}", reason.escape_debug()),
+            ImportCommand::Commit { job } => write!(f, "import commit {job}"),
+            ImportCommand::Abort { job } => write!(f, "import abort {job}"),
             ImportCommand::Drop { job } => write!(f, "import drop {job}"),
             ImportCommand::Size { job, segment_bytes } => write!(f, "import size {job} segment_bytes={segment_bytes}"),
             ImportCommand::Retry { job, reason } => write!(f, "import retry {job}: {}", reason.escape_debug()),

@@ -5,10 +5,10 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::MAX_IMPORT_TASKS;
 use super::command::ImportReply;
 use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
+use super::{MAX_IMPORT_TASKS, commit};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::context::{CommandContext, Refusal};
@@ -20,6 +20,7 @@ type Answer = Result<ImportReply, Refusal>;
 
 /// Maximum length of a stored reason. Nodes may return long ones.
 const MAX_REASON_CHARS: usize = 4096;
+pub(super) const LOST: &str = "segments of the import were dropped";
 
 /// Returns what was dropped or truncated since the job began, so that its rows have no place any more. A truncation
 /// drops only the segments that exist, and the job may add others.
@@ -55,11 +56,15 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
     }
     let standing = SegmentCounts::read(ctx.txn, &job)?;
     if standing.lost {
-        set_failed(ctx, job, "segments of the import were dropped")?;
+        set_failed(ctx, job, LOST)?;
         return Ok(ImportReply::Gone);
     }
     if !standing.is_ready() {
         return Ok(ImportReply::NotReady);
+    }
+    if job.has_two_phases {
+        commit::hold(ctx, job)?;
+        return Ok(ImportReply::Done);
     }
     for row in standing.live.into_iter().chain(standing.replaced) {
         segment::write(ctx.txn, &store::Segment { importing: false, ..row })?;
@@ -83,6 +88,10 @@ pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> A
     let Some(job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(|job| !job.has_ended()) else {
         return Ok(ImportReply::Gone);
     };
+    // Neither a time limit nor an operator takes a commit back.
+    if job.stage() == ImportStage::Committing && dropped(ctx.txn, &job)?.is_none() {
+        return Ok(ImportReply::Gone);
+    }
     set_failed(ctx, job, reason)?;
     Ok(ImportReply::Done)
 }

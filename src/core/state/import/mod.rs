@@ -4,12 +4,15 @@
 //! Data nodes then count the rows of the files (scan), and write them into segments. The segments are sorted and
 //! indexed like all others (`task`), but stay hidden. One entry shows all of them at once when they are ready. If a
 //! part fails, the job fails, and its segments are dropped without having been visible.
+//! A job in two phases waits before that entry, until its user commits it.
 //!
+//! - `commit`: that second phase;
 //! - `command`: all commands; `submit`: the start of a job; `plan`: distributes files to tasks;
 //! - `task`: the tasks of data nodes and their results; `end`: completed, failed and old jobs;
 //! - `segment_counts`: how far the segments of a job are; `view`: queries for services; `tables`: the rows.
 
 mod command;
+mod commit;
 mod end;
 mod plan;
 mod segment_counts;
@@ -21,6 +24,7 @@ mod tests;
 mod view;
 
 pub use command::{ImportCommand, ImportReply};
+pub(super) use commit::committed;
 pub use segment_counts::SegmentCounts;
 pub use submit::SubmitImport;
 pub(super) use submit::{announced, begin_scans};

@@ -19,6 +19,7 @@ use crate::state::id;
 use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, scaled};
 use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
 use crate::state::task::TaskRules;
+use crate::state::worker::{self, Feature};
 
 /// The start of Milvus' texts if no import can begin at present.
 const NOT_NOW: &str = "failed to broadcast import: failed to validate import request";
@@ -43,8 +44,11 @@ pub struct SubmitImport {
 }
 
 impl SubmitImport {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ImportReply, Refusal> {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>, has_two_phases: bool) -> Result<ImportReply, Refusal> {
         self.check()?;
+        if has_two_phases {
+            worker::begin_use(ctx, Feature::TwoPhaseImport)?;
+        }
         check_alone(ctx.txn)?;
         let created = |row: &store::Collection| row.state() == CollectionState::Created;
         let collection = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(created);
@@ -88,6 +92,7 @@ impl SubmitImport {
             created_ms: ctx.now_ms,
             deadline_ms: if self.timeout_ms == 0 { 0 } else { ctx.now_ms.saturating_add(self.timeout_ms) },
             is_l0: self.is_l0,
+            has_two_phases,
             ..store::ImportJob::default()
         };
         IMPORT_JOBS.put(ctx.txn, &job_id, &job);

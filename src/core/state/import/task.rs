@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::ImportReply;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS};
-use super::{IMPORT_SEGMENTS_AT_ONCE, MAX_IMPORT_SEGMENTS, end, plan};
+use super::{IMPORT_SEGMENTS_AT_ONCE, MAX_IMPORT_SEGMENTS, commit, end, plan};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
@@ -199,7 +199,7 @@ fn begin_to_write(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -
         IMPORT_TASKS.put(ctx.txn, &key, &scan);
     }
     if files.iter().all(|file| file.rows == 0) {
-        return end::succeed(ctx, job);
+        return if job.has_two_phases { commit::hold(ctx, job) } else { end::succeed(ctx, job) };
     }
     let segment_bytes = if job.segment_bytes > 0 { job.segment_bytes } else { plan::SEGMENT_BYTES };
     let shards = job.vchannels.len().saturating_mul(job.partitions.len());
@@ -310,6 +310,7 @@ fn write(
         storage_version: if job.is_l0 { 0 } else { STORAGE_VERSION },
         manifest_path: written.manifest_path.clone(),
         importing: true,
+        awaits_commit: job.has_two_phases,
         // The sorted segment replaces it before any search.
         invisible: !job.is_l0,
         last_expire_ts: u64::MAX,

@@ -7,7 +7,7 @@ use roost_raft::kv::Read;
 use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORTS, end};
-use crate::pb::store;
+use crate::pb::store::{self, ImportStage};
 use crate::state::limits::scaled;
 
 /// Queries over the tables of imports.
@@ -67,6 +67,10 @@ impl<'a> ImportView<'a> {
         let mut earliest: Option<u64> = None;
         for id in self.open()? {
             let Some(job) = self.job(id)?.filter(|job| !job.has_ended()) else { continue };
+            // No delete before its commit affects the rows of a job in two phases.
+            if job.has_two_phases && job.stage() != ImportStage::Committing {
+                continue;
+            }
             if job.vchannels.iter().any(|own| own == vchannel) {
                 earliest = Some(earliest.map_or(job.data_ts, |ts| ts.min(job.data_ts)));
             }

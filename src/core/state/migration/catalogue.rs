@@ -13,8 +13,8 @@ use crate::state::tables::{
     COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES, DATABASES, INDEXES, PARTITIONS,
 };
 use crate::state::{
-    ChannelNames, DEFAULT_DATABASE, DEFAULT_DATABASE_ID, Limits, alias, channel, collection, database, index, name,
-    partition, pchannel, schema, segment, totals,
+    ChannelNames, DEFAULT_DATABASE, DEFAULT_DATABASE_ID, Limits, alias, channel, collection, database, file_resource,
+    index, name, partition, pchannel, schema, segment, totals,
 };
 
 const UNLIMITED: Limits = Limits {
@@ -61,6 +61,7 @@ fn put_collection(ctx: &mut CommandContext<'_, '_>, row: store::Collection) -> R
     // A property may limit the collections of a database to fewer than it has.
     database::add_collection(ctx, &store::Database { properties: Vec::new(), ..database }, &UNLIMITED)?;
     let mut row = store::Collection { partitions: 0, aliases: 0, created_by: String::new(), ..row };
+    file_resource::adopt(ctx, &mut row)?;
     collection::revision::save(ctx, &mut row);
     DATABASE_COLLECTIONS.put(ctx.txn, &(row.database_id, row.id), &store::Present {});
     COLLECTION_NAMES.put(ctx.txn, &(row.database_id, row.name), &store::Reference { id: row.id });

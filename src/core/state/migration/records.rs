@@ -13,7 +13,8 @@ use crate::state::context::{CommandContext, Refusal};
 use crate::state::keyspace::{self, QueryError};
 use crate::state::limits::{MAX_ENTRY_BYTES, MAX_NAME_BYTES, MAX_TSO_BOUND_MS};
 use crate::state::tables::{ID_COUNTER, MIGRATION};
-use crate::state::{Event, id, settings, worker};
+use crate::state::worker::Feature;
+use crate::state::{Event, file_resource, id, settings, worker};
 
 /// Maximum size of an encoded batch. The rest of its log entry names the caller.
 pub const MAX_BATCH_BYTES: usize = MAX_ENTRY_BYTES - (64 << 10);
@@ -82,8 +83,16 @@ fn put(
         Some(Subject::Access(record)) => access::put(ctx, record),
         Some(Subject::Data(record)) => data::put(ctx, record),
         Some(Subject::Serving(record)) => serving::put(ctx, record),
+        Some(Subject::FileResource(resource)) => file_resource::insert(ctx, &resource),
+        Some(Subject::FirstUse(name)) => put_first_use(ctx, &name),
         None => Err(Rejection::invalid("its kind is unknown: use the roostctl of this cluster's version").into()),
     }
+}
+
+fn put_first_use(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
+    let mut features = Feature::OFFERED.into_iter().chain([Feature::LogBelowRootPath]);
+    let unknown = || Rejection::invalid("its feature is unknown: use the roostctl of this cluster's version");
+    Ok(worker::record_use(ctx, features.find(|feature| feature.name() == name).ok_or_else(unknown)?)?)
 }
 
 /// Moves the ids at once, because later records may take some. The timestamps move at the end, so that an abort can

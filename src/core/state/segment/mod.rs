@@ -22,6 +22,7 @@ mod returned;
 mod rows;
 mod save;
 mod sweep;
+mod times;
 
 use std::fmt;
 

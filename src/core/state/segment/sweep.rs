@@ -160,7 +160,7 @@ pub(super) fn channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Re
                     return Ok(SegmentReply::More);
                 }
                 let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
-                if segment.dml_position.as_ref().is_some_and(|position| position.timestamp <= row.until_ts) {
+                if segment.end_ts().is_some_and(|end_ts| end_ts <= row.until_ts) {
                     rows::drop_one(ctx, segment)?;
                     dropped += 1;
                 }

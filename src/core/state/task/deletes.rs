@@ -52,9 +52,8 @@ fn concerned(read: &dyn Read, inputs: &[store::Segment], state: SegmentState) ->
     let last_ts = last_ts(inputs);
     let mut found = SegmentView::new(read).of_channel_in(&first.vchannel, state)?;
     found.retain(|row| {
-        let begin = row.start_position.as_ref().map_or(0, |position| position.timestamp);
         let is_there = first.partition_id < 0 || row.partition_id == first.partition_id;
-        is_there && row.level() != SegmentLevel::L0 && begin < last_ts
+        is_there && row.level() != SegmentLevel::L0 && row.begin_ts() < last_ts
     });
     Ok(found)
 }

@@ -26,6 +26,8 @@ pub(super) fn sorted(
         invisible: false,
         created_by_streaming: false,
         compaction_from: vec![old.id],
+        // The node has written it into the rows.
+        commit_ts: 0,
         ..old.clone()
     };
     drop_inputs(ctx, inputs, &[new.id])?;
@@ -40,7 +42,8 @@ pub(super) fn merged(
     made: &[CompactedSegment],
 ) -> Result<Vec<i64>, Refusal> {
     let begins = inputs.iter().filter_map(|row| row.start_position.clone());
-    let ends = inputs.iter().filter_map(|row| row.dml_position.clone());
+    let end = |row: &store::Segment| Some(MsgPosition { timestamp: row.end_ts()?, ..row.dml_position.clone()? });
+    let ends = inputs.iter().filter_map(end);
     let of_cluster = task.kind() == TaskKind::Cluster;
     let common = store::Segment {
         collection_id: task.collection_id,

@@ -3,13 +3,13 @@
 use prost::Message;
 use roost_raft::kv::Txn;
 
-use super::schema;
+use super::{World, schema};
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
 use crate::state::broadcast::Acked;
 use crate::state::import::SubmitImport;
 use crate::state::tables::STREAMING;
-use crate::state::{BroadcastCommand, View};
+use crate::state::{BroadcastCommand, Command, RegisterWorker, View, WorkerCommand};
 
 pub const PATHS: [&str; 3] = ["/import/a.json", "/import/b.json", "/import/c.json"];
 
@@ -40,4 +40,20 @@ pub fn arrivals(view: &View<'_>, collection: &store::Collection, first_ts: u64) 
     };
     let acks = collection.vchannels.iter().zip(first_ts..).map(ack);
     [BroadcastCommand::Begin { ids: vec![id] }].into_iter().chain(acks).collect()
+}
+
+/// Opens the features of Milvus 3.0: registers a data node of that version.
+pub fn register_node_of_3(world: &mut World) {
+    world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+    let node = RegisterWorker {
+        request: "of 3.0".into(),
+        role: store::WorkerRole::DataNode.into(),
+        address: "10.0.0.3:21124".into(),
+        version: "3.0.0".into(),
+        hostname: "h".into(),
+        labels: Default::default(),
+        capacity: None,
+        ttl_s: 10,
+    };
+    world.run(Command::Worker(WorkerCommand::Register(node)));
 }

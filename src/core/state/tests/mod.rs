@@ -10,6 +10,7 @@ mod damage;
 mod data_coord_golden;
 mod database;
 mod entry;
+mod file_resource;
 mod golden;
 mod index_and_load;
 mod invariant;

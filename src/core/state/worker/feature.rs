@@ -36,6 +36,8 @@ pub enum Feature {
     TwoPhaseImport,
     /// Roost never chooses it, but a node's own settings can.
     StorageV3,
+    /// Where Woodpecker keeps its keys in a cluster that began with 3.0. Nodes of 2.6 would begin empty logs.
+    LogBelowRootPath,
 }
 
 impl Feature {
@@ -71,6 +73,7 @@ impl Feature {
             Feature::Snapshots => "a snapshot",
             Feature::TwoPhaseImport => "an import in two phases",
             Feature::StorageV3 => "Storage V3",
+            Feature::LogBelowRootPath => "Woodpecker below the root path",
         }
     }
 
@@ -104,6 +107,11 @@ pub fn runs_3(read: &dyn Read) -> io::Result<bool> {
         return Ok(false);
     }
     Ok(all(read)?.iter().all(|worker| is_3(&worker.version)))
+}
+
+/// Whether any node runs 3.0, or the way back has ended. Other clusters answer as if its features did not exist.
+pub fn knows_3(read: &dyn Read) -> io::Result<bool> {
+    Ok(has_way_back_ended(read)? || all(read)?.iter().any(|worker| is_3(&worker.version)))
 }
 
 /// Whether the cluster has used a feature after which nodes of 2.6 cannot serve it.

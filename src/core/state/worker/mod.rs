@@ -23,7 +23,7 @@ use super::tables::{WORKER_BOOK, WORKER_CHANGES, WORKERS};
 use crate::pb::store::{self, WorkerRole};
 
 pub use command::{WorkerCommand, WorkerReply};
-pub use feature::{Feature, MILVUS_3, check_open, first_uses, has_way_back_ended, is_3, obstacle, runs_3};
+pub use feature::{Feature, MILVUS_3, check_open, first_uses, has_way_back_ended, is_3, knows_3, obstacle, runs_3};
 pub(super) use feature::{begin_use, record_use};
 pub use register::{Capacity, RegisterWorker, counted, counter_key};
 pub(super) use rows::follow;

@@ -146,6 +146,13 @@ impl DataNode for Called {
         Err(Status::unimplemented("not used in these tests"))
     }
 
+    async fn sync_file_resource(
+        &self,
+        _: Request<roost_core::pb::internal::SyncFileResourceRequest>,
+    ) -> Result<Response<common::Status>, Status> {
+        Err(Status::unimplemented("not used in these tests"))
+    }
+
     async fn query_slot(&self, request: Request<QuerySlotRequest>) -> Result<Response<QuerySlotResponse>, Status> {
         self.0.check(&request);
         let available_slots = self.0.slots.load(Ordering::Relaxed);

@@ -41,6 +41,7 @@ fn subject(rows: i64) -> Subject {
         ..store::Index::default()
     };
     Subject {
+        resources: Vec::new(),
         segment: store::Segment {
             id: 471220446053994943,
             collection_id: 471220446053794926,

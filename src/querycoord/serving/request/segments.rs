@@ -117,6 +117,7 @@ impl Frame<'_> {
             level: info.level,
             storage_version: info.storage_version,
             is_sorted: info.is_sorted,
+            commit_timestamp: info.commit_timestamp,
             text_stats_logs: info.text_stats_logs.clone(),
             bm25logs: info.bm25statslogs.clone(),
             json_key_stats_logs: info.json_key_stats.clone(),

@@ -377,6 +377,7 @@ impl QueryNode for Node {
         release_partitions(query::ReleasePartitionsRequest) -> common::Status;
         get_segment_info(query::GetSegmentInfoRequest) -> query::GetSegmentInfoResponse;
         get_statistics(query::GetStatisticsRequest) -> internal::GetStatisticsResponse;
+        sync_file_resource(internal::SyncFileResourceRequest) -> common::Status;
         query(query::QueryRequest) -> internal::RetrieveResults;
         query_segments(query::QueryRequest) -> internal::RetrieveResults;
         delete(query::DeleteRequest) -> common::Status;

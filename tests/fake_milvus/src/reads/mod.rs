@@ -24,6 +24,7 @@ use roost_core::pb::common::{ErrorCode, Status};
 pub struct Reads {
     delegators: Mutex<BTreeMap<String, Arc<Delegator>>>,
     pub segments: Segments,
+    pub file_resources: crate::file_resources::FileResources,
     /// When a call last changed what is here, in ns; see the rules of GetDataDistribution.
     changed: AtomicI64,
 }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use super::indexes::Indexes;
 use super::{Refusal, code};
-use crate::store::{Row, Store};
+use crate::store::{Row, Store, committed};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
 
@@ -58,7 +58,7 @@ impl Segments {
         }
         read(store, &info.statslogs)?;
         let indexes = Indexes::first(store, schema, info)?;
-        let mut rows = Rows::of(rows);
+        let mut rows = Rows::of(committed(rows, info.commit_timestamp));
         rows.delete(&read(store, &info.deltalogs)?);
         by_id.insert(info.segment_id, Loaded { info: info.clone(), version: request.version, rows, indexes });
         Ok(())

@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde_json::json;
 
 use super::statistics;
-use crate::store::{Row, Store};
+use crate::store::{Row, Store, committed};
 use roost_core::objects::files::{Kind, Place, with_paths};
 use roost_core::pb::data::{
     CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
@@ -137,7 +137,7 @@ impl Task<'_> {
             }
             // Every group of columns has all rows.
             let first = input.field_binlogs.first().map_or(&[][..], std::slice::from_ref);
-            let rows = self.read(Kind::Insert, input, first)?;
+            let rows = committed(self.read(Kind::Insert, input, first)?, input.commit_timestamp);
             for group in &input.field_binlogs {
                 if self.read(Kind::Insert, input, std::slice::from_ref(group))?.len() != rows.len() {
                     return Err(format!("segment {}: the groups of columns differ in length", input.segment_id));

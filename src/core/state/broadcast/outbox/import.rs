@@ -1,9 +1,9 @@
-//! The message that begins a bulk import. It goes to every vchannel of the collection, and its time becomes that of the
-//! imported rows.
+//! The messages that begin and commit a bulk import. They go to every vchannel of the collection, and the time of the
+//! last one becomes that of the imported rows.
 
 use super::{Outgoing, control_channel, database_name};
 use crate::error::Rejection;
-use crate::pb::messages::MessageType;
+use crate::pb::messages::{CommitImportMessageHeader, MessageType};
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
 use crate::state::context::{CommandContext, Refusal};
@@ -20,9 +20,27 @@ pub(in crate::state) fn import_submitted(
     let database = database_name(ctx.txn, collection.database_id)?;
     let body = store::ImportMessage { db_name: database.clone(), ..message };
     // This type of message has an empty header.
-    let mut outgoing = Outgoing::new(MessageType::Import, &(), &body);
+    send(ctx, &database, collection, Outgoing::new(MessageType::Import, &(), &body))
+}
+
+pub(in crate::state) fn import_committed(
+    ctx: &mut CommandContext<'_, '_>,
+    collection: &store::Collection,
+    job_id: i64,
+) -> Result<(), Refusal> {
+    let database = database_name(ctx.txn, collection.database_id)?;
+    let header = CommitImportMessageHeader { collection_id: collection.id, job_id };
+    send(ctx, &database, collection, Outgoing::new(MessageType::CommitImport, &header, &()))
+}
+
+fn send(
+    ctx: &mut CommandContext<'_, '_>,
+    database: &str,
+    collection: &store::Collection,
+    mut outgoing: Outgoing,
+) -> Result<(), Refusal> {
     outgoing.vchannels.clone_from(&collection.vchannels);
-    outgoing.keys = vec![ResourceKey::database(&database, true), ResourceKey::collection(&database, &collection.name)];
+    outgoing.keys = vec![ResourceKey::database(database, true), ResourceKey::collection(database, &collection.name)];
     outgoing.subject_id = collection.id;
     outgoing.send(ctx)
 }

@@ -32,7 +32,7 @@ pub(in crate::state) use access::{
 };
 pub(super) use collection::present_creation;
 pub(in crate::state) use collection::{altered as collection_altered, dropped as collection_dropped};
-pub(in crate::state) use import::import_submitted;
+pub(in crate::state) use import::{import_committed, import_submitted};
 
 /// The first apply version that announces indexes and access, and that does not assume unchecked messages were sent.
 const FULL_SINCE: u32 = 7;

@@ -79,8 +79,8 @@ fn is_truncated(read: &dyn Read, segment: &store::Segment, truncated_ts: u64) ->
     if truncated_ts == 0 || segment.level() == SegmentLevel::L0 {
         return Ok(false);
     }
-    let end_ts = segment.dml_position.as_ref().map_or(0, |position| position.timestamp);
-    let begin_ts = segment.start_position.as_ref().map_or(end_ts, |position| position.timestamp);
+    let end_ts = segment.end_ts().unwrap_or(0);
+    let begin_ts = if segment.start_position.is_some() { segment.begin_ts() } else { end_ts };
     let pending = TRUNCATIONS.get(read, &segment.vchannel)?;
     Ok(begin_ts <= truncated_ts || pending.is_some_and(|pending| end_ts <= pending.until_ts))
 }

@@ -11,7 +11,7 @@ use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::{Limits, MAX_INDEXES, scaled};
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
-use crate::state::{channel, database, partition, totals};
+use crate::state::{channel, database, file_resource, partition, totals};
 
 /// Checks the name and counts the collection against all limits. Returns the id of its database.
 pub(super) fn claim(
@@ -32,6 +32,7 @@ pub(super) fn claim(
         let detail = format!("{database}.{name} is the name of another collection or of an alias; choose a new name");
         return Err(Rejection::invalid(detail).into());
     }
+    file_resource::resolve(ctx, &collection.decoded_schema()?)?;
     partition::check_count(collection.partitions.into(), &row.new_name, limits)?;
     totals::add_collection(ctx.txn, &database.name, limits)?;
     database::add_collection(ctx, &database, limits)?;
@@ -48,8 +49,10 @@ pub(super) fn publish(
     database_id: i64,
 ) -> Result<(), Refusal> {
     let (collection_id, name) = (row.id, row.new_name.clone());
-    if collection.name != name {
-        let mut schema = collection.decoded_schema()?;
+    let mut schema = collection.decoded_schema()?;
+    // A resource may have been removed since the drop, and added again under another id.
+    let has_other_resources = file_resource::bind(ctx, collection_id, &mut schema)?;
+    if collection.name != name || has_other_resources {
         schema.name.clone_from(&name);
         collection.schema = schema.encode_to_vec();
         collection.name.clone_from(&name);

@@ -2,6 +2,7 @@
 
 mod examples;
 mod random;
+mod two_phases;
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,10 @@ struct Importing {
 
 impl Importing {
     fn new() -> Self {
-        let mut world = World::default();
+        Self::submitted(World::default(), ImportCommand::Submit)
+    }
+
+    fn submitted(mut world: World, command: fn(Box<SubmitImport>) -> ImportCommand) -> Self {
         world.run(Command::CreateCollection(CreateCollection { shards: 2, ..create_collection("", "c") }));
         let database = world.view().database("").unwrap().unwrap();
         let collection = world.view().collection(database.id, "c").unwrap().unwrap();
@@ -45,7 +49,7 @@ impl Importing {
         world.tables.commit(rows);
         let mut importing = Importing { world, collection, partition, job: 0 };
         let submit = submit(&importing.collection, &[partition]);
-        let ImportReply::Submitted { job } = importing.run(ImportCommand::Submit(Box::new(submit))) else {
+        let ImportReply::Submitted { job } = importing.run(command(Box::new(submit))) else {
             panic!("not submitted");
         };
         importing.job = job;

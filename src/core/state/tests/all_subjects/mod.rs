@@ -5,6 +5,7 @@ mod catalogue;
 mod cluster;
 mod data;
 mod dice;
+mod resources_and_commits;
 
 use std::collections::BTreeSet;
 

@@ -52,6 +52,9 @@ pub const IMPORT_ENTRIES: &[(&str, &str)] = &[
     ("import_drop", "01170902"),
     ("import_size", "01170a0204"),
     ("import_retry", "01170b020172"),
+    ("import_submit_in_two_phases", "01170c02010401030101016601016b01760105"),
+    ("import_commit", "01170d02"),
+    ("import_abort", "01170e02"),
 ];
 
 pub const GARBAGE_ENTRIES: &[(&str, &str)] = &[

@@ -109,17 +109,18 @@ pub fn of_tasks() -> Vec<TaskCommand> {
 
 pub fn of_imports() -> Vec<ImportCommand> {
     let written = WrittenSegment { id: 4, rows: 5, manifest_path: "m".into(), files: vec![6] };
+    let submit = SubmitImport {
+        collection_id: 1,
+        partitions: vec![2],
+        schema: vec![3],
+        files: vec![vec!["f".into()]],
+        options: vec![("k".into(), "v".into())],
+        is_l0: true,
+        timeout_ms: 5,
+    };
     vec![
         ImportCommand::Forget { job: 1 },
-        ImportCommand::Submit(Box::new(SubmitImport {
-            collection_id: 1,
-            partitions: vec![2],
-            schema: vec![3],
-            files: vec![vec!["f".into()]],
-            options: vec![("k".into(), "v".into())],
-            is_l0: true,
-            timeout_ms: 5,
-        })),
+        ImportCommand::Submit(Box::new(submit.clone())),
         ImportCommand::Assign(AssignImport { job: 1, task: 2, node: 3, node_revision: 4 }),
         ImportCommand::Scan { job: 1, task: 2, attempt: 3, files: vec![4] },
         ImportCommand::Advance { job: 1, task: 2, attempt: 3, rows: 4 },
@@ -130,6 +131,9 @@ pub fn of_imports() -> Vec<ImportCommand> {
         ImportCommand::Drop { job: 1 },
         ImportCommand::Size { job: 1, segment_bytes: 2 },
         ImportCommand::Retry { job: 1, reason: "r".into() },
+        ImportCommand::SubmitInTwoPhases(Box::new(submit)),
+        ImportCommand::Commit { job: 1 },
+        ImportCommand::Abort { job: 1 },
     ]
 }
 
