@@ -1,6 +1,6 @@
 //! The kinds of keys that Milvus writes, so that no key and no field is dropped in silence.
 
-use crate::{access, catalogue, cluster, data, serving, streaming, unfinished};
+use crate::{access, catalogue, cluster, data, milvus3, serving, streaming, unfinished};
 
 /// The keys below one prefix. Of several that match a key, the longest one counts.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +35,7 @@ impl Kinds {
             access::KINDS,
             data::KINDS,
             serving::KINDS,
+            milvus3::KINDS,
         ];
         let mut kinds = subjects.concat();
         kinds.sort_by_key(|kind| kind.prefix);

@@ -11,6 +11,7 @@ mod data;
 mod error;
 pub mod keys;
 mod kinds;
+mod milvus3;
 mod report;
 mod serving;
 pub mod source;
@@ -45,8 +46,10 @@ pub fn import(keys: &dyn Keys, root_path: &str, records: &mut dyn Records) -> Re
     let meta = &Meta::new(&settled.keys, root_path);
     cluster::import(meta, records, report)?;
     let pchannels = streaming::import(meta, records, report)?;
+    milvus3::import_resources(meta, records, report)?;
     let catalogue = &catalogue::import(meta, records, report)?;
     pchannels.check(catalogue, report);
+    milvus3::import(meta, catalogue, records, report)?;
     access::import(meta, records, report)?;
     data::import(meta, catalogue, records, report)?;
     serving::import(meta, catalogue, records, report)?;
@@ -59,6 +62,7 @@ pub fn export(view: &View<'_>, target: &mut Target<'_>) -> Result<Report> {
     let report = &mut Report::default();
     cluster::export(view, target, report)?;
     streaming::export(view, target, report)?;
+    milvus3::export_resources(view, target, report)?;
     catalogue::export(view, target, report)?;
     access::export(view, target, report)?;
     data::export(view, target, report)?;

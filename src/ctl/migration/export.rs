@@ -19,7 +19,7 @@ use crate::output::note;
 use crate::{Context, config, snapshot};
 
 pub const ABOUT: &str = "\
-Write the cluster's metadata into an etcd, so that the coordinators of Milvus 2.6 can go on with it.
+Write the cluster's metadata into an etcd, so that the coordinators of Milvus can go on with it.
 
 The etcd must have no keys of this cluster. Stop all clients and all processes of Milvus first, because later changes
 are not exported. A dry run works beside them and changes nothing.

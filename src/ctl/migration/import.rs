@@ -30,7 +30,7 @@ const DESCRIPTION_CHARS: usize = 200;
 const SHOWN_SESSIONS: usize = 20;
 
 pub const ABOUT: &str = "\
-Move the metadata of a Milvus 2.6 into a running, empty Roost cluster.
+Move the metadata of a Milvus 2.6 or 3.0 into a running, empty Roost cluster.
 
 Reads Milvus' keys from its etcd, which is never written, or from a snapshot of it. All processes of Milvus must have
 stopped: sessions in an etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the

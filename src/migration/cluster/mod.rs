@@ -8,10 +8,10 @@ mod woodpecker;
 
 use roost_core::config::Config;
 use roost_core::state::View;
-use roost_core::state::worker::parse_version;
+use roost_core::state::worker::{is_3, parse_version};
 
 use crate::kinds::{Fate, Kind};
-use crate::{Error, Meta, Records, Report, Result, Target};
+use crate::{Error, Meta, Records, Report, Result, Target, milvus3};
 
 pub use shared::prefixes;
 
@@ -20,8 +20,9 @@ const SESSIONS: &str = "session/";
 const SERVER_ID: &str = "session/id";
 /// The version of the last coordinator.
 const VERSION: &str = "session/version";
-/// The version whose keys an export writes.
+/// The versions whose keys an export writes. Milvus 3.0 reads both, and 2.6 does not start with the second.
 const EXPORTED_VERSION: &str = "2.6.20";
+const EXPORTED_VERSION_3: &str = "3.0.0";
 
 pub(crate) const KINDS: &[Kind] = &[
     Kind { prefix: SESSIONS, fate: Fate::Left("sessions of processes, which register again") },
@@ -69,13 +70,22 @@ pub(crate) fn check_version(meta: &Meta<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Whether the last coordinator was one of Milvus 3.0.
+pub(crate) fn is_of_3(meta: &Meta<'_>) -> Result<bool> {
+    Ok(meta.get(VERSION)?.is_some_and(|entry| is_3(&String::from_utf8_lossy(&entry.value))))
+}
+
 pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
     counters::import(meta, records, report)?;
     shared::import(meta, records, report)
 }
 
 pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
-    target.put(VERSION, EXPORTED_VERSION.into())?;
+    let reasons = milvus3::reasons(view, target.root_path)?;
+    target.put(VERSION, if reasons.is_empty() { EXPORTED_VERSION } else { EXPORTED_VERSION_3 }.into())?;
+    if !reasons.is_empty() {
+        report.changed.add(format!("only Milvus 3.0 can go on, because the cluster has used: {}", reasons.join(", ")));
+    }
     counters::export(view, target)?;
     shared::export(view, target, report)
 }

@@ -65,9 +65,9 @@ fn keys_without_timestamps_are_refused() {
 #[test]
 fn other_versions_are_refused_by_name() {
     let mut keys = recorded();
-    for version in ["2.5.20", "2.6.13", "3.0.0"] {
+    for version in ["2.5.20", "2.6.13", "3.1.0"] {
         put(&mut keys, "session/version", version.into());
-        let expected = format!("the metadata is that of Milvus {version}, but Roost serves 2.6.14 to 2.6.x");
+        let expected = format!("the metadata is that of Milvus {version}, but Roost serves 2.6.14 to 3.0.x");
         assert_eq!(failure(&keys), expected);
     }
     remove(&mut keys, "session/version");

@@ -43,7 +43,7 @@ impl OwnLogs {
         let is_own = match parts.as_slice() {
             [b"readers", ..] | [b"logs", _, b"lock", ..] => return Some(LEASED),
             [b"logs", name, ..] => self.names.contains(*name),
-            [b"cleaning", id, ..] => self.ids.contains(*id),
+            [b"cleaning" | b"marking", id, ..] => self.ids.contains(*id),
             _ => !self.names.is_empty(),
         };
         (!is_own).then_some(FOREIGN)

@@ -170,7 +170,7 @@ impl Writer<'_> {
     /// Whether the segment's vchannel or partition is dropped, or a truncation covers it.
     fn is_swept(&self, row: &store::Segment) -> Result<bool> {
         let Some(vchannel) = self.vchannels.get(&row.vchannel) else { return Ok(true) };
-        let end_ts = row.dml_position.as_ref().map(|position| position.timestamp);
+        let end_ts = row.end_ts();
         let is_truncated = end_ts.zip(vchannel.truncated_ts).is_some_and(|(end_ts, until_ts)| end_ts <= until_ts);
         let has_partition = row.partition_id < 0 || self.view.has_partition(row.collection_id, row.partition_id)?;
         Ok(vchannel.is_dropped || is_truncated || !has_partition)

@@ -30,7 +30,11 @@ pub(super) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
         let Some(last) = page.last() else { return Ok(revealed) };
         after = Some(last.id);
         for mut job in page {
-            if !job.has_ended() {
+            if job.stage() == ImportStage::Committing {
+                let (id, name) = (job.id, &job.collection_name);
+                let cure = "start the streaming nodes under Roost until it is completed";
+                report.refusals.add(format!("The bulk import {id} into {name} is being committed: {cure}."));
+            } else if !job.has_ended() {
                 let fate = decide(view, &mut job, &mut revealed)?;
                 report.unfinished.add(format!("The bulk import {} into {} {fate}.", job.id, job.collection_name));
             }
@@ -49,6 +53,9 @@ fn decide(view: &View<'_>, job: &mut store::ImportJob, revealed: &mut BTreeSet<i
         job.reason = reason;
         job.ended_ms = last_step_ms(view, job)?;
         return Ok(format!("fails ({})", job.reason));
+    }
+    if job.has_two_phases {
+        return Ok("begins anew under its id, so keep its files. It then waits for its commit".to_owned());
     }
     if job.stage() != ImportStage::Building {
         return Ok(
@@ -96,6 +103,7 @@ fn put(view: &View<'_>, job: &store::ImportJob, target: &mut Target<'_>) -> Resu
         // Milvus waits for the others. Without a `data_ts` it chooses the time of the rows itself.
         ready_vchannels: job.vchannels.clone(),
         data_ts: job.data_ts,
+        auto_commit: !job.has_two_phases,
         ..ImportJob::default()
     };
     target.put(&key, message.encode_to_vec())?;

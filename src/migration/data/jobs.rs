@@ -18,12 +18,13 @@ use super::import::add;
 use super::lineage::Lineage;
 use super::{BULK_IMPORTS, path};
 use crate::catalogue::Catalogue;
-use crate::{Meta, Records, Report, Result};
+use crate::{Meta, Records, Report, Result, cluster};
 
 /// Milvus' timestamp for what never happens.
 pub(super) const NEVER: u64 = u64::MAX;
 /// The option of a job whose files contain deletes.
 const OF_DELETES: &str = "l0_import";
+const AUTO_COMMIT: &str = "auto_commit";
 
 pub(super) fn import(
     meta: &Meta<'_>,
@@ -33,11 +34,15 @@ pub(super) fn import(
     report: &mut Report,
 ) -> Result<()> {
     let mut tasks = read_tasks(meta)?;
+    let is_of_3 = cluster::is_of_3(meta)?;
     let mut open = 0;
     for entry in meta.scan(path::IMPORT_JOBS) {
         let old: ImportJob = entry?.decode()?;
         let own = tasks.remove(&old.job_id).unwrap_or_default();
         let mut job = row(&old);
+        if is_of_3 {
+            follow_commits(&mut job, &old, report);
+        }
         if !job.has_ended() {
             decide(&mut job, &old, has_shown(&old, &own, lineage), catalogue, report);
         }
@@ -56,6 +61,23 @@ pub(super) fn import(
         report.refusals.add(line);
     }
     Ok(())
+}
+
+/// Whether its user must commit a job of Milvus 3.0. Those from before an upgrade lack the field that tells.
+pub(crate) fn has_two_phases(job: &ImportJob) -> bool {
+    job.options.iter().any(|option| option.key == AUTO_COMMIT && option.value.eq_ignore_ascii_case("false"))
+}
+
+/// Milvus 3.0 shows all rows by a commit. It has not kept the earlier deletes, and none of them may affect the rows.
+fn follow_commits(job: &mut store::ImportJob, old: &ImportJob, report: &mut Report) {
+    job.has_two_phases = has_two_phases(old);
+    if !job.has_ended() {
+        job.data_ts = 0;
+    }
+    if old.state() == ImportJobState::Committing {
+        let (id, name) = (job.id, &job.collection_name);
+        report.refusals.add(format!("The bulk import {id} into {name} is being committed: let Milvus finish it."));
+    }
 }
 
 /// Returns the tasks that write rows, by job.

@@ -20,6 +20,7 @@ mod tests;
 
 pub(crate) use export::export;
 pub(crate) use import::import;
+pub(crate) use jobs::has_two_phases;
 pub(crate) use path::KINDS;
 
 // What reports count, in both directions.

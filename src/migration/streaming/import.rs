@@ -11,7 +11,7 @@ use roost_core::pb::streaming::{CChannelMeta, PChannelMeta, ReplicateConfigurati
 use roost_core::state::pchannel::FIRST_TERM;
 
 use super::{
-    CONTROL_CHANNEL, FIRST_VERSION, LAST_VERSION, OLD_CONTROL_CHANNEL, OLD_VERSION, PCHANNELS, REPLICATION, VERSION,
+    CONTROL_CHANNEL, FIRST_VERSION, OLD_CONTROL_CHANNEL, OLD_VERSION, PCHANNELS, REPLICATION, VERSION, VERSION_OF_3,
 };
 use crate::catalogue::Catalogue;
 use crate::keys::Entry;
@@ -67,10 +67,10 @@ fn check_version(meta: &Meta<'_>, report: &mut Report) -> Result<()> {
         return Ok(());
     };
     let StreamingVersion { version } = entry.decode()?;
-    if !(FIRST_VERSION..=LAST_VERSION).contains(&version) {
+    if !(FIRST_VERSION..=VERSION_OF_3).contains(&version) {
         report.refusals.add(format!(
-            "the streaming version is {version}, but Roost serves only the versions {FIRST_VERSION} and \
-             {LAST_VERSION} of Milvus 2.6"
+            "the streaming version is {version}, but Roost serves only the versions {FIRST_VERSION} to \
+             {VERSION_OF_3} of Milvus 2.6 and 3.0"
         ));
     }
     Ok(())

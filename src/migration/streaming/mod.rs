@@ -21,6 +21,8 @@ const OLD_VERSION: &str = "streamingcoord-meta/version/";
 /// The streaming version of Milvus 2.6.0, and the one since 2.6.5, in which all DDL passes through the logs.
 const FIRST_VERSION: i64 = 1;
 const LAST_VERSION: i64 = 2;
+/// That of Milvus 3.0, which sets it by itself. It only tells that fields may be dropped.
+const VERSION_OF_3: i64 = 3;
 
 pub(crate) const KINDS: &[Kind] = &[
     Kind { prefix: PCHANNELS, fate: Fate::Message("milvus.proto.streaming.PChannelMeta") },

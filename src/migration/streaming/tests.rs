@@ -109,8 +109,8 @@ fn other_versions_and_unserved_pchannels_are_refused() {
     assert!(refusals(&keys).contains("orders uses the pchannel by-dev-rootcoord-dml_12"));
     assert!(refusals(&cluster_with(&["looks_like_a_v0"])).contains("\"looks_like_a_v0\" is no name"));
     let mut keys = recorded();
-    put(&mut keys, VERSION, StreamingVersion { version: 3 }.encode_to_vec());
-    assert!(refusals(&keys).contains("the streaming version is 3"));
+    put(&mut keys, VERSION, StreamingVersion { version: 4 }.encode_to_vec());
+    assert!(refusals(&keys).contains("the streaming version is 4"));
     remove(&mut keys, VERSION);
     assert!(refusals(&keys).contains("finish the upgrade"));
 }

@@ -119,6 +119,7 @@ fn finish(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) -> Result<Ou
         Import => catalogue::bulk_import(keys, task),
         // A node that has the message only flushes earlier than it would have.
         FlushAll => Ok(Outcome::NotDone("all collections".to_owned())),
+        CommitImport | RollbackImport => Ok(Outcome::Refused("it decides on a bulk import")),
         AlterWal => Ok(Outcome::Refused("Roost cannot change the kind of the logs")),
         AlterReplicateConfig => Ok(Outcome::Refused("Roost does not replicate between clusters")),
         _ => Ok(Outcome::Refused("Roost does not know this type of broadcast")),

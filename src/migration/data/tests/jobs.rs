@@ -126,7 +126,7 @@ fn a_job_goes_on_under_roost_and_returns_at_each_step() {
     run(&mut world, ImportCommand::Write(write.clone()));
 
     let (back, report) = exported(&world);
-    assert_eq!(stored_job(&back), pending);
+    assert_eq!(stored_job(&back), ImportJob { auto_commit: true, ..pending });
     assert!(below(&back, path::IMPORT_TASKS).is_empty());
     assert_eq!(stored(&back, task.first_segment).state(), SegmentState::Dropped);
     assert_says(&report.unfinished, "The bulk import 700 into c begins anew");
@@ -140,4 +140,22 @@ fn a_job_goes_on_under_roost_and_returns_at_each_step() {
     let (again, _) = imported(&back);
     assert_eq!(again.view().imports().tasks(JOB).unwrap()[0].rows, ROWS);
     assert_eq!(again.view().segments().rows(COLLECTION, &[]).unwrap(), 1500 + ROWS);
+}
+
+#[test]
+fn a_job_in_two_phases_begins_anew_in_both_directions_unless_it_is_being_committed() {
+    let keys = |state| {
+        let option = roost_core::pb::common::KeyValuePair { key: "auto_commit".into(), value: "False".into() };
+        let mut keys = with_job(&ImportJob { options: vec![option], ..job(state) }, 0);
+        put(&mut keys, "session/version", "3.0.0".into());
+        keys
+    };
+    let (world, _) = imported(&keys(ImportJobState::Uncommitted));
+    let row = job_row(&world);
+    assert_eq!((row.stage(), row.has_two_phases), (ImportStage::Scanning, true));
+    assert_ne!(row.data_ts, DATA_TS, "Milvus has not kept the deletes since then");
+    let back = stored_job(&exported(&world).0);
+    assert_eq!((back.state(), back.auto_commit), (ImportJobState::Pending, false));
+    let refusals = report(&keys(ImportJobState::Committing)).refusals.lines;
+    assert_eq!(refusals, ["The bulk import 700 into c is being committed: let Milvus finish it."]);
 }

@@ -1,0 +1,153 @@
+//! The recorded cluster, with the keys and fields that Milvus 3.0 adds.
+
+use prost::Message;
+use roost_core::pb::common::KeyValuePair;
+use roost_core::pb::data::{CompactionTask, SegmentInfo};
+use roost_core::pb::etcd_meta::CollectionInfo;
+use roost_core::pb::index::SegmentIndex;
+use roost_core::pb::internal::FileResourceInfo;
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::streaming::StreamingVersion;
+use roost_core::state::testing::World;
+use roost_core::state::{file_resource, worker};
+
+use super::refusals::{Build, Collection, Restore, Source};
+use super::{RESTORES, resources};
+use crate::testing::{KeyMap, exported, imported, key, message, paths, put, recorded, report};
+use crate::{catalogue, data};
+
+const COLLECTION: i64 = 471_221_620_495_877_213;
+
+fn of_3() -> KeyMap {
+    let mut keys = recorded();
+    put(&mut keys, "session/version", "3.0.0".into());
+    put(&mut keys, "streamingcoord-meta/version", StreamingVersion { version: 3 }.encode_to_vec());
+    keys
+}
+
+/// Returns the first path in a folder that names the collection.
+fn own(keys: &KeyMap, folder: &str) -> String {
+    paths(keys, folder).into_iter().find(|path| path.contains(&COLLECTION.to_string())).unwrap()
+}
+
+/// Adds fields to the value of the collection's first key in a folder.
+fn extend(keys: &mut KeyMap, folder: &str, more: &impl Message) {
+    let path = own(keys, folder);
+    keys.get_mut(&key(&path)).unwrap().extend(more.encode_to_vec());
+}
+
+fn pair(key: &str, value: &str) -> KeyValuePair {
+    KeyValuePair { key: key.into(), value: value.into() }
+}
+
+fn set_property(keys: &mut KeyMap, key: &str, value: &str) {
+    let more = CollectionInfo { properties: vec![pair(key, value)], ..CollectionInfo::default() };
+    extend(keys, catalogue::path::COLLECTIONS, &more);
+}
+
+fn add_field(keys: &mut KeyMap, data_type: DataType, type_params: Vec<KeyValuePair>) {
+    let data_type = data_type.into();
+    let field = FieldSchema { field_id: 200, name: "added".into(), data_type, type_params, ..FieldSchema::default() };
+    put(keys, &catalogue::path::field(COLLECTION, 200), field.encode_to_vec());
+}
+
+fn uses(world: &World) -> Vec<String> {
+    worker::first_uses(world.view().as_ref()).unwrap().into_iter().map(|(name, _)| name).collect()
+}
+
+#[test]
+fn a_cluster_without_new_features_can_return_to_2_6() {
+    let (world, _) = imported(&of_3());
+    assert!(uses(&world).is_empty());
+    assert_eq!(exported(&world).0[&key("session/version")], b"2.6.20");
+}
+
+#[test]
+fn each_feature_that_ends_the_way_back_is_recorded() {
+    let cases: [(fn(&mut KeyMap), &str); 5] = [
+        (|keys| set_property(keys, "max_field_id", "150"), "dropping a field"),
+        (|keys| set_property(keys, "ttl_field", "expiry"), "TTL by entity"),
+        (|keys| _ = keys.insert(b"by-dev/woodpecker/instance".to_vec(), Vec::new()), "Woodpecker below the root path"),
+        (
+            |keys| extend(keys, data::path::SEGMENTS, &SegmentInfo { commit_timestamp: 9, ..Default::default() }),
+            "an import in two phases",
+        ),
+        (
+            |keys| {
+                let newer = SegmentIndex { current_scalar_index_version: 4, ..SegmentIndex::default() };
+                extend(keys, data::path::SEGMENT_INDEXES, &newer);
+            },
+            "a newer index version",
+        ),
+    ];
+    for (change, name) in cases {
+        let mut keys = of_3();
+        change(&mut keys);
+        let (world, told) = imported(&keys);
+        assert_eq!(uses(&world), [name]);
+        assert!(told.changed.lines.iter().any(|line| line.ends_with(name)), "{told:?}");
+        let (back, _) = exported(&world);
+        assert_eq!(back[&key("session/version")], b"3.0.0");
+        let segment = own(&keys, data::path::SEGMENTS);
+        let commit = |keys: &KeyMap| message::<SegmentInfo>(keys, &segment).commit_timestamp;
+        assert_eq!(commit(&back), commit(&keys));
+    }
+}
+
+#[test]
+fn file_resources_move_in_both_directions_with_their_users() {
+    let mut keys = of_3();
+    let resource = FileResourceInfo { name: "words".into(), path: "words/a.txt".into(), id: 7 };
+    let path = format!("{}7", resources::FOLDER);
+    put(&mut keys, &path, resource.encode_to_vec());
+    put(&mut keys, resources::VERSION, "1".into());
+    let analyzer = r#"{"filter": [{"stop_words_file": {"type": "remote", "resource_name": "words"}}]}"#;
+    add_field(&mut keys, DataType::VarChar, vec![pair("enable_analyzer", "true"), pair("analyzer_params", analyzer)]);
+    let schema = Some(CollectionSchema { file_resource_ids: vec![7], ..CollectionSchema::default() });
+    extend(&mut keys, catalogue::path::COLLECTIONS, &CollectionInfo { schema, ..CollectionInfo::default() });
+
+    let (world, told) = imported(&keys);
+    assert_eq!((told.moved["file resources"], told.unknown.is_empty()), (1, true));
+    assert_eq!(file_resource::users(world.view().as_ref(), 7).unwrap(), [COLLECTION]);
+    let (back, _) = exported(&world);
+    assert_eq!(message::<FileResourceInfo>(&back, &path), resource);
+    let info: CollectionInfo = message(&back, &own(&back, catalogue::path::COLLECTIONS));
+    assert_eq!(info.schema.unwrap().file_resource_ids, [7]);
+}
+
+#[test]
+fn each_feature_that_roost_lacks_is_named() {
+    let cases: [(fn(&mut KeyMap), &str); 7] = [
+        (|keys| add_field(keys, DataType::Text, Vec::new()), "the type TEXT"),
+        (|keys| set_property(keys, "rls.enabled", "true"), "row-level security"),
+        (|keys| put(keys, "datacoord-meta/snapshot/1/2", vec![8, 1]), "Milvus' snapshots"),
+        (|keys| extend(keys, data::path::SEGMENT_INDEXES, &Build { store_path_version: 1 }), "index_v1"),
+        (
+            |keys| {
+                let schema = Some(Source { external_source: "s3://a/b".into() });
+                extend(keys, catalogue::path::COLLECTIONS, &Collection { id: COLLECTION, schema });
+            },
+            "external collections",
+        ),
+        (
+            |keys| {
+                let task = CompactionTask { r#type: 12, collection_id: COLLECTION, ..CompactionTask::default() };
+                put(keys, &format!("{}12/1/1", data::path::COMPACTIONS), task.encode_to_vec());
+            },
+            "backfill",
+        ),
+        (
+            |keys| {
+                let restore = Restore { collection_name: "c".into(), state: 2 };
+                put(keys, &format!("{RESTORES}1"), restore.encode_to_vec());
+            },
+            "a snapshot is being restored into c",
+        ),
+    ];
+    for (change, name) in cases {
+        let mut keys = of_3();
+        change(&mut keys);
+        let refusals = report(&keys).refusals.lines;
+        assert!(matches!(&refusals[..], [only] if only.contains(name)), "{name}: {refusals:?}");
+    }
+}

@@ -1,0 +1,79 @@
+//! Finds the features that the old cluster has used, and after which nodes of Milvus 2.6 would misread its data.
+
+use std::collections::BTreeSet;
+
+use roost_core::pb::data::{ImportJob, SegmentInfo};
+use roost_core::pb::index::SegmentIndex;
+use roost_core::pb::migration::record::Subject;
+use roost_core::state::quarantine::WOODPECKER;
+use roost_core::state::system_field::FIRST_USER_ID;
+use roost_core::state::worker::Feature;
+
+use crate::catalogue::{Catalogue, Known};
+use crate::data::{has_two_phases, path};
+use crate::{Meta, Records, Report, Result};
+
+/// The newest formats of vector and scalar indexes that nodes of Milvus 2.6 read.
+const VECTOR_VERSION: i32 = 10;
+const SCALAR_VERSION: i32 = 3;
+/// The number of the function MinHash.
+const MIN_HASH: i32 = 4;
+
+pub(super) fn import(
+    meta: &Meta<'_>,
+    catalogue: &Catalogue,
+    records: &mut dyn Records,
+    report: &mut Report,
+) -> Result<()> {
+    let mut used = of_data(meta)?;
+    for known in catalogue.collections.values() {
+        used.extend(of_collection(known)?);
+    }
+    if meta.keys.scan(format!("{}/{WOODPECKER}", meta.root_path).as_bytes()).next().transpose()?.is_some() {
+        used.push(Feature::LogBelowRootPath);
+    }
+    let names: BTreeSet<&str> = used.into_iter().map(Feature::name).collect();
+    if !names.is_empty() {
+        let all = Vec::from_iter(names.iter().copied()).join(", ");
+        report.changed.add(format!("Roost gives nodes of Milvus 2.6 no work, because the cluster has used: {all}"));
+    }
+    names.into_iter().try_for_each(|name| records.add(Subject::FirstUse(name.to_owned())))
+}
+
+fn of_collection(known: &Known) -> Result<Vec<Feature>> {
+    let schema = known.row.decoded_schema()?;
+    let property = |key: &str| known.row.properties.iter().find(|own| own.key == key).map(|own| own.value.as_str());
+    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    let ids = schema.fields.iter().chain(members).map(|field| field.field_id);
+    let ids: BTreeSet<i64> = ids.chain(schema.struct_array_fields.iter().map(|parent| parent.field_id)).collect();
+    // The ids of fields have no gaps, unless one was dropped.
+    let last_id = property("max_field_id").and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
+    let signs = [
+        (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
+        (Feature::EntityTtl, property("ttl_field").is_some_and(|name| !name.is_empty())),
+        (Feature::MinHash, schema.functions.iter().any(|function| function.r#type == MIN_HASH)),
+        (Feature::FileResourcesInSchema, !schema.file_resource_ids.is_empty()),
+    ];
+    Ok(signs.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)).collect())
+}
+
+fn of_data(meta: &Meta<'_>) -> Result<Vec<Feature>> {
+    let is_new = |build: SegmentIndex| {
+        build.current_index_version > VECTOR_VERSION || build.current_scalar_index_version > SCALAR_VERSION
+    };
+    // Milvus 3.0 commits every import, also by itself.
+    let has_commit = any(meta, path::SEGMENTS, |segment: SegmentInfo| segment.commit_timestamp != 0)?
+        || any(meta, path::IMPORT_JOBS, |job: ImportJob| has_two_phases(&job))?;
+    let signs =
+        [(Feature::TwoPhaseImport, has_commit), (Feature::NewIndexVersion, any(meta, path::SEGMENT_INDEXES, is_new)?)];
+    Ok(signs.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)).collect())
+}
+
+fn any<M: prost::Message + Default>(meta: &Meta<'_>, folder: &str, is_meant: impl Fn(M) -> bool) -> Result<bool> {
+    for entry in meta.scan(folder) {
+        if is_meant(entry?.decode()?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
