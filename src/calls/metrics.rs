@@ -24,7 +24,7 @@ const DDL: &str = "CreateDatabase DropDatabase ListDatabases AlterDatabase Descr
     CreateAlias DropAlias AlterAlias DescribeAlias ListAliases CreateCredential GetCredential UpdateCredential \
     DeleteCredential ListCredUsers CreateRole AlterRole DropRole OperateUserRole SelectRole SelectUser \
     OperatePrivilege SelectGrant BackupRBAC RestoreRBAC CreatePrivilegeGroup DropPrivilegeGroup ListPrivilegeGroups \
-    OperatePrivilegeGroup BackupEzk";
+    OperatePrivilegeGroup BackupEzk AddCollectionStructField AlterCollectionSchema";
 const DDL_RENAMED: [(&str, &str); 4] = [
     ("DescribeCollectionInternal", "DescribeCollection"),
     ("ShowPartitionsInternal", "ShowPartitions"),

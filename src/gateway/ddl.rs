@@ -4,11 +4,12 @@
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::{
-    AddCollectionFieldRequest, AlterAliasRequest, AlterCollectionFieldRequest, AlterCollectionRequest,
-    AlterDatabaseRequest, CreateAliasRequest, CreateIndexRequest, CreatePartitionRequest, CreateResourceGroupRequest,
-    DescribeAliasRequest, DescribeAliasResponse, DropPartitionRequest, HasPartitionRequest, ListAliasesRequest,
-    ListAliasesResponse, RenameCollectionRequest, ShowCollectionsRequest, ShowCollectionsResponse,
-    ShowPartitionsRequest, ShowPartitionsResponse, ShowType, TruncateCollectionRequest, TruncateCollectionResponse,
+    AddCollectionFieldRequest, AddCollectionStructFieldRequest, AlterAliasRequest, AlterCollectionFieldRequest,
+    AlterCollectionRequest, AlterCollectionSchemaRequest, AlterCollectionSchemaResponse, AlterDatabaseRequest,
+    CreateAliasRequest, CreateIndexRequest, CreatePartitionRequest, CreateResourceGroupRequest, DescribeAliasRequest,
+    DescribeAliasResponse, DropPartitionRequest, HasPartitionRequest, ListAliasesRequest, ListAliasesResponse,
+    RenameCollectionRequest, ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest,
+    ShowPartitionsResponse, ShowType, TruncateCollectionRequest, TruncateCollectionResponse,
 };
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
@@ -48,20 +49,28 @@ impl Gateway {
         self.catalog.alter_collection_field(asked).await
     }
 
-    /// A proxy describes the collection first, and returns the error of the description.
     pub(super) async fn add_collection_field(
         &self,
         asked: &CallContext<AddCollectionFieldRequest>,
     ) -> Result<(), CallError> {
         schema::collection_name(&asked.message.collection_name)?;
-        self.catalog.add_collection_field(asked).await.map_err(|error| {
-            error.map(|refusal| match refusal {
-                Rejection::CollectionNotFound { database, collection } => {
-                    Rejection::CollectionNotDescribed { database, collection }
-                }
-                other => other,
-            })
-        })
+        self.catalog.add_collection_field(asked).await.map_err(undescribed)
+    }
+
+    pub(super) async fn add_collection_struct_field(
+        &self,
+        asked: &CallContext<AddCollectionStructFieldRequest>,
+    ) -> Result<(), CallError> {
+        schema::collection_name(&asked.message.collection_name)?;
+        self.catalog.add_collection_struct_field(asked).await.map_err(undescribed)
+    }
+
+    pub(super) async fn alter_collection_schema(
+        &self,
+        asked: &CallContext<AlterCollectionSchemaRequest>,
+    ) -> Result<AlterCollectionSchemaResponse, CallError> {
+        schema::collection_name(&asked.message.collection_name)?;
+        self.catalog.alter_collection_schema(asked).await.map_err(undescribed)
     }
 
     pub(super) async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<(), CallError> {
@@ -208,4 +217,14 @@ impl Gateway {
         }
         self.catalog.alter_database(&asked.call, db_name, properties, delete_keys).await
     }
+}
+
+/// Before it changes a schema, a proxy describes the collection, and returns the error of the description.
+fn undescribed(error: CallError) -> CallError {
+    error.map(|refusal| match refusal {
+        Rejection::CollectionNotFound { database, collection } => {
+            Rejection::CollectionNotDescribed { database, collection }
+        }
+        other => other,
+    })
 }

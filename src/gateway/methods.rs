@@ -23,6 +23,8 @@ impl Gateway {
             Row::log("AlterCollection").rate(RateType::DdlCollection),
             Row::log("AlterCollectionField").rate(RateType::DdlCollection),
             Row::log("AddCollectionField").rate(RateType::DdlCollection),
+            Row::log("AddCollectionStructField").rate(RateType::DdlCollection),
+            Row::log("AlterCollectionSchema").rate(RateType::DdlCollection),
             Row::log("AddCollectionFunction").rate(RateType::DdlCollection),
             Row::log("AlterCollectionFunction").rate(RateType::DdlCollection),
             Row::log("DropCollectionFunction").rate(RateType::DdlCollection),

@@ -10,9 +10,10 @@ use roost_core::cluster::leader::tso::Oracle;
 use roost_core::pb::common::{self, ServerInfo};
 use roost_core::pb::milvus::milvus_service_server::MilvusService;
 use roost_core::pb::milvus::{
-    AddCollectionFieldRequest, AddCollectionFunctionRequest, AddFileResourceRequest, AllocTimestampRequest,
-    AllocTimestampResponse, AlterAliasRequest, AlterCollectionFieldRequest, AlterCollectionFunctionRequest,
-    AlterCollectionRequest, AlterDatabaseRequest, AlterIndexRequest, AlterRoleRequest, BackupRbacMetaRequest,
+    AddCollectionFieldRequest, AddCollectionFunctionRequest, AddCollectionStructFieldRequest, AddFileResourceRequest,
+    AllocTimestampRequest, AllocTimestampResponse, AlterAliasRequest, AlterCollectionFieldRequest,
+    AlterCollectionFunctionRequest, AlterCollectionRequest, AlterCollectionSchemaRequest,
+    AlterCollectionSchemaResponse, AlterDatabaseRequest, AlterIndexRequest, AlterRoleRequest, BackupRbacMetaRequest,
     BackupRbacMetaResponse, BatchDescribeCollectionRequest, BatchDescribeCollectionResponse, BoolResponse,
     CalcDistanceRequest, CalcDistanceResults, CheckHealthRequest, CheckHealthResponse, ComponentStates, ConnectRequest,
     ConnectResponse, CreateAliasRequest, CreateCollectionRequest, CreateCredentialRequest, CreateDatabaseRequest,
@@ -207,6 +208,10 @@ impl MilvusService for Gateway {
             |this, asked| this.alter_collection_field(asked);
         add_collection_field(AddCollectionFieldRequest) -> common::Status =
             |this, asked| this.add_collection_field(asked);
+        add_collection_struct_field(AddCollectionStructFieldRequest) -> common::Status =
+            |this, asked| this.add_collection_struct_field(asked);
+        alter_collection_schema(AlterCollectionSchemaRequest) -> AlterCollectionSchemaResponse =
+            |this, asked| this.alter_collection_schema(asked);
         add_collection_function(AddCollectionFunctionRequest) -> common::Status =
             |this, asked| this.catalog.add_collection_function(asked, Origin::Client);
         alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =

@@ -24,7 +24,7 @@ impl Catalog {
         self.check_new_name("database", db_name)?;
         let command = CreateDatabase {
             name: db_name.clone(),
-            properties: schema::new_database_properties(properties)?,
+            properties: schema::new_database_properties(properties, self.dialect()?)?,
             ts: self.metastore.timestamp(&asked.call).await?,
             limits: state::Limits::from(&self.metastore.config().limits),
         };
@@ -55,7 +55,7 @@ impl Catalog {
         if name.is_empty() {
             return Err(Rejection::invalid("alter database failed, database name does not exists").into());
         }
-        let set = schema::altered_database_properties(set, delete)?;
+        let set = schema::altered_database_properties(set, delete, self.dialect()?)?;
         let changes_loads = LoadSettings::are_in(&set);
         let command = Command::AlterDatabase(AlterDatabase { name: name.to_owned(), set, delete: delete.to_vec() });
         let altered = self

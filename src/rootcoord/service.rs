@@ -17,11 +17,12 @@ use roost_core::pb::internal::{
     ListPolicyResponse, ShowConfigurationsRequest, ShowConfigurationsResponse,
 };
 use roost_core::pb::milvus::{
-    AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterAliasRequest, AlterCollectionFieldRequest,
-    AlterCollectionFunctionRequest, AlterCollectionRequest, AlterRoleRequest, BackupRbacMetaRequest,
-    BackupRbacMetaResponse, BoolResponse, CheckHealthRequest, CheckHealthResponse, ComponentStates, CreateAliasRequest,
-    CreateCollectionRequest, CreateDatabaseRequest, CreatePartitionRequest, CreatePrivilegeGroupRequest,
-    CreateRoleRequest, DeleteCredentialRequest, DescribeAliasRequest, DescribeAliasResponse, DescribeCollectionRequest,
+    AddCollectionFieldRequest, AddCollectionFunctionRequest, AddCollectionStructFieldRequest, AlterAliasRequest,
+    AlterCollectionFieldRequest, AlterCollectionFunctionRequest, AlterCollectionRequest, AlterCollectionSchemaRequest,
+    AlterCollectionSchemaResponse, AlterRoleRequest, BackupRbacMetaRequest, BackupRbacMetaResponse, BoolResponse,
+    CheckHealthRequest, CheckHealthResponse, ComponentStates, CreateAliasRequest, CreateCollectionRequest,
+    CreateDatabaseRequest, CreatePartitionRequest, CreatePrivilegeGroupRequest, CreateRoleRequest,
+    DeleteCredentialRequest, DescribeAliasRequest, DescribeAliasResponse, DescribeCollectionRequest,
     DescribeCollectionResponse, DropAliasRequest, DropCollectionFunctionRequest, DropCollectionRequest,
     DropDatabaseRequest, DropPartitionRequest, DropPrivilegeGroupRequest, DropRoleRequest, GetComponentStatesRequest,
     GetMetricsRequest, GetMetricsResponse, HasCollectionRequest, HasPartitionRequest, ListAliasesRequest,
@@ -182,6 +183,8 @@ impl RootCoordService {
             Row::log("AlterCollection"),
             Row::log("AlterCollectionField"),
             Row::log("AddCollectionField"),
+            Row::log("AddCollectionStructField"),
+            Row::log("AlterCollectionSchema"),
             Row::log("AddCollectionFunction"),
             Row::log("AlterCollectionFunction"),
             Row::log("DropCollectionFunction"),
@@ -299,6 +302,10 @@ impl RootCoord for RootCoordService {
             |this, asked| this.catalog.alter_collection_field(asked);
         add_collection_field(AddCollectionFieldRequest) -> common::Status =
             |this, asked| this.catalog.add_collection_field(asked);
+        add_collection_struct_field(AddCollectionStructFieldRequest) -> common::Status =
+            |this, asked| this.catalog.add_collection_struct_field(asked);
+        alter_collection_schema(AlterCollectionSchemaRequest) -> AlterCollectionSchemaResponse =
+            |this, asked| this.catalog.alter_collection_schema(asked);
         add_collection_function(AddCollectionFunctionRequest) -> common::Status =
             |this, asked| this.catalog.add_collection_function(asked, Origin::Proxy);
         alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =

@@ -174,7 +174,13 @@ impl Guard {
         let question = PrivilegeRequest { caller, call, access, need, database, objects };
         // The caller may not be allowed to see the database of a collection that was named by its id.
         let denied_in = if by_id.is_some() { asked_in } else { database };
-        match self.allowed(&policy, user, &question) {
+        let allowed = match self.allowed(&policy, user, &question) {
+            Ok(false) => need
+                .alternative(access.message)
+                .map_or(Ok(false), |need| self.allowed(&policy, user, &PrivilegeRequest { need, ..question })),
+            decided => decided,
+        };
+        match allowed {
             Ok(true) => Ok(()),
             Ok(false) => Err(Status::permission_denied(format!(
                 "{}: permission deny to {} in the `{}` database",

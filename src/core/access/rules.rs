@@ -8,6 +8,8 @@ use prost::Message;
 use super::privilege::Privilege;
 use crate::pb;
 use crate::pb::common::PrivilegeExt;
+use crate::pb::milvus::AlterCollectionSchemaRequest;
+use crate::pb::milvus::alter_collection_schema_request::action::Op;
 use crate::state::access::{ObjectType, PrivilegeLevel};
 
 /// The annotations of this package's requests apply to clients' calls.
@@ -140,6 +142,17 @@ impl Rule {
 }
 
 impl Need {
+    /// Returns another privilege that allows this request. Newer clients add a field with AlterCollectionSchema, and
+    /// must not lose what AddCollectionField has allowed them.
+    pub(super) fn alternative(self, message: &[u8]) -> Option<Need> {
+        if self.privilege.name() != "AlterCollectionSchema" {
+            return None;
+        }
+        let action = AlterCollectionSchemaRequest::decode(message).ok()?.action?;
+        let adds_field = matches!(action.op?, Op::AddRequest(add) if add.func_schema.is_empty());
+        Some(Need { privilege: Privilege::named("AddCollectionField").filter(|_| adds_field)?, ..self })
+    }
+
     fn of(annotation: &PrivilegeExt, request: &MessageType, method: &str) -> Option<Need> {
         let privilege = Privilege::numbered(annotation.object_privilege)?;
         let numbers = [annotation.object_name_index, annotation.object_name_indexs];

@@ -59,6 +59,35 @@ pub struct Limits {
     pub min_password_bytes: usize,
     /// Maximum bytes of a password, at most 72 (proxy.maxPasswordLength).
     pub max_password_bytes: usize,
+    /// No setting: it follows the nodes. See [`Limits::in_dialect`].
+    #[serde(skip)]
+    pub dialect: Dialect,
+}
+
+/// The version of Milvus whose rules and error texts apply to declarations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    #[default]
+    Milvus2,
+    Milvus3,
+}
+
+impl Dialect {
+    pub fn is_3(self) -> bool {
+        self == Dialect::Milvus3
+    }
+}
+
+/// The default of `max_fields` in Milvus 2.6 and in 3.0.
+const FIELDS_IN_2: usize = 64;
+const FIELDS_IN_3: usize = 256;
+
+impl Limits {
+    /// Returns the limits for nodes of this version. The default number of fields follows the version.
+    pub fn in_dialect(&self, dialect: Dialect) -> Limits {
+        let is_raised = dialect.is_3() && self.max_fields == FIELDS_IN_2;
+        Limits { dialect, max_fields: if is_raised { FIELDS_IN_3 } else { self.max_fields }, ..self.clone() }
+    }
 }
 
 impl Default for Limits {
@@ -70,7 +99,7 @@ impl Default for Limits {
             max_partitions: 1024,
             max_general_capacity: 65_536,
             max_shards: 16,
-            max_fields: 64,
+            max_fields: FIELDS_IN_2,
             max_vector_fields: 10,
             max_dimension: 32_768,
             max_varchar_length: 65_535,
@@ -84,6 +113,7 @@ impl Default for Limits {
             max_username_bytes: 32,
             min_password_bytes: 6,
             max_password_bytes: 72,
+            dialect: Dialect::Milvus2,
         }
     }
 }

@@ -4,14 +4,12 @@
 use serde_json::{Map, Value};
 
 use crate::error::Rejection;
+use crate::limits::Dialect;
 use crate::pb::query::AnalyzerInfo;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
-use crate::state::param_key::{ENABLE_ANALYZER, ENABLE_MATCH};
+use crate::state::param_key::{ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MULTI_ANALYZER_PARAMS};
 
 use super::params;
-
-const ANALYZER_PARAMS: &str = "analyzer_params";
-const MULTI_ANALYZER_PARAMS: &str = "multi_analyzer_params";
 
 /// Returns the analyzers of these fields, except default ones. Milvus validates only those for matching and BM25, but
 /// a delegator creates the others too, and cannot load the collection if one is invalid.
@@ -51,10 +49,11 @@ fn named(multi: &str) -> Map<String, Value> {
 }
 
 /// Checks the analyzer settings of a top-level field whose text is analyzed.
-pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema) -> Result<(), Rejection> {
+pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema, dialect: Dialect) -> Result<(), Rejection> {
     let name = &field.name;
     let matching = is_text(field) && params::is_on(field, ENABLE_MATCH);
-    if !matching && !feeds_bm25(name, schema) {
+    let is_checked_unused = dialect.is_3() && is_text(field) && params::is_on(field, ENABLE_ANALYZER);
+    if !matching && !feeds_bm25(name, schema) && !is_checked_unused {
         return Ok(());
     }
     if !params::is_on(field, ENABLE_ANALYZER) {
@@ -155,7 +154,7 @@ mod tests {
             };
             schema.functions.push(function);
         }
-        check(&text, &schema).map_err(|rejection| rejection.reason())
+        check(&text, &schema, Dialect::Milvus2).map_err(|rejection| rejection.reason())
     }
 
     #[test]

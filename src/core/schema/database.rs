@@ -2,7 +2,7 @@
 
 use super::{params, times, unsupported};
 use crate::error::Rejection;
-use crate::limits::MAX_PROPERTIES;
+use crate::limits::{Dialect, MAX_PROPERTIES};
 use crate::pb::common::KeyValuePair;
 use crate::state::param_key::REPLICATE_ID;
 
@@ -12,11 +12,11 @@ const CIPHERS: [&str; 3] = [ENCRYPTED, ROOT_KEY, "cipher.ezID"];
 const REPLICATE_END: &str = "replicate.endTS";
 
 /// Validates the properties of a new database.
-pub fn new_database_properties(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
+pub fn new_database_properties(pairs: &[KeyValuePair], dialect: Dialect) -> Result<Vec<(String, String)>, Rejection> {
     times::check_zone(pairs)?;
     check_unencrypted(pairs).map_err(|why| why.within("failed to tidy database cipher properties"))?;
     let plain: Vec<KeyValuePair> = pairs.iter().filter(|pair| !CIPHERS.contains(&pair.key.as_str())).cloned().collect();
-    bounded(&plain)
+    bounded(&plain, dialect)
 }
 
 fn check_unencrypted(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
@@ -51,6 +51,7 @@ pub fn database_without_replication() -> Rejection {
 pub fn altered_database_properties(
     set: &[KeyValuePair],
     delete: &[String],
+    dialect: Dialect,
 ) -> Result<Vec<(String, String)>, Rejection> {
     if set.is_empty() && delete.is_empty() {
         return Err(Rejection::invalid(
@@ -66,11 +67,11 @@ pub fn altered_database_properties(
         return Err(Rejection::invalid("can not alter cipher related properties"));
     }
     times::check_zone(set)?;
-    bounded(set)
+    bounded(set, dialect)
 }
 
-fn bounded(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
-    unsupported::check_properties(pairs)?;
+fn bounded(pairs: &[KeyValuePair], dialect: Dialect) -> Result<Vec<(String, String)>, Rejection> {
+    unsupported::check_properties(pairs, dialect)?;
     if pairs.len() > MAX_PROPERTIES {
         let detail = format!("a database with {} properties, at most {MAX_PROPERTIES} are accepted", pairs.len());
         return Err(Rejection::ParameterTooLarge { detail });
@@ -81,6 +82,16 @@ fn bounded(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    type Stored = Result<Vec<(String, String)>, Rejection>;
+
+    fn new_database_properties(pairs: &[KeyValuePair]) -> Stored {
+        super::new_database_properties(pairs, Dialect::Milvus2)
+    }
+
+    fn altered_database_properties(set: &[KeyValuePair], delete: &[String]) -> Stored {
+        super::altered_database_properties(set, delete, Dialect::Milvus2)
+    }
 
     fn pair(key: &str, value: &str) -> KeyValuePair {
         KeyValuePair { key: key.into(), value: value.into() }

@@ -1,7 +1,7 @@
 //! Rules for fields: their number, reserved names, and the parameters that each type requires.
 
 use crate::error::Rejection;
-use crate::limits::Limits;
+use crate::limits::{Dialect, Limits};
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::SKIP_LOAD;
@@ -82,8 +82,7 @@ pub(super) fn check_loaded(schema: &CollectionSchema) -> Result<(), Rejection> {
 
 /// Checks the name and the parameters of a top-level field, like Milvus' proxy.
 pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
-    names::field_name(&field.name)?;
-    names::new_name("field", field.name.trim(), limits)?;
+    names::new_field(&field.name, limits)?;
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     let is_array = data_type == DataType::Array;
     if has_vectors(data_type) {
@@ -100,11 +99,16 @@ pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> R
         let detail = format!("array of vector can only be in the struct array field, field name: {}", field.name);
         return Err(Rejection::invalid(detail));
     }
-    check_warmup(&field.type_params, "field", &field.name)
+    check_warmup(&field.type_params, "field", &field.name, limits.dialect)
 }
 
 /// Checks the policy for loading a field or a struct field.
-pub(super) fn check_warmup(type_params: &[KeyValuePair], what: &str, name: &str) -> Result<(), Rejection> {
-    let policy = params::get(type_params, WARMUP).map_or(Ok(()), properties::check_warmup);
+pub(super) fn check_warmup(
+    type_params: &[KeyValuePair],
+    what: &str,
+    name: &str,
+    dialect: Dialect,
+) -> Result<(), Rejection> {
+    let policy = params::get(type_params, WARMUP).map_or(Ok(()), |policy| properties::check_warmup(policy, dialect));
     policy.map_err(|why| Rejection::invalid(format!("invalid warmup policy for {what} {name}: {}", why.reason())))
 }

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use crate::error::Rejection;
+use crate::limits::Dialect;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 use crate::state::param_key::ENABLE_ANALYZER;
 
 use super::{params, types};
 
 /// Checks all functions and marks their output fields, ignoring the client's marks.
-pub(super) fn check(schema: &mut CollectionSchema) -> Result<(), Rejection> {
+pub(super) fn check(schema: &mut CollectionSchema, dialect: Dialect) -> Result<(), Rejection> {
     let CollectionSchema { fields, functions, .. } = schema;
     for field in fields.iter_mut() {
         field.is_function_output = false;
@@ -17,7 +18,7 @@ pub(super) fn check(schema: &mut CollectionSchema) -> Result<(), Rejection> {
     let mut names_seen = BTreeSet::new();
     let mut outputs_seen = BTreeSet::new();
     for function in functions.iter() {
-        declared(function)?;
+        declared(function, dialect)?;
         if !names_seen.insert(&function.name) {
             return Err(Rejection::invalid(format!("duplicate function name: {}", function.name)));
         }
@@ -31,7 +32,7 @@ pub(super) fn check(schema: &mut CollectionSchema) -> Result<(), Rejection> {
 }
 
 /// Checks a function without the fields that it names.
-fn declared(function: &FunctionSchema) -> Result<(), Rejection> {
+fn declared(function: &FunctionSchema, dialect: Dialect) -> Result<(), Rejection> {
     let FunctionSchema { name, input_field_names: inputs, output_field_names: outputs, .. } = function;
     if name.is_empty() {
         return Err(Rejection::missing("function name cannot be empty"));
@@ -83,6 +84,7 @@ fn declared(function: &FunctionSchema) -> Result<(), Rejection> {
             Err(Rejection::invalid("TextEmbedding function accepts no params"))
         }
         Ok(FunctionType::Bm25 | FunctionType::TextEmbedding) => Ok(()),
+        Ok(FunctionType::MinHash) if dialect.is_3() => Ok(()),
         _ => Err(Rejection::invalid("check function params with unknown function type")),
     }
 }
@@ -93,23 +95,25 @@ fn check_inputs(function: &FunctionSchema, fields: &[FieldSchema]) -> Result<(),
         let field = fields.iter().find(|field| field.name == *name);
         inputs.push(field.ok_or_else(|| Rejection::invalid(format!("function input field not found: {name}")))?);
     }
-    let bm25 = function.r#type == i32::from(FunctionType::Bm25);
+    let bm25 = function.r#type() == FunctionType::Bm25;
+    let embeds = function.r#type() == FunctionType::TextEmbedding;
     match inputs.as_slice() {
         [only] if is_text(only) => match () {
             () if bm25 && !params::is_on(only, ENABLE_ANALYZER) => {
                 Err(Rejection::invalid("BM25 function input field must set enable_analyzer to true"))
             }
-            () if !bm25 && only.nullable => {
+            () if embeds && only.nullable => {
                 let (function, field) = (&function.name, &only.name);
                 let detail = format!("function input field cannot be nullable: function {function}, field {field}");
                 Err(Rejection::invalid(detail))
             }
             () => Ok(()),
         },
-        several if bm25 => {
+        several if !embeds => {
             let first = several.first().map_or(0, |field| field.data_type);
             Err(Rejection::invalid(format!(
-                "BM25 function input field must be a VARCHAR/TEXT field, got {} field with type {}",
+                "{} function input field must be a VARCHAR/TEXT field, got {} field with type {}",
+                function.r#type().as_str_name(),
                 several.len(),
                 types::type_name(first)
             )))
@@ -152,27 +156,27 @@ fn check_outputs<'a>(
         }
         data_types.push(field.data_type);
     }
-    let only = match data_types.as_slice() {
-        [only] => DataType::try_from(*only).ok(),
-        _ => None,
-    };
-    if function.r#type != i32::from(FunctionType::Bm25) {
-        return match only {
-            Some(DataType::FloatVector | DataType::Int8Vector) => Ok(()),
-            _ => {
-                Err(Rejection::invalid("TextEmbedding function output field must be a FloatVector or Int8Vector field"))
-            }
-        };
-    }
-    match (only, data_types.as_slice()) {
-        (Some(DataType::SparseFloatVector), _) => Ok(()),
-        (_, [other]) => Err(Rejection::invalid(format!(
-            "BM25 function output field must be a SparseFloatVector field, but got {}",
-            types::type_name(*other)
-        ))),
-        (_, several) => {
-            let count = several.len();
-            Err(Rejection::invalid(format!("BM25 function only need 1 output field, but got {count}")))
+    check_output_types(function.r#type(), &data_types)
+}
+
+fn check_output_types(kind: FunctionType, data_types: &[i32]) -> Result<(), Rejection> {
+    let is_only = |wanted: DataType| data_types == [i32::from(wanted)];
+    let wanted = match kind {
+        FunctionType::Bm25 => DataType::SparseFloatVector,
+        FunctionType::MinHash => DataType::BinaryVector,
+        _ if is_only(DataType::FloatVector) || is_only(DataType::Int8Vector) => return Ok(()),
+        _ => {
+            let detail = "TextEmbedding function output field must be a FloatVector or Int8Vector field";
+            return Err(Rejection::invalid(detail));
         }
-    }
+    };
+    let kind = kind.as_str_name();
+    Err(Rejection::invalid(match data_types {
+        _ if is_only(wanted) => return Ok(()),
+        [other] => {
+            let (wanted, other) = (wanted.as_str_name(), types::type_name(*other));
+            format!("{kind} function output field must be a {wanted} field, but got {other}")
+        }
+        several => format!("{kind} function only need 1 output field, but got {}", several.len()),
+    }))
 }

@@ -1,8 +1,9 @@
 //! Validation of CreateCollection requests, which turns a request into a `NewCollection`. `alterations` validates later
 //! changes.
 //!
-//! Rules, texts and their order are those of Milvus 2.6, its proxy's before its RootCoord's, so clients get the same
-//! errors. The functions are pure; `state` checks a request against existing objects.
+//! Rules, texts and their order are those of Milvus, its proxy's before its RootCoord's, so clients get the same
+//! errors. The `Dialect` of the limits says of which version. The functions are pure; `state` checks a request against
+//! existing objects.
 
 mod alterations;
 mod analyzers;
@@ -13,6 +14,7 @@ mod fields;
 mod functions;
 mod geometry;
 mod keys;
+mod min_hash;
 mod names;
 mod normal;
 mod params;
@@ -25,13 +27,15 @@ mod types;
 mod unsupported;
 
 use crate::error::Rejection;
-use crate::limits::{Limits, MAX_SCHEMA_BYTES};
+use crate::limits::{Dialect, Limits, MAX_SCHEMA_BYTES};
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::milvus::CreateCollectionRequest;
 use crate::pb::schema::CollectionSchema;
+use crate::state::check_expiry;
 
 pub use alterations::{
-    Alteration, Altered, added_field, alteration, altered_field, changed_functions, check_alteration, named_function,
+    Alteration, Altered, SchemaAction, added_field, added_struct, alteration, altered_field, changed_functions,
+    check_alteration, check_altered_analyzer, function_change_is_retired, named_function, schema_action,
     sets_or_deletes,
 };
 pub use analyzers::analyzers_of;
@@ -82,15 +86,18 @@ pub fn declared(
     limits: &Limits,
     origin: Origin,
 ) -> Result<Declared, Rejection> {
-    unsupported::check_schema(&schema)?;
-    unsupported::check_properties(&req.properties)?;
+    let dialect = limits.dialect;
+    unsupported::check_schema(&schema, dialect)?;
+    unsupported::check_properties(&req.properties, dialect)?;
     // A proxy sends the long names.
     structs::shorten(&mut schema);
     let trusts_functions = properties::trusts_functions(&req.properties)?;
-    functions::check(&mut schema)?;
+    functions::check(&mut schema, dialect)?;
     if origin == Origin::Client && !trusts_functions {
         schema.functions.iter().try_for_each(|function| embeddings::check(function, &schema))?;
     }
+    // Even if functions are trusted: a streaming node cannot take rows if these parameters are wrong.
+    schema.functions.iter().try_for_each(|function| min_hash::check(function, &schema))?;
     if req.shards_num > 0 && req.shards_num.unsigned_abs() > limits.max_shards {
         let most = limits.max_shards;
         return Err(Rejection::invalid(format!("maximum shards's number should be limited to {most}")));
@@ -99,6 +106,9 @@ pub fn declared(
     names::collection_name(&schema.name)?;
     names::new_name("collection", &schema.name, limits)?;
     names::description(&schema.description, limits)?;
+    if dialect.is_3() {
+        names::no_reserved_fields(&schema)?;
+    }
     keys::primary(&schema)?;
     fields::no_explicit_dynamic(&schema)?;
     keys::auto_id(&schema)?;
@@ -106,14 +116,18 @@ pub fn declared(
     let partitions = keys::partition(&schema, req.num_partitions, limits)?;
     properties::isolation(&req.properties, &req.collection_name, partitions.is_some())?;
     properties::check_query_mode(&req.properties)?;
-    properties::check_values(&req.properties)?;
+    properties::check_new_values(&req.properties, dialect)?;
     keys::clustering(&schema)?;
     schema.fields.iter().try_for_each(|field| fields::check(field, &schema.name, limits))?;
-    structs::check(&schema, limits)?;
+    schema.struct_array_fields.iter_mut().try_for_each(|parent| structs::check(parent, &schema.name, limits))?;
     schema.struct_array_fields.iter().try_for_each(|parent| names::new_name("field", &parent.name, limits))?;
-    structs::lengthen(&mut schema);
+    schema.struct_array_fields.iter_mut().for_each(structs::lengthen);
     names::no_duplicate_fields(&schema)?;
     fields::check_loaded(&schema)?;
+    if dialect.is_3() {
+        properties::check_ttl(&req.properties)?;
+        check_expiry(&schema, &[], &req.properties)?;
+    }
     Ok(Declared { schema, partitions })
 }
 
@@ -136,9 +150,9 @@ pub fn completed(
     // Not the time zone of the collection, which is a property of the request.
     let zone = times::zone_of(&schema.properties);
     schema.fields.iter_mut().try_for_each(|field| defaults::resolve_time(field, zone))?;
-    structs::check_stored(&schema, limits)?;
+    schema.struct_array_fields.iter().try_for_each(|parent| structs::check_stored(parent, limits))?;
     fields::no_system_names(&schema)?;
-    schema.fields.iter().try_for_each(|field| analyzers::check(field, &schema))?;
+    schema.fields.iter().try_for_each(|field| analyzers::check(field, &schema, limits.dialect))?;
     schema.fields.iter().try_for_each(types::check_stored)?;
     let mut properties = properties::bounded(&req.properties)?;
     properties.retain(|(key, _)| key != properties::ENCRYPTION_ZONE);
@@ -159,12 +173,12 @@ pub fn completed(
 }
 
 /// Decodes the schema of a request.
-pub fn decoded(bytes: &[u8]) -> Result<CollectionSchema, Rejection> {
+pub fn decoded(bytes: &[u8], dialect: Dialect) -> Result<CollectionSchema, Rejection> {
     if bytes.len() > MAX_SCHEMA_BYTES {
         let detail = format!("the schema has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    unsupported::decoded(bytes, "CollectionSchema")
+    unsupported::decoded(bytes, "CollectionSchema", dialect)
 }
 
 /// Milvus' RootCoord ends when it receives an unknown level.

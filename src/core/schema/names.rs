@@ -6,6 +6,7 @@ use crate::error::Rejection;
 use crate::limits::{Limits, MAX_NAME_BYTES, NAMES_PER_REQUEST_MAX};
 use crate::pb::schema::CollectionSchema;
 pub use crate::state::name::{alias_name, collection_name, database_name, partition_name};
+use crate::state::system_field::{ROW_ID_FIELD, TIMESTAMP_FIELD, VIRTUAL_KEY_FIELD};
 
 /// Keywords of Milvus' expression language, also reserved in upper case. A field with such a name would be hidden.
 const KEYWORDS: [&str; 20] = [
@@ -75,7 +76,7 @@ pub fn index_name(name: &str) -> Result<(), Rejection> {
 }
 
 /// Checks the name of a field or of a member of a struct field. Like Milvus, ignores surrounding blanks.
-pub(super) fn field_name(name: &str) -> Result<(), Rejection> {
+fn field_name(name: &str) -> Result<(), Rejection> {
     let name = name.trim();
     let start = format!("Invalid field name: {name}.");
     let invalid = |detail: String| Rejection::FieldInvalidName { field: name.to_owned(), detail };
@@ -97,6 +98,33 @@ pub(super) fn field_name(name: &str) -> Result<(), Rejection> {
         return Err(invalid(format!("{start} {name} is keyword in milvus.")));
     }
     Ok(())
+}
+
+/// Checks the name of a new field, struct field or member. Milvus 3.0 has one more keyword, in any case.
+pub(super) fn new_field(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    let name = name.trim();
+    field_name(name)?;
+    if limits.dialect.is_3() && name.eq_ignore_ascii_case("null") {
+        let detail = format!("Invalid field name: {name}. {name} is keyword in milvus.");
+        return Err(Rejection::FieldInvalidName { field: name.to_owned(), detail });
+    }
+    new_name("field", name, limits)
+}
+
+/// Rejects the names that Milvus 3.0 reserves at every level. Members of struct fields have their short names.
+pub(super) fn no_reserved_fields(schema: &CollectionSchema) -> Result<(), Rejection> {
+    let reserved = [ROW_ID_FIELD, TIMESTAMP_FIELD, VIRTUAL_KEY_FIELD];
+    let Some(name) = all_names(schema).find(|name| reserved.contains(&name.as_str())) else { return Ok(()) };
+    let detail = format!("field name {name:?} is reserved for internal use and cannot be used in user schemas");
+    Err(Rejection::FieldInvalidName { field: name.clone(), detail })
+}
+
+fn all_names(schema: &CollectionSchema) -> impl Iterator<Item = &String> {
+    let inside = schema
+        .struct_array_fields
+        .iter()
+        .flat_map(|parent| std::iter::once(&parent.name).chain(parent.fields.iter().map(|member| &member.name)));
+    schema.fields.iter().map(|field| &field.name).chain(inside)
 }
 
 /// Checks the name of a new object against the configured length. Objects that have longer names stay usable.
@@ -133,13 +161,8 @@ pub(super) fn description(text: &str, limits: &Limits) -> Result<(), Rejection> 
 
 /// Checks that all names of fields differ. Members of struct fields have their long names.
 pub(super) fn no_duplicate_fields(schema: &CollectionSchema) -> Result<(), Rejection> {
-    let inside = schema
-        .struct_array_fields
-        .iter()
-        .flat_map(|parent| std::iter::once(&parent.name).chain(parent.fields.iter().map(|member| &member.name)));
-    let names = schema.fields.iter().map(|field| &field.name).chain(inside);
     let mut seen = BTreeSet::new();
-    for name in names {
+    for name in all_names(schema) {
         if !seen.insert(name) {
             return Err(Rejection::invalid(format!("duplicated field name {name} found")));
         }

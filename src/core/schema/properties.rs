@@ -2,9 +2,10 @@
 
 use super::{params, times};
 use crate::error::{Rejection, inserted};
-use crate::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
+use crate::limits::{Dialect, MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use crate::pb::common::{ConsistencyLevel, KeyValuePair};
-use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP};
+use crate::state::check_warmup_policy;
+use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP, WARMUPS};
 
 /// Sent as a property, but stored beside the properties.
 const CONSISTENCY: &str = "consistency_level";
@@ -14,7 +15,6 @@ pub(super) const ENCRYPTION_ZONE: &str = "cipher.ezID";
 const TTL_MAX: i64 = 3_155_760_000;
 pub(super) const QUERY_MODE: &str = "query_mode";
 const LARGE_TOPK: &str = "large_topk";
-const WARMUPS: [&str; 4] = ["warmup.scalarField", "warmup.scalarIndex", "warmup.vectorField", "warmup.vectorIndex"];
 /// Whether a proxy calls the services of functions when they are declared.
 const UNCHECKED_FUNCTIONS: &str = "disable_func_runtime_check";
 
@@ -50,11 +50,15 @@ pub(super) fn take_consistency(properties: &mut Vec<(String, String)>) -> Option
     known.map(i32::from)
 }
 
-/// Checks the values that a new collection and a change of a collection have in common, in the order of Milvus' proxy.
-pub(super) fn check_values(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
+/// Checks the values of a new collection, in the order of Milvus' proxy. That of 3.0 checks the TTL's range last.
+pub(super) fn check_new_values(pairs: &[KeyValuePair], dialect: Dialect) -> Result<(), Rejection> {
     times::check_zone(pairs)?;
-    check_ttl(pairs)?;
-    check_warmups(pairs)
+    if !dialect.is_3() {
+        check_ttl(pairs)?;
+    } else if let Some(Err(why)) = params::get(pairs, TTL_SECONDS).map(params::integer) {
+        return Err(Rejection::invalid(format!("collection ttl property value not valid, parse error: {why}")));
+    }
+    check_warmups(pairs, dialect)
 }
 
 /// Whether the providers of a new collection's functions are left unchecked.
@@ -98,12 +102,8 @@ pub(super) fn check_query_mode(pairs: &[KeyValuePair]) -> Result<(), Rejection> 
 }
 
 /// Checks the policy for loading data into memory.
-pub fn check_warmup(policy: &str) -> Result<(), Rejection> {
-    let shown = inserted(policy);
-    match policy {
-        "sync" | "disable" => Ok(()),
-        _ => Err(Rejection::invalid(format!("invalid warmup policy: {shown}, must be 'disable' or 'sync'"))),
-    }
+pub fn check_warmup(policy: &str, dialect: Dialect) -> Result<(), Rejection> {
+    check_warmup_policy(policy, inserted(policy), dialect)
 }
 
 /// Whether the key is a policy for loading, of a field or of a collection.
@@ -111,7 +111,7 @@ pub(super) fn is_warmup(key: &str) -> bool {
     key == WARMUP || WARMUPS.contains(&key)
 }
 
-fn check_warmups(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
+pub(super) fn check_warmups(pairs: &[KeyValuePair], dialect: Dialect) -> Result<(), Rejection> {
     for KeyValuePair { key, value } in pairs.iter().filter(|pair| is_warmup(&pair.key)) {
         if key == WARMUP {
             return Err(Rejection::invalid(
@@ -119,13 +119,13 @@ fn check_warmups(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
                  warmup.scalarField/warmup.scalarIndex/warmup.vectorField/warmup.vectorIndex at collection level",
             ));
         }
-        check_warmup(value)
+        check_warmup(value, dialect)
             .map_err(|why| Rejection::invalid(format!("invalid warmup value for key {key}: {}", why.reason())))?;
     }
     Ok(())
 }
 
-fn check_ttl(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
+pub(super) fn check_ttl(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
     let Some(ttl) = params::get(pairs, TTL_SECONDS) else { return Ok(()) };
     let ttl: i64 = ttl.parse().map_err(|_| Rejection::invalid("collection TTL is not a valid positive integer"))?;
     if !(-1..=TTL_MAX).contains(&ttl) {
@@ -148,7 +148,7 @@ mod tests {
         let checked = trusts_functions(&pairs).and_then(|_| isolation(&pairs, "c", true));
         checked
             .and_then(|_| check_query_mode(&pairs))
-            .and_then(|()| check_values(&pairs))
+            .and_then(|()| check_new_values(&pairs, Dialect::Milvus2))
             .map_err(|refusal| refusal.reason())
     }
 

@@ -4,21 +4,32 @@
 use crate::error::Rejection;
 use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
+use crate::state::name::of_member as short_name;
 use crate::state::param_key::MAX_CAPACITY;
 use crate::state::vector::is_vector;
 
 use super::{fields, names, params, types};
 
-/// Checks all struct fields like Milvus' proxy. Members have their short names.
-pub(super) fn check(schema: &CollectionSchema, limits: &Limits) -> Result<(), Rejection> {
-    for parent in &schema.struct_array_fields {
-        if parent.fields.is_empty() {
-            return Err(Rejection::invalid(format!("struct array field {} has no sub-fields", parent.name)));
+/// Checks a struct field like Milvus' proxy. Members have their short names, and become nullable if the field is.
+pub(super) fn check(parent: &mut StructArrayFieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
+    if parent.fields.is_empty() {
+        return Err(Rejection::invalid(format!("struct array field {} has no sub-fields", parent.name)));
+    }
+    fields::check_warmup(&parent.type_params, "struct field", &parent.name, limits.dialect)?;
+    parent.fields.iter().try_for_each(|member| check_member(member, collection, limits))?;
+    if !limits.dialect.is_3() {
+        return Ok(());
+    }
+    same_capacity(parent, limits)?;
+    for member in &mut parent.fields {
+        if member.nullable && !parent.nullable {
+            return Err(Rejection::invalid(format!(
+                "sub-field in non-nullable struct cannot be nullable individually, set nullable on the struct \
+                 instead: structName={}, subFieldName={}",
+                parent.name, member.name
+            )));
         }
-        fields::check_warmup(&parent.type_params, "struct field", &parent.name)?;
-        for member in &parent.fields {
-            check_member(member, &schema.name, limits)?;
-        }
+        member.nullable = parent.nullable;
     }
     Ok(())
 }
@@ -26,9 +37,13 @@ pub(super) fn check(schema: &CollectionSchema, limits: &Limits) -> Result<(), Re
 fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
     use DataType::{Array, ArrayOfStruct, ArrayOfVector, SparseFloatVector, VarChar};
     let name = &member.name;
-    names::field_name(name)?;
-    names::new_name("field", name.trim(), limits)?;
-    // The kinds of fields are already checked.
+    names::new_field(name, limits)?;
+    if !matches!(member.data_type(), Array | ArrayOfVector) {
+        return Err(Rejection::invalid(format!(
+            "fields in StructArrayField can only be array or array of struct, but field {name} is {}",
+            types::type_name(member.data_type)
+        )));
+    }
     let element = DataType::try_from(member.element_type).unwrap_or_default();
     if matches!(element, Array | ArrayOfStruct | ArrayOfVector) {
         return Err(Rejection::invalid(format!("nested array is not supported {name}")));
@@ -38,8 +53,9 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
     } else {
         if !is_vector(element) || element == SparseFloatVector {
             let given = types::type_name(member.element_type);
+            let start = if limits.dialect.is_3() { "Unsupported" } else { "unsupported" };
             return Err(Rejection::invalid(format!(
-                "unsupported element type {given} of ArrayOfVector field {name}, only fixed dimension vector types \
+                "{start} element type {given} of ArrayOfVector field {name}, only fixed dimension vector types \
                  are supported"
             )));
         }
@@ -48,30 +64,29 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
     if element == VarChar {
         types::check_length(member, collection, limits)?;
     }
-    if member.nullable {
+    if limits.dialect.is_3() {
+        types::check_capacity(member, collection, limits)?;
+    } else if member.nullable {
         let detail = format!("nullable is not supported for fields in struct array now, fieldName = {name}");
         return Err(Rejection::invalid(detail));
     }
-    fields::check_warmup(&member.type_params, "field", name)
+    fields::check_warmup(&member.type_params, "field", name, limits.dialect)
 }
 
-/// Checks all struct fields like Milvus' RootCoord. Members have their long names.
-pub(super) fn check_stored(schema: &CollectionSchema, limits: &Limits) -> Result<(), Rejection> {
-    for parent in &schema.struct_array_fields {
-        for member in &parent.fields {
-            if member.default_value.is_some() {
-                return Err(Rejection::invalid(format!(
-                    "fields in struct array field not support default_value, data type:{}, element type:{}, name:{}",
-                    types::type_name(member.data_type),
-                    types::type_name(member.element_type),
-                    member.name
-                )));
-            }
-            params::check(member)?;
+/// Checks a struct field like Milvus' RootCoord. Members have their long names.
+pub(super) fn check_stored(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
+    for member in &parent.fields {
+        if member.default_value.is_some() {
+            return Err(Rejection::invalid(format!(
+                "fields in struct array field not support default_value, data type:{}, element type:{}, name:{}",
+                types::type_name(member.data_type),
+                types::type_name(member.element_type),
+                member.name
+            )));
         }
-        same_capacity(parent, limits)?;
+        params::check(member)?;
     }
-    Ok(())
+    same_capacity(parent, limits)
 }
 
 /// All members of a struct field must have the same capacity, because their arrays have the same length.
@@ -103,11 +118,9 @@ fn same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(),
 }
 
 /// Renames all members to `struct[member]`.
-pub(super) fn lengthen(schema: &mut CollectionSchema) {
-    for StructArrayFieldSchema { name, fields, .. } in &mut schema.struct_array_fields {
-        for member in fields {
-            member.name = format!("{name}[{}]", short_name(name, &member.name));
-        }
+pub(super) fn lengthen(StructArrayFieldSchema { name, fields, .. }: &mut StructArrayFieldSchema) {
+    for member in fields {
+        member.name = format!("{name}[{}]", short_name(name, &member.name));
     }
 }
 
@@ -118,11 +131,6 @@ pub(super) fn shorten(schema: &mut CollectionSchema) {
             member.name = short_name(name, &member.name).to_owned();
         }
     }
-}
-
-fn short_name<'a>(parent: &str, member: &'a str) -> &'a str {
-    let inner = member.strip_prefix(parent).and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
-    inner.unwrap_or(member)
 }
 
 #[cfg(test)]
@@ -140,9 +148,9 @@ mod tests {
             StructArrayFieldSchema { name: "clips".into(), fields: vec![member], ..StructArrayFieldSchema::default() };
         let mut schema = CollectionSchema { struct_array_fields: vec![parent], ..CollectionSchema::default() };
         let original = schema.clone();
-        lengthen(&mut schema);
+        lengthen(&mut schema.struct_array_fields[0]);
         let once = schema.clone();
-        lengthen(&mut schema);
+        lengthen(&mut schema.struct_array_fields[0]);
         assert_eq!(schema, once);
         assert_eq!(schema.struct_array_fields[0].fields[0].name, "clips[start]");
         shorten(&mut schema);

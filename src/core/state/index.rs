@@ -1,6 +1,7 @@
 //! Indexes of a collection's fields: the requested parameters and those to build. A field has one index; a JSON field
 //! has one per path.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 
@@ -267,6 +268,19 @@ pub(super) fn remove_some(txn: &mut Txn<'_>, collection_id: i64, most: usize) ->
         remove(txn, *key)?;
     }
     Ok(page.len() == most)
+}
+
+/// Drops the indexes of fields that no longer exist.
+pub(super) fn drop_of_fields(
+    ctx: &mut CommandContext<'_, '_>,
+    collection_id: i64,
+    fields: &BTreeSet<i64>,
+) -> io::Result<()> {
+    for index in of_collection(ctx.txn, collection_id)?.iter().filter(|index| fields.contains(&index.field_id)) {
+        remove(ctx.txn, (collection_id, index.id))?;
+        ctx.events.push(Event::IndexDropped { collection_id, index_id: index.id });
+    }
+    Ok(())
 }
 
 /// Deletes the index, but not the files that were built for it.

@@ -65,7 +65,9 @@ fn collection(command: &CollectionChange) -> bool {
     use CollectionChange::*;
     match command {
         Rename(_) | Erase(_) | Truncate(_) | Undrop(_) | TendDropped(_) => true,
-        AddField(_) | EnableDynamicField(_) | AlterField(_) | Function(_) | Settings(_) => false,
+        // The indexes of a dropped field go with it.
+        DropField(_) | EnableDynamicField(_) => true,
+        AddField(_) | AddStructField(_) | AlterField(_) | Function(_) | Settings(_) => false,
     }
 }
 

@@ -217,11 +217,13 @@ pub use alias::AliasCommand;
 pub use broadcast::{BroadcastCommand, BroadcastReply};
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
+pub use collection::dialect::{check_warmup_policy, dialect, features_of_properties, features_of_schema, has_met_3};
+pub use collection::field_ids::check_unreserved;
 pub use collection::undrop;
 pub use collection::{
-    AddField, AlterField, AlterSettings, ChangeFunction, Conditional, ConditionalChange, EnableDynamicField,
-    EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection, TruncateCollection, check_added_field,
-    check_free_name,
+    AddField, AddStructField, AlterField, AlterSettings, ChangeFunction, Conditional, ConditionalChange, DropField,
+    EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection, SchemaPart,
+    TruncateCollection, check_added_field, check_expiry, check_free_name, declared_count,
 };
 pub use command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,

@@ -120,3 +120,9 @@ fn clipped(name: &str, most: usize) -> &str {
     }
     name.get(..end).unwrap_or_default()
 }
+
+/// Returns the name of a struct field's member as clients know it: `member` for `parent[member]`.
+pub fn of_member<'a>(parent: &str, member: &'a str) -> &'a str {
+    let inner = member.strip_prefix(parent).and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
+    inner.unwrap_or(member)
+}

@@ -124,7 +124,7 @@ fn collection(command: &CollectionChange) -> Properties {
         Rename(_) | Settings(_) | Truncate(_) => since(4).sent_to_secondaries(),
         AddField(_) | EnableDynamicField(_) | AlterField(_) | Function(_) => since(4).sent_to_secondaries(),
         Erase(_) => since(4).frees_space(),
-        Undrop(_) => since(10).sent_to_secondaries(),
+        Undrop(_) | DropField(_) | AddStructField(_) => since(10).sent_to_secondaries(),
         TendDropped(_) => since(10).frees_space(),
     }
 }

@@ -11,7 +11,7 @@ use crate::property;
 use roost_core::client::data::CreateFieldIndexRequest;
 use roost_core::pb::common::ConsistencyLevel;
 use roost_core::pb::schema::{FunctionSchema, FunctionType};
-use roost_core::state::param_key::{INDEX_TYPE, ISOLATION, METRIC_TYPE, MMAP, REPLICATE_ID};
+use roost_core::state::param_key::{INDEX_TYPE, ISOLATION, MAX_FIELD_ID, METRIC_TYPE, MMAP, REPLICATE_ID, TTL_FIELD};
 
 const KEYS: [Names; 14] = [
     "fields",
@@ -32,8 +32,9 @@ const KEYS: [Names; 14] = [
 const RARE_KEYS: [Names; 7] =
     ["name|collection_name", "id|collection_id", "data", "code", "enable_namespace", "aliases", "indexes"];
 /// The properties that REST has in `params`.
-const PROPERTIES: [Names; 7] = [
+const PROPERTIES: [Names; 8] = [
     "collection.ttl.seconds|ttlSeconds",
+    TTL_FIELD,
     ISOLATION,
     MMAP,
     "warmup.scalarField",
@@ -61,7 +62,7 @@ const FACTS: [Names; 14] = [
     "message",
 ];
 /// Properties that are the state of the existing collection.
-const STATES: [&str; 3] = ["collection.on.truncating", REPLICATE_ID, "replicate.endTS"];
+const STATES: [&str; 4] = ["collection.on.truncating", MAX_FIELD_ID, REPLICATE_ID, "replicate.endTS"];
 const FUNCTION_KEYS: [Names; 6] =
     ["name", "type|function_type", "inputs|input_field_names", "outputs|output_field_names", "params", "description"];
 /// The server assigns them.

@@ -91,7 +91,14 @@ fn add_member(structs: &mut Vec<StructArrayFieldSchema>, parent: &str, member: F
     match structs.iter_mut().find(|own| own.name == parent) {
         Some(found) => found.fields.push(member),
         None => {
-            structs.push(StructArrayFieldSchema { name: parent.into(), fields: vec![member], ..Default::default() })
+            // A description shows only the members. All are nullable if their struct is.
+            let nullable = member.nullable;
+            structs.push(StructArrayFieldSchema {
+                name: parent.into(),
+                nullable,
+                fields: vec![member],
+                ..Default::default()
+            })
         }
     }
 }
@@ -121,8 +128,8 @@ impl Field {
             default_value: default.map(|data| ValueField { data: Some(data) }),
             ..FieldSchema::default()
         };
-        if members.is_some() && (!attributes.is_empty() || schema.default_value.is_some()) {
-            return Err(entry.says("a struct field has no attributes and no default"));
+        if members.is_some() && (attributes.iter().any(|own| *own != "nullable") || schema.default_value.is_some()) {
+            return Err(entry.says("a struct field has no default, and no attribute but nullable"));
         }
         if schema.element_type() != DataType::None && !is_list(data_type) {
             remarks.refuse(entry.says("element_type has no effect: the type is not Array"))?;
@@ -149,9 +156,9 @@ impl Field {
             }
             fields.push(member.into_member()?);
         }
-        let FieldSchema { name, description, .. } = self.schema;
+        let FieldSchema { name, description, nullable, .. } = self.schema;
         let type_params = property::pairs(self.params);
-        Ok(StructArrayFieldSchema { name, description, fields, type_params, ..Default::default() })
+        Ok(StructArrayFieldSchema { name, description, fields, type_params, nullable, ..Default::default() })
     }
 
     /// Milvus stores a member as an array. pymilvus declares it by the type of the elements.

@@ -47,6 +47,7 @@ pub(super) fn collection(
         settings,
         covered: view.tasks().covered(id)?,
         ttl_ms: ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
+        has_ttl_field: row.ttl_field().is_some(),
         rebuild,
         indexes: indexes.iter().map(|index| (index.id, of_vectors(index))).collect(),
     };
@@ -91,6 +92,8 @@ struct Reader<'v> {
     covered: Covered<'v>,
     /// `None`: rows do not expire.
     ttl_ms: Option<u64>,
+    /// Each row has its own time of expiry.
+    has_ttl_field: bool,
     rebuild: Rebuild,
     /// The id of each index, and whether it is one of vectors.
     indexes: Vec<(i64, bool)>,
@@ -141,12 +144,19 @@ impl Reader<'_> {
 
     fn segment(&self, row: &store::Segment) -> io::Result<Segment> {
         // Most segments need no look at their files.
-        let files = match row.deleted_rows > 0 || self.ttl_ms.is_some() {
+        let files = match row.deleted_rows > 0 || self.ttl_ms.is_some() || self.has_ttl_field {
             true => self.view.segments().files(row.id)?,
             false => store::SegmentFiles::default(),
         };
         let delete_logs: usize = files.deltalogs.iter().map(|group| group.binlogs.len()).sum();
         let rows = size(row.rows);
+        let by_age = self.ttl_ms.map_or(NEVER, |ttl_ms| {
+            // The rows of an import in two phases are younger than their files say.
+            let since_commit = physical_ms(row.commit_ts).saturating_add(ttl_ms).saturating_add(1);
+            expires_ms(&files.binlogs, rows, ttl_ms, self.settings).max(since_commit)
+        });
+        // The quantiles outlast the property, until the segment is rewritten.
+        let quantiles: &[i64] = if self.has_ttl_field { &files.expiry_quantiles } else { &[] };
         Ok(Segment {
             id: row.id,
             bytes: row.memory_bytes,
@@ -158,11 +168,7 @@ impl Reader<'_> {
             has_stale_index: self.has_stale_index(row.id)?,
             clustered: row.level() == SegmentLevel::L2,
             outdated: row.storage_version != STORAGE_VERSION,
-            expires_ms: self.ttl_ms.map_or(NEVER, |ttl_ms| {
-                // The rows of an import in two phases are younger than their files say.
-                let since_commit = physical_ms(row.commit_ts).saturating_add(ttl_ms).saturating_add(1);
-                expires_ms(&files.binlogs, rows, ttl_ms, self.settings).max(since_commit)
-            }),
+            expires_ms: by_age.min(quantile_ms(quantiles, self.settings.rewrite_ratio)),
         })
     }
 
@@ -205,6 +211,14 @@ fn expires_ms(groups: &[FieldBinlog], rows: u64, ttl_ms: u64, settings: &Compact
     let by_age = oldest.zip(settings.rewrite_expired_after_ms).map(|(ts, ms)| physical_ms(ts).saturating_add(ms));
     let written_ms = by_rows.into_iter().chain(by_bytes).map(physical_ms).chain(by_age).min();
     written_ms.map_or(NEVER, |written_ms| written_ms.saturating_add(ttl_ms).saturating_add(1))
+}
+
+/// Returns when this part of the rows has expired by their own times. It is rounded down to fifths, but is at least one.
+fn quantile_ms(quantiles: &[i64], part: f64) -> u64 {
+    // The addend keeps 0.6 from becoming 2.99 fifths.
+    let fifths = (((part + 0.01) * 5.0) as usize).max(1);
+    let micros = quantiles.get(fifths - 1).or(quantiles.last()).filter(|micros| **micros > 0);
+    micros.map_or(NEVER, |micros| size(*micros).div_ceil(1000))
 }
 
 /// Returns the timestamp up to which the amounts add up to `enough`.

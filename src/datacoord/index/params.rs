@@ -280,7 +280,8 @@ fn check_mmap(index_type: &str, params: &Map) -> Result<(), Rejection> {
 /// Checks the policy for loading the index in advance.
 pub(crate) fn check_warmup(params: &Map) -> Result<(), Rejection> {
     let Some(policy) = params.get(WARMUP) else { return Ok(()) };
-    schema::check_warmup(policy).map_err(|why| Rejection::invalid(format!("invalid warmup params: {why}")))
+    schema::check_warmup(policy, roost_core::limits::Dialect::Milvus2)
+        .map_err(|why| Rejection::invalid(format!("invalid warmup params: {why}")))
 }
 
 /// Returns Milvus' error for invalid parameters, with this detail.

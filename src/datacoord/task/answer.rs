@@ -11,6 +11,9 @@ use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryT
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
+/// A node reports the expiry of a segment's rows in fifths.
+const QUANTILES: usize = 5;
+
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]
 pub(super) enum Answer {
@@ -104,6 +107,7 @@ fn content(segment: &CompactionSegment) -> Result<SortedSegment, String> {
         deltalogs: numbered(&segment.deltalogs)?,
         bm25_logs: numbered(&segment.bm25logs)?,
         text_stats: segment.text_stats_logs.clone(),
+        expiry_quantiles: segment.expir_quantiles.iter().copied().take(QUANTILES).collect(),
         ..store::SegmentFiles::default()
     };
     Ok(SortedSegment {

@@ -37,9 +37,12 @@ impl Catalog {
         origin: Origin,
     ) -> Result<(), CallError> {
         let config = self.metastore.config();
-        let limits = &config.limits;
+        let limits = &self.rules()?;
         let database = asked.database(&asked.message.db_name);
-        let declared = schema::declared(&asked.message, schema::decoded(&asked.message.schema)?, limits, origin)?;
+        let decoded = schema::decoded(&asked.message.schema, limits.dialect)?;
+        self.check_features(&state::features_of_schema(&decoded))?;
+        self.check_features(&state::features_of_properties(&asked.message.properties))?;
+        let declared = schema::declared(&asked.message, decoded, limits, origin)?;
         let wanted = match schema::completed(&asked.message, declared, limits, &config.milvus.default_partition_name) {
             Ok(wanted) => wanted,
             Err(refusal) => {
@@ -119,8 +122,8 @@ impl Catalog {
         self.metastore.propose(&asked.call, at_revision(revision, ConditionalChange::Drop(command)), done).await
     }
 
-    /// Must run on the leader. Sets or deletes properties, changes the description and the consistency level, and adds
-    /// the dynamic field.
+    /// Must run on the leader. Sets or deletes properties, changes the description and the consistency level, and turns
+    /// the dynamic field on or off.
     pub async fn alter_collection(&self, asked: &CallContext<AlterCollectionRequest>) -> Result<(), CallError> {
         self.alter_collection_at(asked, None).await
     }
@@ -135,7 +138,9 @@ impl Catalog {
         if request.collection_name.is_empty() {
             return Err(Rejection::invalid("alter collection failed, collection name does not exists").into());
         }
-        let alteration = schema::alteration(request)?;
+        let dialect = self.dialect()?;
+        self.check_features(&state::features_of_properties(&request.properties))?;
+        let alteration = schema::alteration(request, dialect)?;
         let (database, collection) = (asked.database(&request.db_name).to_owned(), request.collection_name.clone());
         let ts = self.metastore.timestamp(&asked.call).await?;
         let change = match alteration {
@@ -177,7 +182,9 @@ impl Catalog {
             loaded: view.load(row.id)?.is_some(),
             indexed_vector: vectors.clone().find(is_indexed).map(|field| field.name.as_str()),
         };
-        Ok(schema::check_alteration(request, &altered, &self.metastore.config().limits)?)
+        self.check_features(&state::features_of_properties(&request.properties))?;
+        let limits = self.metastore.config().limits.in_dialect(state::dialect(view.as_ref())?);
+        Ok(schema::check_alteration(request, &altered, &limits)?)
     }
 
     /// Reads the current row and schema of a collection.

@@ -22,26 +22,35 @@ impl Catalog {
     /// Must run on the leader. Adds a nullable field.
     pub async fn add_collection_field(&self, asked: &CallContext<AddCollectionFieldRequest>) -> Result<(), CallError> {
         let request = &asked.message;
-        let database = asked.database(&request.db_name);
-        let config = self.metastore.config();
-        let limits = &config.limits;
-        let (row, schema) = self.schema(&asked.call, database, &request.collection_name).await?;
-        let field = match schema::added_field(&request.schema, &row, &schema, limits) {
+        self.add_field(&asked.call, asked.database(&request.db_name), &request.collection_name, &request.schema).await
+    }
+
+    /// `field` is an encoded `FieldSchema`.
+    pub(super) async fn add_field(
+        &self,
+        call: &Call,
+        database: &str,
+        collection: &str,
+        field: &[u8],
+    ) -> Result<(), CallError> {
+        let (row, schema) = self.schema(call, database, collection).await?;
+        let limits = &self.rules()?;
+        let field = match schema::added_field(field, &row, &schema, limits) {
             Ok(field) => field,
-            Err(refusal) => return self.judged(&asked.call, Err(refusal.into())).await,
+            Err(refusal) => return self.judged(call, Err(refusal.into())).await,
         };
-        if let Err(refusal) = self.check_analyzers(&asked.call, std::slice::from_ref(&field)).await {
-            return self.judged(&asked.call, Err(refusal)).await;
+        if let Err(refusal) = self.check_analyzers(call, std::slice::from_ref(&field)).await {
+            return self.judged(call, Err(refusal)).await;
         }
         let command = AddField {
             database: database.to_owned(),
-            collection: request.collection_name.clone(),
+            collection: collection.to_owned(),
             judged_id: row.id,
             field: field.encode_to_vec(),
-            ts: self.metastore.timestamp(&asked.call).await?,
+            ts: self.metastore.timestamp(call).await?,
             limits: FieldLimits::from(limits),
         };
-        self.change_collection(&asked.call, CollectionChange::AddField(command)).await
+        self.change_collection(call, CollectionChange::AddField(command)).await
     }
 
     /// Must run on the leader. Sets or deletes parameters of a field, or changes its description.
@@ -61,7 +70,28 @@ impl Catalog {
             ts: self.metastore.timestamp(&asked.call).await?,
             limits: ParamLimits::from(&self.metastore.config().limits),
         };
+        if command.changes_analyzer() {
+            self.judged(&asked.call, self.check_altered_analyzer(&asked.call, &command).await).await?;
+        }
         self.change_collection(&asked.call, CollectionChange::AlterField(command)).await
+    }
+
+    /// On nodes of 2.6, the command itself is rejected.
+    async fn check_altered_analyzer(&self, call: &Call, change: &AlterField) -> Result<(), CallError> {
+        if !self.dialect()?.is_3() {
+            return Ok(());
+        }
+        let (_, schema) = self.schema(call, &change.database, &change.collection).await?;
+        let field = schema::check_altered_analyzer(change, &schema)?;
+        self.check_analyzers(call, std::slice::from_ref(&field)).await
+    }
+
+    /// Milvus 3.0 adds and drops a function only together with its output field.
+    async fn check_not_retired(&self, call: &Call, adds: bool) -> Result<(), CallError> {
+        if !self.dialect()?.is_3() {
+            return Ok(());
+        }
+        self.judged(call, Err(schema::function_change_is_retired(adds).into())).await
     }
 
     /// Must run on the leader.
@@ -70,6 +100,7 @@ impl Catalog {
         asked: &CallContext<AddCollectionFunctionRequest>,
         origin: Origin,
     ) -> Result<(), CallError> {
+        self.check_not_retired(&asked.call, true).await?;
         let AddCollectionFunctionRequest { db_name, collection_name, function_schema, .. } = &asked.message;
         let database = asked.database(db_name);
         self.set_function(&asked.call, database, collection_name, None, function_schema.as_ref(), origin).await
@@ -92,6 +123,7 @@ impl Catalog {
         &self,
         asked: &CallContext<DropCollectionFunctionRequest>,
     ) -> Result<(), CallError> {
+        self.check_not_retired(&asked.call, false).await?;
         let DropCollectionFunctionRequest { db_name, collection_name, function_name, .. } = &asked.message;
         let database = asked.database(db_name);
         let (_, schema) = self.schema(&asked.call, database, collection_name).await?;
@@ -114,7 +146,7 @@ impl Catalog {
     ) -> Result<(), CallError> {
         let function = schema::named_function(replaced, function)?;
         let (row, schema) = self.schema(call, database, collection).await?;
-        let checked = schema::changed_functions(&schema, replaced, function, origin);
+        let checked = schema::changed_functions(&schema, replaced, function, origin, self.dialect()?);
         self.judged(call, checked.map_err(CallError::from)).await?;
         let change = match replaced {
             Some(_) => FunctionChange::Alter(function.encode_to_vec()),

@@ -5,6 +5,7 @@ mod erase;
 mod evolve;
 mod list;
 mod read;
+mod reshape;
 mod truncate;
 
 use std::io;

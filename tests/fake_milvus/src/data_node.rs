@@ -72,7 +72,7 @@ impl Component {
                 if plan.file_resources.is_empty() {
                     self.node.reads().file_resources.check(plan.schema.as_ref())?;
                 }
-                work::compact(store, &plan)
+                work::compact(&self.node.world, &plan)
             }
             "Index" if self.node.knobs().full_disk => {
                 work::without_space(&CreateJobRequest::decode(bytes).map_err(unreadable)?)

@@ -330,7 +330,9 @@ impl Flusher {
         let collection_id = channel.collection_id;
         // One that is not here was flushed before.
         let Some(mut buffer) = channel.segments.remove(&id) else { return Ok(()) };
-        let schema = self.open.wal.shards().get(vchannel).map(|shard| shard.schema.clone()).unwrap_or_default();
+        let since = buffer.unsaved_since();
+        let schema =
+            self.open.wal.shards().get(vchannel).map(|shard| shard.schema_at(since).clone()).unwrap_or_default();
         let outcome = self.saver(vchannel, collection_id).save(id, &mut buffer, &schema, at, ending).await?;
         if let Err(code) = outcome {
             tracing::info!(segment = id, code, "a save was refused for good; its rows count as saved");

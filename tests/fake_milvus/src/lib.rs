@@ -22,6 +22,7 @@ mod control;
 mod coordinator;
 mod data_node;
 mod etcd;
+mod expiry;
 mod fields;
 mod file_resources;
 mod flusher;

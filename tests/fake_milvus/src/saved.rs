@@ -34,6 +34,11 @@ pub struct Buffer {
 }
 
 impl Buffer {
+    /// Returns the time tick of the first row that is not saved.
+    pub fn unsaved_since(&self) -> u64 {
+        self.rows.first().map_or(0, |row| row.time_tick)
+    }
+
     pub fn new(partition_id: i64) -> Self {
         let (rows, logs, stats) = (Vec::new(), Vec::new(), Vec::new());
         Buffer { partition_id, rows, start: None, first: None, saved_up_to: 0, logs, stats }

@@ -10,8 +10,9 @@ use super::message::{self, own};
 use super::wal::{Record, Refused, Wal};
 use crate::limits;
 use roost_core::pb::messages::{
-    CreatePartitionMessageHeader, DeleteMessageHeader, DropCollectionMessageHeader, DropPartitionMessageHeader,
-    FlushMessageHeader, InsertMessageHeader, Message, MessageType, PartitionSegmentAssignment, SegmentAssignment,
+    AlterCollectionMessageBody, AlterCollectionMessageHeader, CreatePartitionMessageHeader, DeleteMessageHeader,
+    DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, Message,
+    MessageType, PartitionSegmentAssignment, SegmentAssignment,
 };
 use roost_core::pb::msg::CreateCollectionRequest;
 use roost_core::pb::schema::CollectionSchema;
@@ -30,10 +31,19 @@ pub struct Shards {
 #[derive(Clone, Debug)]
 pub struct Shard {
     pub collection_id: i64,
-    pub schema: CollectionSchema,
+    /// The first schema, and the later ones by the time tick of their change.
+    schema: CollectionSchema,
+    changes: BTreeMap<u64, CollectionSchema>,
     pub partitions: BTreeSet<i64>,
     /// By partition: the segment that grows, and its rows so far.
     growing: BTreeMap<i64, (i64, usize)>,
+}
+
+impl Shard {
+    /// Returns the schema of rows with this time tick. A change seals all segments, so each has only one.
+    pub fn schema_at(&self, time_tick: u64) -> &CollectionSchema {
+        self.changes.range(..time_tick).next_back().map_or(&self.schema, |(_, schema)| schema)
+    }
 }
 
 /// New rows for one virtual channel.
@@ -82,11 +92,21 @@ impl Shards {
                 let shard = Shard {
                     collection_id: body.collection_id,
                     schema: body.collection_schema.unwrap_or_default(),
+                    changes: BTreeMap::new(),
                     partitions: body.partition_i_ds.into_iter().collect(),
                     growing: BTreeMap::new(),
                 };
                 // Sent again, it changes nothing.
                 self.by_vchannel.entry(vchannel.to_owned()).or_insert(shard);
+            }
+            MessageType::AlterCollection => {
+                let header: AlterCollectionMessageHeader = message::header(properties);
+                let has_schema = header.update_mask.is_some_and(|mask| mask.paths.iter().any(|path| path == "schema"));
+                let body = AlterCollectionMessageBody::decode(record.message.payload.as_slice()).unwrap_or_default();
+                let schema = body.updates.and_then(|updates| updates.schema).filter(|_| has_schema);
+                if let (Some(shard), Some(schema)) = (self.by_vchannel.get_mut(vchannel), schema) {
+                    shard.changes.insert(record.time_tick, schema);
+                }
             }
             MessageType::CreatePartition => {
                 let header: CreatePartitionMessageHeader = message::header(properties);

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::data_node::Outcome;
 use super::store::Store;
+use super::world::World;
 use roost_core::error::ok_status;
 use roost_core::objects::files::{Kind, Place};
 use roost_core::pb::common::IndexState;
@@ -27,8 +28,8 @@ const FAILED: &str = "JobStateFailed";
 const RETRY: &str = "JobStateRetry";
 
 /// New segments from others. The plan must say everything right: Milvus' node fails otherwise, for ever.
-pub fn compact(store: &Store, plan: &CompactionPlan) -> Outcome {
-    match compaction::segments(store, plan) {
+pub fn compact(world: &World, plan: &CompactionPlan) -> Outcome {
+    match compaction::segments(&world.store, &world.fields, plan) {
         Ok(segments) => {
             let result = CompactionPlanResult {
                 plan_id: plan.plan_id,

@@ -101,4 +101,4 @@ macro_rules! answers {
 answers!(data::GcConfirmResponse, data::GetRecoveryInfoResponseV2, data::GetSegmentInfoResponse);
 answers!(milvus::FlushAllResponse, milvus::GetFlushAllStateResponse, milvus::GetPersistentSegmentInfoResponse);
 answers!(index::GetIndexInfoResponse, milvus::DescribeCollectionResponse, milvus::ShowPartitionsResponse);
-answers!(milvus::DescribeIndexResponse, milvus::TruncateCollectionResponse);
+answers!(milvus::AlterCollectionSchemaResponse, milvus::DescribeIndexResponse, milvus::TruncateCollectionResponse);

@@ -1,18 +1,21 @@
 //! Validation of changes to an existing collection: its properties, fields and functions. The collection's kind never
 //! changes, so the result is still valid when the log applies the change.
 
+mod field;
+mod function;
+
 use crate::error::Rejection;
-use crate::limits::{Limits, MAX_NAME_BYTES, MAX_PROPERTIES, MAX_SCHEMA_BYTES};
+use crate::limits::{Dialect, Limits, MAX_NAME_BYTES, MAX_PROPERTIES, MAX_SCHEMA_BYTES};
 use crate::pb::common::KeyValuePair;
 use crate::pb::milvus::{AlterCollectionFieldRequest, AlterCollectionRequest};
-use crate::pb::schema::{CollectionSchema, FieldSchema, FieldState, FunctionSchema, FunctionType};
-use crate::pb::store;
-use crate::state::param_key::{ISOLATION, MMAP, REPLICATE_ID};
-use crate::state::{FieldLimits, check_added_field, check_free_name, pairs};
+use crate::pb::schema::CollectionSchema;
+use crate::state::param_key::{ISOLATION, MMAP, NAMESPACE_SHARDING, REPLICATE_ID};
+use crate::state::{check_expiry, check_unreserved};
 
-use super::{
-    Origin, analyzers, defaults, embeddings, fields, functions, names, params, properties, times, types, unsupported,
-};
+use super::{names, params, properties, times, unsupported};
+
+pub use field::{SchemaAction, added_field, added_struct, check_altered_analyzer, schema_action};
+pub use function::{changed_functions, function_change_is_retired, named_function};
 
 /// Sent as a property, but stored in the schema.
 const DESCRIPTION: &str = "collection.description";
@@ -20,7 +23,9 @@ const DESCRIPTION: &str = "collection.description";
 const DYNAMIC_FIELD: &str = "dynamicfield.enabled";
 /// Allowed only if the server generates the primary keys.
 const INSERT_AUTO_ID: &str = "allow_insert_auto_id";
-const MMAP_KEYS: [&str; 2] = [MMAP, "lazyload.enabled"];
+/// Milvus 3.0 gives it no meaning.
+const LAZY_LOAD: &str = "lazyload.enabled";
+const NAMESPACE_MODE: &str = "namespace.mode";
 const CIPHER: [&str; 3] = ["cipher.enabled", "cipher.ezID", "cipher.key"];
 
 /// The collection that an AlterCollection request changes.
@@ -45,7 +50,7 @@ pub enum Alteration {
     },
     /// Deletes properties.
     Delete(Vec<String>),
-    /// Adds the dynamic field.
+    /// Adds or drops the dynamic field.
     DynamicField { enable: bool },
 }
 
@@ -61,7 +66,8 @@ pub fn sets_or_deletes(req: &AlterCollectionRequest) -> Result<(), Rejection> {
 pub fn check_alteration(req: &AlterCollectionRequest, altered: &Altered<'_>, limits: &Limits) -> Result<(), Rejection> {
     let AlterCollectionRequest { collection_name: name, properties: set, delete_keys: deleted, .. } = req;
     let in_memory = |detail: String| Err(Rejection::CollectionLoaded { collection: name.clone(), detail });
-    let is_mmap = |key: &str| MMAP_KEYS.contains(&key);
+    let is_3 = limits.dialect.is_3();
+    let is_mmap = |key: &str| key == MMAP || (key == LAZY_LOAD && !is_3);
     if altered.loaded && set.iter().any(|pair| is_mmap(&pair.key)) {
         return in_memory("can not alter mmap properties if collection loaded".to_owned());
     }
@@ -75,14 +81,19 @@ pub fn check_alteration(req: &AlterCollectionRequest, altered: &Altered<'_>, lim
     if own_ids && !altered.schema.fields.iter().any(|field| field.is_primary_key && field.auto_id) {
         return Err(Rejection::invalid(format!("the value for {INSERT_AUTO_ID} must be false when autoID is false")));
     }
-    properties::check_values(set)?;
+    times::check_zone(set)?;
+    properties::check_ttl(set)?;
+    if is_3 {
+        check_expiry(altered.schema, altered.properties, set)?;
+    }
+    properties::check_warmups(set, limits.dialect)?;
     let frozen = |key: &&String| is_mmap(key) || properties::is_warmup(key);
     if let Some(key) = deleted.iter().find(frozen).filter(|_| altered.loaded) {
         let key = if key == MMAP { "mmap" } else { key };
         return in_memory(format!("can not delete {key} properties if collection loaded"));
     }
     check_layout(req, altered)?;
-    match params::get(set, REPLICATE_ID) {
+    match params::get(set, REPLICATE_ID).filter(|_| !is_3) {
         Some(_) => Err(Rejection::invalid(format!("can't set the {REPLICATE_ID} property"))),
         None => Ok(()),
     }
@@ -119,7 +130,7 @@ fn check_layout(req: &AlterCollectionRequest, altered: &Altered<'_>) -> Result<(
 }
 
 /// Validates a request like Milvus' RootCoord.
-pub fn alteration(req: &AlterCollectionRequest) -> Result<Alteration, Rejection> {
+pub fn alteration(req: &AlterCollectionRequest, dialect: Dialect) -> Result<Alteration, Rejection> {
     let AlterCollectionRequest { properties: pairs, delete_keys, .. } = req;
     if pairs.is_empty() && delete_keys.is_empty() {
         return Err(Rejection::invalid("no properties or delete keys provided"));
@@ -140,15 +151,19 @@ pub fn alteration(req: &AlterCollectionRequest) -> Result<Alteration, Rejection>
             "cannot delete key {DYNAMIC_FIELD}, dynamic field schema could support set to true/false"
         )));
     }
+    unsupported::check_properties(pairs, dialect)?;
+    if dialect.is_3() {
+        check_unreserved(pairs.iter().map(|pair| &pair.key), delete_keys)?;
+        check_namespaces_stay(req)?;
+    }
     if pairs.is_empty() {
         return Ok(Alteration::Delete(delete_keys.clone()));
     }
-    unsupported::check_properties(pairs)?;
     times::check_zone(pairs)?;
     if let Some(value) = params::get(pairs, DYNAMIC_FIELD) {
-        // Milvus prints the value of the first property, whichever it is.
-        let first = pairs.first().map(|pair| pair.value.as_str()).unwrap_or_default();
-        let invalid = || Rejection::invalid(format!("invalid dynamic schema property value: {first}"));
+        // Milvus 2.6 prints the value of the first property, whichever it is.
+        let shown = pairs.first().filter(|_| !dialect.is_3()).map_or(value, |pair| pair.value.as_str());
+        let invalid = || Rejection::invalid(format!("invalid dynamic schema property value: {shown}"));
         let enable = params::switch(value).ok_or_else(invalid)?;
         if pairs.len() != 1 {
             return Err(Rejection::invalid("cannot alter dynamic schema with other properties at the same time"));
@@ -159,6 +174,23 @@ pub fn alteration(req: &AlterCollectionRequest) -> Result<Alteration, Rejection>
     let consistency = properties::take_consistency(&mut set);
     let description = set.iter().position(|(key, _)| key == DESCRIPTION).map(|place| set.remove(place).1);
     Ok(Alteration::Set { properties: set, description, consistency })
+}
+
+/// Milvus 3.0 fixes the properties of namespaces when a collection is created, and rejects other spellings of them.
+fn check_namespaces_stay(req: &AlterCollectionRequest) -> Result<(), Rejection> {
+    const IMMUTABLE: &str = "namespace mode is immutable after collection creation";
+    let set = req.properties.iter().map(|pair| ("alter", pair.key.as_str()));
+    for (verb, key) in set.chain(req.delete_keys.iter().map(|key| ("delete", key.as_str()))) {
+        let meant = [NAMESPACE_SHARDING, NAMESPACE_MODE].into_iter().find(|own| own.eq_ignore_ascii_case(key));
+        return Err(Rejection::invalid(match (meant, verb) {
+            (None, _) => continue,
+            (Some(meant), _) if meant != key => format!("invalid property key {key:?}, did you mean {meant:?}?"),
+            (Some(NAMESPACE_SHARDING), _) => format!("cannot {verb} {key} after collection creation"),
+            (_, "alter") => format!("cannot alter {key} via alter_collection_properties; {IMMUTABLE}"),
+            _ => format!("cannot delete {key}; {IMMUTABLE}"),
+        }));
+    }
+    Ok(())
 }
 
 /// Checks the sizes of a change to a field. Whether the change itself is allowed is decided when it is applied.
@@ -174,85 +206,6 @@ pub fn altered_field(req: &AlterCollectionFieldRequest) -> Result<(), Rejection>
         return Err(Rejection::ParameterTooLarge { detail });
     }
     Ok(())
-}
-
-/// Validates a field that is added to a collection, and completes it except for its id. The rules of Milvus' proxy
-/// precede those of its RootCoord.
-pub fn added_field(
-    bytes: &[u8],
-    row: &store::Collection,
-    schema: &CollectionSchema,
-    limits: &Limits,
-) -> Result<FieldSchema, Rejection> {
-    if bytes.len() > MAX_SCHEMA_BYTES {
-        let detail = format!("the field has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
-        return Err(Rejection::ParameterTooLarge { detail });
-    }
-    let mut field: FieldSchema = unsupported::decoded(bytes, "FieldSchema")?;
-    field.field_id = 0;
-    field.state = FieldState::FieldCreated.into();
-    field.is_function_output = false;
-    check_added_field(schema, &field, &FieldLimits::from(limits))?;
-    fields::check(&field, &schema.name, limits)?;
-    check_free_name(schema, &field.name)?;
-    defaults::check(std::slice::from_mut(&mut field)).map_err(|why| why.within("failed to check field schema"))?;
-    types::check_stored(&field)?;
-    analyzers::check(&field, schema)?;
-    defaults::resolve_time(&mut field, times::zone_of(&pairs(&row.properties)))
-        .map_err(|why| why.within(format!("invalid default value of field, name: {}", field.name)))?;
-    Ok(field)
-}
-
-/// Validates the function that a request adds, or with which it replaces the function `name`.
-pub fn named_function<'a>(
-    name: Option<&str>,
-    function: Option<&'a FunctionSchema>,
-) -> Result<&'a FunctionSchema, Rejection> {
-    let Some(function) = function else {
-        return Err(Rejection::invalid("function schema is empty"));
-    };
-    if is_bm25(function) {
-        return Err(bm25_is_fixed(name));
-    }
-    match name {
-        Some(name) if name != function.name => Err(Rejection::invalid("invalid function config, name not match")),
-        _ => Ok(function),
-    }
-}
-
-/// Validates the functions of a collection after such a change.
-pub fn changed_functions(
-    schema: &CollectionSchema,
-    name: Option<&str>,
-    function: &FunctionSchema,
-    origin: Origin,
-) -> Result<(), Rejection> {
-    let mut wanted = schema.clone();
-    match name {
-        None => wanted.functions.push(function.clone()),
-        Some(name) => {
-            let missing = || Rejection::invalid(format!("function {name} not found"));
-            let own = wanted.functions.iter_mut().find(|own| own.name == name).ok_or_else(missing)?;
-            if is_bm25(own) {
-                return Err(bm25_is_fixed(Some(name)));
-            }
-            own.clone_from(function);
-        }
-    }
-    functions::check(&mut wanted)?;
-    match origin {
-        Origin::Client => embeddings::check(function, &wanted),
-        Origin::Proxy => Ok(()),
-    }
-}
-
-fn is_bm25(function: &FunctionSchema) -> bool {
-    function.r#type == i32::from(FunctionType::Bm25)
-}
-
-fn bm25_is_fixed(name: Option<&str>) -> Rejection {
-    let verb = if name.is_some() { "alter" } else { "adding" };
-    Rejection::invalid(format!("currently does not support {verb} BM25 function"))
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 use prost::Message;
 
 use super::*;
-use crate::pb::schema::DataType;
+use crate::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
+use crate::pb::store;
+use crate::schema::Origin;
 
 fn pair(key: &str, value: &str) -> KeyValuePair {
     KeyValuePair { key: key.into(), value: value.into() }
@@ -35,7 +37,7 @@ fn schema() -> CollectionSchema {
 fn altered(set: &[(&str, &str)], delete: &[&str], now: &Altered<'_>) -> Result<Alteration, String> {
     let request = request(set, delete);
     let checked = sets_or_deletes(&request).and_then(|()| check_alteration(&request, now, &Limits::default()));
-    checked.and_then(|()| alteration(&request)).map_err(|refusal| refusal.reason())
+    checked.and_then(|()| alteration(&request, Dialect::Milvus2)).map_err(|refusal| refusal.reason())
 }
 
 fn verdict(set: &[(&str, &str)], delete: &[&str]) -> Result<Alteration, String> {
@@ -218,7 +220,7 @@ fn functions_are_checked_against_the_schema() {
     };
     let judged = |schema: &CollectionSchema, name, function| {
         let judged = named_function(name, function)
-            .and_then(|function| changed_functions(schema, name, function, Origin::Client));
+            .and_then(|function| changed_functions(schema, name, function, Origin::Client, Dialect::Milvus2));
         judged.map_err(|rejection| rejection.reason())
     };
     assert_eq!(judged(&schema(), None, Some(&embed)), Ok(()));

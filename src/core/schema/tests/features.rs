@@ -5,7 +5,15 @@ use prost::encoding::{bool as flag, bytes, string};
 use super::*;
 use crate::pb::milvus::AlterCollectionRequest;
 use crate::pb::store;
-use crate::schema::{added_field, alteration, analyzers_of, changed_functions, new_database_properties};
+use crate::schema::{Alteration, added_field, analyzers_of, changed_functions};
+
+fn alteration(request: &AlterCollectionRequest) -> Result<Alteration, Rejection> {
+    crate::schema::alteration(request, Dialect::Milvus2)
+}
+
+fn new_database_properties(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
+    crate::schema::new_database_properties(pairs, Dialect::Milvus2)
+}
 
 fn create(request: &CreateCollectionRequest) -> Result<NewCollection, Rejection> {
     create_collection(request, &Limits::default())
@@ -142,10 +150,11 @@ fn embedding_functions_are_checked_without_their_provider() {
         let function = function(output, params);
         let refusal = create(&asking(function.clone())).unwrap_err();
         assert!(refusal.reason().contains(why), "{refusal}");
-        assert_eq!(changed_functions(&plain, None, &function, Origin::Client), Err(refusal));
-        changed_functions(&plain, None, &function, Origin::Proxy).unwrap();
+        assert_eq!(changed_functions(&plain, None, &function, Origin::Client, Dialect::Milvus2), Err(refusal));
+        changed_functions(&plain, None, &function, Origin::Proxy, Dialect::Milvus2).unwrap();
         let of_proxy = asking(function.clone());
-        declared(&of_proxy, decoded(&of_proxy.schema).unwrap(), &Limits::default(), Origin::Proxy).unwrap();
+        declared(&of_proxy, decoded(&of_proxy.schema, Dialect::Milvus2).unwrap(), &Limits::default(), Origin::Proxy)
+            .unwrap();
         let properties = pairs(&[("disable_func_runtime_check", "true")]);
         create(&CreateCollectionRequest { properties, ..asking(function) }).unwrap();
     }

@@ -5,7 +5,7 @@ mod random;
 
 use super::{NewCollection, Origin, client_schema, completed, declared, decoded};
 use crate::error::Rejection;
-use crate::limits::{Limits, MAX_SCHEMA_BYTES};
+use crate::limits::{Dialect, Limits, MAX_SCHEMA_BYTES};
 use crate::pb::common::KeyValuePair;
 use crate::pb::milvus::CreateCollectionRequest;
 use crate::pb::schema::value_field::Data;
@@ -15,7 +15,7 @@ use crate::pb::schema::{
 use prost::Message;
 
 fn create_collection(req: &CreateCollectionRequest, limits: &Limits) -> Result<NewCollection, Rejection> {
-    completed(req, declared(req, decoded(&req.schema)?, limits, Origin::Client)?, limits, "_default")
+    completed(req, declared(req, decoded(&req.schema, limits.dialect)?, limits, Origin::Client)?, limits, "_default")
 }
 
 fn pairs(given: &[(&str, &str)]) -> Vec<KeyValuePair> {

@@ -1,11 +1,13 @@
-//! Adds fields to an existing collection: a field declared by a client, or the dynamic field.
+//! Adds a field that a client has declared to an existing collection, and turns the dynamic field on or off.
 
 use std::fmt;
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::dialect;
 use super::edit::{self, Target};
+use super::field_ids::FieldIds;
 use crate::error::Rejection;
 use crate::pb::schema::value_field::Data;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, ValueField};
@@ -13,6 +15,7 @@ use crate::state::context::{CommandContext, Outcome};
 use crate::state::name;
 use crate::state::system_field::{DYNAMIC_FIELD, FIRST_USER_ID, SYSTEM_NAMES};
 use crate::state::vector::is_vector_field;
+use crate::state::worker::{self, Feature};
 
 /// Maximum numbers of fields in a schema, as configured on the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,12 +45,12 @@ pub struct AddField {
     pub limits: FieldLimits,
 }
 
-/// Adds the dynamic field. Idempotent.
+/// Adds or drops the dynamic field. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnableDynamicField {
     pub database: String,
     pub collection: String,
-    /// False is rejected, because a dynamic field cannot be removed.
+    /// Only Milvus 3.0 can drop it.
     pub enable: bool,
     /// Hybrid timestamp of the change.
     pub ts: u64,
@@ -59,10 +62,10 @@ impl AddField {
             Target { database: &self.database, collection: &self.collection, judged_id: self.judged_id, ts: self.ts };
         let field = FieldSchema::decode(self.field.as_slice())
             .map_err(|error| Rejection::invalid(format!("failed to unmarshal field schema: {error}")))?;
-        edit::schema(ctx, &target, |schema| {
+        edit::with_ids(ctx, &target, |schema, ids| {
             check_added_field(schema, &field, &self.limits)?;
             check_free_name(schema, &field.name)?;
-            push(schema, field);
+            push(schema, field, ids)?;
             Ok(true)
         })
     }
@@ -71,14 +74,23 @@ impl AddField {
 impl EnableDynamicField {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         let (database, collection, ts) = (&self.database, &self.collection, self.ts);
-        edit::schema(ctx, &Target { database, collection, judged_id: 0, ts }, |schema| {
+        let target = Target { database, collection, judged_id: 0, ts };
+        let may_drop = !self.enable && ctx.apply_version >= dialect::SINCE && dialect::has_met_3(ctx.txn)?;
+        if may_drop && edit::judged(ctx, &target)?.decoded_schema()?.enable_dynamic_field {
+            worker::begin_use(ctx, Feature::DropField)?;
+        }
+        edit::with_ids(ctx, &target, |schema, ids| {
             if schema.enable_dynamic_field == self.enable {
                 return Ok(false);
+            }
+            schema.enable_dynamic_field = self.enable;
+            if may_drop {
+                schema.fields.retain(|field| !field.is_dynamic);
+                return Ok(true);
             }
             if !self.enable {
                 return Err(Rejection::invalid("dynamic schema cannot supported to be disabled"));
             }
-            schema.enable_dynamic_field = true;
             // Existing rows have no value for this field.
             let field = FieldSchema {
                 name: DYNAMIC_FIELD.to_owned(),
@@ -88,7 +100,7 @@ impl EnableDynamicField {
                 default_value: Some(ValueField { data: Some(Data::BytesData(b"{}".to_vec())) }),
                 ..FieldSchema::default()
             };
-            push(schema, field);
+            push(schema, field, ids)?;
             Ok(true)
         })
     }
@@ -102,9 +114,7 @@ pub fn check_added_field(
 ) -> Result<(), Rejection> {
     let name = &field.name;
     let members = || schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let declared = || schema.fields.iter().filter(|field| field.field_id >= FIRST_USER_ID && !field.is_dynamic);
-    let count = declared().count() + schema.struct_array_fields.len() + members().count();
-    if count as u64 >= limits.max_fields {
+    if declared_count(schema) as u64 >= limits.max_fields {
         let most = limits.max_fields;
         return Err(Rejection::invalid(format!("The number of fields has reached the maximum value {most}")));
     }
@@ -138,6 +148,12 @@ pub fn check_added_field(
         return Err(Rejection::invalid(format!("vector field must have dimension specified, field name = {name}")));
     }
     check_roles(schema, field, data_type)
+}
+
+/// Returns the number of fields that clients see. A struct field counts as one, plus one for each member.
+pub fn declared_count(schema: &CollectionSchema) -> usize {
+    let declared = schema.fields.iter().filter(|field| field.field_id >= FIRST_USER_ID && !field.is_dynamic);
+    declared.count() + schema.struct_array_fields.iter().map(|parent| parent.fields.len() + 1).sum::<usize>()
 }
 
 /// Checks that no other field has this name.
@@ -181,13 +197,9 @@ fn type_name(data_type: i32) -> String {
 }
 
 /// Appends the field with the next id.
-fn push(schema: &mut CollectionSchema, mut field: FieldSchema) {
-    let parents = &schema.struct_array_fields;
-    let members = parents.iter().flat_map(|parent| &parent.fields).map(|field| field.field_id);
-    let taken = schema.fields.iter().map(|field| field.field_id).chain(parents.iter().map(|parent| parent.field_id));
-    field.field_id = taken.chain(members).max().map_or(FIRST_USER_ID, |id| id.saturating_add(1)).max(FIRST_USER_ID);
-    field.is_function_output = false;
-    schema.fields.push(field);
+fn push(schema: &mut CollectionSchema, field: FieldSchema, ids: &mut FieldIds) -> Result<(), Rejection> {
+    schema.fields.push(FieldSchema { field_id: ids.take()?, is_function_output: false, ..field });
+    Ok(())
 }
 
 impl fmt::Display for AddField {

@@ -4,15 +4,18 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::alterable;
 use super::edit::{self, Target};
+use super::{alterable, dialect};
 use crate::error::{Rejection, inserted};
+use crate::limits::Dialect;
 use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::limits::MAX_PROPERTY_BYTES;
 use crate::state::name;
-use crate::state::param_key::{MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP};
+use crate::state::param_key::{
+    ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP, WARMUPS,
+};
 use crate::state::property::{Properties, switch};
 
 /// The same parameter's name in some clients.
@@ -21,9 +24,8 @@ const MMAP_OLD: &str = "mmap_enabled";
 const DESCRIPTION: &str = "field.description";
 const MAY_CHANGE: [&str; 5] = [MAX_LENGTH, MMAP, MAX_CAPACITY, DESCRIPTION, WARMUP];
 const MAY_GO: [&str; 2] = [MMAP, WARMUP];
-/// Parameters of collections that fields may have too, without an effect.
-const WITHOUT_EFFECT: [&str; 4] =
-    ["warmup.scalarField", "warmup.scalarIndex", "warmup.vectorField", "warmup.vectorIndex"];
+/// Milvus 3.0 lets these change and go too, while nothing has been built with them.
+const OF_ANALYZER: [&str; 2] = [ENABLE_ANALYZER, ANALYZER_PARAMS];
 /// The first apply version that checks as little as Milvus: other values of a switch count as off, and a maximum length
 /// may be negative. Errors contain the name that was asked for.
 const LENIENT_SINCE: u32 = 9;
@@ -71,18 +73,23 @@ impl AlterField {
             let (collection, detail) = (asked_name.clone(), format!("can not {what} if collection loaded"));
             Err(Rejection::CollectionLoaded { collection, detail })
         };
-        let has_no_effect = |key: &str| lenient && WITHOUT_EFFECT.contains(&key);
+        let dialect = dialect::at(ctx)?;
+        // Fields may have the policies of collections, without an effect.
+        let passes = |key: &str| (lenient && WARMUPS.contains(&key)) || (dialect.is_3() && OF_ANALYZER.contains(&key));
         edit::schema(ctx, &target, |schema| {
+            if dialect.is_3() && self.changes_analyzer() {
+                self.check_analyzer(schema)?;
+            }
             let field = find_field(schema, &self.field);
             for (key, value) in &self.set {
                 match current(key) {
                     MMAP if loaded => return in_memory("alter collection field properties"),
                     WARMUP if loaded => return in_memory("alter warmup"),
-                    key if has_no_effect(key) => {}
-                    key => check_set(key, value, field.as_deref(), &self.limits, lenient)?,
+                    key if passes(key) => {}
+                    key => check_set(key, value, field.as_deref(), &self.limits, lenient, dialect)?,
                 }
             }
-            let stays = |key: &&String| !MAY_GO.contains(&current(key)) && !has_no_effect(key);
+            let stays = |key: &&String| !MAY_GO.contains(&current(key)) && !passes(key);
             if let Some(key) = self.delete.iter().find(stays) {
                 let detail = format!("{key} is not allowed to drop in collection field param");
                 return Err(Rejection::invalid(detail));
@@ -94,12 +101,46 @@ impl AlterField {
                 return Err(Rejection::invalid(format!("field {quoted} does not exist in collection")));
             };
             let before = field.clone();
-            for (key, value) in &self.set {
-                set(field, current(key), value);
-            }
-            field.type_params.retain(|pair| !self.delete.iter().any(|key| current(key) == pair.key));
+            self.change(field);
             Ok(*field != before)
         })
+    }
+
+    /// Sets and deletes the parameters, without any check.
+    pub fn change(&self, field: &mut FieldSchema) {
+        for (key, value) in &self.set {
+            set(field, current(key), value);
+        }
+        field.type_params.retain(|pair| !self.delete.iter().any(|key| current(key) == pair.key));
+    }
+
+    pub fn changes_analyzer(&self) -> bool {
+        self.set.iter().map(|(key, _)| key).chain(&self.delete).any(|key| OF_ANALYZER.contains(&key.as_str()))
+    }
+
+    /// Checks whether the field's analyzer may change, with the texts of Milvus' proxy. Returns the field.
+    pub fn check_analyzer<'s>(&self, schema: &'s CollectionSchema) -> Result<&'s FieldSchema, Rejection> {
+        let name = inserted(&self.field);
+        let field = schema.fields.iter().find(|field| field.name == self.field);
+        let field = field.ok_or_else(|| Rejection::invalid(format!("field not found: {name}")))?;
+        if !matches!(field.data_type(), DataType::VarChar | DataType::String | DataType::Text) {
+            return Err(Rejection::invalid(format!("can not alter analyzer params for non-string field {name}")));
+        }
+        let matches =
+            field.type_params.iter().any(|pair| pair.key == ENABLE_MATCH && switch(&pair.value) == Some(true));
+        let mut analyzing = schema.functions.iter().filter(|own| own.r#type() != FunctionType::TextEmbedding);
+        if matches || analyzing.any(|function| function.input_field_names.contains(&field.name)) {
+            return Err(Rejection::invalid(format!(
+                "can not alter analyzer params for field {name} after text match is enabled or a BM25/MinHash function \
+                 depends on it"
+            )));
+        }
+        if let Some((key, value)) =
+            self.set.iter().find(|(key, value)| key == ENABLE_ANALYZER && switch(value).is_none())
+        {
+            return Err(Rejection::invalid(format!("{key} should be a boolean, but got {}", inserted(value))));
+        }
+        Ok(field)
     }
 }
 
@@ -121,6 +162,7 @@ fn check_set(
     field: Option<&FieldSchema>,
     limits: &ParamLimits,
     lenient: bool,
+    dialect: Dialect,
 ) -> Result<(), Rejection> {
     if !MAY_CHANGE.contains(&key) {
         return Err(Rejection::invalid(format!("{key} does not allow update in collection field param")));
@@ -130,21 +172,29 @@ fn check_set(
         return Err(Rejection::ParameterTooLarge { detail });
     }
     match key {
-        MAX_LENGTH => check_length(value, field, limits.max_varchar_length, lenient),
+        MAX_LENGTH => check_length(value, field, limits.max_varchar_length, lenient, dialect),
         MAX_CAPACITY => check_capacity(value, field, limits.max_array_capacity),
         MMAP if !lenient && switch(value).is_none() => {
             Err(Rejection::invalid(format!("invalid collection property: [key={key}] [value={value}]")))
         }
-        WARMUP if !matches!(value, "sync" | "disable") => Err(Rejection::invalid(match lenient {
-            // Milvus wraps this error in one of the same kind.
-            true => format!("invalid warmup policy: {value}, must be 'disable' or 'sync': invalid parameter"),
-            false => format!("invalid warmup policy: {value}, must be 'sync' or 'disable'"),
-        })),
+        // Milvus wraps this error in one of the same kind.
+        WARMUP if lenient => {
+            dialect::check_warmup_policy(value, value, dialect).map_err(|why| Rejection::invalid(why.reason()))
+        }
+        WARMUP if !matches!(value, "sync" | "disable") => {
+            Err(Rejection::invalid(format!("invalid warmup policy: {value}, must be 'sync' or 'disable'")))
+        }
         _ => Ok(()),
     }
 }
 
-fn check_length(value: &str, field: Option<&FieldSchema>, most: i64, lenient: bool) -> Result<(), Rejection> {
+fn check_length(
+    value: &str,
+    field: Option<&FieldSchema>,
+    most: i64,
+    lenient: bool,
+    dialect: Dialect,
+) -> Result<(), Rejection> {
     let Some(field) = field.filter(|field| holds_text(field)) else {
         return Err(Rejection::invalid(" can not modify the maxlength for non-string types"));
     };
@@ -153,6 +203,10 @@ fn check_length(value: &str, field: Option<&FieldSchema>, most: i64, lenient: bo
         value.parse().map_err(|_| Rejection::invalid("max_length should be an integer, but got string"))?;
     if length > most {
         return Err(Rejection::invalid(format!("{value} exceeds the maximum allowed value {most}")));
+    }
+    if length < 1 && dialect.is_3() {
+        let detail = format!("{MAX_LENGTH} of field {:?} must be a positive integer, got {length}", field.name);
+        return Err(Rejection::invalid(detail));
     }
     if length < 1 && !lenient {
         return Err(Rejection::invalid(format!(

@@ -1,13 +1,15 @@
 //! Checks properties that cannot always change. The memory properties of a loaded collection are fixed, and so is the
-//! layout of an existing vector index.
+//! layout of an existing vector index. Some need Milvus 3.0.
 
 use std::io;
 
+use super::{check_expiry, dialect, field_ids};
 use crate::error::Rejection;
+use crate::pb::common::KeyValuePair;
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::param_key::{ISOLATION, MMAP, WARMUP};
-use crate::state::property::{Properties, switch};
+use crate::state::property::{Properties, pairs, switch};
 use crate::state::tables::LOADS;
 use crate::state::vector::is_vector_field;
 use crate::state::{index, schema};
@@ -17,7 +19,7 @@ const SINCE: u32 = 5;
 
 /// Checks whether these properties may be set and deleted now.
 pub(in crate::state) fn check(
-    ctx: &CommandContext<'_, '_>,
+    ctx: &mut CommandContext<'_, '_>,
     row: &store::Collection,
     set: &Properties,
     delete: &[String],
@@ -37,7 +39,25 @@ pub(in crate::state) fn check(
     {
         return Err(Rejection::CollectionLoaded { collection: row.name.clone(), detail }.into());
     }
+    check_for_3(ctx, row, set, delete)?;
     if ctx.apply_version < SINCE { Ok(()) } else { isolation(ctx, row, set, delete) }
+}
+
+/// Checks the properties to which Milvus 3.0 gives a meaning, and records the use of its features.
+fn check_for_3(
+    ctx: &mut CommandContext<'_, '_>,
+    row: &store::Collection,
+    set: &Properties,
+    delete: &[String],
+) -> Result<(), Refusal> {
+    let pair = |(key, value): &(String, String)| KeyValuePair { key: key.clone(), value: value.clone() };
+    let set: Vec<KeyValuePair> = set.iter().map(pair).collect();
+    dialect::begin_uses(ctx, &dialect::features_of_properties(&set))?;
+    if dialect::at(ctx)?.is_3() {
+        field_ids::check_unreserved(set.iter().map(|pair| &pair.key), delete)?;
+        check_expiry(&row.decoded_schema()?, &pairs(&row.properties), &set)?;
+    }
+    Ok(())
 }
 
 /// Whether any part of the collection is loaded. Always false for apply versions without this check.

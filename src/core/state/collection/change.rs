@@ -5,8 +5,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::add_field::{AddField, EnableDynamicField};
+use super::add_struct::AddStructField;
 use super::alter_field::AlterField;
 use super::drop::EraseCollection;
+use super::drop_field::DropField;
 use super::functions::ChangeFunction;
 use super::rename::RenameCollection;
 use super::settings::{AlterSettings, TruncateCollection};
@@ -26,6 +28,8 @@ pub enum CollectionChange {
     Truncate(TruncateCollection),
     Undrop(UndropCollection),
     TendDropped(TendDropped),
+    DropField(DropField),
+    AddStructField(AddStructField),
 }
 
 impl CollectionChange {
@@ -42,6 +46,8 @@ impl CollectionChange {
             CollectionChange::Truncate(_) => "truncate_collection",
             CollectionChange::Undrop(_) => "undrop_collection",
             CollectionChange::TendDropped(_) => "tend_dropped_collection",
+            CollectionChange::DropField(_) => "drop_collection_field",
+            CollectionChange::AddStructField(_) => "add_collection_struct_field",
         }
     }
 
@@ -57,6 +63,8 @@ impl CollectionChange {
             CollectionChange::Truncate(command) => command.apply(ctx),
             CollectionChange::Undrop(command) => command.apply(ctx),
             CollectionChange::TendDropped(command) => command.apply(ctx),
+            CollectionChange::DropField(command) => command.apply(ctx),
+            CollectionChange::AddStructField(command) => command.apply(ctx),
         }
     }
 }
@@ -75,6 +83,8 @@ impl fmt::Display for CollectionChange {
             CollectionChange::Truncate(command) => command.fmt(f),
             CollectionChange::Undrop(command) => command.fmt(f),
             CollectionChange::TendDropped(command) => command.fmt(f),
+            CollectionChange::DropField(command) => command.fmt(f),
+            CollectionChange::AddStructField(command) => command.fmt(f),
         }
     }
 }

@@ -5,7 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{creator, edit, lookup, revision};
+use super::field_ids::FieldIds;
+use super::{creator, dialect, edit, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
@@ -14,7 +15,8 @@ use crate::state::channel::{self, PCHANNELS};
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::Limits;
-use crate::state::property::{self, Properties};
+use crate::state::param_key::{MAX_FIELD_ID, NAMESPACE_SHARDING};
+use crate::state::property::{self, Properties, pairs};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
 use crate::state::{TIME_ZONE, alias, database, file_resource, id, name, partition, pchannel, schema, totals};
@@ -72,6 +74,7 @@ impl CreateCollection {
         if let Some(row) = lookup(ctx.txn, database.id, &self.name)? {
             return self.compare(ctx, &row, &declared, &properties);
         }
+        complete_for_3(ctx, &declared, &mut properties)?;
         totals::add_collection(ctx.txn, &database.name, &self.limits)?;
         database::add_collection(ctx, &database, &self.limits)?;
         totals::add_capacity(ctx.txn, partitions, self.shards, &self.limits)?;
@@ -172,9 +175,13 @@ impl CreateCollection {
             ANY_ORDER_SINCE..ANY_DYNAMIC_SINCE => schema::same_in_any_order,
             _ => schema::same_but_for_dynamic,
         };
+        let own = |properties: &[store::Property]| -> Vec<store::Property> {
+            let is_added = |key: &str| version >= dialect::SINCE && [MAX_FIELD_ID, NAMESPACE_SHARDING].contains(&key);
+            properties.iter().filter(|property| !is_added(&property.key)).cloned().collect()
+        };
         let same = row.shards == self.shards
             && row.consistency == self.consistency
-            && same_properties(&row.properties, properties)
+            && same_properties(&own(&row.properties), &own(properties))
             && same_schema(&row.decoded_schema()?, declared)
             && self.same_partitions(ctx, row, declared)?;
         if !same {
@@ -201,6 +208,24 @@ impl CreateCollection {
         }
         Ok(true)
     }
+}
+
+/// Records the use of features of Milvus 3.0, and adds the properties that it gives to every collection.
+fn complete_for_3(
+    ctx: &mut CommandContext<'_, '_>,
+    schema: &CollectionSchema,
+    properties: &mut Vec<store::Property>,
+) -> Result<(), Refusal> {
+    dialect::begin_uses(ctx, &dialect::features_of_schema(schema))?;
+    dialect::begin_uses(ctx, &dialect::features_of_properties(&pairs(properties)))?;
+    if !dialect::at(ctx)?.is_3() {
+        return Ok(());
+    }
+    FieldIds::after(schema, properties).record(properties);
+    if let Err(place) = properties.binary_search_by(|property| property.key.as_str().cmp(NAMESPACE_SHARDING)) {
+        properties.insert(place, store::Property { key: NAMESPACE_SHARDING.to_owned(), value: false.to_string() });
+    }
+    Ok(())
 }
 
 /// Adds properties from the database that the collection does not set. Keeps them sorted.

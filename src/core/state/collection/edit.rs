@@ -3,7 +3,8 @@
 
 use prost::Message;
 
-use super::{find, revision};
+use super::field_ids::FieldIds;
+use super::{dialect, drop_field, find, revision};
 use crate::error::Rejection;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
@@ -31,15 +32,36 @@ pub(super) fn schema(
     target: &Target<'_>,
     edit: impl FnOnce(&mut CollectionSchema) -> Result<bool, Rejection>,
 ) -> Outcome {
+    with_ids(ctx, target, |schema, _| edit(schema))
+}
+
+/// Like [`schema`], for changes that need ids for new fields.
+pub(super) fn with_ids(
+    ctx: &mut CommandContext<'_, '_>,
+    target: &Target<'_>,
+    edit: impl FnOnce(&mut CollectionSchema, &mut FieldIds) -> Result<bool, Rejection>,
+) -> Outcome {
     let mut row = judged(ctx, target)?;
-    let mut schema = row.decoded_schema()?;
-    if !edit(&mut schema)? {
+    let old = row.decoded_schema()?;
+    let mut schema = old.clone();
+    // For Milvus 2.6 the highest id is a property like any other.
+    let records_ids = dialect::at(ctx)?.is_3();
+    let mut ids = FieldIds::after(&old, if records_ids { &row.properties } else { &[] });
+    if !edit(&mut schema, &mut ids)? {
         return Ok(Reply::CollectionAltered { collection_id: row.id, changed: false });
     }
     file_resource::bind(ctx, row.id, &mut schema)?;
     row.schema_version = row.schema_version.saturating_add(1);
     schema.version = row.schema_version;
     row.schema = encoded(&schema)?;
+    if records_ids {
+        ids.record(&mut row.properties);
+    }
+    let known = dialect::features_of_schema(&old);
+    let mut features = dialect::features_of_schema(&schema);
+    features.retain(|feature| !known.contains(feature));
+    dialect::begin_uses(ctx, &features)?;
+    drop_field::follow(ctx, &row, &old, &schema)?;
     write(ctx, row, target.ts)
 }
 

@@ -2,14 +2,19 @@
 //! steps. A collection that is being dropped can be found only by id, and is hidden from clients.
 
 mod add_field;
+mod add_struct;
 mod alter_field;
 pub(super) mod alterable;
 mod change;
 mod conditional;
 mod create;
 mod creator;
+pub(super) mod dialect;
 mod drop;
+mod drop_field;
 mod edit;
+mod expiry;
+pub(super) mod field_ids;
 mod functions;
 mod rename;
 pub(super) mod revision;
@@ -26,12 +31,15 @@ use super::{alias, database};
 use crate::error::Rejection;
 use crate::pb::store;
 
-pub use add_field::{AddField, EnableDynamicField, FieldLimits, check_added_field, check_free_name};
+pub use add_field::{AddField, EnableDynamicField, FieldLimits, check_added_field, check_free_name, declared_count};
+pub use add_struct::AddStructField;
 pub use alter_field::{AlterField, ParamLimits};
 pub use change::CollectionChange;
 pub use conditional::{Conditional, ConditionalChange};
 pub use create::CreateCollection;
 pub use drop::{DropCollection, EraseCollection};
+pub use drop_field::{DropField, SchemaPart};
+pub use expiry::check_expiry;
 pub use functions::{ChangeFunction, FunctionChange};
 pub use rename::RenameCollection;
 pub use settings::{AlterSettings, TruncateCollection};

@@ -20,6 +20,8 @@ pub(super) struct EncodedFiles {
     pub text_stats: Vec<Vec<u8>>,
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub json_stats: Vec<Vec<u8>>,
+    #[prost(int64, repeated, tag = "10")]
+    pub expiry_quantiles: Vec<i64>,
 }
 
 /// Has the same bytes as `data::FieldBinlog`.
@@ -123,6 +125,7 @@ mod tests {
             text_stats: [(0, TextIndexStats::default()), (103, TextIndexStats { version: 1, ..Default::default() })]
                 .into(),
             json_stats: [(104, JsonKeyStats { version: 2, ..Default::default() })].into(),
+            expiry_quantiles: vec![1, 2, 3, 4, 5],
         };
         let encoded = EncodedFiles::of(&files).unwrap();
         assert_eq!(encoded.encode_to_vec(), files.encode_to_vec());
@@ -134,6 +137,6 @@ mod tests {
     fn the_stored_messages_have_no_further_fields() {
         let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
         let fields = |name: &str| pool.get_message_by_name(name).unwrap().fields().count();
-        assert_eq!((fields("roost.store.v1.SegmentFiles"), fields("milvus.proto.data.FieldBinlog")), (6, 3));
+        assert_eq!((fields("roost.store.v1.SegmentFiles"), fields("milvus.proto.data.FieldBinlog")), (7, 3));
     }
 }

@@ -22,6 +22,7 @@ pub fn info(row: store::Segment, files: store::SegmentFiles) -> data::SegmentInf
         bm25statslogs: files.bm25_logs,
         text_stats_logs: files.text_stats,
         json_key_stats: files.json_stats,
+        expir_quantiles: files.expiry_quantiles,
         created_by_compaction: row.created_by_compaction,
         compaction_from: row.compaction_from,
         dropped_at: row.dropped_at_ms.saturating_mul(NS_PER_MS),
@@ -71,6 +72,7 @@ pub fn from_info(info: data::SegmentInfo) -> (store::Segment, store::SegmentFile
         bm25_logs: info.bm25statslogs,
         text_stats: info.text_stats_logs,
         json_stats: info.json_key_stats,
+        expiry_quantiles: info.expir_quantiles,
     };
     (row, files)
 }

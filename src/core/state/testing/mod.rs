@@ -188,6 +188,16 @@ pub fn add_field(collection: &str, field: Vec<u8>) -> AddField {
     AddField { database, collection, judged_id: 0, field, ts: TS + 7, limits }
 }
 
+pub fn add_struct_field(collection: &str, field: Vec<u8>) -> Command {
+    let AddField { database, collection, field, ts, limits, .. } = add_field(collection, field);
+    change(CollectionChange::AddStructField(AddStructField { database, collection, field, ts, limits }))
+}
+
+pub fn drop_part(collection: &str, part: SchemaPart) -> Command {
+    let command = DropField { database: String::new(), collection: collection.into(), part, ts: TS + 7 };
+    change(CollectionChange::DropField(command))
+}
+
 pub fn enable_dynamic_field(collection: &str) -> EnableDynamicField {
     EnableDynamicField { database: String::new(), collection: collection.into(), enable: true, ts: TS + 9 }
 }

@@ -65,6 +65,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("drop function", change_function("a", FunctionChange::Drop("f".into()))),
         ("alter settings", change(CollectionChange::Settings(alter_settings("a", "d")))),
         ("truncate collection", change(CollectionChange::Truncate(truncate_collection("a", TS)))),
+        ("drop field", drop_part("a", SchemaPart::Field("f".into()))),
+        ("drop field by id", drop_part("a", SchemaPart::FieldId(102))),
+        ("drop function with output", drop_part("a", SchemaPart::Function { name: "f".into(), with_outputs: true })),
+        ("add struct field", add_struct_field("a", vec![1])),
         ("if at a revision", {
             let drop = DropCollection { database: "a".into(), name: "c".into() };
             Command::Conditional(Conditional { revision: 300, change: ConditionalChange::Drop(drop) })
@@ -504,6 +508,26 @@ const ENTRIES: &[(&str, &str)] = &[
         "truncate collection",
         "01fd9883df51930100000101fb2c01fc70110100fc6f11010004726f6f740f3132372e302e302e313a34303030300a070001\
          61fd0000600e7e474d06",
+    ),
+    (
+        "drop field",
+        "01fd9883df51930100000101fb2c01fc70110100fc6f11010004726f6f740f3132372e302e302e313a34303030300a0a0001\
+         61000166fd0700600e7e474d06",
+    ),
+    (
+        "drop field by id",
+        "01fd9883df51930100000101fb2c01fc70110100fc6f11010004726f6f740f3132372e302e302e313a34303030300a0a0001\
+         6101ccfd0700600e7e474d06",
+    ),
+    (
+        "drop function with output",
+        "01fd9883df51930100000101fb2c01fc70110100fc6f11010004726f6f740f3132372e302e302e313a34303030300a0a0001\
+         6102016601fd0700600e7e474d06",
+    ),
+    (
+        "add struct field",
+        "01fd9883df51930100000101fb2c01fc70110100fc6f11010004726f6f740f3132372e302e302e313a34303030300a0b0001\
+         610101fd0700600e7e474d06400a",
     ),
     (
         "if at a revision",

@@ -18,6 +18,7 @@ use super::rows::{
 };
 use super::search::{Hit, Metric, Page, Search, invalid, number};
 use super::{PROXY_WAIT, Proxy};
+use crate::expiry::Expiry;
 use crate::limits;
 use crate::reads::{Refusal, code, status};
 use crate::shards::NewRows;
@@ -121,7 +122,7 @@ impl Proxy {
         let predicate = Predicate::of(collection, filter)?;
         let partitions = collection.partitions(names).await?;
         let (since, mut found) = (Instant::now(), Vec::new());
-        let rows = loop {
+        let mut rows = loop {
             match self.rows(collection.id, &partitions).await {
                 // Like a real proxy, it asks again while channels and segments move.
                 Err(refusal) if is_temporary(&refusal) && since.elapsed() < PROXY_WAIT => {
@@ -130,6 +131,8 @@ impl Proxy {
                 answer => break answer?,
             }
         };
+        let expiry = Expiry::of(&collection.schema, &self.world.fields);
+        rows.retain(|row| !expiry.has_passed(row));
         for row in rows {
             if predicate.passes(&self.world.fields, &row)? {
                 found.push(row);

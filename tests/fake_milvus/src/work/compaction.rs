@@ -6,6 +6,8 @@ use std::ops::Range;
 use serde_json::json;
 
 use super::statistics;
+use crate::expiry::Expiry;
+use crate::fields::Fields;
 use crate::store::{Row, Store, committed};
 use roost_core::objects::files::{Kind, Place, with_paths};
 use roost_core::pb::data::{
@@ -25,6 +27,7 @@ struct Task<'p> {
     store: &'p Store,
     plan: &'p CompactionPlan,
     schema: &'p CollectionSchema,
+    expiry: Expiry<'p>,
     /// Where all files begin.
     root: String,
     /// Ids for files that were not taken yet.
@@ -32,7 +35,7 @@ struct Task<'p> {
 }
 
 /// The segments of the result: new ones, or those that got deletes.
-pub fn segments(store: &Store, plan: &CompactionPlan) -> Result<Vec<CompactionSegment>, String> {
+pub fn segments(store: &Store, fields: &Fields, plan: &CompactionPlan) -> Result<Vec<CompactionSegment>, String> {
     let settings = serde_json::from_str::<serde_json::Value>(&plan.json_params).map_err(|error| error.to_string())?;
     if !settings["storage_config"].is_object() {
         return Err("no storage_config".to_owned());
@@ -49,7 +52,7 @@ pub fn segments(store: &Store, plan: &CompactionPlan) -> Result<Vec<CompactionSe
         return Err(format!("there are no files below {root:?}"));
     }
     let schema = plan.schema.as_ref().ok_or("no schema")?;
-    let task = Task { store, plan, schema, root, logs };
+    let task = Task { store, plan, schema, expiry: Expiry::of(schema, fields), root, logs };
     match plan.r#type() {
         CompactionType::SortCompaction => task.sort(),
         CompactionType::MixCompaction => task.merge(),
@@ -157,7 +160,8 @@ impl Task<'_> {
         const NS_PER_MS: i64 = 1_000_000;
         let ttl_ms = u64::try_from(self.plan.collection_ttl / NS_PER_MS).unwrap_or(0);
         let now_ms = u64::try_from(self.plan.start_time).unwrap_or(0).saturating_mul(1000);
-        ttl_ms > 0 && physical_ms(row.time_tick).saturating_add(ttl_ms) <= now_ms
+        let is_old = ttl_ms > 0 && physical_ms(row.time_tick).saturating_add(ttl_ms) <= now_ms;
+        is_old || self.expiry.has_passed(row)
     }
 
     fn read(&self, kind: Kind, of: &CompactionSegmentBinlogs, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
@@ -179,6 +183,7 @@ impl Task<'_> {
             channel: self.plan.channel.clone(),
             is_sorted,
             storage_version: STORAGE_VERSION,
+            expir_quantiles: self.expiry.quantiles(&rows),
             ..CompactionSegment::default()
         };
         if rows.is_empty() {

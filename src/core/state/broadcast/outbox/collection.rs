@@ -1,5 +1,6 @@
 //! Messages about collections and partitions. They go to every vchannel of the collection and to the control channel.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use prost_types::FieldMask;
@@ -21,6 +22,7 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
 use crate::state::broadcast::task;
+use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::{pairs, pchannel};
@@ -153,17 +155,20 @@ pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::C
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let old = COLLECTIONS.get(ctx.txn, &row.id)?.unwrap_or_default();
     let (old_schema, schema) = (old.decoded_schema()?, row.decoded_schema()?);
+    // Nodes read the field for expiry only from a schema, and take one of the same version.
+    let has_other_expiry = old.ttl_field() != row.ttl_field() && dialect::at(ctx)?.is_3();
     let changes = [
         (MASK_DESCRIPTION, old_schema.description != schema.description),
         (MASK_CONSISTENCY, old.consistency != row.consistency),
         (MASK_PROPERTIES, old.properties != row.properties),
-        (MASK_SCHEMA, old.schema_version != row.schema_version),
+        (MASK_SCHEMA, old.schema_version != row.schema_version || has_other_expiry),
     ];
     let changed = changes.into_iter().filter(|(_, changed)| *changed);
     let paths: Vec<String> = changed.map(|(path, _)| path.to_owned()).collect();
+    let dropped_fields = &field_ids::all(&old_schema) - &field_ids::all(&schema);
     match paths.is_empty() {
         true => Ok(()),
-        false => alteration(ctx, &control, row, paths, &[]),
+        false => alteration(ctx, &control, row, paths, dropped_fields, &[]),
     }
 }
 
@@ -182,7 +187,7 @@ pub(super) fn renamed(
         paths.push(MASK_DATABASE.to_owned());
         databases.push(database_name(ctx.txn, row.database_id)?);
     }
-    alteration(ctx, control, &row, paths, &databases)
+    alteration(ctx, control, &row, paths, BTreeSet::new(), &databases)
 }
 
 /// Returns the caches that proxies of a secondary cluster must invalidate. The leader notifies this cluster's own
@@ -200,12 +205,13 @@ fn expired(row: &store::Collection, database: &str) -> CacheExpirations {
     }
 }
 
-/// Sends the present state of the collection. Covers `paths` and the paths of earlier messages, which are cancelled.
+/// Sends the present state of the collection. Also covers the changes of earlier messages, which are cancelled.
 fn alteration(
     ctx: &mut CommandContext<'_, '_>,
     control: &str,
     row: &store::Collection,
     mut paths: Vec<String>,
+    mut dropped_fields: BTreeSet<i64>,
     whole_databases: &[String],
 ) -> Result<(), Refusal> {
     let names = |header: &AlterCollectionMessageHeader| {
@@ -214,6 +220,7 @@ fn alteration(
     };
     // A change of names locked other resources, so its message is not merged.
     let earlier = supersede(ctx, row.id, &[MessageType::AlterCollection], |header| !names(header))?;
+    dropped_fields.extend(earlier.iter().flat_map(|header| &header.dropped_field_ids));
     paths.extend(earlier.into_iter().filter_map(|header| header.update_mask).flat_map(|mask| mask.paths));
     paths.sort_unstable();
     paths.dedup();
@@ -224,6 +231,7 @@ fn alteration(
         collection_id: row.id,
         update_mask: Some(FieldMask { paths }),
         cache_expirations: (ctx.apply_version >= WHOLE_SINCE).then(|| expired(row, &database)),
+        dropped_field_ids: dropped_fields.into_iter().collect(),
         ..AlterCollectionMessageHeader::default()
     };
     let updates = AlterCollectionMessageUpdates {

@@ -4,7 +4,7 @@ mod arrived;
 mod examples;
 mod golden;
 mod model_test;
-mod outbox;
+pub mod outbox;
 mod replica_test;
 mod replicate;
 

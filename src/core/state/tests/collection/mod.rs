@@ -4,6 +4,7 @@ mod channels;
 mod drop;
 mod fields;
 mod functions;
+mod milvus3;
 mod rename;
 mod revision;
 mod settings;

@@ -1,0 +1,197 @@
+//! Validation of requests that add fields and struct fields to an existing collection, or that drop them.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+
+use crate::error::{Rejection, inserted};
+use crate::limits::{Dialect, Limits, MAX_SCHEMA_BYTES};
+use crate::pb::milvus::AlterCollectionSchemaRequest;
+use crate::pb::milvus::alter_collection_schema_request::action::Op;
+use crate::pb::milvus::alter_collection_schema_request::drop_request::Identifier;
+use crate::pb::milvus::alter_collection_schema_request::{AddRequest, DropRequest};
+use crate::pb::schema::{CollectionSchema, FieldSchema, FieldState, StructArrayFieldSchema};
+use crate::pb::store;
+use crate::schema::{analyzers, defaults, fields, names, structs, times, types, unsupported};
+use crate::state::system_field::{SYSTEM_NAMES, VIRTUAL_KEY_FIELD};
+use crate::state::{
+    AlterField, FieldLimits, SchemaPart, check_added_field, check_free_name, declared_count, name, pairs,
+};
+
+/// The change that AlterCollectionSchema requests.
+#[derive(Debug, PartialEq, Eq)]
+pub enum SchemaAction<'a> {
+    /// An encoded `FieldSchema`.
+    Add(&'a [u8]),
+    Drop(SchemaPart),
+}
+
+/// Checks the form of a request.
+pub fn schema_action(req: &AlterCollectionSchemaRequest) -> Result<SchemaAction<'_>, Rejection> {
+    let action = req.action.as_ref().ok_or_else(|| Rejection::invalid("action is nil in alter schema task"))?;
+    match &action.op {
+        Some(Op::AddRequest(add)) => addition(add).map(SchemaAction::Add),
+        Some(Op::DropRequest(drop)) => dropped_part(drop).map(SchemaAction::Drop),
+        None => Err(Rejection::invalid("unknown action type in alter collection schema request")),
+    }
+}
+
+fn addition(add: &AddRequest) -> Result<&[u8], Rejection> {
+    let info = match (add.field_infos.as_slice(), add.func_schema.len()) {
+        (_, 2..) => return Err(Rejection::invalid("For now, at most one function schema is supported")),
+        ([_, _, ..], _) => return Err(Rejection::invalid("For now, only one field info is supported")),
+        (_, 1) => return Err(unsupported::backfill("a function for an existing collection")),
+        ([], _) => return Err(Rejection::invalid("fieldInfos and function schema are both empty")),
+        ([info], _) => info,
+    };
+    if add.do_physical_backfill {
+        return Err(unsupported::backfill("do_physical_backfill"));
+    }
+    if !info.index_name.is_empty() || !info.extra_params.is_empty() {
+        return Err(unsupported::backfill("an index with the added field"));
+    }
+    info.field_schema.as_deref().ok_or_else(|| Rejection::invalid("fieldSchema is nil in fieldInfos"))
+}
+
+fn dropped_part(drop: &DropRequest) -> Result<SchemaPart, Rejection> {
+    let with_outputs = drop.drop_function_output_fields;
+    match &drop.identifier {
+        Some(Identifier::FieldName(name) | Identifier::FunctionName(name)) if name.len() > MAX_SCHEMA_BYTES => {
+            Err(Rejection::ParameterTooLarge { detail: format!("a name of {} bytes", name.len()) })
+        }
+        Some(Identifier::FieldName(name)) => Ok(SchemaPart::Field(name.clone())),
+        Some(Identifier::FieldId(id)) => Ok(SchemaPart::FieldId(*id)),
+        Some(Identifier::FunctionName(name)) => Ok(SchemaPart::Function { name: name.clone(), with_outputs }),
+        None => Err(Rejection::missing("drop request must specify field_name, field_id, or function_name")),
+    }
+}
+
+fn decoded<M: Message + Default>(bytes: &[u8], message: &str, dialect: Dialect) -> Result<M, Rejection> {
+    if bytes.len() > MAX_SCHEMA_BYTES {
+        let detail = format!("the field has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
+        return Err(Rejection::ParameterTooLarge { detail });
+    }
+    unsupported::decoded(bytes, message, dialect)
+}
+
+/// Validates a field that is added to a collection, and completes it except for its id. The rules of Milvus' proxy
+/// precede those of its RootCoord.
+pub fn added_field(
+    bytes: &[u8],
+    row: &store::Collection,
+    schema: &CollectionSchema,
+    limits: &Limits,
+) -> Result<FieldSchema, Rejection> {
+    let mut field: FieldSchema = decoded(bytes, "FieldSchema", limits.dialect)?;
+    field.field_id = 0;
+    field.state = FieldState::FieldCreated.into();
+    field.is_function_output = false;
+    if limits.dialect.is_3() {
+        check_as_in_3(schema, &field, limits)?;
+    }
+    check_added_field(schema, &field, &FieldLimits::from(limits))?;
+    fields::check(&field, &schema.name, limits)?;
+    check_free_name(schema, &field.name)?;
+    defaults::check(std::slice::from_mut(&mut field)).map_err(|why| why.within("failed to check field schema"))?;
+    types::check_stored(&field)?;
+    analyzers::check(&field, schema, limits.dialect)?;
+    defaults::resolve_time(&mut field, times::zone_of(&pairs(&row.properties)))
+        .map_err(|why| why.within(format!("invalid default value of field, name: {}", field.name)))?;
+    Ok(field)
+}
+
+/// The checks that Milvus 3.0 makes earlier or with other texts. It checks the name first, and `nullable` last.
+fn check_as_in_3(schema: &CollectionSchema, field: &FieldSchema, limits: &Limits) -> Result<(), Rejection> {
+    unsupported::check_type(field, limits.dialect)?;
+    let name = &field.name;
+    let has_room = declared_count(schema) < limits.max_fields;
+    if has_room && !is_reserved(name) && check_free_name(schema, name).is_err() {
+        return Err(Rejection::invalid(format!("duplicated field name {name}")));
+    }
+    if has_room && name == VIRTUAL_KEY_FIELD {
+        return Err(reserved(name));
+    }
+    // The text about a second clustering key differs.
+    let is_second_key = field.is_clustering_key && schema.fields.iter().any(|own| own.is_clustering_key);
+    let mut others = schema.clone();
+    others.fields.iter_mut().for_each(|own| own.is_clustering_key = false);
+    check_added_field(&others, &FieldSchema { nullable: true, ..field.clone() }, &FieldLimits::from(limits))?;
+    if is_second_key {
+        return Err(Rejection::invalid(format!("already has another clustering key field, field name: {name}")));
+    }
+    Ok(())
+}
+
+fn is_reserved(name: &str) -> bool {
+    SYSTEM_NAMES.contains(&name) || name == VIRTUAL_KEY_FIELD
+}
+
+fn reserved(name: &str) -> Rejection {
+    Rejection::invalid(format!("not support to add system field, field name = {name}"))
+}
+
+/// Validates a struct field that is added to a collection, and completes it except for its ids. Whether the collection
+/// has room for it is decided when it is applied.
+pub fn added_struct(
+    bytes: Option<&[u8]>,
+    collection: &str,
+    limits: &Limits,
+) -> Result<StructArrayFieldSchema, Rejection> {
+    let bytes = bytes.ok_or_else(|| Rejection::invalid("struct array field schema is nil"))?;
+    let mut added: StructArrayFieldSchema = decoded(bytes, "StructArrayFieldSchema", limits.dialect)?;
+    for member in &mut added.fields {
+        unsupported::check_type(member, limits.dialect)?;
+        // A proxy sends the long names.
+        member.name = name::of_member(&added.name, &member.name).to_owned();
+        member.state = FieldState::FieldCreated.into();
+    }
+    if !added.nullable {
+        let name = inserted(&added.name);
+        let detail = format!("added struct field must be nullable, please check it, struct field name = {name}");
+        return Err(Rejection::invalid(detail));
+    }
+    names::new_field(&added.name, limits)?;
+    if is_reserved(&added.name) {
+        return Err(reserved(&added.name));
+    }
+    structs::check(&mut added, collection, limits)?;
+    added.fields.iter().try_for_each(check_plain_member)?;
+    let mut seen = BTreeSet::new();
+    if let Some(member) = added.fields.iter().find(|member| !seen.insert(member.name.clone())) {
+        return Err(Rejection::invalid(format!("duplicated field name {}", member.name)));
+    }
+    structs::lengthen(&mut added);
+    structs::check_stored(&added, limits).map_err(|why| why.within("failed to check struct array field schema"))?;
+    Ok(added)
+}
+
+/// Checks that a member has no special role.
+fn check_plain_member(member: &FieldSchema) -> Result<(), Rejection> {
+    let name = &member.name;
+    if is_reserved(name) || member.is_dynamic {
+        return Err(reserved(name));
+    }
+    let roles = [
+        ("primary key", member.is_primary_key),
+        ("autoID", member.auto_id),
+        ("partition key", member.is_partition_key),
+        ("clustering key", member.is_clustering_key),
+        ("default value", member.default_value.is_some()),
+        ("function output", member.is_function_output),
+    ];
+    match roles.into_iter().find(|(_, has_role)| *has_role) {
+        None => Ok(()),
+        Some((role, _)) => {
+            Err(Rejection::invalid(format!("{role} is not supported for struct field, field name = {name}")))
+        }
+    }
+}
+
+/// Validates a change of a field's analyzer, which only Milvus 3.0 allows. Returns the changed field, whose analyzer a
+/// node has yet to validate.
+pub fn check_altered_analyzer(change: &AlterField, schema: &CollectionSchema) -> Result<FieldSchema, Rejection> {
+    let mut field = change.check_analyzer(schema)?.clone();
+    change.change(&mut field);
+    analyzers::check(&field, schema, Dialect::Milvus3)?;
+    Ok(field)
+}
