@@ -5,6 +5,7 @@
 //! files without records only on request, and so never during a flush: nothing but the tolerance protects a file of
 //! deletes that a streaming node has not reported yet.
 
+mod fields;
 mod two_phases;
 
 use std::collections::BTreeSet;
@@ -55,6 +56,7 @@ enum Step {
     AbortedImport,
     /// An import that waits for its commit, and one that is aborted instead. Nodes are upgraded for them.
     TwoPhaseImport,
+    PassingField,
     DropPartition,
     DropIndex,
     /// Searches return to the inputs of a merge.
@@ -74,13 +76,14 @@ const SHORT: [Step; 7] = [
     Step::Lose("streamingnode"),
     Step::KillLeader,
 ];
-const LONG: [Step; 9] = [
+const LONG: [Step; 10] = [
     Step::Merge,
     Step::ApplyDeletes,
     Step::Import,
     Step::CalmImport,
     Step::AbortedImport,
     Step::TwoPhaseImport,
+    Step::PassingField,
     Step::DropPartition,
     Step::DropIndex,
     Step::FallBack,
@@ -161,6 +164,7 @@ impl Model {
                 eventually("an import is aborted before it completes", RECOVERY, aborted).await;
             }
             Step::TwoPhaseImport => self.import_in_two_phases().await,
+            Step::PassingField => self.add_and_drop_field().await,
             Step::DropPartition => self.drop_partition().await,
             Step::DropIndex => self.drop_index().await,
             Step::FallBack => eventually("inputs are loaded", RECOVERY, async || self.fall_back().await).await,

@@ -20,6 +20,7 @@ const FIELD: &str = "passing";
 
 impl Model {
     pub(super) async fn add_and_drop_field(&mut self) {
+        self.upgrade_nodes().await;
         let first_id = self.add_field().await;
         let extra_params = vec![KeyValuePair { key: "index_type".into(), value: "INVERTED".into() }];
         let (collection_name, field_name) = (NAME.to_owned(), FIELD.to_owned());

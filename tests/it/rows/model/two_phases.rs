@@ -54,7 +54,7 @@ impl Model {
         (id, keys)
     }
 
-    async fn upgrade_nodes(&mut self) {
+    pub(super) async fn upgrade_nodes(&mut self) {
         for old in self.life.sim.nodes().await.unwrap().iter().filter(|node| node.milvus_version != VERSION) {
             self.life.sim.replace(old.number, VERSION).await.unwrap();
             eventually("the node has a new session", RECOVERY, async || {

@@ -6,6 +6,7 @@ mod cluster;
 mod data;
 mod dice;
 mod resources_and_commits;
+mod schemas;
 
 use std::collections::BTreeSet;
 

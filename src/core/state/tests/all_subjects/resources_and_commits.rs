@@ -1,11 +1,11 @@
-//! File resources and imports in two phases among the other subjects. They need a cluster of Milvus 3.0.
+//! File resources, imports in two phases and dropped fields among the other subjects. They need a cluster of Milvus 3.0.
 
 use std::collections::BTreeSet;
 
 use prost::Message;
 
 use super::dice::{self, Dice};
-use super::{Context, Subject, catalogue, cluster, data};
+use super::{Context, Subject, catalogue, cluster, data, schemas};
 use crate::pb::store::ImportStage;
 use crate::state::import::tables::IMPORT_JOBS;
 use crate::state::limits::SCALED_TO;
@@ -14,7 +14,7 @@ use crate::state::testing::*;
 use crate::state::tests::file_resource::{add, create_reading, reading, remove};
 use crate::state::*;
 
-const SUBJECTS: [((Subject, u32), u32); 8] = [
+const SUBJECTS: [((Subject, u32), u32); 10] = [
     ((catalogue::databases_and_collections, 4), 1),
     ((catalogue::dropped_collections, 8), 1),
     ((catalogue::parts, 4), 1),
@@ -23,6 +23,8 @@ const SUBJECTS: [((Subject, u32), u32); 8] = [
     ((data::garbage, 8), 1),
     ((resources, 6), 2),
     ((imports, 30), 4),
+    ((schemas::fields, 6), 2),
+    ((catalogue::loads, 4), 1),
 ];
 
 fn resources(dice: &mut Dice<'_>) -> Option<Command> {
@@ -79,6 +81,7 @@ fn run(seed: u64) -> BTreeSet<&'static str> {
 #[test]
 fn no_sequence_with_them_breaks_an_invariant() {
     let mut missed = BTreeSet::from(["file_resource_add", "file_resource_remove", "import_commit", "import_abort"]);
+    missed.extend(["drop_collection_field", "add_collection_struct_field"]);
     for seed in 0..10 {
         missed = &missed - &run(seed);
         if missed.is_empty() {
