@@ -213,7 +213,7 @@ fn expires_ms(groups: &[FieldBinlog], rows: u64, ttl_ms: u64, settings: &Compact
     written_ms.map_or(NEVER, |written_ms| written_ms.saturating_add(ttl_ms).saturating_add(1))
 }
 
-/// Returns when this part of the rows has expired by their own times. It is rounded down to fifths, but is at least one.
+/// Returns when this part of the rows has expired by their own times. It is rounded down to fifths, at least one.
 fn quantile_ms(quantiles: &[i64], part: f64) -> u64 {
     // The addend keeps 0.6 from becoming 2.99 fifths.
     let fifths = (((part + 0.01) * 5.0) as usize).max(1);

@@ -8,6 +8,7 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::state::quarantine::WOODPECKER;
 use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
+use roost_core::state::{features_of_properties, features_of_schema, pairs};
 
 use crate::catalogue::{Catalogue, Known};
 use crate::data::{has_two_phases, path};
@@ -16,8 +17,6 @@ use crate::{Meta, Records, Report, Result};
 /// The newest formats of vector and scalar indexes that nodes of Milvus 2.6 read.
 const VECTOR_VERSION: i32 = 10;
 const SCALAR_VERSION: i32 = 3;
-/// The number of the function MinHash.
-const MIN_HASH: i32 = 4;
 
 pub(super) fn import(
     meta: &Meta<'_>,
@@ -50,11 +49,12 @@ fn of_collection(known: &Known) -> Result<Vec<Feature>> {
     let last_id = property("max_field_id").and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
     let signs = [
         (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
-        (Feature::EntityTtl, property("ttl_field").is_some_and(|name| !name.is_empty())),
-        (Feature::MinHash, schema.functions.iter().any(|function| function.r#type == MIN_HASH)),
         (Feature::FileResourcesInSchema, !schema.file_resource_ids.is_empty()),
     ];
-    Ok(signs.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)).collect())
+    let mut used = features_of_schema(&schema);
+    used.extend(features_of_properties(&pairs(&known.row.properties)));
+    used.extend(signs.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)));
+    Ok(used)
 }
 
 fn of_data(meta: &Meta<'_>) -> Result<Vec<Feature>> {

@@ -165,7 +165,7 @@ def test_a_struct_field_is_added_and_copied(
     again = refused(1100, lambda: client.add_collection_struct_field(name, "pages", pages(), max_capacity=4))
     assert "duplicated field name pages" in again
     described = ctl("collection", "describe", name)
-    members = [(field["name"], field["id"], field["attributes"]) for field in described["fields"] if "." in field["name"]]
+    members = [(one["name"], one["id"], one["attributes"]) for one in described["fields"] if "." in one["name"]]
     assert members == [("pages.number", 103, ["nullable"]), ("pages.picture", 104, ["nullable"])]
 
     (tmp_path / "copy.json").write_text(json.dumps(described))

@@ -1,4 +1,4 @@
-//! File resources, imports in two phases and dropped fields among the other subjects. They need a cluster of Milvus 3.0.
+//! File resources, imports in two phases and dropped fields among the other subjects. They need Milvus 3.0.
 
 use std::collections::BTreeSet;
 
