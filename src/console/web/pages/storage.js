@@ -56,6 +56,7 @@ function resourceTable(resources) {
       question: `Remove the file resource ${name}?`,
       effect: "Analyzers can no longer name it. Its file stays.",
       command: { verb: "file-resource remove", arguments: [name] },
+      role: "admin",
       isGrave: true,
     });
   return table(resources, "There is no file resource.", [
