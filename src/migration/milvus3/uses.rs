@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use roost_core::pb::data::{ImportJob, SegmentInfo};
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::migration::record::Subject;
+use roost_core::state::param_key::MAX_FIELD_ID;
 use roost_core::state::quarantine::WOODPECKER;
 use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
@@ -14,8 +15,8 @@ use crate::catalogue::{Catalogue, Known};
 use crate::data::{has_two_phases, path};
 use crate::{Meta, Records, Report, Result};
 
-/// The newest formats of vector and scalar indexes that nodes of Milvus 2.6 read.
-const VECTOR_VERSION: i32 = 10;
+/// The newest formats of vector and scalar indexes that 3.0 writes as nodes of Milvus 2.6 read them.
+const VECTOR_VERSION: i32 = 9;
 const SCALAR_VERSION: i32 = 3;
 
 pub(super) fn import(
@@ -41,12 +42,12 @@ pub(super) fn import(
 
 fn of_collection(known: &Known) -> Result<Vec<Feature>> {
     let schema = known.row.decoded_schema()?;
-    let property = |key: &str| known.row.properties.iter().find(|own| own.key == key).map(|own| own.value.as_str());
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     let ids = schema.fields.iter().chain(members).map(|field| field.field_id);
     let ids: BTreeSet<i64> = ids.chain(schema.struct_array_fields.iter().map(|parent| parent.field_id)).collect();
     // The ids of fields have no gaps, unless one was dropped.
-    let last_id = property("max_field_id").and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
+    let last_id = known.row.properties.iter().find(|property| property.key == MAX_FIELD_ID);
+    let last_id = last_id.and_then(|property| property.value.parse::<i64>().ok()).unwrap_or(0);
     let signs = [
         (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
         (Feature::FileResourcesInSchema, !schema.file_resource_ids.is_empty()),
