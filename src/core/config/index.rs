@@ -42,6 +42,8 @@ pub struct Index {
     pub bitmap_cardinality_limit: u32,
     /// Whether the nodes run Milvus' GPU build. They do not report it.
     pub gpu: bool,
+    /// The same for a build of Milvus 3.0 with Intel's Scalable Vector Search.
+    pub svs: bool,
     /// Chooses the index of vectors also if the user names a type.
     pub auto_always: bool,
     /// The same for scalar fields.
@@ -112,6 +114,7 @@ impl Default for Index {
             auto_scalar: ScalarIndexes::default(),
             bitmap_cardinality_limit: 100,
             gpu: false,
+            svs: false,
             auto_always: false,
             auto_scalar_always: false,
             hybrid_low_type: "BITMAP".to_owned(),

@@ -104,9 +104,15 @@ pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejecti
     for group in groups {
         let binlogs = group.binlogs.iter().map(without_path).collect::<Result<Vec<_>, _>>()?;
         match merged.iter_mut().find(|earlier| earlier.field_id == group.field_id) {
-            Some(earlier) => earlier.binlogs.extend(binlogs),
+            Some(earlier) => {
+                earlier.binlogs.extend(binlogs);
+                if earlier.format.is_empty() {
+                    earlier.format.clone_from(&group.format);
+                }
+            }
             None => {
-                merged.push(FieldBinlog { field_id: group.field_id, binlogs, child_fields: group.child_fields.clone() })
+                let (child_fields, format) = (group.child_fields.clone(), group.format.clone());
+                merged.push(FieldBinlog { field_id: group.field_id, binlogs, child_fields, format });
             }
         }
     }

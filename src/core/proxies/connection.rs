@@ -27,6 +27,10 @@ use crate::pb::proxy::{
     LimiterNode, RefreshPolicyInfoCacheRequest, SetRatesRequest,
 };
 use crate::process::backoff::Backoff;
+use crate::state::worker::is_3;
+
+/// Maximum number of collections in one invalidation of shard leaders.
+const LEADERS_AT_ONCE: usize = 4096;
 
 /// Milvus' code for reading all grants again.
 const CACHE_REFRESH: i32 = 7;
@@ -219,7 +223,7 @@ impl ProxyConnection {
             Err(error)
         };
         let folded: Vec<Invalidation> = taken.iter().cloned().collect();
-        let things = match expanded(taken, leader, shared) {
+        let things = match expanded(taken, leader, shared, is_3(&self.session.version)) {
             Ok(things) => things,
             Err(error) => return put_back(&folded, Error::Here(format!("cannot read the tables: {error}"))),
         };
@@ -284,7 +288,12 @@ fn no_limits() -> SetRatesRequest {
 }
 
 /// Expands `Everything` to all names in the tables and the latest dropped ones.
-fn expanded(things: BTreeSet<Invalidation>, leader: &Leader, shared: &Shared) -> io::Result<Vec<Invalidation>> {
+fn expanded(
+    things: BTreeSet<Invalidation>,
+    leader: &Leader,
+    shared: &Shared,
+    is_3: bool,
+) -> io::Result<Vec<Invalidation>> {
     if !things.contains(&Invalidation::Everything) {
         return Ok(things.into_iter().collect());
     }
@@ -293,9 +302,12 @@ fn expanded(things: BTreeSet<Invalidation>, leader: &Leader, shared: &Shared) ->
     let mut users: BTreeSet<String> = shared.departed.users().into_iter().collect();
     databases.extend(view.databases(None, usize::MAX)?.into_iter().map(|row| row.name));
     users.extend(view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name));
-    // The message for a dropped database also makes the proxy evict the locations of collections.
+    // With a dropped database, a proxy of 2.6 evicts the locations of its collections. One of 3.0 keeps them by id.
+    let loads = if is_3 { view.loads(None, usize::MAX)? } else { Vec::new() };
+    let leaders = loads.chunks(LEADERS_AT_ONCE).map(|loads| loads.iter().map(|load| load.collection_id).collect());
     let databases = databases.iter().map(|name| of_database(MsgType::DropDatabase, name));
-    Ok(databases.chain(users.into_iter().map(Invalidation::User)).chain([Invalidation::Policy]).collect())
+    let caches = databases.chain(leaders.map(Invalidation::ManyLeaders));
+    Ok(caches.chain(users.into_iter().map(Invalidation::User)).chain([Invalidation::Policy]).collect())
 }
 
 async fn send(mut client: Client, thing: &Invalidation, timestamp: u64) -> Result<(), Error> {
@@ -314,6 +326,10 @@ async fn send(mut client: Client, thing: &Invalidation, timestamp: u64) -> Resul
         // Milvus sends this request without a base.
         Invalidation::Leaders(id) => {
             let request = InvalidateShardLeaderCacheRequest { base: None, collection_i_ds: vec![*id] };
+            answered(client.invalidate_shard_leader_cache(request)).await
+        }
+        Invalidation::ManyLeaders(ids) => {
+            let request = InvalidateShardLeaderCacheRequest { base: None, collection_i_ds: ids.clone() };
             answered(client.invalidate_shard_leader_cache(request)).await
         }
         Invalidation::User(name) => {

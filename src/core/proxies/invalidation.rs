@@ -22,6 +22,8 @@ pub enum Invalidation {
     Meta(StaleMeta),
     /// The locations of this collection's shards.
     Leaders(i64),
+    /// The same for several collections.
+    ManyLeaders(Vec<i64>),
     /// The user's cached password.
     User(String),
     /// Roles and grants.

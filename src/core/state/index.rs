@@ -14,7 +14,7 @@ use super::limits::{MAX_INDEXES, scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{INDEX_STARTS, INDEX_TOTALS, INDEXES, LOADS};
-use super::{collection, id, schema, task};
+use super::{collection, id, index_kind, schema, task};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::param_key::METRIC_TYPE;
@@ -115,9 +115,10 @@ impl IndexCommand {
 impl CreateIndex {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<IndexReply, Refusal> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        if schema::field(&collection.decoded_schema()?, self.field_id).is_none() {
+        let declared = collection.decoded_schema()?;
+        let Some(field) = schema::field(&declared, self.field_id) else {
             return Err(Rejection::FieldNotFound { field: self.field_id.to_string() }.into());
-        }
+        };
         let present = of_collection(ctx.txn, collection.id)?;
         let wanted = self.wanted(&present, ctx.apply_version)?;
         for index in &present {
@@ -141,6 +142,7 @@ impl CreateIndex {
             let detail = format!("a collection may have {MAX_INDEXES} indexes at most");
             return Err(Rejection::invalid(detail).into());
         }
+        index_kind::begin_use(ctx, field, &wanted)?;
         let index_id = id::take(ctx, 1)?;
         INDEXES.put(ctx.txn, &(collection.id, index_id), &store::Index { id: index_id, ..wanted });
         task::index_created(ctx, &collection, index_id)?;

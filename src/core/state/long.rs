@@ -120,7 +120,7 @@ fn segment(command: &SegmentCommand) -> bool {
     match command {
         // A checkpoint that passes a truncation drops segments.
         Checkpoints(_) | DropChannel { .. } | SetState(_) | SweepPartition { .. } | SweepChannel { .. } => true,
-        Alloc(_) | Save(_) => false,
+        Alloc(_) | AllocWithDetails(..) | Save(_) => false,
     }
 }
 
@@ -130,7 +130,7 @@ fn task(command: &TaskCommand) -> bool {
         // A task has up to 4,096 inputs, and deletes concern all segments of their partition.
         Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } | FailAttempt(_) => true,
         Start { .. } | Compact(_) | BeginCompaction { .. } | Statistics { .. } | EndClustering(_) => true,
-        Configure(_) => false,
+        Configure(_) | UseNewIndexVersion => false,
     }
 }
 

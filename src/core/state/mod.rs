@@ -172,6 +172,7 @@ pub mod garbage;
 pub mod id;
 pub mod import;
 mod index;
+pub mod index_kind;
 pub mod invariant;
 pub mod journal;
 pub mod keyspace;

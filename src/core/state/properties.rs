@@ -208,6 +208,7 @@ fn segment(command: &SegmentCommand) -> Properties {
     use SegmentCommand::*;
     match command {
         Alloc(_) => since(9).repeatable(),
+        AllocWithDetails(..) => since(10).repeatable(),
         // A streaming node that cannot save terminates, and its log keeps growing.
         Save(_) | Checkpoints(_) | DropChannel { .. } | SetState(_) => since(9).repeatable().frees_space(),
         SweepPartition { .. } | SweepChannel { .. } => since(9).repeatable().frees_space(),
@@ -220,6 +221,7 @@ fn task(command: &TaskCommand) -> Properties {
         Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } => since(9),
         Start { .. } | Compact(_) | BeginCompaction { .. } => since(9),
         FailAttempt(_) | Statistics { .. } | EndClustering(_) | Configure(_) => since(10),
+        UseNewIndexVersion => since(10),
     }
 }
 

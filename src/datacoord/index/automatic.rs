@@ -85,12 +85,13 @@ pub fn index_problems(settings: &Index) -> Vec<Problem> {
 fn check_vectors(settings: &Index, vector: DataType, metric: Option<&str>) -> Result<(), Rejection> {
     let params = of_vectors(settings, vector, metric);
     let value = |key: &str| params.get(key).map(String::as_str).unwrap_or_default();
-    let Some(kind) = kinds::available(value(INDEX_TYPE), settings.gpu).filter(|kind| kind.takes(vector, false)) else {
+    let Some(kind) = kinds::available(value(INDEX_TYPE), settings, true).filter(|kind| kind.takes(vector, false))
+    else {
         let detail = format!("{INDEX_TYPE} {:?} is no index for a {}", value(INDEX_TYPE), vector.as_str_name());
         return Err(Rejection::invalid(detail));
     };
     metric_types::check_field(&FieldSchema::default(), vector, true, value(METRIC_TYPE))?;
-    kind.check(&params, None)
+    kind.check(&params, None, true)
 }
 
 fn check_scalar(settings: &Index, data_type: DataType) -> Result<(), Rejection> {
@@ -98,5 +99,5 @@ fn check_scalar(settings: &Index, data_type: DataType) -> Result<(), Rejection> 
     let index_type = of_scalar(settings, &field)?;
     let mut params = Map::from([(scalar::CAST.to_owned(), "VARCHAR".to_owned())]);
     scalar::complete(index_type, settings, &mut params);
-    scalar::check(index_type, &field, &params)
+    scalar::check(index_type, &field, &params, true)
 }

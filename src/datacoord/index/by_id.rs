@@ -22,7 +22,7 @@ use roost_core::state::{
 };
 
 use super::progress::{Counting, Progress};
-use super::{builds, kinds, params, path, scalar};
+use super::{builds, kinds, newer, params, path, scalar};
 use crate::DataCoord;
 
 /// Field parameters that each index sets for itself.
@@ -53,6 +53,8 @@ impl DataCoord {
             *place = path::normal(place, field, &schema)?;
             default_name.push_str(place);
         }
+        let config = self.config.get();
+        newer::fit_to_versions(&self.metastore.now()?, &config.index, field, request.is_auto_index, &mut index_params)?;
         params::check_unique(&request.index_params, "indexParams")?;
         params::check_unique(&request.user_index_params, "userIndexParams")?;
         params::check_changeable(index_params.iter())?;

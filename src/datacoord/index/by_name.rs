@@ -19,7 +19,7 @@ use roost_core::state::{JSON_PATH, Properties};
 
 use super::by_id::named;
 use super::progress::Counting;
-use super::{params, path};
+use super::{newer, params, path};
 use crate::DataCoord;
 
 impl DataCoord {
@@ -31,7 +31,8 @@ impl DataCoord {
         let schema = row.decoded_schema()?;
         let field = params::named_field(&schema, &request.field_name)?;
         let config = self.config.get();
-        let wanted = params::complete(&config.index, &schema, field, &request.field_name, &request.extra_params)?;
+        let is_3 = newer::apply_to(&self.metastore.now()?)?;
+        let wanted = params::complete(&config.index, &schema, field, &request.field_name, &request.extra_params, is_3)?;
         let by_id = index::CreateIndexRequest {
             collection_id: row.id,
             field_id: field.field_id,

@@ -8,10 +8,10 @@ use roost_core::pb::schema::DataType::{
     BFloat16Vector, BinaryVector, Float16Vector, FloatVector, Int8Vector, SparseFloatVector,
 };
 
-use super::metric_types;
 use super::params::Map;
 use super::rules::Rule::{Below, Fraction, Fractions, Integer, Integers, Metrics, Other, Required, Switches, Word};
 use super::rules::{Rule, number};
+use super::{metric_types, newer};
 
 /// The index type that leaves all other choices to the server.
 pub(crate) const AUTO: &str = "AUTOINDEX";
@@ -28,7 +28,7 @@ pub(crate) struct Kind {
 /// The index types that support one list of vectors per row.
 const OF_LISTS: [&str; 7] = ["HNSW", "HNSW_SQ", "HNSW_PQ", "HNSW_PRQ", "IVF_FLAT", "IVF_FLAT_CC", "DISKANN"];
 
-const DENSE: &[DataType] = &[FloatVector, Float16Vector, BFloat16Vector];
+pub(super) const DENSE: &[DataType] = &[FloatVector, Float16Vector, BFloat16Vector];
 const DENSE_AND_INT8: &[DataType] = &[FloatVector, Float16Vector, BFloat16Vector, Int8Vector];
 const ALL_BUT_SPARSE: &[DataType] = &[FloatVector, Float16Vector, BFloat16Vector, Int8Vector, BinaryVector];
 const BINARY: &[DataType] = &[BinaryVector];
@@ -48,7 +48,7 @@ const ALL: &[Rule] = &[
     Fraction("bm25_avgdl", 0.0, f32::MAX),
 ];
 
-const IVF: &[Rule] =
+pub(super) const IVF: &[Rule] =
     &[Integer("nlist", 1, 65_536), Integers(&["nprobe", "max_empty_result_buckets"]), Switches(&["use_elkan"])];
 const IVF_REFINED: &[Rule] = &[
     Switches(&["refine"]),
@@ -111,7 +111,6 @@ const INVERTED: &[Rule] = &[
     Below("drop_ratio_build", 0.0, 1.0),
     Integers(&["refine_factor"]),
     Fractions(&["drop_ratio_search", "dim_max_score_ratio"]),
-    Other(sparse_algorithm),
 ];
 
 const GPU_METRICS: &[Rule] = &[Metrics(&metric_types::DENSE)];
@@ -136,12 +135,12 @@ const GPU_CAGRA: &[Rule] = &[
     Metrics(&["L2", "IP", "COSINE", "HAMMING"]),
 ];
 
-const fn kind(name: &'static str, takes: &'static [DataType], rules: &'static [&'static [Rule]]) -> Kind {
+pub(super) const fn kind(name: &'static str, takes: &'static [DataType], rules: &'static [&'static [Rule]]) -> Kind {
     Kind { name, takes, rules, mmap: false }
 }
 
 /// An index type that can be memory-mapped.
-const fn mapped(name: &'static str, takes: &'static [DataType], rules: &'static [&'static [Rule]]) -> Kind {
+pub(super) const fn mapped(name: &'static str, takes: &'static [DataType], rules: &'static [&'static [Rule]]) -> Kind {
     Kind { name, takes, rules, mmap: true }
 }
 
@@ -173,12 +172,13 @@ const KINDS: [Kind; 23] = [
 
 /// Returns the vector index type with this name, of any build of Milvus.
 pub(crate) fn named(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == name)
+    KINDS.iter().chain(&newer::KINDS).find(|kind| kind.name == name)
 }
 
-/// Returns the vector index type with this name, if nodes with or without GPUs have it.
-pub(crate) fn available(name: &str, gpu: bool) -> Option<&'static Kind> {
-    named(name).filter(|kind| gpu || !kind.name.starts_with("GPU_"))
+/// Returns the vector index type with this name, if the nodes' version and build of Milvus have it.
+pub(crate) fn available(name: &str, settings: &Index, is_3: bool) -> Option<&'static Kind> {
+    let is_built = (settings.gpu || !name.starts_with("GPU_")) && (settings.svs || !name.starts_with("SVS_"));
+    named(name).filter(|_| is_built && (is_3 || KINDS.iter().any(|kind| kind.name == name)))
 }
 
 impl Kind {
@@ -207,8 +207,12 @@ impl Kind {
     }
 
     /// Checks the parameters for vectors of `dim` dimensions; sparse vectors have none.
-    pub(crate) fn check(&self, params: &Map, dim: Option<i32>) -> Result<(), Rejection> {
-        ALL.iter().chain(self.rules.iter().copied().flatten()).try_for_each(|rule| rule.check(params, dim))
+    pub(crate) fn check(&self, params: &Map, dim: Option<i32>, is_3: bool) -> Result<(), Rejection> {
+        ALL.iter().chain(self.rules.iter().copied().flatten()).try_for_each(|rule| rule.check(params, dim))?;
+        if self.takes == SPARSE {
+            check_sparse_algorithm(params, is_3)?;
+        }
+        newer::rules(self.name).filter(|_| is_3).try_for_each(|rule| rule.check(params, dim))
     }
 }
 
@@ -259,8 +263,13 @@ fn whole_bytes(params: &Map, _: Option<i32>) -> Option<String> {
     (bits % 8 != 0).then(|| format!("mh_element_bit_width ({bits}) should be a multiple of 8"))
 }
 
-fn sparse_algorithm(params: &Map, _: Option<i32>) -> Option<String> {
-    const KNOWN: [&str; 3] = ["TAAT_NAIVE", "DAAT_WAND", "DAAT_MAXSCORE"];
-    let given = params.get("inverted_index_algo").filter(|given| !KNOWN.contains(&given.as_str()))?;
-    Some(format!("sparse inverted index algo {given} not found or not supported, supported: [{}]", KNOWN.join(" ")))
+fn check_sparse_algorithm(params: &Map, is_3: bool) -> Result<(), Rejection> {
+    let known: &[&str] = if is_3 { &newer::SPARSE_ALGORITHMS } else { &["TAAT_NAIVE", "DAAT_WAND", "DAAT_MAXSCORE"] };
+    match params.get("inverted_index_algo").filter(|given| !known.contains(&given.as_str())) {
+        Some(given) => Err(Rejection::invalid(format!(
+            "sparse inverted index algo {given} not found or not supported, supported: [{}]",
+            known.join(" ")
+        ))),
+        None => Ok(()),
+    }
 }

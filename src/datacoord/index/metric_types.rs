@@ -62,6 +62,24 @@ pub(crate) fn check_field(
     Err(invalid_params(detail))
 }
 
+/// Checks the metric of a field with lists of these vectors as Milvus 3.0 does, in one step.
+pub(crate) fn check_lists_at_once(vector: DataType, metric: &str) -> Result<(), Rejection> {
+    let (of_numbers, of_bits) = OF_LISTS.split_at(4);
+    let (kind, known) = match vector {
+        DataType::BinaryVector => ("binary", [BINARY.as_slice(), of_bits].concat()),
+        DataType::Int8Vector => ("int", [DENSE.as_slice(), of_numbers].concat()),
+        _ => ("float", [DENSE.as_slice(), of_numbers].concat()),
+    };
+    if known.contains(&metric) {
+        return Ok(());
+    }
+    let why = Rejection::invalid(format!(
+        "array of vector with {kind} element type does not support metric type: {metric}, supported: [{}]",
+        known.join(" ")
+    ));
+    Err(invalid_params(why.to_string()))
+}
+
 /// Whether the metric compares two lists of vectors.
 pub(crate) fn compares_lists(metric: &str) -> bool {
     OF_LISTS.contains(&metric)

@@ -2,7 +2,7 @@
 //!
 //! - `by_name`: the calls of clients; `by_id`: those of Milvus' proxies;
 //! - `params`, `kinds`, `rules`, `metric_types`, `scalar`, `path`: validate the parameters of an index;
-//! - `automatic`: the index that the server chooses;
+//! - `automatic`: the index that the server chooses; `newer`: what Milvus 3.0 adds;
 //! - `progress`: progress of indexes; `builds`: finished indexes.
 
 mod automatic;
@@ -11,6 +11,7 @@ mod by_id;
 mod by_name;
 mod kinds;
 mod metric_types;
+mod newer;
 mod params;
 mod path;
 pub(crate) mod progress;

@@ -1,5 +1,5 @@
 //! Converts a user's index parameters to those of the index that is built. It adds defaults and the server's own
-//! choices, and returns errors in the order and the wording of Milvus 2.6. Conflicts with existing indexes are checked
+//! choices, and returns errors in the order and the wording of Milvus. Conflicts with existing indexes are checked
 //! by `state`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use roost_core::state::param_key::{DIM, INDEX_TYPE, MAX_LENGTH, METRIC_TYPE, MMA
 use roost_core::state::vector::has_vectors;
 use roost_core::state::{JSON_PATH, Properties};
 
-use super::{automatic, kinds, metric_types, scalar};
+use super::{automatic, kinds, metric_types, newer, scalar};
 
 pub(crate) type Map = BTreeMap<String, String>;
 
@@ -44,14 +44,19 @@ pub(crate) fn named_field<'a>(schema: &'a CollectionSchema, name: &str) -> Resul
         .ok_or_else(|| Rejection::invalid(format!("cannot create index on non-exist field: {}", inserted(name))))
 }
 
-/// Validates and completes the parameters for a field. `asked_field` is the field's name in the request.
+/// Validates and completes the parameters for a field. `asked_field` is the field's name in the request, and
+/// `is_3` says whether the rules of Milvus 3.0 apply.
 pub(crate) fn complete(
     settings: &Index,
     schema: &CollectionSchema,
     field: &FieldSchema,
     asked_field: &str,
     extra: &[KeyValuePair],
+    is_3: bool,
 ) -> Result<IndexSpec, Rejection> {
+    if is_3 {
+        newer::check_size(extra.iter().map(|pair| (&pair.key, &pair.value)))?;
+    }
     let mut asked = flat(extra)?;
     for key in [scalar::CAST, scalar::CAST_FUNCTION] {
         if let Some(value) = asked.get_mut(key) {
@@ -61,7 +66,7 @@ pub(crate) fn complete(
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     if let Some(index_type) = asked.get(INDEX_TYPE).filter(|index_type| !index_type.is_empty()) {
         check_mmap(index_type, &asked).map_err(|why| Rejection::invalid(format!("invalid mmap type params: {why}")))?;
-        let is_known = kinds::available(index_type, settings.gpu).is_some() || scalar::is_known(index_type);
+        let is_known = kinds::available(index_type, settings, is_3).is_some() || scalar::is_known(index_type);
         if *index_type != kinds::AUTO && !is_known {
             return Err(Rejection::ParameterUnexpected {
                 expected: "valid index".to_owned(),
@@ -79,12 +84,13 @@ pub(crate) fn complete(
         metric_is_default: false,
     };
     if has_vectors(data_type) {
+        let of_bm25 = function_of(schema, field).is_some_and(|function| function.r#type() == FunctionType::Bm25);
         if settings.auto_always || is_automatic(&asked) {
-            choose(settings, &mut wanted, &mut asked, field)?;
+            choose(settings, &mut wanted, &mut asked, field, is_3 && of_bm25)?;
         }
-        vector(settings, &mut asked, field, data_type, function_of(schema, field))?;
+        vector(settings, &mut asked, field, of_bm25, is_3)?;
     } else {
-        of_scalar(settings, &mut wanted, &mut asked, field)?;
+        of_scalar(settings, &mut wanted, &mut asked, field, is_3)?;
     }
     if data_type == DataType::Json {
         asked.entry(JSON_PATH.to_owned()).or_insert_with(|| asked_field.to_owned());
@@ -132,27 +138,31 @@ fn is_automatic(asked: &Map) -> bool {
     asked.get(INDEX_TYPE).is_none_or(|index_type| index_type == kinds::AUTO)
 }
 
-fn of_scalar(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
+fn of_scalar(
+    settings: &Index,
+    wanted: &mut IndexSpec,
+    asked: &mut Map,
+    field: &FieldSchema,
+    is_3: bool,
+) -> Result<(), Rejection> {
     if settings.auto_scalar_always || is_automatic(asked) {
-        asked.insert(INDEX_TYPE.to_owned(), automatic::of_scalar(settings, field)?.to_owned());
+        let mut chosen = automatic::of_scalar(settings, field)?;
+        if field.data_type() == DataType::Json {
+            chosen = scalar::fitting_json(chosen, asked, is_3);
+        }
+        asked.insert(INDEX_TYPE.to_owned(), chosen.to_owned());
         wanted.is_auto = true;
     }
     let index_type = asked.get(INDEX_TYPE).cloned().unwrap_or_default();
     scalar::complete(&index_type, settings, asked);
     match kinds::named(&index_type) {
         Some(_) => Err(Rejection::invalid(format!("index {index_type} only supports vector data type"))),
-        None => scalar::check(&index_type, field, asked),
+        None => scalar::check(&index_type, field, asked, is_3),
     }
 }
 
-fn vector(
-    settings: &Index,
-    asked: &mut Map,
-    field: &FieldSchema,
-    data_type: DataType,
-    function: Option<&FunctionSchema>,
-) -> Result<(), Rejection> {
-    let of_bm25 = function.is_some_and(|function| function.r#type == i32::from(FunctionType::Bm25));
+fn vector(settings: &Index, asked: &mut Map, field: &FieldSchema, of_bm25: bool, is_3: bool) -> Result<(), Rejection> {
+    let data_type = field.data_type();
     if of_bm25 {
         let metric = asked.entry(METRIC_TYPE.to_owned()).or_insert_with(|| metric_types::BM25.to_owned());
         if metric != metric_types::BM25 {
@@ -171,12 +181,15 @@ fn vector(
     let Some(metric) = asked.get(METRIC_TYPE) else {
         return Err(invalid_params("metric type not set for vector index"));
     };
+    if is_3 && data_type == DataType::ArrayOfVector {
+        metric_types::check_lists_at_once(field.element_type(), metric)?;
+    }
     metric_types::check_field(field, data_type, of_bm25, metric)?;
     if kind.is_none() && !scalar::is_known(&index_type) {
         return Err(Rejection::invalid(format!("invalid index type: {index_type}")));
     }
     let dim = dimension(field, data_type, asked)?;
-    let Some(kind) = kind else { return scalar::check(&index_type, field, asked) };
+    let Some(kind) = kind else { return scalar::check(&index_type, field, asked, is_3) };
     // With a metric between vectors, each vector of a list counts as a row of its own.
     let element = DataType::try_from(field.element_type).unwrap_or_default();
     let (rows, of_lists) = match data_type {
@@ -187,12 +200,19 @@ fn vector(
         let name = if of_lists { data_type } else { rows }.as_str_name();
         return Err(Rejection::invalid(format!("index {index_type} do not support data type: {name}")));
     }
-    kind.check(asked, dim)?;
+    kind.check(asked, dim, is_3)?;
     if of_lists { metric_types::check_lists(rows, metric) } else { Ok(()) }
 }
 
 /// Lets the server choose the index. The user may only choose the metric type, unless the server always chooses.
-fn choose(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &FieldSchema) -> Result<(), Rejection> {
+/// With `prefers_bm25`, that is the metric unless the user names one.
+fn choose(
+    settings: &Index,
+    wanted: &mut IndexSpec,
+    asked: &mut Map,
+    field: &FieldSchema,
+    prefers_bm25: bool,
+) -> Result<(), Rejection> {
     let data_type = field.data_type();
     let metric = asked.get(METRIC_TYPE).cloned();
     let named = usize::from(asked.contains_key(INDEX_TYPE)) + usize::from(metric.is_some());
@@ -202,7 +222,8 @@ fn choose(settings: &Index, wanted: &mut IndexSpec, asked: &mut Map, field: &Fie
     let element = DataType::try_from(field.element_type).unwrap_or_default();
     let vector = if data_type == DataType::ArrayOfVector { element } else { data_type };
     asked.extend(automatic::of_vectors(settings, vector, metric.as_deref()));
-    let usual = asked.get(METRIC_TYPE).cloned().unwrap_or_default();
+    let usual = if prefers_bm25 { Some(metric_types::BM25.to_owned()) } else { asked.get(METRIC_TYPE).cloned() };
+    let usual = usual.unwrap_or_default();
     // Users see the metric between two vectors also if the index compares lists of them.
     let shown = metric.clone().unwrap_or_else(|| usual.clone());
     let used = match &metric {

@@ -11,7 +11,7 @@ pub(crate) const CAST_FUNCTION: &str = "json_cast_function";
 /// Only the server may choose this type.
 const HYBRID: &str = "HYBRID";
 const BITMAP: &str = "BITMAP";
-const INVERTED: &str = "INVERTED";
+pub(crate) const INVERTED: &str = "INVERTED";
 const NGRAM: &str = "NGRAM";
 const RTREE: &str = "RTREE";
 const SORTED: &str = "STL_SORT";
@@ -44,11 +44,41 @@ pub(crate) fn complete(index_type: &str, settings: &Index, params: &mut Map) {
     }
 }
 
+/// Returns the types that an index of Milvus 3.0 converts the values of a JSON path to. An inverted one knows more.
+fn newer_casts(index_type: &str) -> Option<&'static [&'static str]> {
+    match index_type {
+        SORTED => Some(&["DOUBLE", "VARCHAR"]),
+        BITMAP => Some(&["BOOL", "VARCHAR"]),
+        HYBRID => Some(&["BOOL", "DOUBLE", "VARCHAR"]),
+        _ => None,
+    }
+}
+
+/// Returns the type that the server has chosen for a JSON path, or the inverted one if that cannot hold the values.
+pub(crate) fn fitting_json<'t>(chosen: &'t str, params: &Map, is_3: bool) -> &'t str {
+    let cast = params.get(CAST).map(String::as_str).unwrap_or_default();
+    if newer_casts(chosen).is_some_and(|casts| !is_3 || !casts.contains(&cast)) { INVERTED } else { chosen }
+}
+
 /// Checks whether the field supports this index with these parameters.
-pub(crate) fn check(index_type: &str, field: &FieldSchema, params: &Map) -> Result<(), Rejection> {
+pub(crate) fn check(index_type: &str, field: &FieldSchema, params: &Map, is_3: bool) -> Result<(), Rejection> {
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     let name = data_type.as_str_name();
+    if let Some(casts) = newer_casts(index_type).filter(|_| is_3 && data_type == DataType::Json) {
+        let cast = required_cast(params)?;
+        if !casts.contains(&cast) {
+            return Err(Rejection::invalid(format!("json_cast_type {cast} is not supported for {index_type} index")));
+        }
+        return if index_type == HYBRID { check_cardinality(params) } else { Ok(()) };
+    }
+    // The members of a struct are named `struct[member]`.
+    let is_member = data_type == DataType::Array && field.name.contains('[');
     match index_type {
+        SORTED if is_3 && is_member && sorts(field.element_type()) => Ok(()),
+        SORTED if is_3 && is_member => Err(Rejection::invalid(format!(
+            "STL_SORT are only supported on numeric, varchar or timestamptz field, got struct sub-field of {}",
+            field.element_type().as_str_name()
+        ))),
         INVERTED if !inverts(data_type) => {
             Err(Rejection::invalid(format!("INVERTED are not supported on {name} field")))
         }
@@ -116,15 +146,17 @@ fn check_cardinality(params: &Map) -> Result<(), Rejection> {
     }
 }
 
+fn required_cast(params: &Map) -> Result<&str, Rejection> {
+    params.get(CAST).map(String::as_str).ok_or_else(|| Rejection::ParameterAbsent {
+        param: CAST.to_owned(),
+        detail: "json index must specify cast type".to_owned(),
+    })
+}
+
 /// Checks the type that the values at a JSON path are converted to.
 fn check_cast(params: &Map) -> Result<(), Rejection> {
-    let Some(cast) = params.get(CAST) else {
-        return Err(Rejection::ParameterAbsent {
-            param: CAST.to_owned(),
-            detail: "json index must specify cast type".to_owned(),
-        });
-    };
-    if !CASTS.contains(&cast.as_str()) {
+    let cast = required_cast(params)?;
+    if !CASTS.contains(&cast) {
         return Err(Rejection::invalid(format!("json_cast_type {cast} is not supported")));
     }
     match params.get(CAST_FUNCTION).map(String::as_str) {

@@ -1,5 +1,6 @@
 //! Requests to create an index: a table of valid ones with their meaning, and one of invalid ones with Milvus' errors.
 
+mod newer;
 mod refusals;
 mod rules;
 
@@ -60,7 +61,7 @@ fn schema() -> CollectionSchema {
 
 fn ask(field: &str, extra: &[(&str, &str)]) -> Result<IndexSpec, Rejection> {
     let schema = schema();
-    complete(&Index::default(), &schema, named_field(&schema, field)?, field, &pairs(extra))
+    complete(&Index::default(), &schema, named_field(&schema, field)?, field, &pairs(extra), false)
 }
 
 fn built(wanted: &IndexSpec) -> Vec<(&str, &str)> {

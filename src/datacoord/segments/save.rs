@@ -4,11 +4,11 @@
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::objects::files;
+use roost_core::objects::files::{self, Kind, Place};
 use roost_core::pb::data::{AllocSegmentRequest, AllocSegmentResponse, FieldBinlog, SaveBinlogPathsRequest};
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::segment::{AllocSegment, FilesChange, Position, SaveSegment};
+use roost_core::state::segment::{AllocDetails, AllocSegment, FilesChange, Position, SaveSegment, V3, first_manifest};
 use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply};
 
 use super::{ATTEMPTS, done, info, overtaken};
@@ -30,13 +30,30 @@ impl DataCoord {
             storage_version: request.storage_version,
             created_by_streaming: request.is_created_by_streaming,
         };
-        done(&self.submit(asked, SegmentCommand::Alloc(command)).await?)?;
+        let command = self.with_details(command, request.schema_version)?;
+        done(&self.submit(asked, command).await?)?;
         let view = self.metastore.now()?;
         let segments = view.segments();
         let row = segments.get(request.segment_id)?;
         let row = row.ok_or(Rejection::SegmentNotFound { segment: request.segment_id })?;
         let segment = info(row, segments.files(request.segment_id)?);
         Ok(AllocSegmentResponse { segment_info: Some(segment), status: Some(common::Status::default()) })
+    }
+
+    /// Adds what only nodes of Milvus 3.0 need, unless some members of Roost do not know it yet.
+    fn with_details(&self, alloc: AllocSegment, schema_version: i32) -> Result<SegmentCommand, CallError> {
+        let mut details = AllocDetails { schema_version, manifest_path: String::new() };
+        if alloc.storage_version >= V3 {
+            let AllocSegment { collection_id, partition_id, segment_id, .. } = alloc;
+            let folder = format!("{}/{}", Kind::Insert.folder(), Place { collection_id, partition_id, segment_id });
+            details.manifest_path = first_manifest(files::below(self.storage.root(), &folder));
+        }
+        if details == AllocDetails::default() {
+            return Ok(SegmentCommand::Alloc(alloc));
+        }
+        let detailed = SegmentCommand::AllocWithDetails(alloc.clone(), details);
+        let is_known = self.metastore.now()?.apply_version()? >= Command::Segment(detailed.clone()).min_apply_version();
+        Ok(if is_known { detailed } else { SegmentCommand::Alloc(alloc) })
     }
 
     /// Saves the files of a segment. The request lists all files; only new ones are written to the log.

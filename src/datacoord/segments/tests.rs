@@ -129,6 +129,7 @@ impl Cluster {
             field_id,
             binlogs,
             child_fields: child_fields.to_vec(),
+            format: String::new(),
         };
         let start = self.position(0x0c, 471_220_453_114_904_598);
         SaveBinlogPathsRequest {
@@ -195,6 +196,7 @@ impl Cluster {
             vchannel: self.vchannel(),
             storage_version: 2,
             is_created_by_streaming: true,
+            schema_version: 0,
         };
         let answer = self.service().alloc_segment(asked(request)).await.unwrap().into_inner();
         assert_eq!(answer.status.unwrap().code, 0);

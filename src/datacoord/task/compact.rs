@@ -67,7 +67,8 @@ fn cluster(subject: &Subject, common: CompactionPlan, storage: &ObjectStorage) -
         },
         max_segment_rows: count(subject.config.compaction.clustering_max_ratio),
         prefer_segment_rows: count(subject.config.compaction.clustering_preferred_ratio),
-        current_scalar_index_version: 0,
+        // Only 3.0 may build text indexes here.
+        current_scalar_index_version: if subject.node_is_3 { common.current_scalar_index_version } else { 0 },
         ..common
     }
 }

@@ -8,9 +8,11 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{AssignTask, FailAttempt, FinishTask, is_compaction};
+use roost_core::state::worker::{Feature, first_uses};
 use roost_core::state::{TaskCommand, TaskReply};
 
 use super::answer::{Answer, answer};
+use super::guard;
 use super::queue::{Ended, Ticket};
 use super::subject::Subject;
 use super::time_limit::TimeLimit;
@@ -64,9 +66,11 @@ impl Shared {
         // the next leader.
         let Some(task) = self.task(id)?.filter(|task| task.attempt == attempt) else { return Ok(()) };
         let Some(subject) = self.subject(&task)? else { return self.fail(&task, NOT_NEEDED).await };
-        // The node would find no keys in these segments, and their deletes would be lost.
-        if task.kind() == TaskKind::L0Compaction && subject.has_v3() {
-            return Err(Stopped::Failed("the deletes concern a segment of storage V3".to_owned()));
+        if let Some(harm) = guard::harm(&subject, task.kind()) {
+            return Err(Stopped::Failed(harm.to_owned()));
+        }
+        if guard::uses_new_version(&subject, task.kind()) && !self.has_used_new_version()? {
+            self.propose(TaskCommand::UseNewIndexVersion).await?;
         }
         let order = subject.order(&task, slots, &self.cluster.name, &subject.config.object_storage);
         node.create(&order, &name(&task)).await?;
@@ -142,6 +146,11 @@ impl Shared {
             return Ok(None);
         }
         Subject::read(self.leader.view()?.as_ref(), task, config)
+    }
+
+    fn has_used_new_version(&self) -> io::Result<bool> {
+        let uses = first_uses(self.leader.view()?.as_ref())?;
+        Ok(uses.iter().any(|(name, _)| name == Feature::NewIndexVersion.name()))
     }
 
     fn is_wanted(&self, task: &store::Task) -> io::Result<bool> {

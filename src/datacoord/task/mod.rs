@@ -9,7 +9,7 @@
 //!   coordinator sends them;
 //! - `slots`: the slots that a task needs; `versions`: index versions that query nodes can load;
 //! - `starts`: indexes for existing segments; `inspect`, `backlog`: statistics for them;
-//! - `rules`: commits the settings that commands need.
+//! - `rules`: commits the settings that commands need; `guard`: what must hold before a node gets a task.
 
 mod ages;
 mod answer;
@@ -17,6 +17,7 @@ mod backlog;
 mod build;
 mod compact;
 mod drive;
+mod guard;
 mod inspect;
 mod queue;
 mod rules;

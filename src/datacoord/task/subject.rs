@@ -9,8 +9,9 @@ use roost_core::config::{Config, ObjectStorage};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::internal::FileResourceInfo;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store::{self, TaskKind};
+use roost_core::pb::store::{self, TaskKind, WorkerRole};
 use roost_core::state::vector::is_vector_field;
+use roost_core::state::worker::is_3;
 use roost_core::state::{View, file_resource, pairs};
 use roost_raft::kv::Read;
 
@@ -42,6 +43,8 @@ pub(super) struct Subject {
     /// The index to build, if the task builds one.
     pub(super) index: Option<store::Index>,
     pub(super) versions: Versions,
+    /// Whether the node that has the task runs Milvus 3.0.
+    pub(super) node_is_3: bool,
     /// The replicated clock.
     pub(super) now_ms: u64,
     /// The size of a full segment of the collection.
@@ -84,6 +87,7 @@ impl Subject {
             full_bytes: full_bytes(&schema, &indexes, &config.compaction),
             index: indexes.into_iter().find(|index| index.id == task.index_id),
             versions: Versions::read(&view, &config.index)?,
+            node_is_3: view.worker_as(task.node, WorkerRole::DataNode)?.is_some_and(|node| is_3(&node.version)),
             now_ms: view.clock_ms()?,
             properties: row.properties,
             resources,
@@ -100,11 +104,6 @@ impl Subject {
     pub(super) fn inputs(&self) -> impl Iterator<Item = (&store::Segment, &store::SegmentFiles)> {
         let others = self.others.iter().map(|(segment, files)| (segment, files));
         std::iter::once((&self.segment, &self.files)).chain(others)
-    }
-
-    /// Whether any segment of the task has the storage format V3.
-    pub(super) fn has_v3(&self) -> bool {
-        self.inputs().any(|(segment, _)| segment.is_v3()) || self.targets.iter().any(|(segment, _)| segment.is_v3())
     }
 
     /// Returns the number of deletes in the inputs.
@@ -175,6 +174,9 @@ impl Subject {
     pub(super) fn order(&self, task: &store::Task, slots: i64, cluster: &str, storage: &ObjectStorage) -> Order {
         let (rows, attempt) = (self.segment.rows.to_string(), task.attempt.to_string());
         let mut properties = vec![("task_slot", slots.to_string())];
+        if self.node_is_3 {
+            properties.push(("collection_id", task.collection_id.to_string()));
+        }
         let payload = match task.kind() {
             TaskKind::Sort => sort::plan(self, task, slots, storage).encode_to_vec(),
             TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster => {

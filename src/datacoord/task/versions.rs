@@ -1,19 +1,46 @@
 //! The index versions that query nodes can load, from their sessions. Indexes of newer versions would be useless.
 //! The settings may choose another version within that range, and have segments rewritten to get it.
+//!
+//! Versions that Milvus 2.6 cannot read wait until all nodes run 3.0, because they end the way back.
 
 use std::io;
 
 use roost_core::config::Index;
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::worker::{self, Feature};
 use roost_core::state::{View, keyspace};
 use serde::Deserialize;
 
+/// The first version of vector indexes that 3.0 writes in a format of its own. Nodes of 2.6 report it too, but write
+/// and expect the older format of sparse vectors.
+pub(crate) const NEW_VECTOR_VERSION: i32 = 10;
+/// The first version of scalar indexes that 2.6 lacks.
+pub(crate) const NEW_SCALAR_VERSION: i32 = 4;
+
+/// The highest versions that the data nodes may build now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ceiling {
+    vector: i32,
+    scalar: i32,
+}
+
+impl Ceiling {
+    fn read(view: &View<'_>) -> io::Result<Self> {
+        if worker::obstacle(view.as_ref(), Feature::NewIndexVersion)?.is_none() {
+            return Ok(Ceiling { vector: i32::MAX, scalar: i32::MAX });
+        }
+        let is_newer = |one: &store::Worker| one.role() == WorkerRole::DataNode && worker::is_3(&one.version);
+        let vector = NEW_VECTOR_VERSION - i32::from(view.workers()?.iter().any(is_newer));
+        Ok(Ceiling { vector, scalar: NEW_SCALAR_VERSION - 1 })
+    }
+}
+
 /// The versions that all query nodes support.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Versions {
+pub(crate) struct Versions {
     /// The version of vector indexes; 0 if there is no query node.
-    pub(super) vector: i32,
-    pub(super) scalar: i32,
+    pub(crate) vector: i32,
+    pub(crate) scalar: i32,
     /// Whether all query nodes can read vector indexes without an additional encoding.
     pub(super) non_encoding: bool,
 }
@@ -62,8 +89,9 @@ struct Choice {
 }
 
 impl Versions {
-    pub(super) fn read(view: &View<'_>, settings: &Index) -> io::Result<Self> {
-        Ok(Self::of(&sessions(view)?, settings))
+    pub(crate) fn read(view: &View<'_>, settings: &Index) -> io::Result<Self> {
+        let (wanted, ceiling) = (Self::of(&sessions(view)?, settings), Ceiling::read(view)?);
+        Ok(Versions { vector: wanted.vector.min(ceiling.vector), scalar: wanted.scalar.min(ceiling.scalar), ..wanted })
     }
 
     fn of(sessions: &[Session], settings: &Index) -> Self {
@@ -80,7 +108,8 @@ impl Rebuild {
         if !(settings.auto_upgrade || settings.rebuild_vectors || settings.rebuild_scalars) {
             return Ok(Self::default());
         }
-        Ok(Self::of(&sessions(view)?, settings))
+        let (wanted, ceiling) = (Self::of(&sessions(view)?, settings), Ceiling::read(view)?);
+        Ok(Rebuild { vector: wanted.vector.up_to(ceiling.vector), scalar: wanted.scalar.up_to(ceiling.scalar) })
     }
 
     fn of(sessions: &[Session], settings: &Index) -> Self {
@@ -99,6 +128,16 @@ impl Rebuild {
             Stale::Never => false,
             Stale::Below(current) => version < current,
             Stale::OtherThan(target) => version != target,
+        }
+    }
+}
+
+impl Stale {
+    /// No segment is rewritten for a version that it would not get.
+    fn up_to(self, ceiling: i32) -> Self {
+        match self {
+            Stale::Below(version) | Stale::OtherThan(version) if version > ceiling => Stale::Never,
+            other => other,
         }
     }
 }

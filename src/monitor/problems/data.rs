@@ -218,7 +218,10 @@ fn storage_v3(segment: i64) -> Draft {
     degraded(STORAGE_FORMAT, "segments")
         .title("Segments have the storage format V3, so their deletes are never compacted")
         .cause(format!("A node of Milvus has written segment {segment} in that format."))
-        .remedy("Set common.storage.useLoonFFI to false for all nodes of Milvus, and restart them.")
+        .remedy(
+            "Set common.storage.useLoonFFI to false for all nodes of Milvus, and restart them. Then flush the \
+            collections: a data node of 3.0 sorts each such segment into the format V2.",
+        )
         .command_with("segment show", &[&segment.to_string()])
 }
 

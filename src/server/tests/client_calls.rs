@@ -61,7 +61,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<KeyValuePair> {
     pairs.iter().map(|(key, value)| KeyValuePair { key: key.to_string(), value: value.to_string() }).collect()
 }
 
-fn create_index(collection: &str, field: &str, name: &str, params: &[(&str, &str)]) -> CreateIndexRequest {
+pub(super) fn create_index(collection: &str, field: &str, name: &str, params: &[(&str, &str)]) -> CreateIndexRequest {
     let (collection_name, field_name, index_name) = (collection.into(), field.into(), name.into());
     CreateIndexRequest { collection_name, field_name, index_name, extra_params: pairs(params), ..Default::default() }
 }
@@ -80,7 +80,7 @@ fn drop_index(collection: &str, name: &str) -> DropIndexRequest {
     DropIndexRequest { collection_name: collection.into(), index_name: name.into(), ..Default::default() }
 }
 
-fn load(collection: &str) -> LoadCollectionRequest {
+pub(super) fn load(collection: &str) -> LoadCollectionRequest {
     LoadCollectionRequest { collection_name: collection.into(), replica_number: 1, ..Default::default() }
 }
 

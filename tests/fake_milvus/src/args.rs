@@ -105,12 +105,16 @@ pub struct Knobs {
     /// Builds of indexes fail for lack of local disk space
     #[arg(long)]
     pub full_disk: bool,
+    /// A streaming node of 3.0 starts its segments in the storage format V3
+    #[arg(long)]
+    pub storage_v3: bool,
 }
 
 impl From<Knobs> for sim::Knobs {
     fn from(knobs: Knobs) -> Self {
-        let Knobs { isolate: isolated, slow: slow_ms, reject, lag: lag_ms, load: load_percent, full_disk } = knobs;
-        sim::Knobs { isolated, slow_ms, reject, lag_ms, load_percent, full_disk }
+        let Knobs { isolate: isolated, slow: slow_ms, reject, lag: lag_ms, load: load_percent, full_disk, storage_v3 } =
+            knobs;
+        sim::Knobs { isolated, slow_ms, reject, lag_ms, load_percent, full_disk, storage_v3 }
     }
 }
 

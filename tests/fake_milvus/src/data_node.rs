@@ -77,7 +77,7 @@ impl Component {
             "Index" if self.node.knobs().full_disk => {
                 work::without_space(&CreateJobRequest::decode(bytes).map_err(unreadable)?)
             }
-            "Index" => work::index(store, &CreateJobRequest::decode(bytes).map_err(unreadable)?),
+            "Index" => work::index(store, &CreateJobRequest::decode(bytes).map_err(unreadable)?, self.node.is_3()),
             "Stats" => work::statistics(store, &CreateStatsRequest::decode(bytes).map_err(unreadable)?),
             "PreImport" => import::scan(store, bytes)?,
             "Import" => import::import(store, bytes)?,

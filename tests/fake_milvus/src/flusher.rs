@@ -12,10 +12,11 @@ use super::channels::Open;
 use super::coordinator::{Said, ask, said};
 use super::message;
 use super::node::Node;
-use super::saved::{Buffer, Saver};
+use super::saved::{Buffer, STORAGE_VERSION, Saver};
 use super::store::Row;
 use super::wal::Record;
 use crate::limits;
+use crate::manifest;
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::data::{
@@ -38,7 +39,6 @@ const MILVUS_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Milvus' codes that a streaming node knows.
 const COLLECTION_NOT_FOUND: i32 = 100;
 const CHANNEL_NOT_AVAILABLE: i32 = 503;
-const STORAGE_VERSION: i64 = 2;
 /// Records that are taken in between two looks at the clock.
 const TURN: usize = 64;
 /// How many records the checkpoint of an idle channel stays behind. A real one follows the time ticks. Without that,
@@ -134,6 +134,9 @@ impl Flusher {
         let mut segments = BTreeMap::new();
         for ids in [info.unflushed_segment_ids, info.flushed_segment_ids] {
             for segment in self.segments(ids).await? {
+                if !Buffer::can_recover(&segment) {
+                    self.node.dies("a growing segment of storage V3 lacks its manifest or its formats");
+                }
                 segments.insert(segment.id, Buffer::recovered(segment));
             }
         }
@@ -198,7 +201,7 @@ impl Flusher {
             }
             return self.report().await;
         }
-        let base = self.base();
+        let (base, format) = (self.base(), self.storage_version());
         let Some(channel) = self.channels.get_mut(&vchannel) else { return Ok(()) };
         if record.time_tick <= channel.from.timestamp {
             return Ok(());
@@ -207,14 +210,15 @@ impl Flusher {
         match kind {
             MessageType::CreateSegment => {
                 let FlushMessageHeader { collection_id, partition_id, segment_id } = message::header(properties);
-                channel.segments.entry(segment_id).or_insert_with(|| Buffer::new(partition_id));
+                let buffer = channel.segments.entry(segment_id).or_insert_with(|| Buffer::new(partition_id, format));
                 let request = AllocSegmentRequest {
                     collection_id,
                     partition_id,
                     segment_id,
                     vchannel,
-                    storage_version: STORAGE_VERSION,
+                    storage_version: buffer.storage_version,
                     is_created_by_streaming: true,
+                    ..AllocSegmentRequest::default()
                 };
                 loop {
                     let coordinator = &self.node.world.coordinator;
@@ -230,7 +234,7 @@ impl Flusher {
                 for partition in header.partitions {
                     let segment_id = partition.segment_assignment.unwrap_or_default().segment_id;
                     let buffer = channel.segments.entry(segment_id);
-                    let buffer = buffer.or_insert_with(|| Buffer::new(partition.partition_id));
+                    let buffer = buffer.or_insert_with(|| Buffer::new(partition.partition_id, format));
                     buffer.add(&place, message::rows(record));
                 }
                 channel.last = place;
@@ -319,6 +323,11 @@ impl Flusher {
             self.save(vchannel, segment_id, &last, Ending::Growing).await?;
         }
         Ok(())
+    }
+
+    /// Returns the format of new segments.
+    fn storage_version(&self) -> i64 {
+        if self.node.knobs().storage_v3 && self.node.is_3() { manifest::V3 } else { STORAGE_VERSION }
     }
 
     fn saver(&self, vchannel: &str, collection_id: i64) -> Saver<'_> {

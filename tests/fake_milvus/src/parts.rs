@@ -16,6 +16,8 @@ pub struct Parts {
     kept: VecDeque<BroadcastPart>,
     /// Ids and virtual channels of those that are kept.
     known: BTreeSet<(u64, String)>,
+    /// How often one of them came again.
+    pub repeated: u64,
 }
 
 impl Parts {
@@ -25,6 +27,7 @@ impl Parts {
         let Some(header) = message::broadcast(properties) else { return };
         let vchannel = message::vchannel(properties).unwrap_or(pchannel).to_owned();
         if !self.known.insert((header.broadcast_id, vchannel.clone())) {
+            self.repeated += 1;
             return;
         }
         self.kept.push_back(BroadcastPart {

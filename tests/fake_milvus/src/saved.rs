@@ -4,6 +4,7 @@ use tonic::Status;
 
 use super::coordinator::{Said, ask, said};
 use super::flusher::Ending;
+use super::manifest;
 use super::store::Row;
 use super::world::World;
 use crate::limits;
@@ -18,7 +19,7 @@ use roost_core::pb::schema::CollectionSchema;
 
 /// Milvus' codes after which a node does not try again: the channel is another's, the segment is not known.
 const DONE: [i32; 2] = [500, 600];
-const STORAGE_VERSION: i64 = 2;
+pub const STORAGE_VERSION: i64 = 2;
 
 /// One growing segment.
 pub struct Buffer {
@@ -31,6 +32,8 @@ pub struct Buffer {
     /// Of what was saved before.
     logs: Vec<FieldBinlog>,
     stats: Vec<FieldBinlog>,
+    pub storage_version: i64,
+    manifest: String,
 }
 
 impl Buffer {
@@ -39,9 +42,15 @@ impl Buffer {
         self.rows.first().map_or(0, |row| row.time_tick)
     }
 
-    pub fn new(partition_id: i64) -> Self {
-        let (rows, logs, stats) = (Vec::new(), Vec::new(), Vec::new());
-        Buffer { partition_id, rows, start: None, first: None, saved_up_to: 0, logs, stats }
+    pub fn new(partition_id: i64, storage_version: i64) -> Self {
+        let (rows, logs, stats, manifest) = (Vec::new(), Vec::new(), Vec::new(), String::new());
+        Buffer { partition_id, rows, start: None, first: None, saved_up_to: 0, logs, stats, storage_version, manifest }
+    }
+
+    /// Whether Milvus' node could go on writing a segment that the coordinator describes so.
+    pub fn can_recover(segment: &SegmentInfo) -> bool {
+        let has_formats = segment.binlogs.iter().all(|group| group.format == manifest::FORMAT);
+        segment.storage_version != manifest::V3 || (has_formats && !segment.manifest_path.is_empty())
     }
 
     /// As the coordinator has it.
@@ -50,7 +59,8 @@ impl Buffer {
             saved_up_to: segment.dml_position.map_or(0, |position| position.timestamp),
             logs: segment.binlogs,
             stats: segment.statslogs,
-            ..Buffer::new(segment.partition_id)
+            manifest: segment.manifest_path,
+            ..Buffer::new(segment.partition_id, segment.storage_version)
         }
     }
 
@@ -100,7 +110,12 @@ impl Saver<'_> {
             let place = Place { collection_id: self.collection_id, partition_id: buffer.partition_id, segment_id };
             let written = self.world.store.write(place, schema, &rows, || ids.pop().unwrap_or_default());
             add(&mut buffer.logs, written.inserts);
-            add(&mut buffer.stats, written.stats);
+            if buffer.storage_version == manifest::V3 {
+                buffer.logs.iter_mut().for_each(|group| manifest::FORMAT.clone_into(&mut group.format));
+                buffer.manifest = manifest::commit(&self.world.store, place, &buffer.manifest);
+            } else {
+                add(&mut buffer.stats, written.stats);
+            }
         }
         let start_position = buffer.start.take();
         let start_positions =
@@ -116,7 +131,8 @@ impl Saver<'_> {
             flushed: ending == Ending::Flushed,
             dropped: ending == Ending::Dropped,
             seg_level: SegmentLevel::L1.into(),
-            storage_version: STORAGE_VERSION,
+            storage_version: buffer.storage_version,
+            manifest_path: buffer.manifest.clone(),
             ..self.request()
         };
         let outcome = self.ask(request).await?;

@@ -161,7 +161,7 @@ impl Store {
     /// Writes one log, and returns its entry for the coordinator.
     pub fn write_log(&self, kind: Kind, place: Place, field_id: i64, log_id: i64, rows: &[Row]) -> FieldBinlog {
         self.put_below(&name(kind, place, field_id, log_id), rows);
-        FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows)], child_fields: Vec::new() }
+        FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows)], ..FieldBinlog::default() }
     }
 }
 

@@ -268,6 +268,7 @@ impl Wal {
             epochs: state.epochs.iter().copied().collect(),
             epochs_forgotten: state.epochs_forgotten,
             broadcasts: state.parts.after(after_broadcast),
+            broadcasts_repeated: state.parts.repeated,
         }
     }
 }

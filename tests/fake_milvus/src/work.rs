@@ -10,6 +10,7 @@ mod statistics;
 use prost::Message;
 
 use super::data_node::Outcome;
+use super::engine;
 use super::store::Store;
 use super::world::World;
 use roost_core::error::ok_status;
@@ -72,7 +73,11 @@ pub fn without_space(job: &CreateJobRequest) -> Outcome {
 }
 
 /// One file for each index.
-pub fn index(store: &Store, job: &CreateJobRequest) -> Outcome {
+pub fn index(store: &Store, job: &CreateJobRequest, is_3: bool) -> Outcome {
+    let (vector_version, scalar_version) = (job.current_index_version, job.current_scalar_index_version);
+    if let Some(reason) = (engine::Index { params: &job.index_params, vector_version, scalar_version }).fault(is_3) {
+        return Outcome { state: RETRY, reason, payload: Vec::new() };
+    }
     let mut groups = job.insert_logs.iter();
     let has_field = groups.any(|group| group.field_id == job.field_id || group.child_fields.contains(&job.field_id));
     // The engine fills in missing values only for scalars, and a node calls nearly every error of it temporary.

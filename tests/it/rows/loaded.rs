@@ -26,12 +26,12 @@ async fn reports(life: &Life, role: &str) -> Option<Vec<GetDataDistributionRespo
 }
 
 /// Returns the sealed segments that query nodes report.
-async fn copies(life: &Life) -> Option<Vec<SegmentVersionInfo>> {
+pub(super) async fn copies(life: &Life) -> Option<Vec<SegmentVersionInfo>> {
     Some(reports(life, "querynode").await?.into_iter().flat_map(|report| report.segments).collect())
 }
 
 /// Waits until every loaded segment has indexes of these types, and no others.
-async fn have_indexes(life: &Life, types: &[&str]) {
+pub(super) async fn have_indexes(life: &Life, types: &[&str]) {
     let wanted: BTreeSet<&str> = types.iter().copied().collect();
     eventually(&format!("the nodes have {types:?}"), RECOVERY, async || {
         let fits = |copy: &SegmentVersionInfo| {
@@ -42,7 +42,7 @@ async fn have_indexes(life: &Life, types: &[&str]) {
     .await;
 }
 
-async fn create_index(life: &mut Life, field: &str, index_type: &str) {
+pub(super) async fn create_index(life: &mut Life, field: &str, index_type: &str) {
     let request = CreateIndexRequest {
         collection_name: NAME.into(),
         field_name: field.into(),
@@ -53,13 +53,13 @@ async fn create_index(life: &mut Life, field: &str, index_type: &str) {
     ask!(life, milvus.create_index(request));
 }
 
-async fn drop_index(life: &mut Life, name: &str) {
+pub(super) async fn drop_index(life: &mut Life, name: &str) {
     let request = DropIndexRequest { collection_name: NAME.into(), index_name: name.into(), ..Default::default() };
     ask!(life, milvus.drop_index(request));
 }
 
 /// Replaces the collection by one with a clustering key and a JSON field.
-async fn with_scalars(life: &mut Life) {
+pub(super) async fn with_scalars(life: &mut Life) {
     life.client().remove(NAME).await.unwrap();
     let mut request = new_collection(NAME).into_inner();
     let mut schema: CollectionSchema = prost::Message::decode(&request.schema[..]).unwrap();

@@ -8,6 +8,7 @@
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
 //! - `undrop`: collections that return after a drop;
+//! - `upgrade`: nodes of Milvus 2.6 and 3.0 together; `way_back`: the indexes and segments that 2.6 cannot read;
 //! - `tasks`: failing tasks of data nodes, and those that follow from added fields;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
 
@@ -27,6 +28,8 @@ mod root_path;
 mod tasks;
 mod tls;
 mod undrop;
+mod upgrade;
+mod way_back;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -9,6 +9,7 @@ mod diskann;
 mod files;
 mod index;
 mod key;
+mod milvus_3;
 mod nodes;
 mod nodes_common;
 mod nodes_wal;
@@ -49,6 +50,7 @@ const TABLE: &[&[Key]] = &[
     nodes_common::KEYS,
     nodes_wal::KEYS,
     nodes::KEYS,
+    milvus_3::KEYS,
 ];
 
 /// Milvus keeps the spelling of the keys with this prefix, because they name parameters of indexes.

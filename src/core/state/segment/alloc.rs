@@ -22,8 +22,20 @@ pub struct AllocSegment {
     pub created_by_streaming: bool,
 }
 
+/// What a node of Milvus 3.0 must get back with a growing segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllocDetails {
+    pub schema_version: i32,
+    /// Empty unless the storage format is V3.
+    pub manifest_path: String,
+}
+
 impl AllocSegment {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, Refusal> {
+    pub(super) fn apply(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        details: &AllocDetails,
+    ) -> Result<SegmentReply, Refusal> {
         self.check()?;
         if SEGMENTS.get(ctx.txn, &self.segment_id)?.is_some() {
             return Ok(SegmentReply::Done);
@@ -37,13 +49,15 @@ impl AllocSegment {
             level: SegmentLevel::L1.into(),
             storage_version: self.storage_version,
             created_by_streaming: self.created_by_streaming,
+            schema_version: details.schema_version,
+            manifest_path: details.manifest_path.clone(),
             ..store::Segment::default()
         };
         if !has_place(ctx.txn, &row)? {
             rows::mark_dropped(&mut row, ctx.now_ms);
         }
         rows::write(ctx.txn, &row)?;
-        format::reported(ctx, &row);
+        format::reported(ctx, &row)?;
         rows::changed(ctx, &row);
         rows::announce(ctx, &row)?;
         Ok(SegmentReply::Done)

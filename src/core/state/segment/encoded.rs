@@ -33,6 +33,8 @@ pub(super) struct EncodedGroup {
     pub binlogs: Vec<Vec<u8>>,
     #[prost(int64, repeated, tag = "3")]
     pub child_fields: Vec<i64>,
+    #[prost(string, tag = "4")]
+    pub format: String,
 }
 
 /// The sizes in a `data::Binlog`.
@@ -59,6 +61,11 @@ pub(super) struct Totals {
 impl EncodedFiles {
     pub fn of(files: &store::SegmentFiles) -> Result<Self, DecodeError> {
         Self::decode(files.encode_to_vec().as_slice())
+    }
+
+    pub fn forget_formats(&mut self) {
+        let lists = [&mut self.binlogs, &mut self.statslogs, &mut self.deltalogs, &mut self.bm25_logs];
+        lists.into_iter().flatten().for_each(|group| group.format.clear());
     }
 
     pub fn totals(&self) -> Result<Totals, DecodeError> {
@@ -116,6 +123,7 @@ mod tests {
             field_id,
             binlogs: rows.iter().map(log).chain([Binlog::default()]).collect(),
             child_fields: vec![100, 0],
+            format: "parquet".into(),
         };
         let files = store::SegmentFiles {
             binlogs: vec![group(0, &[5, 6]), group(101, &[5])],
@@ -137,6 +145,6 @@ mod tests {
     fn the_stored_messages_have_no_further_fields() {
         let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
         let fields = |name: &str| pool.get_message_by_name(name).unwrap().fields().count();
-        assert_eq!((fields("roost.store.v1.SegmentFiles"), fields("milvus.proto.data.FieldBinlog")), (7, 3));
+        assert_eq!((fields("roost.store.v1.SegmentFiles"), fields("milvus.proto.data.FieldBinlog")), (7, 4));
     }
 }

@@ -35,6 +35,7 @@ pub fn info(row: store::Segment, files: store::SegmentFiles) -> data::SegmentInf
         is_invisible: row.invisible,
         is_created_by_streaming: row.created_by_streaming,
         manifest_path: row.manifest_path,
+        schema_version: row.schema_version,
         ..data::SegmentInfo::default()
     }
 }
@@ -63,6 +64,7 @@ pub fn from_info(info: data::SegmentInfo) -> (store::Segment, store::SegmentFile
         invisible: info.is_invisible,
         created_by_streaming: info.is_created_by_streaming,
         manifest_path: info.manifest_path,
+        schema_version: info.schema_version,
         ..store::Segment::default()
     };
     let files = store::SegmentFiles {

@@ -28,10 +28,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use alloc::AllocSegment;
+pub use alloc::{AllocDetails, AllocSegment};
 pub use channel::{SaveCheckpoints, collection_of, is_dropped};
 pub(super) use channel::{begin_channel, delete_channel, drop_some};
 pub use files::{FilesChange, GroupChange};
+pub use format::{V3, first_manifest};
 pub use info::{from_info, info};
 pub use position::is_seekable;
 pub(super) use position::is_start;
@@ -75,6 +76,7 @@ pub enum SegmentCommand {
     SweepChannel {
         vchannel: String,
     },
+    AllocWithDetails(AllocSegment, AllocDetails),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -126,7 +128,7 @@ impl SegmentCommand {
     /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
-            SegmentCommand::Alloc(_) => "alloc_segment",
+            SegmentCommand::Alloc(_) | SegmentCommand::AllocWithDetails(..) => "alloc_segment",
             SegmentCommand::Save(_) => "save_segment",
             SegmentCommand::Checkpoints(_) => "save_checkpoints",
             SegmentCommand::DropChannel { .. } => "drop_vchannel",
@@ -138,7 +140,8 @@ impl SegmentCommand {
 
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         match self {
-            SegmentCommand::Alloc(command) => command.apply(ctx),
+            SegmentCommand::Alloc(command) => command.apply(ctx, &AllocDetails::default()),
+            SegmentCommand::AllocWithDetails(command, details) => command.apply(ctx, details),
             SegmentCommand::Save(command) => command.apply(ctx),
             SegmentCommand::Checkpoints(command) => command.apply(ctx),
             SegmentCommand::DropChannel { vchannel } => channel::drop_channel(ctx, vchannel),
@@ -156,7 +159,8 @@ impl SegmentCommand {
 impl fmt::Display for SegmentCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SegmentCommand::Alloc(AllocSegment { segment_id, vchannel, .. }) => {
+            SegmentCommand::Alloc(AllocSegment { segment_id, vchannel, .. })
+            | SegmentCommand::AllocWithDetails(AllocSegment { segment_id, vchannel, .. }, _) => {
                 write!(f, "alloc segment id={segment_id} vchannel={}", vchannel.escape_debug())
             }
             SegmentCommand::Save(save) => {

@@ -47,6 +47,6 @@ pub(in crate::state) fn revive(
         ..old
     };
     rows::write(ctx.txn, &row)?;
-    format::reported(ctx, &row);
+    format::reported(ctx, &row)?;
     Ok(())
 }

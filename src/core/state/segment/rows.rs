@@ -90,7 +90,7 @@ pub(super) fn save_encoded(
     row.files_revision = ctx.index;
     ENCODED_FILES.put(ctx.txn, &row.id, files);
     write(ctx.txn, &row)?;
-    format::reported(ctx, &row);
+    format::reported(ctx, &row)?;
     changed(ctx, &row);
     Ok(row)
 }

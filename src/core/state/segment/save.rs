@@ -92,7 +92,11 @@ impl SaveSegment {
     }
 
     fn save(&self, ctx: &mut CommandContext<'_, '_>, row: store::Segment, is_l0: bool) -> Result<(), Refusal> {
-        let files = self.files.applied(rows::encoded_files(ctx.txn, row.id)?)?;
+        let mut files = self.files.applied(rows::encoded_files(ctx.txn, row.id)?)?;
+        // Older members do not know the field, and all must store the same.
+        if ctx.apply_version < format::SINCE {
+            files.forget_formats();
+        }
         let mut row = rows::with_totals(row, &files)?;
         let state = row.state;
         row.storage_version = self.storage_version;
@@ -103,7 +107,8 @@ impl SaveSegment {
             row.manifest_path.clone_from(&self.manifest_path);
         }
         // A manifest may name rows that no log counts.
-        let may_have_rows = ctx.apply_version >= format::SINCE && row.is_v3() && !row.manifest_path.is_empty();
+        let may_have_rows =
+            ctx.apply_version >= format::SINCE && row.is_v3() && format::names_files(&row.manifest_path);
         if self.dropped || (self.flushed && !is_l0 && row.rows == 0 && !may_have_rows) {
             rows::mark_dropped(&mut row, ctx.now_ms);
         } else if self.flushed && row.state() != SegmentState::Dropped {

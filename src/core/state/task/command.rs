@@ -12,6 +12,7 @@ use super::rules::TaskRules;
 use super::{needs, queue, starts};
 use crate::state::context::{CommandContext, Outcome};
 use crate::state::reply::Reply;
+use crate::state::worker::{Feature, begin_use};
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,8 @@ pub enum TaskCommand {
     },
     EndClustering(EndClustering),
     Configure(TaskRules),
+    /// Ends the way back to Milvus 2.6, before a node builds an index in a version that 2.6 cannot read.
+    UseNewIndexVersion,
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -108,6 +111,7 @@ impl TaskCommand {
             TaskCommand::Statistics { .. } => "order_statistics",
             TaskCommand::EndClustering(_) => "end_clustering",
             TaskCommand::Configure(_) => "configure_tasks",
+            TaskCommand::UseNewIndexVersion => "use_new_index_version",
         }
     }
 
@@ -124,6 +128,7 @@ impl TaskCommand {
             TaskCommand::Statistics { segments } => needs::order_statistics(ctx, segments),
             TaskCommand::EndClustering(command) => command.apply(ctx),
             TaskCommand::Configure(rules) => rules.apply(ctx),
+            TaskCommand::UseNewIndexVersion => begin_use(ctx, Feature::NewIndexVersion).map(|()| TaskReply::Done),
         }
         .map(Reply::Task)
     }
@@ -154,6 +159,7 @@ impl fmt::Display for TaskCommand {
                 write!(f, "end clustering {version} {} partition={partition_id}", vchannel.escape_debug())
             }
             TaskCommand::Configure(rules) => write!(f, "configure tasks {rules:?}"),
+            TaskCommand::UseNewIndexVersion => write!(f, "use a new index version"),
         }
     }
 }

@@ -54,6 +54,7 @@ pub(super) fn merged(
         dml_position: ends.max_by_key(|position| position.timestamp),
         created_by_compaction: true,
         compaction_from: task.inputs.clone(),
+        schema_version: inputs.iter().map(|row| row.schema_version).min().unwrap_or(0),
         last_expire_ts: task.given_ms << LOGICAL_BITS,
         ..store::Segment::default()
     };

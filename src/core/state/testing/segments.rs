@@ -27,6 +27,7 @@ pub fn flushed(id: i64, collection: &store::Collection, rows: i64) -> (store::Se
         field_id,
         binlogs: vec![log(log_id)],
         child_fields: child_fields.to_vec(),
+        format: String::new(),
     };
     let files = store::SegmentFiles {
         binlogs: vec![group(0, &[100, 0, 1], 1001), group(101, &[101], 1002)],

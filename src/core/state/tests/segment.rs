@@ -159,6 +159,7 @@ fn files(saves: i64, merged: bool) -> store::SegmentFiles {
         field_id,
         binlogs: (1..=saves).map(|save| log(field_id * 100 + save)).collect(),
         child_fields: vec![field_id],
+        format: String::new(),
     };
     let mut statistics = group(100);
     statistics.binlogs.extend(merged.then(|| log(1)));

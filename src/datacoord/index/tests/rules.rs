@@ -12,7 +12,7 @@ fn index(settings: &Index, dim: &str, index_type: &str, params: &str) -> Result<
     let mut schema = schema();
     schema.fields[1].type_params = pairs(&[("dim", dim)]);
     let extra = pairs(&[("index_type", index_type), ("metric_type", "L2"), ("params", params)]);
-    complete(settings, &schema, &schema.fields[1], "float", &extra)
+    complete(settings, &schema, &schema.fields[1], "float", &extra, false)
 }
 
 fn build_params(given: &[(&str, &str)]) -> BuildParams {
@@ -113,7 +113,7 @@ fn settings_choose_the_automatic_index() {
     settings.auto_scalar.int = "INVERTED".into();
     assert_eq!(index_problems(&settings), []);
     let schema = schema();
-    let chosen = |field| complete(&settings, &schema, named_field(&schema, field).unwrap(), field, &[]).unwrap();
+    let chosen = |field| complete(&settings, &schema, named_field(&schema, field).unwrap(), field, &[], false).unwrap();
     assert_eq!(built(&chosen("float")), [("index_type", "IVF_FLAT"), ("metric_type", "COSINE")]);
     assert_eq!(built(&chosen("count")), [("index_type", "INVERTED")]);
 }

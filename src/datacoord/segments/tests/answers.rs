@@ -182,3 +182,26 @@ async fn a_segment_of_storage_v3_is_accepted_and_reported() {
     cluster.service().save_binlog_paths(asked(SaveBinlogPathsRequest { dropped: true, ..save })).await.unwrap();
     assert_eq!(reasons().await, [""; 0]);
 }
+
+#[tokio::test]
+async fn a_growing_segment_keeps_what_a_node_of_3_0_needs_to_take_it_over() {
+    let cluster = Cluster::new().await;
+    let request = data::AllocSegmentRequest {
+        collection_id: cluster.collection.id,
+        partition_id: cluster.partition,
+        segment_id: SEGMENT,
+        vchannel: cluster.vchannel(),
+        storage_version: 3,
+        is_created_by_streaming: true,
+        schema_version: 7,
+    };
+    let begun = cluster.service().alloc_segment(asked(request)).await.unwrap().into_inner().segment_info.unwrap();
+    let folder = format!("insert_log/{}/{}/{SEGMENT}\"}}", cluster.collection.id, cluster.partition);
+    assert!(begun.manifest_path.starts_with(r#"{"ver":0,"base_path":""#) && begun.manifest_path.ends_with(&folder));
+    let mut save = SaveBinlogPathsRequest { storage_version: 3, flushed: false, ..cluster.flushed() };
+    save.field2_binlog_paths.iter_mut().for_each(|group| group.format = "parquet".into());
+    assert_eq!(cluster.service().save_binlog_paths(asked(save)).await.unwrap().into_inner().code, 0);
+    let saved = cluster.infos(false).await.infos.remove(0);
+    assert_eq!((saved.schema_version, &saved.manifest_path), (7, &begun.manifest_path));
+    assert!(!saved.binlogs.is_empty() && saved.binlogs.iter().all(|group| group.format == "parquet"));
+}

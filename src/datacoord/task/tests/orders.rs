@@ -17,7 +17,7 @@ const TIME: u64 = 471220452957618195;
 
 fn group(field_id: i64, child_fields: &[i64], rows: i64, log_id: i64) -> FieldBinlog {
     let log = Binlog { entries_num: rows, timestamp_from: TIME, timestamp_to: TIME, log_id, ..Binlog::default() };
-    FieldBinlog { field_id, binlogs: vec![log], child_fields: child_fields.to_vec() }
+    FieldBinlog { field_id, binlogs: vec![log], child_fields: child_fields.to_vec(), format: String::new() }
 }
 
 fn pair(key: &str, value: &str) -> KeyValuePair {
@@ -59,6 +59,7 @@ fn subject(rows: i64) -> Subject {
                 field_id: 100,
                 binlogs: [969, 1].map(|log_id| group(100, &[], rows, log_id).binlogs.remove(0)).to_vec(),
                 child_fields: vec![],
+                format: String::new(),
             }],
             ..store::SegmentFiles::default()
         },
@@ -68,6 +69,7 @@ fn subject(rows: i64) -> Subject {
         properties: vec![property("timezone", "UTC")],
         index: Some(index),
         versions: Versions { vector: 8, scalar: 3, non_encoding: true },
+        node_is_3: false,
         now_ms: 1_797_563_374_500,
         full_bytes: 1 << 30,
         config: Default::default(),
@@ -189,4 +191,17 @@ fn requests_contain_the_settings() {
     assert!(params.contains(&pair("index_type", "HNSW_SQ")) && params.contains(&pair("sq_type", "SQ6")), "{params:?}");
     subject.properties.push(store::Property { key: "collection.ttl.seconds".into(), value: "0".into() });
     assert_eq!(sort::plan(&subject, &task, 1, &storage()).collection_ttl, 0);
+}
+
+#[test]
+fn no_node_gets_a_segment_whose_deletes_it_would_skip() {
+    let harm = |storage_version, has_deletes: bool, node_is_3, kind| {
+        let mut subject = Subject { node_is_3, ..subject(2000) };
+        (subject.segment.storage_version, subject.segment.manifest_path) = (storage_version, "manifest".into());
+        subject.files.deltalogs = Vec::from_iter(has_deletes.then(|| group(0, &[], 1, 5)));
+        crate::task::guard::harm(&subject, kind).is_some()
+    };
+    assert!(!harm(3, false, true, TaskKind::Sort) && harm(3, false, false, TaskKind::Sort));
+    assert!(!harm(2, true, false, TaskKind::Sort) && harm(2, true, true, TaskKind::Sort));
+    assert!(!harm(2, false, false, TaskKind::L0Compaction) && harm(2, false, true, TaskKind::L0Compaction));
 }

@@ -321,6 +321,23 @@ async fn the_next_leader_invalidates_everything_including_dropped_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_of_3_0_forgets_the_shard_leaders_of_all_loaded_collections() {
+    let nodes = without_quotas().await;
+    let mut client = nodes[0].milvus().await;
+    let mut ids = Vec::new();
+    for name in ["first", "second"] {
+        done(client.create_collection(new_collection(name))).await;
+        done(client.create_index(super::client_calls::create_index(name, "vector", "", &[]))).await;
+        done(client.load_collection(super::client_calls::load(name))).await;
+        ids.push(client.describe_collection(describe(name)).await.unwrap().into_inner().collection_id);
+    }
+    let (told, address) = serving().await;
+    LeaseClient::new(dial(&nodes[0].client).await).lease_grant(LeaseGrantRequest { id: 31, ttl: 600 }).await.unwrap();
+    put(&nodes[0], "proxy-31", &session("proxy", 31, &address).replace("2.6.18", "3.0.0"), 31).await;
+    told.hears(&format!("leaders {ids:?}")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_leased_sessions_of_our_own_proxies_count() {
     let nodes = without_quotas().await;
     let (told, address) = serving().await;

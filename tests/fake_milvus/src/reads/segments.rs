@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 
 use super::indexes::Indexes;
 use super::{Refusal, code};
+use crate::engine;
 use crate::store::{Row, Store, committed};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
@@ -36,6 +37,11 @@ impl Segments {
             return Err(Refusal(code::OTHER, "load scope 2 is no longer supported".to_owned()));
         }
         let schema = request.schema.as_ref().ok_or_else(|| Refusal(code::OTHER, "no schema".to_owned()))?;
+        for index in info.index_infos.iter().filter(|index| !index.index_file_paths.is_empty()) {
+            let (vector_version, scalar_version) = (index.current_index_version, index.current_scalar_index_version);
+            let fault = engine::Index { params: &index.index_params, vector_version, scalar_version }.fault(is_3);
+            fault.map_or(Ok(()), |fault| Err(Refusal(code::ENGINE, fault)))?;
+        }
         let mut by_id = self.by_id.lock();
         if let Some(loaded) = by_id.get_mut(&info.segment_id) {
             match request.load_scope() {

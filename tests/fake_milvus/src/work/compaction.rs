@@ -8,6 +8,7 @@ use serde_json::json;
 use super::statistics;
 use crate::expiry::Expiry;
 use crate::fields::Fields;
+use crate::manifest;
 use crate::store::{Row, Store, committed};
 use roost_core::objects::files::{Kind, Place, with_paths};
 use roost_core::pb::data::{
@@ -133,8 +134,13 @@ impl Task<'_> {
             if input.level() == SegmentLevel::L0 {
                 return Err(format!("segment {} has no rows", input.segment_id));
             }
+            if !manifest::exists(self.store, &input.manifest) {
+                return Err(format!("segment {} has lost its manifest", input.segment_id));
+            }
+            // With a manifest, a node reads only the deletes that it names.
+            let deltalogs = if input.manifest.is_empty() { input.deltalogs.as_slice() } else { &[] };
             let mut deleted = BTreeMap::new();
-            for row in self.read(Kind::Deltas, input, &input.deltalogs)? {
+            for row in self.read(Kind::Deltas, input, deltalogs)? {
                 let last = deleted.entry(row.key).or_insert(row.time_tick);
                 *last = row.time_tick.max(*last);
             }

@@ -207,6 +207,7 @@ fn files(rows: i64, attempt: i64) -> store::SegmentFiles {
         field_id,
         binlogs: vec![log(attempt * 1000 + field_id)],
         child_fields: child_fields.to_vec(),
+        format: String::new(),
     };
     let binlogs = vec![group(0, &[100, 0, 1]), group(101, &[101])];
     store::SegmentFiles { binlogs, ..store::SegmentFiles::default() }

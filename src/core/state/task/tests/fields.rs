@@ -66,7 +66,7 @@ fn such_a_build_of_an_older_version_ends_without_a_node() {
 /// Whether a segment with one log of the field gets an index.
 fn is_built(field: FieldSchema, metric: &str, log: Binlog) -> bool {
     let segment = store::Segment { rows: log.entries_num, ..store::Segment::default() };
-    let group = FieldBinlog { field_id: 2, child_fields: vec![ADDED], binlogs: vec![log] };
+    let group = FieldBinlog { field_id: 2, child_fields: vec![ADDED], binlogs: vec![log], format: String::new() };
     let files = store::SegmentFiles { binlogs: vec![group], ..store::SegmentFiles::default() };
     let schema = CollectionSchema { fields: vec![field], ..CollectionSchema::default() };
     let index_params = vec![store::Property { key: "metric_type".into(), value: metric.into() }];

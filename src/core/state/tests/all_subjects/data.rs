@@ -26,7 +26,7 @@ fn position(dice: &Dice<'_>) -> Position {
 fn group(dice: &Dice<'_>, field_id: i64, rows: i64) -> FieldBinlog {
     let (timestamp_from, timestamp_to, log_id) = (TS, dice.ts, dice.ts.cast_signed());
     let log = Binlog { entries_num: rows, timestamp_from, timestamp_to, log_size: 9, log_id, ..Binlog::default() };
-    FieldBinlog { field_id, binlogs: vec![log], child_fields: vec![field_id] }
+    FieldBinlog { field_id, binlogs: vec![log], child_fields: vec![field_id], format: String::new() }
 }
 
 fn rows(dice: &Dice<'_>, rows: i64) -> store::SegmentFiles {
@@ -77,14 +77,20 @@ pub fn segments(dice: &mut Dice<'_>) -> Option<Command> {
     Some(Command::Segment(match dice.below(40) {
         0..=8 => {
             let created_by_streaming = true;
-            SegmentCommand::Alloc(AllocSegment {
+            let alloc = AllocSegment {
                 segment_id,
                 collection_id,
                 partition_id,
                 vchannel,
                 storage_version,
                 created_by_streaming,
-            })
+            };
+            let details = crate::state::segment::AllocDetails { schema_version: 1, manifest_path: String::new() };
+            if storage_version == 3 {
+                SegmentCommand::AllocWithDetails(alloc, details)
+            } else {
+                SegmentCommand::Alloc(alloc)
+            }
         }
         9..=22 => {
             let (row, count) = (segment(dice, SegmentState::Growing)?, dice.pick(&[0, 7, ROWS, ROWS, ROWS])?);

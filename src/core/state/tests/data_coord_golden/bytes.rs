@@ -15,6 +15,7 @@ pub const SEGMENT_ENTRIES: &[(&str, &str)] = &[
     ("set_segment_state", "011404010204"),
     ("sweep_partition", "0114050204"),
     ("sweep_vchannel", "0114060176"),
+    ("alloc_segment", "011407020406017608010a016d"),
 ];
 
 pub const TASK_ENTRIES: &[(&str, &str)] = &[
@@ -29,6 +30,7 @@ pub const TASK_ENTRIES: &[(&str, &str)] = &[
     ("order_statistics", "0115080102"),
     ("end_clustering", "0115090176020401"),
     ("configure_tasks", "01150a02030408"),
+    ("use_new_index_version", "01150b"),
 ];
 
 pub const TASK_OUTPUTS: &[(&str, &str)] = &[

@@ -33,15 +33,16 @@ fn save(flags: [bool; 3]) -> SegmentCommand {
 }
 
 pub fn of_segments() -> Vec<SegmentCommand> {
+    let alloc = AllocSegment {
+        segment_id: 1,
+        collection_id: 2,
+        partition_id: 3,
+        vchannel: "v".into(),
+        storage_version: 4,
+        created_by_streaming: true,
+    };
     vec![
-        SegmentCommand::Alloc(AllocSegment {
-            segment_id: 1,
-            collection_id: 2,
-            partition_id: 3,
-            vchannel: "v".into(),
-            storage_version: 4,
-            created_by_streaming: true,
-        }),
+        SegmentCommand::Alloc(alloc.clone()),
         save([true, false, false]),
         save([false, true, false]),
         SegmentCommand::Checkpoints(SaveCheckpoints { node: 1, positions: vec![("v".into(), position())] }),
@@ -49,6 +50,10 @@ pub fn of_segments() -> Vec<SegmentCommand> {
         SegmentCommand::SetState(SetState { segments: vec![1], state: 2 }),
         SegmentCommand::SweepPartition { collection_id: 1, partition_id: 2 },
         SegmentCommand::SweepChannel { vchannel: "v".into() },
+        SegmentCommand::AllocWithDetails(
+            alloc,
+            crate::state::segment::AllocDetails { schema_version: 5, manifest_path: "m".into() },
+        ),
     ]
 }
 
@@ -104,6 +109,7 @@ pub fn of_tasks() -> Vec<TaskCommand> {
             import_task_bytes: 2,
             ids_per_value: 4,
         }),
+        TaskCommand::UseNewIndexVersion,
     ]
 }
 

@@ -196,7 +196,12 @@ pub fn files(id: i64, saves: i64) -> store::SegmentFiles {
                 ..Default::default()
             }
         };
-        FieldBinlog { field_id, binlogs: (0..saves).map(file).collect(), child_fields: fields.to_vec() }
+        FieldBinlog {
+            field_id,
+            binlogs: (0..saves).map(file).collect(),
+            child_fields: fields.to_vec(),
+            format: String::new(),
+        }
     };
     store::SegmentFiles {
         binlogs: GROUPS.iter().enumerate().map(|(number, (id, fields))| group(number, *id, fields)).collect(),

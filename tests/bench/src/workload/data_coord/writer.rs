@@ -44,6 +44,7 @@ impl Writer {
             vchannel: home.vchannels[number % home.vchannels.len()].clone(),
             storage_version: 2,
             is_created_by_streaming: true,
+            schema_version: 0,
         };
         self.saves = 0;
         accepted(&self.client.alloc_segment(self.segment.clone()).await?.into_inner().status.unwrap_or_default())

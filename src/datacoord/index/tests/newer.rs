@@ -1,0 +1,60 @@
+//! The requests that Milvus 3.0 answers in another way than 2.6.
+
+use super::*;
+
+fn ask_3(settings: &Index, field: &str, extra: &[(&str, &str)]) -> Result<IndexSpec, Rejection> {
+    let schema = schema();
+    complete(settings, &schema, named_field(&schema, field)?, field, &pairs(extra), true)
+}
+
+fn value<'s>(wanted: &'s IndexSpec, key: &str) -> &'s str {
+    built(wanted).into_iter().find(|(known, _)| *known == key).unwrap().1
+}
+
+const SPARSE: [(&str, &str); 2] = [("index_type", "SPARSE_INVERTED_INDEX"), ("metric_type", "IP")];
+
+#[test]
+fn new_kinds_are_valid_only_for_3_0() {
+    let requests: [(&str, &[(&str, &str)]); 6] = [
+        ("float", &[("index_type", "FAISS"), ("metric_type", "L2"), ("faiss_index_name", "IVF8,Flat")]),
+        ("half", &[("index_type", "IVF_RABITQ_FASTSCAN"), ("metric_type", "IP")]),
+        ("sparse", &[SPARSE[0], SPARSE[1], ("inverted_index_algo", "BLOCK_MAX_WAND")]),
+        ("doc", &[("index_type", "STL_SORT"), ("json_cast_type", "double")]),
+        ("doc", &[("index_type", "BITMAP"), ("json_cast_type", "BOOL")]),
+        ("scores", &[]),
+    ];
+    for (field, extra) in requests {
+        assert!(ask(field, extra).is_err(), "{field} {extra:?}");
+        ask_3(&Index::default(), field, extra).unwrap();
+    }
+    assert_eq!(value(&ask_3(&Index::default(), "scores", &[]).unwrap(), "metric_type"), "BM25");
+}
+
+#[test]
+fn their_parameters_are_checked() {
+    let long = "x".repeat(100 << 10);
+    let requests: [(&str, &[(&str, &str)], &str); 7] = [
+        ("float", &[("index_type", "FAISS"), ("metric_type", "L2")], "faiss_index_name"),
+        ("float", &[("index_type", "SVS_VAMANA"), ("metric_type", "L2")], "invalid index type"),
+        ("float", &[("index_type", "IVF_RABITQ"), ("metric_type", "L2"), ("rbq_bits", "10")], "rbq_bits"),
+        ("float", &[("index_type", "FLAT"), ("note", &long)], "size exceeds limit"),
+        ("sparse", &[SPARSE[0], SPARSE[1], ("quant_type", "u16")], "must be 'fp16' or 'fp32'"),
+        ("doc", &[("index_type", "BITMAP"), ("json_cast_type", "DOUBLE")], "not supported for BITMAP"),
+        ("lists", &[("index_type", "HNSW"), ("metric_type", "MAX_SIM_HAMMING")], "float element type"),
+    ];
+    for (field, extra, fault) in requests {
+        let reason = ask_3(&Index::default(), field, extra).unwrap_err().reason();
+        assert!(reason.contains(fault), "{fault}: {reason}");
+    }
+    let with_svs = Index { svs: true, ..Index::default() };
+    ask_3(&with_svs, "float", &[("index_type", "SVS_VAMANA"), ("metric_type", "L2")]).unwrap();
+}
+
+#[test]
+fn a_hybrid_index_is_chosen_only_for_the_json_values_that_it_can_hold() {
+    let mut settings = Index::default();
+    settings.auto_scalar.json = "HYBRID".into();
+    for (cast, chosen) in [("VARCHAR", "HYBRID"), ("JSON", "INVERTED"), ("ARRAY_DOUBLE", "INVERTED")] {
+        assert_eq!(value(&ask_3(&settings, "doc", &[("json_cast_type", cast)]).unwrap(), "index_type"), chosen);
+    }
+}
