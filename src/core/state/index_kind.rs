@@ -3,7 +3,7 @@
 use super::context::{CommandContext, Refusal};
 use super::param_key::INDEX_TYPE;
 use super::worker::{self, Feature};
-use crate::pb::schema::{DataType, FieldSchema};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 
 const NEW_TYPES: [&str; 6] =
@@ -23,6 +23,11 @@ pub(super) fn begin_use(
         worker::begin_use(ctx, Feature::NewIndexKind)?;
     }
     Ok(())
+}
+
+/// Whether an index that Milvus 3.0 has built needs nodes of that version.
+pub fn needs_3(schema: &CollectionSchema, index: &store::Index) -> bool {
+    super::schema::field(schema, index.field_id).is_some_and(|field| is_new(field, index)) || has_new_parameter(index)
 }
 
 fn is_new(field: &FieldSchema, index: &store::Index) -> bool {

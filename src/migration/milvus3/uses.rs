@@ -9,7 +9,7 @@ use roost_core::state::param_key::MAX_FIELD_ID;
 use roost_core::state::quarantine::WOODPECKER;
 use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
-use roost_core::state::{features_of_properties, features_of_schema, pairs};
+use roost_core::state::{features_of_properties, features_of_schema, index_kind, pairs};
 
 use crate::catalogue::{Catalogue, Known};
 use crate::data::{has_two_phases, path};
@@ -51,6 +51,7 @@ fn of_collection(known: &Known) -> Result<Vec<Feature>> {
     let signs = [
         (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
         (Feature::FileResourcesInSchema, !schema.file_resource_ids.is_empty()),
+        (Feature::NewIndexKind, known.indexes.values().any(|index| index_kind::needs_3(&schema, index))),
     ];
     let mut used = features_of_schema(&schema);
     used.extend(features_of_properties(&pairs(&known.row.properties)));
