@@ -126,7 +126,7 @@ def test_what_cannot_be_dropped(client: MilvusClient, refused: Refused, name: st
         "shelf": "cannot drop partition key field: shelf",
         "year": "cannot drop clustering key field: year",
         "until": "referenced by collection property ttl_field, drop the property first",
-        "language": "multi analyzer dependent field language not exist",
+        "language": 'multi analyzer dependent field "language" not exist',
         "text": "field is referenced by function bm25 as input",
         "scores": "field is referenced by function bm25 as output",
         "number": "cannot drop sub-field of struct array field: pages.number",

@@ -134,7 +134,7 @@ fn check_unused(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> 
         .filter(|pair| pair.key == MULTI_ANALYZER_PARAMS)
         .filter_map(|pair| serde_json::from_str::<Value>(&pair.value).ok());
     if choices.any(|choice| choice.get("by_field").and_then(Value::as_str) == Some(name)) {
-        let detail = format!("multi analyzer dependent field {name} not exist in collection {}", schema.name);
+        let detail = format!("multi analyzer dependent field {name:?} not exist in collection {}", schema.name);
         return Err(Rejection::invalid(detail));
     }
     Ok(())
