@@ -11,11 +11,11 @@ use crate::pb::store::{self, PChannelState};
 use crate::state::channel::{self, ChannelNames, PCHANNELS};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::journal;
 use crate::state::limits::{
     MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED, PCHANNEL_TERMS_KEPT, scaled,
 };
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
+use crate::state::{journal, quarantine, worker};
 
 /// The term of a pchannel that was never assigned.
 pub const FIRST_TERM: i64 = 1;
@@ -197,6 +197,12 @@ fn still_there(read: &dyn Read, histories: Vec<store::PChannelTerm>) -> io::Resu
 }
 
 pub(super) fn done(ctx: &mut CommandContext<'_, '_>, taken: &[(String, i64)]) -> Answer {
+    // The first node that opens a log chooses where Woodpecker keeps its keys.
+    if let Some(root) = worker::root(ctx.txn)?
+        && quarantine::has_logs_below(ctx.txn, &root)?
+    {
+        worker::record_use(ctx, worker::Feature::LogBelowRootPath)?;
+    }
     mark(ctx, taken, PChannelState::Assigning, |txn, now_ms, row| {
         row.set_state(PChannelState::Assigned);
         row.histories.clear();

@@ -88,3 +88,14 @@ fn entries_of_released_versions_know_no_features() {
     assert_eq!(begin(&mut world, Feature::EntityTtl), Ok(()));
     assert_eq!(world.rows(), before);
 }
+
+#[test]
+fn a_log_that_began_below_the_root_path_ends_the_way_back() {
+    for (key, has_ended) in [("woodpecker/instance", false), ("by-dev/woodpecker/instance", true)] {
+        let mut world = cluster(&[(WorkerRole::StreamingNode, NEW)]);
+        let put = api::PutRequest { key: key.into(), ..Default::default() };
+        world.run(Command::Keyspace(crate::state::tests::keyspace::support::put_command(&put)));
+        world.run(Command::PChannel(PChannelCommand::AssignDone { taken: Vec::new() }));
+        assert_eq!(worker::has_way_back_ended(&world.tables).unwrap(), has_ended, "{key}");
+    }
+}
