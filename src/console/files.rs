@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/nodes.js",
     "pages/overview.js",
     "pages/settings.js",
+    "pages/snapshots.js",
     "pages/storage.js",
     "pages/tasks.js",
     "route.js",

@@ -22,8 +22,9 @@ const ELSEWHERE: [(&str, &str); 6] = [
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
 /// Messages of `roost.data.v1` that roostctl prints as they are, and their fields that are null if they are 0 or empty.
-const PRINTED_DATA: [(&str, &[&str]); 19] = [
+const PRINTED_DATA: [(&str, &[&str]); 24] = [
     ("Cause", &[]),
+    ("CollectionSnapshot", &["protected_until_ms"]),
     ("Compaction", &["kind", "partition_id", "vchannel", "node", "request", "started_ms"]),
     ("FileResource", &[]),
     ("GarbagePause", &["collection_id"]),
@@ -32,15 +33,19 @@ const PRINTED_DATA: [(&str, &[&str]); 19] = [
     ("ImportJob", &["database", "reason", "ended_ms"]),
     ("Index", &["reason"]),
     ("IndexCause", &[]),
+    ("ListCollectionSnapshotsResponse", &["next"]),
     ("ListCompactionsResponse", &["next"]),
     ("ListGarbageRunsResponse", &["held"]),
     ("ListImportJobsResponse", &["next"]),
     ("ListIndexesResponse", &["next"]),
     ("ListResourcesResponse", &[]),
+    ("ListRestoreJobsResponse", &["next"]),
     ("ListSegmentsResponse", &["next"]),
+    ("RestoreJob", &["reason", "ended_ms"]),
     ("RunCompactionResponse", &[]),
     ("Segment", &["dropped_ms"]),
     ("SegmentIndex", &["name", "reason"]),
+    ("SnapshotPin", &["expires_ms"]),
     ("Task", &["node"]),
 ];
 

@@ -19,6 +19,7 @@ mod cluster_recover;
 mod collection;
 mod collection_create;
 mod collection_report;
+mod collection_snapshot;
 mod compaction;
 mod config;
 mod confirm;
@@ -152,7 +153,7 @@ enum Noun {
     /// Write, list, verify and restore the backups at backup.url
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Save, restore and check snapshots
+    /// Save, restore and check snapshots of the whole state
     #[command(subcommand)]
     Snapshot(snapshot::Command),
     /// Get or decode timestamps
@@ -176,6 +177,9 @@ enum Noun {
     /// Manage collections
     #[command(subcommand)]
     Collection(collection::Command),
+    /// Manage snapshots of collections, and restore them
+    #[command(subcommand)]
+    CollectionSnapshot(collection_snapshot::Command),
     /// Manage partitions
     #[command(subcommand)]
     Partition(partition::Command),
@@ -323,6 +327,7 @@ async fn dispatch(context: Context, noun: Noun) -> Result<(), Failure> {
         Noun::Alarm(command) => alarm::run(&context, command).await,
         Noun::Db(command) => db::run(&context, command).await,
         Noun::Collection(command) => collection::run(&context, command).await,
+        Noun::CollectionSnapshot(command) => collection_snapshot::run(&context, command).await,
         Noun::Partition(command) => partition::run(&context, command).await,
         Noun::Alias(command) => alias::run(&context, command).await,
         Noun::Segment(command) => segment::run(&context, command).await,

@@ -11,10 +11,13 @@ use roost_core::pb::inventory::{CollectionStorage, ListStorageRequest, ListStora
 
 const LIST_JSON: &str = "\
 JSON: {\"counted_ms\": null while a new leader counts, \"matched\": count, \"total\": {\"collections\", \"rows\",
-  \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\"}, \"collections\": [{\"database\", \"collection\",
-  \"id\", \"dropped\", \"load_percent\": or null, \"rows\", \"segments\", \"data_bytes\", \"index_bytes\",
-  \"garbage_bytes\", \"garbage_due_ms\": or null, \"garbage_waits_for\": or null}]}";
-const HEADER: [&str; 9] = ["DATABASE", "COLLECTION", "LOADED", "ROWS", "SEGMENTS", "DATA", "INDEXES", "GARBAGE", "DUE"];
+  \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"snapshot_bytes\"},
+  \"collections\": [{\"database\", \"collection\", \"id\", \"dropped\", \"load_percent\": or null, \"rows\",
+  \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"garbage_due_ms\": or null,
+  \"garbage_waits_for\": or null, \"snapshot_bytes\"}]}
+The bytes of snapshots are those of dropped segments and indexes that stay only for them.";
+const HEADER: [&str; 10] =
+    ["DATABASE", "COLLECTION", "LOADED", "ROWS", "SEGMENTS", "DATA", "INDEXES", "SNAPSHOTS", "GARBAGE", "DUE"];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -55,7 +58,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     context.output.print(&rpc.await?)
 }
 
-fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB", "PiB"].into_iter().zip(1..);
     let scaled = units.map(|(unit, power)| (bytes as f64 / 1024_f64.powi(power), unit));
     let largest = scaled.take_while(|(amount, _)| *amount >= 1.0).last();
@@ -73,6 +76,7 @@ fn row(line: &CollectionStorage) -> Vec<String> {
         line.segments.to_string(),
         size(line.data_bytes),
         size(line.index_bytes),
+        size(line.snapshot_bytes),
         size(line.garbage_bytes),
         or_dash(waits.or(line.garbage_due_ms.map(time))),
     ]
@@ -89,6 +93,8 @@ impl Report for ListStorageResponse {
                 "{shown} of {matched} shown; in all {rows} rows, {data} data, {indexes} indexes, {garbage} garbage"
             ),
         ];
+        let held = (total.snapshot_bytes > 0).then(|| size(total.snapshot_bytes));
+        lines.extend(held.map(|held| format!("{held} stay for snapshots; see `roostctl collection-snapshot list`")));
         lines.extend(self.counted_ms.is_none().then(|| "the leader is still counting indexes and garbage".to_owned()));
         lines.join("\n")
     }

@@ -10,12 +10,14 @@
 //! - `file_resources`: the files that analyzers read;
 //! - `restored`: prepares Milvus' logs after a restore;
 //! - `undrop`: dropped collections that can be brought back;
+//! - `collection_snapshot`: snapshots of collections, and their restores;
 //! - `backup`: backups of the whole state, whose files garbage collection keeps;
 //! - `operator`: the operators' API; `finding`: what its checks find; `pages`: Milvus' web pages;
 //! - `usage`: counts for metrics and operators.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod backup;
+mod collection_snapshot;
 mod compaction;
 mod data_nodes;
 mod file_resources;
@@ -43,6 +45,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use roost_core::admin::operations::Operations;
+use roost_core::client::data::collection_snapshots_server::CollectionSnapshotsServer;
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::GuardedClock;
@@ -62,8 +65,8 @@ use gc::StoreProbe;
 pub use gc::{StoreFault, is_orphan};
 pub use index::{builds, definition, index_problems};
 use loops::Loops;
-use operator::OperatorService;
 pub use operator::task_name;
+use operator::{OperatorService, SnapshotService};
 use restored::QuarantineTask;
 pub use restored::RestoreFinding;
 
@@ -116,13 +119,14 @@ impl DataCoord {
 
 impl Component for DataCoord {
     fn methods(&self) -> &'static [MethodTable] {
-        &[DataCoord::METHODS, OperatorService::METHODS]
+        &[DataCoord::METHODS, OperatorService::METHODS, SnapshotService::METHODS]
     }
 
     fn add_to(&self, routes: Routes) -> Routes {
         routes
             .add_service(limited!(DataCoordServer<_>, self.clone()))
             .add_service(limited!(DataServer<_>, OperatorService(self.clone())))
+            .add_service(limited!(CollectionSnapshotsServer<_>, SnapshotService(self.clone())))
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {

@@ -1,5 +1,5 @@
-//! The leader's loops for data nodes, tasks, compactions, imports and garbage collection. Each is a leader task of its
-//! own, so a panic in one does not restart the others.
+//! The leader's loops for data nodes, tasks, compactions, imports, garbage collection and snapshots. Each is a leader
+//! task of its own, so a panic in one does not restart the others.
 
 use std::sync::{Arc, Weak};
 
@@ -10,7 +10,7 @@ use roost_core::nodes::milvus_channel::MilvusCluster;
 
 use crate::data_nodes::DataNodes;
 use crate::shared::Shared;
-use crate::{compaction, gc, import, task};
+use crate::{collection_snapshot, compaction, gc, import, task};
 
 /// The settings and metrics of the loops.
 pub(crate) struct Loops {
@@ -28,7 +28,8 @@ impl Loops {
     }
 
     pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
-        let kinds = [Kind::DataNodes, Kind::Tasks, Kind::Compaction, Kind::Import, Kind::GarbageCollection];
+        let kinds =
+            [Kind::DataNodes, Kind::Tasks, Kind::Compaction, Kind::Import, Kind::GarbageCollection, Kind::Snapshots];
         kinds.map(|kind| Arc::new(Loop { all: self.clone(), kind }) as Arc<dyn LeaderTask>).to_vec()
     }
 
@@ -56,6 +57,7 @@ enum Kind {
     Compaction,
     Import,
     GarbageCollection,
+    Snapshots,
 }
 
 struct Loop {
@@ -72,6 +74,7 @@ impl LeaderTask for Loop {
             Kind::Compaction => "compaction",
             Kind::Import => "import",
             Kind::GarbageCollection => "garbage collection",
+            Kind::Snapshots => "collection snapshots",
         }
     }
 
@@ -83,6 +86,7 @@ impl LeaderTask for Loop {
             Kind::Compaction => compaction::run(&shared, self.all.rounds.clone()).await,
             Kind::Import => import::run(&shared).await,
             Kind::GarbageCollection => gc::run(&shared).await,
+            Kind::Snapshots => collection_snapshot::run(&shared).await,
         }
     }
 }

@@ -57,6 +57,15 @@ impl DataCoord {
             Row::log("GcConfirm").unaudited(),
             Row::log("ReportDataNodeTtMsgs").unaudited(),
             Row::log("GcControl").operator(),
+            Row::log("CreateSnapshot"),
+            Row::log("DropSnapshot"),
+            Row::log("ListSnapshots").unaudited(),
+            Row::log("DescribeSnapshot").unaudited(),
+            Row::log("RestoreSnapshot"),
+            Row::log("GetRestoreSnapshotState").unaudited(),
+            Row::log("ListRestoreSnapshotJobs").unaudited(),
+            Row::log("PinSnapshotData"),
+            Row::log("UnpinSnapshotData"),
             Row::log("ImportV2"),
             Row::log("GetImportProgress").unaudited(),
             Row::log("ListImports").unaudited(),
@@ -153,6 +162,24 @@ impl data::data_coord_server::DataCoord for DataCoord {
         report_data_node_tt_msgs(data::ReportDataNodeTtMsgsRequest) -> common::Status =
             |_, _| std::future::ready(Ok(()));
         gc_control(data::GcControlRequest) -> common::Status = |this, asked| this.gc_control(asked);
+        create_snapshot(data::CreateSnapshotRequest) -> common::Status =
+            |this, asked| this.create_snapshot_by_id(asked);
+        drop_snapshot(data::DropSnapshotRequest) -> common::Status =
+            |this, asked| this.drop_snapshot_by_id(asked);
+        list_snapshots(data::ListSnapshotsRequest) -> data::ListSnapshotsResponse =
+            |this, asked| this.list_snapshots_by_id(asked);
+        describe_snapshot(data::DescribeSnapshotRequest) -> data::DescribeSnapshotResponse =
+            |this, asked| this.describe_snapshot_by_id(asked);
+        restore_snapshot(data::RestoreSnapshotRequest) -> data::RestoreSnapshotResponse =
+            |this, asked| this.restore_snapshot_by_id(asked);
+        get_restore_snapshot_state(data::GetRestoreSnapshotStateRequest) -> data::GetRestoreSnapshotStateResponse =
+            |this, asked| this.restore_state_by_id(asked);
+        list_restore_snapshot_jobs(data::ListRestoreSnapshotJobsRequest) -> data::ListRestoreSnapshotJobsResponse =
+            |this, asked| this.restore_jobs_by_id(asked);
+        pin_snapshot_data(data::PinSnapshotDataRequest) -> data::PinSnapshotDataResponse =
+            |this, asked| this.pin_snapshot_by_id(asked);
+        unpin_snapshot_data(data::UnpinSnapshotDataRequest) -> common::Status =
+            |this, asked| this.unpin_snapshot_by_id(asked);
         import_v2(internal::ImportRequestInternal) -> internal::ImportResponse =
             |this, asked| this.import(asked);
         get_import_progress(internal::GetImportProgressRequest) -> internal::GetImportProgressResponse =

@@ -48,7 +48,7 @@ use roost_core::pb::milvus::{
     TransferNodeRequest, TransferReplicaRequest, TruncateCollectionRequest, TruncateCollectionResponse,
     UpdateCredentialRequest, UpdateReplicateConfigurationRequest, UpdateResourceGroupsRequest, UpsertRequest,
 };
-use roost_core::pb::{feder, store};
+use roost_core::pb::{feder, milvus, store};
 use roost_core::quota::Gate;
 use roost_core::rpc::handler::{CallContext, handlers};
 use roost_core::schema::Origin;
@@ -332,6 +332,24 @@ impl MilvusService for Gateway {
 
         manual_compaction(ManualCompactionRequest) -> ManualCompactionResponse =
             |this, asked| this.datacoord.compact_named(asked);
+        create_snapshot(milvus::CreateSnapshotRequest) -> common::Status =
+            |this, asked| this.datacoord.create_snapshot_named(asked);
+        drop_snapshot(milvus::DropSnapshotRequest) -> common::Status =
+            |this, asked| this.datacoord.drop_snapshot_named(asked);
+        list_snapshots(milvus::ListSnapshotsRequest) -> milvus::ListSnapshotsResponse =
+            |this, asked| this.datacoord.list_snapshots_named(asked);
+        describe_snapshot(milvus::DescribeSnapshotRequest) -> milvus::DescribeSnapshotResponse =
+            |this, asked| this.datacoord.describe_snapshot_named(asked);
+        restore_snapshot(milvus::RestoreSnapshotRequest) -> milvus::RestoreSnapshotResponse =
+            |this, asked| this.datacoord.restore_snapshot_named(asked);
+        get_restore_snapshot_state(milvus::GetRestoreSnapshotStateRequest) -> milvus::GetRestoreSnapshotStateResponse =
+            |this, asked| this.datacoord.restore_state_named(asked);
+        list_restore_snapshot_jobs(milvus::ListRestoreSnapshotJobsRequest) -> milvus::ListRestoreSnapshotJobsResponse =
+            |this, asked| this.datacoord.restore_jobs_named(asked);
+        pin_snapshot_data(milvus::PinSnapshotDataRequest) -> milvus::PinSnapshotDataResponse =
+            |this, asked| this.datacoord.pin_snapshot_named(asked);
+        unpin_snapshot_data(milvus::UnpinSnapshotDataRequest) -> common::Status =
+            |this, asked| this.datacoord.unpin_snapshot_named(asked);
         get_compaction_state(GetCompactionStateRequest) -> GetCompactionStateResponse =
             |this, asked| this.datacoord.compaction_state(asked);
         get_compaction_state_with_plans(GetCompactionPlansRequest) -> GetCompactionPlansResponse =

@@ -64,8 +64,11 @@ fn matching<'l>(ledger: &'l Ledger, asked: &ListStorageRequest) -> (Vec<Line<'l>
         total.data_bytes = total.data_bytes.saturating_add(live.bytes);
         total.index_bytes = total.index_bytes.saturating_add(index_bytes);
         total.garbage_bytes = total.garbage_bytes.saturating_add(garbage_bytes);
+        total.snapshot_bytes = total.snapshot_bytes.saturating_add(entry.counts.snapshot_bytes);
         let weight = match order {
-            Order::Bytes => live.bytes.saturating_add(index_bytes).saturating_add(garbage_bytes),
+            Order::Bytes => [index_bytes, garbage_bytes, entry.counts.snapshot_bytes]
+                .into_iter()
+                .fold(live.bytes, u64::saturating_add),
             Order::Rows => live.rows,
             Order::Name => 0,
         };
@@ -105,5 +108,6 @@ fn row(view: &View<'_>, settings: &ObjectStorage, keepers: &Keepers, line: &Line
         garbage_bytes: garbage.bytes,
         garbage_due_ms: garbage.due_ms(settings),
         garbage_waits_for: keepers.of(id, &garbage),
+        snapshot_bytes: entry.counts.snapshot_bytes,
     })
 }

@@ -53,6 +53,7 @@ impl Stale {
             | Event::ServingChanged { collection_id } => (&mut self.definitions, collection_id),
             Event::CollectionUndropped { collection_id, .. }
             | Event::IndexDropped { collection_id, .. }
+            | Event::CollectionSnapshotsChanged { collection_id }
             | Event::SegmentsChanged { collection_id }
             | Event::UnsortedSegmentsChanged { collection_id }
             | Event::TasksChanged { collection_id } => (&mut self.segments, collection_id),

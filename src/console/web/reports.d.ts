@@ -39,6 +39,8 @@ interface Reports {
   "channel list": { channels: Channel[] };
   "cluster status": { cluster_id: string; leader: number | null; term: number; nodes: Member[] };
   "collection describe": Collection;
+  "collection-snapshot jobs": Page & { jobs: RestoreJob[] };
+  "collection-snapshot list": Page & { snapshots: CollectionSnapshot[] };
   "config diff": { nodes: number[]; settings: Difference[] };
   "config show": { node: number; settings: Setting[]; ignored: { key: string; reason: string }[] };
   "event list": Change[];
@@ -138,6 +140,7 @@ interface Amounts {
   data_bytes: number;
   index_bytes: number;
   garbage_bytes: number;
+  snapshot_bytes: number;
 }
 interface Stored extends Amounts {
   database: string;
@@ -230,6 +233,28 @@ interface ImportJob {
   collection: string;
   state: string;
   reason: string | null;
+  created_ms: number;
+  ended_ms: number | null;
+}
+interface CollectionSnapshot {
+  name: string;
+  database: string;
+  collection: string;
+  state: string;
+  description: string;
+  created_ms: number;
+  rows: number;
+  bytes: number;
+  pins: { id: Id }[];
+}
+interface RestoreJob {
+  snapshot: string;
+  database: string;
+  collection: string;
+  state: string;
+  reason: string | null;
+  segments: number;
+  copied_segments: number;
   created_ms: number;
   ended_ms: number | null;
 }

@@ -24,7 +24,7 @@ mod grants;
 mod groups;
 pub mod guard;
 mod judge;
-mod names;
+pub mod names;
 mod operator_guard;
 pub mod password;
 pub mod policy;

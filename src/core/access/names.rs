@@ -75,6 +75,10 @@ pub fn role(name: &str) -> Result<(), Rejection> {
     plain("role name", name)
 }
 
+pub fn snapshot(name: &str) -> Result<(), Rejection> {
+    plain("snapshot name", name)
+}
+
 pub fn object_type(name: &str) -> Result<(), Rejection> {
     plain("ObjectType", name)
 }

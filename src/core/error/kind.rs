@@ -209,6 +209,8 @@ pub(super) static IMPORT_FAILED: Kind = Kind::fault(2101, "importing data failed
 pub(super) static QUERY_PLAN: Kind = Kind::input(2201, "query plan failed");
 /// The same error with a more specific one inside, which Milvus shows in place of the base text.
 pub(super) static QUERY_PLAN_CAUSED: Kind = Kind::input(2201, "");
+pub(super) static SNAPSHOT_NOT_FOUND: Kind = Kind::fault(2600, "snapshot not found").grpc(Code::FailedPrecondition);
+pub(super) static SNAPSHOT_PINNED: Kind = Kind::fault(2601, "snapshot is pinned").grpc(Code::FailedPrecondition);
 pub(super) static NOT_SUPPORTED: Kind = Kind::fault(3000, "unsupported operation").grpc(Code::Unimplemented);
 
 /// Milvus reports an unknown outcome as a timeout. Clients do not retry it, because the request may have been executed.

@@ -195,6 +195,12 @@ pub enum Rejection {
     NodeNotAvailable { node: i64 },
     /// No import has the id that a commit or an abort names.
     ImportJobMissing { job: i64 },
+    /// The collection has no snapshot with this name.
+    SnapshotNotFound { snapshot: String, collection: i64 },
+    /// A pin or a running restore keeps the snapshot.
+    SnapshotPinned { snapshot: String },
+    /// No restore of a snapshot has this id.
+    RestoreNotFound { job: i64 },
 }
 
 impl Rejection {

@@ -155,6 +155,13 @@ impl Rejection {
                 "The number of jobs has reached the limit, please try again later. If your request is set to only \
                  import a single file, please consider importing multiple files in one request for better efficiency.",
             ),
+            SnapshotNotFound { snapshot, collection } => {
+                kind::SNAPSHOT_NOT_FOUND.field("snapshot", snapshot).because(format!("collection {collection}"))
+            }
+            SnapshotPinned { snapshot } => {
+                kind::SNAPSHOT_PINNED.field("snapshot", snapshot).because("active pins exist, unpin before dropping")
+            }
+            RestoreNotFound { job } => kind::IMPORT_FAILED.detail(format!("restore job not found: jobID={job}")),
             Retired { reason } => kind::UNAVAILABLE.described(reason),
             NotImplemented { call } => kind::UNEXPECTED.detail(format!("{call} is not implemented")),
             ParameterAbsent { param, detail } => kind::PARAMETER_MISSING.field("missing_param", param).because(detail),

@@ -65,6 +65,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::TasksChanged { .. }
         | Event::ImportsChanged { .. }
         | Event::FileResourcesChanged
+        | Event::CollectionSnapshotsChanged { .. }
         | Event::SettingChanged { .. }
         | Event::MigrationChanged
         | Event::GarbageChanged => Vec::new(),

@@ -10,6 +10,7 @@ pub use super::alias::AliasCommand;
 pub use super::backup::BackupCommand;
 pub use super::broadcast::BroadcastCommand;
 pub use super::collection::{CollectionChange, Conditional, CreateCollection, DropCollection};
+pub use super::collection_snapshot::SnapshotCommand;
 use super::context::{CommandContext, Outcome};
 pub use super::database::{AlterDatabase, CreateDatabase, DropDatabase};
 pub use super::file_resource::FileResourceCommand;
@@ -66,6 +67,7 @@ pub enum Command {
     Migration(MigrationCommand),
     Operator(ChangeOperator),
     FileResource(FileResourceCommand),
+    CollectionSnapshot(SnapshotCommand),
 }
 
 impl Command {
@@ -97,6 +99,7 @@ impl Command {
             Command::Serving(command) => command.name(),
             Command::Import(command) => command.name(),
             Command::Garbage(command) => command.name(),
+            Command::CollectionSnapshot(command) => command.name(),
             Command::Backup(command) => command.name(),
             Command::Disarm(_) => "disarm",
             Command::Settings(_) => "change_settings",
@@ -134,6 +137,7 @@ impl Command {
             Command::Serving(command) => command.apply(ctx),
             Command::Import(command) => command.apply(ctx),
             Command::Garbage(command) => command.apply(ctx),
+            Command::CollectionSnapshot(command) => command.apply(ctx),
             Command::Backup(command) => command.apply(ctx),
             Command::Disarm(command) => command.apply(ctx),
             Command::Settings(command) => command.apply(ctx),
@@ -173,6 +177,7 @@ impl fmt::Display for Command {
             Command::Serving(command) => command.fmt(f),
             Command::Import(command) => command.fmt(f),
             Command::Garbage(command) => command.fmt(f),
+            Command::CollectionSnapshot(command) => command.fmt(f),
             Command::Backup(command) => command.fmt(f),
             Command::Disarm(command) => command.fmt(f),
             Command::Settings(command) => command.fmt(f),

@@ -160,6 +160,10 @@ pub enum Event {
     },
     /// A file resource was added or removed.
     FileResourcesChanged,
+    /// A snapshot of the collection, or the restore into it, was added, changed or deleted.
+    CollectionSnapshotsChanged {
+        collection_id: i64,
+    },
     /// Garbage collection was paused, resumed or run, or an operator asks for a run.
     GarbageChanged,
     /// The target of the collection's query nodes changed. Id 0 means the resource groups or the balance.

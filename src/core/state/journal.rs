@@ -26,6 +26,8 @@ pub const PARTITION: &str = "partition";
 pub const INDEX: &str = "index";
 pub const SEGMENT: &str = "segment";
 pub const COMPACTION: &str = "compaction";
+pub const COLLECTION_SNAPSHOT: &str = "collection-snapshot";
+pub const RESTORE: &str = "restore";
 pub const CHANNEL: &str = "channel";
 pub const NODE: &str = "node";
 pub const LOAD: &str = "load";
@@ -53,6 +55,8 @@ pub const KINDS: &[&str] = &[
     FEATURE,
     FILE_RESOURCE,
     IMPORT,
+    COLLECTION_SNAPSHOT,
+    RESTORE,
 ];
 
 /// An event that is not written yet.

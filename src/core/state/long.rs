@@ -22,6 +22,7 @@ impl Command {
             | Command::Operator(_)
             | Command::FileResource(_)
             | Command::Migration(_)
+            | Command::CollectionSnapshot(_)
             | Command::Load(_) => true,
             Command::CreateDatabase(_)
             | Command::AlterDatabase(_)

@@ -53,6 +53,17 @@
 //! | 0x3c | due dropped collection | time u64, collection i64   | `Present`        |
 //! | 0x40 | partition             | collection, partition i64   | `Partition`      |
 //! | 0x41 | partition name        | collection i64, name        | `Reference`      |
+//! | 0x44 | collection snapshot   | id i64                      | `CollectionSnapshot` |
+//! | 0x45 | collection snapshot name | collection i64, name     | `Reference`      |
+//! | 0x46 | snapshot's definition | snapshot i64                | `SnapshotDefinition` |
+//! | 0x47 | snapshot's segment    | snapshot i64, group u8, segment i64 | `SnapshotSegment` |
+//! | 0x48 | snapshot's hold       | segment or build, snapshot i64 | `Present`     |
+//! | 0x49 | snapshot's progress   | collection i64              | `SnapshotProgress` |
+//! | 0x4a | protecting snapshot   | collection, snapshot i64    | `Present`        |
+//! | 0x4b | snapshot's pin        | id i64                      | `Reference`      |
+//! | 0x4c | restore job           | id i64                      | `RestoreJob`     |
+//! | 0x4d | restore task          | job i64, number u64         | `RestoreTask`    |
+//! | 0x4e | due snapshot or restore | time u64, id i64          | `Present`        |
 //! | 0x50 | channel use           | pchannel number u16         | `ChannelUse`     |
 //! | 0x51 | channel order         |                             | `ChannelOrder`   |
 //! | 0x52 | channel by use        | vchannels u64, number u16   | `Present`        |
@@ -161,6 +172,7 @@ pub mod check;
 mod clock;
 pub mod codec;
 mod collection;
+pub mod collection_snapshot;
 mod command;
 mod context;
 mod database;

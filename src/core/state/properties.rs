@@ -2,6 +2,7 @@
 //! without its row. `long` decides in the same way whether it leaves Raft's thread.
 
 use super::collection::ConditionalChange;
+use super::collection_snapshot::{self, SnapshotCommand};
 use super::command::{
     AccessCommand, AliasCommand, BackupCommand, BroadcastCommand, CollectionChange, Command, GarbageCommand,
     ImportCommand, IndexCommand, KeyspaceCommand, LoadCommand, MigrationCommand, PChannelCommand, SegmentCommand,
@@ -104,6 +105,7 @@ fn properties(command: &Command) -> Properties {
         Command::Serving(command) => serving(command),
         Command::Import(command) => import(command),
         Command::Garbage(command) => garbage(command),
+        Command::CollectionSnapshot(command) => snapshot(command),
         Command::Backup(command) => backup(command),
         Command::Migration(command) => migration(command),
     }
@@ -254,6 +256,17 @@ fn garbage(command: &GarbageCommand) -> Properties {
         Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release => since(9).frees_space(),
         Begin(_) | Step(_) | End { .. } | Discard(_) | Forget(_) => since(9).frees_space(),
         Found(_) | Adopt => since(10).frees_space(),
+    }
+}
+
+fn snapshot(command: &SnapshotCommand) -> Properties {
+    use SnapshotCommand::*;
+    let row = since(collection_snapshot::SINCE);
+    match command {
+        Create(_) | Pin { .. } | Assign(_) | Finish { .. } => row,
+        // It creates a collection.
+        Restore(_) => row.sent_to_secondaries(),
+        Drop { .. } | Unpin { .. } | Tend { .. } | Fail { .. } => row.frees_space(),
     }
 }
 

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::BackupReply;
 use super::broadcast::BroadcastReply;
 use super::codec;
+use super::collection_snapshot::SnapshotReply;
 use super::garbage::GarbageReply;
 use super::import::ImportReply;
 use super::index::IndexReply;
@@ -109,6 +110,7 @@ pub enum Reply {
         /// False if it was there already, or missing.
         changed: bool,
     },
+    CollectionSnapshot(SnapshotReply),
 }
 
 impl Reply {

@@ -24,6 +24,7 @@ impl Changed {
         match event {
             Event::SegmentsChanged { collection_id }
             | Event::TasksChanged { collection_id }
+            | Event::CollectionSnapshotsChanged { collection_id }
             | Event::CollectionAltered { collection_id, .. }
             | Event::CollectionTruncated { collection_id, .. }
             | Event::CollectionDropped { collection_id, .. }

@@ -9,6 +9,7 @@ use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::collection_snapshot::{Protection, SnapshotView};
 use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE, TTL_SECONDS};
 use roost_core::state::task::Covered;
 use roost_core::state::vector::{is_vector, vector_fields};
@@ -46,6 +47,7 @@ pub(super) fn collection(
         view,
         settings,
         covered: view.tasks().covered(id)?,
+        protection: SnapshotView::new(view.as_ref()).protection(id)?,
         ttl_ms: ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
         has_ttl_field: row.ttl_field().is_some(),
         rebuild,
@@ -90,6 +92,7 @@ struct Reader<'v> {
     view: &'v View<'v>,
     settings: &'v Compaction,
     covered: Covered<'v>,
+    protection: Protection<'v>,
     /// `None`: rows do not expire.
     ttl_ms: Option<u64>,
     /// Each row has its own time of expiry.
@@ -127,7 +130,7 @@ impl Reader<'_> {
                 add_unsaved(group, &row);
             } else if row.level() == SegmentLevel::L0 {
                 group.deletes.push(self.deletes(&row)?);
-            } else if row.sorted && !row.invisible && row.rows > 0 {
+            } else if row.sorted && !row.invisible && row.rows > 0 && !self.protection.covers(row.id)? {
                 group.segments.push(self.segment(&row)?);
             }
         }

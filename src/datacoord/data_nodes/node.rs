@@ -43,7 +43,7 @@ pub(crate) struct DataNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TaskName {
     pub(crate) id: i64,
-    /// Milvus' task type: `Compaction`, `Index`, `Stats`, `PreImport` or `Import`.
+    /// Milvus' task type: `Compaction`, `Index`, `Stats`, `PreImport`, `Import` or `CopySegment`.
     pub(crate) kind: &'static str,
 }
 

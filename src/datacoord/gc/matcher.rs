@@ -10,6 +10,7 @@ use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
 use roost_core::state::View;
+use roost_core::state::collection_snapshot::SnapshotView;
 use roost_core::state::garbage::GarbageView;
 use roost_core::state::import::ImportView;
 use roost_core::state::task::ASSIGNED;
@@ -126,7 +127,8 @@ fn is_expected(parts: &[&str]) -> bool {
 enum Record {
     /// There is none.
     Missing,
-    /// Every file may be needed: nodes still write the segment, or the record itself is being deleted with its files.
+    /// Every file may be needed: nodes still write the segment, a snapshot holds it, or the record itself is being
+    /// deleted with its files.
     Open,
     Closed(Arc<Named>),
 }
@@ -205,6 +207,8 @@ impl<'v> FileMatcher<'v> {
             return Ok(record.clone());
         }
         let record = match self.view.segments().get(id)? {
+            // A snapshot may name logs that the segment has replaced since.
+            Some(_) if SnapshotView::new(self.view.as_ref()).holds(id)? => Record::Open,
             Some(row) => match row.state() {
                 SegmentState::Flushed | SegmentState::Dropped if !row.importing => {
                     Record::Closed(Arc::new(Named::from(self.view.segments().files(id)?)))

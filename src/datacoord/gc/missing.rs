@@ -67,11 +67,16 @@ fn for_each_file(read: &dyn Read, mut visit: impl FnMut(i64, &str)) -> io::Resul
         let page = SEGMENTS.page(read, &(), after.as_ref(), PAGE)?;
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = Some(*last);
-        for (_, segment) in page.into_iter().filter(|(_, segment)| segment.state() != SegmentState::Dropped) {
+        for (_, segment) in page.into_iter().filter(|(_, segment)| has_files(segment)) {
             let collection_id = segment.collection_id;
             files_of(read, segment)?.iter().for_each(|name| visit(collection_id, name));
         }
     }
+}
+
+/// The records of a restore name files that a node is still to copy.
+fn has_files(segment: &store::Segment) -> bool {
+    !matches!(segment.state(), SegmentState::Dropped | SegmentState::Importing)
 }
 
 fn files_of(read: &dyn Read, segment: store::Segment) -> io::Result<Vec<String>> {

@@ -4,9 +4,11 @@
 //! the files.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use roost_core::pb::store;
 use roost_core::state::backup::Pins;
+use roost_core::state::collection_snapshot::SnapshotView;
 use roost_core::state::garbage::{Discard, Forget, GarbageView, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
 use roost_core::state::{GarbageCommand, View};
 
@@ -16,6 +18,18 @@ use super::unused::Unused;
 
 /// Query nodes finish orders within this time.
 pub(crate) const ORDERS_MS: u64 = 10 * 60 * 1000;
+
+/// Returns the segments and builds whose files a snapshot names. The view must be that of their records, because the
+/// end of a hold changes these.
+fn held(view: &View<'_>, ids: impl Iterator<Item = i64>) -> io::Result<BTreeSet<i64>> {
+    let mut found = BTreeSet::new();
+    for id in ids {
+        if SnapshotView::new(view.as_ref()).holds(id)? {
+            found.insert(id);
+        }
+    }
+    Ok(found)
+}
 
 impl Collector {
     pub(super) async fn delete_records(&mut self) -> Result<(), Halt> {
@@ -70,8 +84,11 @@ impl Collector {
     /// Counts the files that a run would discard and delete.
     async fn show(&mut self, mut unused: Unused, loaded: &BTreeSet<i64>) -> Result<(), Halt> {
         let pins = self.pins()?;
-        unused.segments.retain(|segment| !pins.keeps_record(segment.id, u64::MAX));
-        unused.indexes.retain(|index| !pins.keeps_record(index.build_id, u64::MAX));
+        let builds = unused.indexes.iter().map(|index| index.build_id);
+        let held = held(&self.leader.view()?, unused.segments.iter().map(|segment| segment.id).chain(builds))?;
+        let is_kept = |id: i64| held.contains(&id) || pins.keeps_record(id, u64::MAX);
+        unused.segments.retain(|segment| !is_kept(segment.id));
+        unused.indexes.retain(|index| !is_kept(index.build_id));
         unused.indexes.retain(|index| !loaded.contains(&index.build_id));
         self.progress.segments = self.progress.segments.saturating_add(unused.segments.len() as u64);
         self.progress.indexes = self.progress.indexes.saturating_add(unused.indexes.len() as u64);
@@ -110,12 +127,17 @@ impl Collector {
     async fn delete_segments(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
         let mut after = None;
         loop {
-            let page = self.leader.view()?.garbage().discarded_segments(after, SEGMENTS_AT_ONCE)?;
+            let (page, held) = {
+                let view = self.leader.view()?;
+                let page = view.garbage().discarded_segments(after, SEGMENTS_AT_ONCE)?;
+                let held = held(&view, page.iter().flat_map(|row| &row.segment).map(|segment| segment.id))?;
+                (page, held)
+            };
             let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(segment) = &row.segment else { continue };
                 after = Some(segment.id);
-                if pins.keeps_record(segment.id, row.at_ms) {
+                if held.contains(&segment.id) || pins.keeps_record(segment.id, row.at_ms) {
                     continue;
                 }
                 if !loaded.contains(&segment.id) && self.is_ripe(asked_ms, row.at_ms, segment.collection_id)? {
@@ -134,13 +156,18 @@ impl Collector {
     async fn delete_indexes(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
         let mut after = None;
         loop {
-            let page = self.leader.view()?.garbage().discarded_indexes(after, INDEXES_AT_ONCE)?;
+            let (page, held) = {
+                let view = self.leader.view()?;
+                let page = view.garbage().discarded_indexes(after, INDEXES_AT_ONCE)?;
+                let held = held(&view, page.iter().flat_map(|row| &row.index).map(|index| index.build_id))?;
+                (page, held)
+            };
             let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(index) = &row.index else { continue };
                 let key = (index.segment_id, index.index_id);
                 after = Some(key);
-                if pins.keeps_record(index.build_id, row.at_ms) {
+                if held.contains(&index.build_id) || pins.keeps_record(index.build_id, row.at_ms) {
                     continue;
                 }
                 if !loaded.contains(&index.build_id) && self.is_ripe(asked_ms, row.at_ms, index.collection_id)? {

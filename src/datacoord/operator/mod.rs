@@ -2,9 +2,10 @@
 //!
 //! - `segments`, `indexes`, `compactions`, `imports`, `garbage`: lists and descriptions; `page`: their pages;
 //! - `causes`: explains the state of segments; `tasks`: explains what data nodes do; `health`: tasks that fail;
-//! - `queue`: lists and cancels tasks.
+//! - `queue`: lists and cancels tasks; `collection_snapshots`: the service for snapshots of collections.
 
 mod causes;
+mod collection_snapshots;
 mod compactions;
 mod garbage;
 mod health;
@@ -17,6 +18,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
+pub(super) use collection_snapshots::SnapshotService;
 pub use tasks::name as task_name;
 
 use roost_core::client::data::data_server::Data;

@@ -7,6 +7,7 @@ use roost_core::config::ObjectStorage;
 use roost_core::limits::LIST_PAGE;
 use roost_core::state::View;
 use roost_core::state::backup::Pins;
+use roost_core::state::collection_snapshot::SnapshotView;
 
 use crate::gc::ORDERS_MS;
 
@@ -66,6 +67,9 @@ pub fn discarded_indexes(view: &View<'_>) -> io::Result<BTreeMap<i64, Garbage>> 
         for row in &page {
             let Some(index) = &row.index else { continue };
             after = Some((index.segment_id, index.index_id));
+            if SnapshotView::new(view.as_ref()).holds(index.build_id)? {
+                continue;
+            }
             let stage = Stage::Discarded { at_ms: row.at_ms };
             found.entry(index.collection_id).or_default().add(stage, index.build_id, 0, index.disk_bytes);
         }

@@ -11,6 +11,7 @@ use roost_core::pb::messages::MessageType;
 use roost_core::pb::{index, store};
 use roost_core::state::{View, backup, physical_ms, segment};
 
+use super::export_snapshots::name_snapshots;
 use super::{CHECKPOINTS, DROPPED_SEGMENTS, PARTITION_STATS, SEGMENT_INDEXES, SEGMENTS, export_jobs, path};
 use crate::catalogue::export_dropped;
 use crate::{Error, Report, Result, Target};
@@ -38,6 +39,7 @@ pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
     // Milvus collects only the segments of collections that it lists.
     writer.forgotten.iter().try_for_each(|id| export_dropped(target, *id))?;
     name_tasks(view, report)?;
+    name_snapshots(view, report)?;
     let backups = backup::kept(view.as_ref())?.len();
     if backups > 0 {
         report.changed.add(format!("Milvus deletes files even if Roost's backups ({backups}) need them."));

@@ -3,12 +3,13 @@
 //! - `path`: the keys; `import`: checkpoints, statistics of partitions, and the order of the steps;
 //! - `lineage`: which segments hold the rows, if the coordinator was stopped between two writes;
 //! - `tasks`: unfinished compactions and statistics; `jobs`: bulk imports; `segments`: their records;
-//! - `export`, `export_jobs`: the way back.
+//! - `export`, `export_jobs`, `export_snapshots`: the way back.
 //!
 //! An import reads the segments twice, and remembers only a few bytes of each in between.
 
 mod export;
 mod export_jobs;
+mod export_snapshots;
 mod import;
 mod jobs;
 mod lineage;

@@ -317,6 +317,7 @@ impl Invalidation {
             | Event::TasksChanged { .. }
             | Event::ImportsChanged { .. }
             | Event::FileResourcesChanged
+            | Event::CollectionSnapshotsChanged { .. }
             | Event::SettingChanged { .. }
             | Event::MigrationChanged
             | Event::GarbageChanged

@@ -13,9 +13,10 @@ use super::*;
 const UNIMPLEMENTED: i32 = 10;
 
 /// The rejected calls, and a phrase from each reason.
-const REFUSED: [(&str, &str); 7] = [
+const REFUSED: [(&str, &str); 8] = [
     ("DataCoord/AddFileResource", "not served"),
     ("DataCoord/AssignSegmentID", "begin segments themselves"),
+    ("DataCoord/CreateSnapshot", "needs Milvus 3.0"),
     ("DataCoord/GetInsertBinlogPaths", "not served"),
     ("DataCoord/ListFileResources", "not served"),
     ("DataCoord/RemoveFileResource", "not served"),

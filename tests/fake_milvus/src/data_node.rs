@@ -15,7 +15,7 @@ use super::{import, work};
 use roost_core::error::ok_status;
 use roost_core::pb::common;
 use roost_core::pb::data::data_node_server::DataNode;
-use roost_core::pb::data::{CompactionPlan, QuerySlotRequest, QuerySlotResponse};
+use roost_core::pb::data::{CompactionPlan, CopySegmentRequest, QuerySlotRequest, QuerySlotResponse};
 use roost_core::pb::index::index_node_server::IndexNode;
 use roost_core::pb::index::{
     CreateJobRequest, CreateStatsRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
@@ -81,6 +81,9 @@ impl Component {
             "Stats" => work::statistics(store, &CreateStatsRequest::decode(bytes).map_err(unreadable)?),
             "PreImport" => import::scan(store, bytes)?,
             "Import" => import::import(store, bytes)?,
+            "CopySegment" if self.node.is_3() => {
+                work::copy_segments(store, &CopySegmentRequest::decode(bytes).map_err(unreadable)?)
+            }
             other => return Err(Refusal(code::OTHER, format!("no simulated node does {other}"))),
         };
         if !outcome.reason.is_empty() {

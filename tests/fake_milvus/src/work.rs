@@ -1,13 +1,16 @@
 //! What simulated data nodes do with segments: rows and deletes come from the object store, and results go there.
 //!
 //! - `compaction`: sorts, merges, and deletes that move into the segments of their rows;
-//! - `statistics`: text indexes, and statistics of JSON fields;
+//! - `statistics`: text indexes, and statistics of JSON fields; `copy`: copies for a restore;
 //! - this file: indexes, and the form of all answers.
 
 mod compaction;
+mod copy;
 mod statistics;
 
 use prost::Message;
+
+pub use copy::copy_segments;
 
 use super::data_node::Outcome;
 use super::engine;

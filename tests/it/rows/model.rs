@@ -6,6 +6,7 @@
 //! deletes that a streaming node has not reported yet.
 
 mod fields;
+mod snapshots;
 mod two_phases;
 
 use std::collections::BTreeSet;
@@ -64,6 +65,8 @@ enum Step {
     Collect,
     Lose(&'static str),
     KillLeader,
+    /// Takes a snapshot, lets files be dropped, and restores it.
+    Snapshot,
 }
 
 /// Steps that also happen in the middle of imports and compactions.
@@ -76,7 +79,7 @@ const SHORT: [Step; 7] = [
     Step::Lose("streamingnode"),
     Step::KillLeader,
 ];
-const LONG: [Step; 10] = [
+const LONG: [Step; 11] = [
     Step::Merge,
     Step::ApplyDeletes,
     Step::Import,
@@ -87,6 +90,7 @@ const LONG: [Step; 10] = [
     Step::DropPartition,
     Step::DropIndex,
     Step::FallBack,
+    Step::Snapshot,
 ];
 /// How often a sequence contains each step at most. The seed decides, and the default one takes each step once.
 const REPEATS_MAX: u64 = 3;
@@ -171,6 +175,7 @@ impl Model {
             Step::Collect => self.collect_orphan().await,
             Step::Lose(role) => self.lose(role).await,
             Step::KillLeader => self.kill_leader().await,
+            Step::Snapshot => self.snapshot().await,
         }
         self.files.extend(self.life.check_files(&when).await);
         self.life.check(&when).await;

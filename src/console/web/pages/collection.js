@@ -1,4 +1,4 @@
-// One collection: its map, indexes, segments, schema and events.
+// One collection: its map, indexes, segments, snapshots, schema and events.
 
 import { button } from "../action.js";
 import { h } from "../dom.js";
@@ -22,6 +22,7 @@ import {
 import { loadState } from "./collections.js";
 import { timeline } from "./events.js";
 import { map, mapLegend } from "./map.js";
+import { snapshots } from "./snapshots.js";
 
 /** @param {string} db @param {string} name */
 export function collection(db, name) {
@@ -40,6 +41,7 @@ export function collection(db, name) {
         when(indexes, (page) => indexTable(page.indexes)),
       ),
       card("Segments", when(segments, segmentTable)),
+      snapshots(db, one.name),
       sideBySide(card("Fields", fields(one)), card("Details", details(one))),
       card("Recent changes", changes(one.id)),
     ]),
@@ -131,7 +133,7 @@ function pairs(values) {
 
 /** @param {Id} id */
 function changes(id) {
-  const options = { last: 300, kind: "collection,partition,index,load" };
+  const options = { last: 300, kind: "collection,partition,index,load,collection-snapshot,restore" };
   const own = (/** @type {Change[]} */ all) => timeline(all.filter((one) => one.collection_id === id).slice(-10));
   return when(read("event list", { options, everyMs: 5000 }), own);
 }

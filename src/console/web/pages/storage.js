@@ -25,14 +25,14 @@ import {
 import { nameOf, PAGE_ROWS, storedPage } from "./collections.js";
 
 /** @param {Amounts} amounts */
-export function storedBytes({ data_bytes, index_bytes, garbage_bytes }) {
-  return data_bytes + index_bytes + garbage_bytes;
+export function storedBytes({ data_bytes, index_bytes, garbage_bytes, snapshot_bytes }) {
+  return data_bytes + index_bytes + garbage_bytes + snapshot_bytes;
 }
 
 export function storage() {
   const page = storedPage("bytes");
   const total = page.data?.total;
-  const key = legend(["first", "Rows"], ["second", "Indexes"], ["stored", "Garbage"]);
+  const key = legend(["first", "Rows"], ["second", "Indexes"], ["loading", "Snapshots"], ["stored", "Garbage"]);
   const runs = read("gc list");
   const resources = read("file-resource list", { everyMs: 5000 }).data?.resources ?? [];
   return [
@@ -41,6 +41,7 @@ export function storage() {
       ["All files", total && bytes(storedBytes(total)), total && counted(total.collections, "collection")],
       ["Rows", total && bytes(total.data_bytes), total && counted(total.segments, "segment")],
       ["Indexes", total && bytes(total.index_bytes)],
+      ["Snapshots", total && bytes(total.snapshot_bytes), "kept only for snapshots"],
       ["Garbage", total && bytes(total.garbage_bytes), "dropped or compacted, and kept for now"],
     ]),
     card("By collection", when(page, list), key, search("match", "Find by name")),
@@ -74,6 +75,7 @@ function list(page) {
     bar(
       ["first", one.data_bytes / largest],
       ["second", one.index_bytes / largest],
+      ["loading", one.snapshot_bytes / largest],
       ["stored", one.garbage_bytes / largest],
     );
   const rows = table(page.collections, "There is no such collection.", [

@@ -21,6 +21,7 @@ import {
   when,
 } from "../widgets.js";
 import { indexTable } from "./collection.js";
+import { restores } from "./snapshots.js";
 
 const LOADS_SHOWN = 100;
 
@@ -33,6 +34,7 @@ export function tasks() {
     card("Failed indexes", when(failed, failedIndexes)),
     card("Loads", when(read("load list", { options: { unfinished: true } }), loadTable)),
     card("Imports", when(read("import-job list", { options: page("imports") }), importTable)),
+    restores(),
     card("Broadcasts", when(read("broadcast list"), broadcastTable)),
   ];
 }

@@ -278,6 +278,23 @@ fn table() -> Vec<Row> {
         row(R::NodeNotAvailable { node: 9 }, 905, "node not available[node=9]")
             .older(NoReplicaAvailable)
             .grpc(FailedPrecondition),
+        row(
+            R::SnapshotNotFound { snapshot: text("s"), collection: 9 },
+            2600,
+            "collection 9: snapshot not found[snapshot=s]",
+        )
+        .grpc(FailedPrecondition),
+        row(
+            R::SnapshotPinned { snapshot: text("s") },
+            2601,
+            "active pins exist, unpin before dropping: snapshot is pinned[snapshot=s]",
+        )
+        .grpc(FailedPrecondition),
+        row(
+            R::RestoreNotFound { job: 9 },
+            2101,
+            "restore job not found: jobID=9: importing data failed on server side",
+        ),
         row(R::SegmentLack { segment: 9 }, 602, "segment lacks[segment=9]").grpc(FailedPrecondition),
         row(R::Denied { reason: d() }, 9, "quota exceeded[reason=why]").older(ForceDeny).grpc(ResourceExhausted),
         row(R::Unexpected { detail: d() }, 65535, "why").grpc(FailedPrecondition),

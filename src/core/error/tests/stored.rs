@@ -88,6 +88,9 @@ const STORED: &[&str] = &[
     "ImportLimit",
     "NodeNotAvailable",
     "ImportJobMissing",
+    "SnapshotNotFound",
+    "SnapshotPinned",
+    "RestoreNotFound",
 ];
 
 #[test]

@@ -13,6 +13,7 @@ use prost::Message;
 use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
+use super::collection_snapshot::SnapshotView;
 use super::context::{CommandContext, Outcome, Refusal};
 use super::limits::scaled;
 use super::reply::Reply;
@@ -163,8 +164,10 @@ pub fn open_ids(read: &dyn Read) -> io::Result<Option<Vec<i64>>> {
     })?;
     PARTITION_STATS.for_each(read, &(), |_, row| ids.extend([row.version, row.previous]))?;
     CLUSTERINGS.for_each(read, &(), |_, row| ids.push(row.version))?;
+    ids.extend(SnapshotView::new(read).unflushed_segments()?);
     ids.retain(|id| *id != 0);
     ids.sort_unstable();
+    ids.dedup();
     Ok((ids.len() <= MAX_OPEN_IDS).then_some(ids))
 }
 

@@ -7,6 +7,7 @@ mod access;
 mod catalogue;
 mod checker;
 mod cluster;
+mod collection_snapshots;
 mod dropped;
 mod file_resources;
 mod segments;
@@ -47,6 +48,7 @@ pub fn run(read: &dyn Read, must_stop: &dyn Fn() -> bool) -> io::Result<Report> 
     catalogue::check(&mut checker);
     dropped::check(&mut checker);
     file_resources::check(&mut checker);
+    collection_snapshots::check(&mut checker);
     access::check(&mut checker);
     streaming::check(&mut checker);
     segments::check(&mut checker);

@@ -15,7 +15,9 @@ use crate::state::event::Event;
 use crate::state::limits::{ERASED_ROWS, scaled};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
-use crate::state::{access, alias, channel, database, file_resource, index, load, name, partition, segment, totals};
+use crate::state::{
+    access, alias, channel, collection_snapshot, database, file_resource, index, load, name, partition, segment, totals,
+};
 
 /// Idempotent: dropping a missing collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,7 @@ impl DropCollection {
         if erase(ctx, &mut row, most)? {
             DROPPING.put(ctx.txn, &(database_id, id), &store::Present {});
         }
+        collection_snapshot::collection_dropped(ctx, id)?;
         access::delete_object_grants(ctx, name::database_or_default(&self.database), &row.name)?;
         ctx.events.push(Event::CollectionDropped { database_id, collection_id: id, name: row.name });
         Ok(Reply::CollectionDropped { collection_id: Some(id) })

@@ -12,6 +12,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::store::{self, TaskKind};
 use crate::state::LOGICAL_BITS;
 use crate::state::collection::undrop;
+use crate::state::collection_snapshot::SnapshotView;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::segment;
@@ -37,7 +38,8 @@ pub struct Discard {
     pub drop_tolerance_ms: u64,
 }
 
-/// Deletes discarded records whose files are deleted, and the checkpoints of vchannels without a collection.
+/// Deletes discarded records whose files are deleted, and the checkpoints of vchannels without a collection. Skips
+/// records that a snapshot holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forget {
     pub segments: Vec<i64>,
@@ -101,6 +103,24 @@ fn discard_index(ctx: &mut CommandContext<'_, '_>, key: (i64, i64)) -> io::Resul
     SEGMENT_INDEXES.delete(ctx.txn, &key);
     DISCARDED_INDEXES.put(ctx.txn, &key, &store::DiscardedIndex { index: Some(row), at_ms: ctx.now_ms });
     Ok(true)
+}
+
+/// Lets the discarded records of a segment and of these indexes count as discarded now, because a snapshot has named
+/// their files until now. Backups that contain the snapshot then keep them.
+pub(in crate::state) fn discarded_anew(
+    ctx: &mut CommandContext<'_, '_>,
+    segment_id: i64,
+    indexes: &[store::SegmentIndex],
+) -> io::Result<()> {
+    if let Some(row) = DISCARDED_SEGMENTS.get(ctx.txn, &segment_id)? {
+        DISCARDED_SEGMENTS.put(ctx.txn, &segment_id, &store::DiscardedSegment { at_ms: ctx.now_ms, ..row });
+    }
+    for key in indexes.iter().map(|built| (segment_id, built.index_id)) {
+        if let Some(row) = DISCARDED_INDEXES.get(ctx.txn, &key)? {
+            DISCARDED_INDEXES.put(ctx.txn, &key, &store::DiscardedIndex { at_ms: ctx.now_ms, ..row });
+        }
+    }
+    Ok(())
 }
 
 /// Whether no record and no log position needs this segment. Query nodes may still use its files. `is_gone` tells which
@@ -177,12 +197,18 @@ impl Forget {
         check(self.segments.len(), self.indexes.len().max(self.vchannels.len()))?;
         for id in &self.segments {
             let Some(row) = DISCARDED_SEGMENTS.get(ctx.txn, id)? else { continue };
+            if SnapshotView::new(ctx.txn).holds(*id)? {
+                continue;
+            }
             let store::Segment { collection_id, partition_id, .. } = row.segment.unwrap_or_default();
             COLLECTION_DISCARDED.delete(ctx.txn, &(collection_id, partition_id, *id));
             DISCARDED_SEGMENTS.delete(ctx.txn, id);
         }
         for key in &self.indexes {
-            DISCARDED_INDEXES.delete_if_there(ctx.txn, key)?;
+            let Some(row) = DISCARDED_INDEXES.get(ctx.txn, key)? else { continue };
+            if !SnapshotView::new(ctx.txn).holds(row.index.unwrap_or_default().build_id)? {
+                DISCARDED_INDEXES.delete(ctx.txn, key);
+            }
         }
         for vchannel in &self.vchannels {
             if is_channel_unused(ctx.txn, vchannel)? {

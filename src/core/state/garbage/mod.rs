@@ -26,6 +26,7 @@ use super::reply::Reply;
 use super::table::Table;
 use crate::pb::store;
 
+pub(super) use discard::discarded_anew;
 pub use discard::{Discard, Forget, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
 pub(super) use ownership::first_id;
 pub use ownership::{Findings, Origin, Ownership, begin_at};

@@ -39,7 +39,7 @@ pub(super) use position::is_start;
 pub use read::SegmentView;
 pub(super) use returned::{revive, shard_of};
 pub use rows::insert;
-pub(super) use rows::{drop_one, remove, save_files, write};
+pub(super) use rows::{changed, drop_one, remove, save_files, write};
 pub use save::SaveSegment;
 pub use sweep::SetState;
 pub(super) use sweep::{partition_dropped, truncated};

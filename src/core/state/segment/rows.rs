@@ -13,7 +13,7 @@ use crate::state::context::CommandContext;
 use crate::state::event::Event;
 use crate::state::table::{Name, Table};
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
-use crate::state::{journal, task};
+use crate::state::{collection_snapshot, journal, task};
 
 const ENCODED_FILES: Table<i64, EncodedFiles> = SEGMENT_FILES.read_as();
 
@@ -33,6 +33,7 @@ pub(in crate::state) fn write(txn: &mut Txn<'_>, row: &store::Segment) -> io::Re
     if old.as_ref() == Some(row) {
         return Ok(());
     }
+    collection_snapshot::segment_changes(txn, old.as_ref(), row)?;
     task::segment_written(txn, old.as_ref(), row)?;
     count(txn, old.as_ref(), Some(row))?;
     if row.state() == SegmentState::Dropped {
@@ -88,8 +89,9 @@ pub(super) fn save_encoded(
     files: &EncodedFiles,
 ) -> io::Result<store::Segment> {
     row.files_revision = ctx.index;
-    ENCODED_FILES.put(ctx.txn, &row.id, files);
+    // In this order, because a snapshot that is being taken copies the old files with the old row.
     write(ctx.txn, &row)?;
+    ENCODED_FILES.put(ctx.txn, &row.id, files);
     format::reported(ctx, &row)?;
     changed(ctx, &row);
     Ok(row)
@@ -154,7 +156,7 @@ pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -
 }
 
 /// Emits the event of a segment that was written.
-pub(super) fn changed(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) {
+pub(in crate::state) fn changed(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) {
     let collection_id = row.collection_id;
     let is_unsorted = row.level() == SegmentLevel::L1 && !row.sorted && !row.importing;
     match is_unsorted && row.state() != SegmentState::Dropped {

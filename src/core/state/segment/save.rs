@@ -9,6 +9,7 @@ use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::collection::undrop;
+use crate::state::collection_snapshot::SnapshotView;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::SEGMENTS;
 use crate::state::task;
@@ -51,7 +52,7 @@ impl SaveSegment {
         };
         // The segment has moved to a new vchannel since, with its collection.
         let has_moved = ctx.apply_version >= undrop::SINCE && returned::precedes(&self.vchannel, &row.vchannel);
-        if !has_moved && !self.is_late(&row, is_l0) {
+        if !has_moved && !self.is_late(&row, is_l0) && !SnapshotView::new(ctx.txn).hides(&row)? {
             if row.files_revision != self.files.base {
                 return Ok(SegmentReply::Conflict);
             }

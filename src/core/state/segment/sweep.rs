@@ -9,6 +9,7 @@ use super::{DROPPED_AT_ONCE, SegmentReply, collection_of, rows, state_key};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
+use crate::state::collection_snapshot::SnapshotView;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
@@ -47,6 +48,7 @@ impl SetState {
                 SegmentState::Dropped => rows::drop_one(ctx, row)?,
                 // A dropped segment stays dropped, because its files may be deleted.
                 _ if row.state() == SegmentState::Dropped => {}
+                _ if SnapshotView::new(ctx.txn).hides(&row)? => {}
                 _ => {
                     check_unindexed(ctx, &row, state)?;
                     row.set_state(state);

@@ -7,6 +7,7 @@ use roost_raft::kv::Read;
 
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::state::collection_snapshot::SnapshotView;
 use crate::state::import::ImportView;
 use crate::state::segment::SegmentView;
 
@@ -16,6 +17,10 @@ pub(super) fn must_wait(read: &dyn Read, inputs: &[store::Segment]) -> io::Resul
     let Some(first) = inputs.first() else { return Ok(false) };
     // Deletes from the time of a bulk import may concern its rows, which are still to come.
     if ImportView::new(read).holds_back(&first.vchannel)?.is_some_and(|since_ts| since_ts <= last_ts(inputs)) {
+        return Ok(true);
+    }
+    // So may those of a restored snapshot.
+    if SnapshotView::new(read).is_restoring(first.collection_id)? {
         return Ok(true);
     }
     for state in [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing] {

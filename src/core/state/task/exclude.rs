@@ -11,6 +11,7 @@ use roost_raft::kv::{Read, Txn};
 
 use super::queue::kind_key;
 use crate::pb::store::{self, TaskKind};
+use crate::state::collection_snapshot::SnapshotView;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_COMPACTIONS, SEGMENT_TASKS, TASKS, TRUNCATIONS};
 
@@ -47,6 +48,20 @@ fn is_listed(read: &dyn Read, kinds: &[TaskKind], vchannel: &str, partition_id: 
 pub(super) fn is_truncating(read: &dyn Read, kind: TaskKind, vchannel: &str) -> io::Result<bool> {
     let merges = matches!(kind, TaskKind::Merge | TaskKind::Cluster);
     Ok(merges && TRUNCATIONS.get(read, &vchannel.to_owned())?.is_some())
+}
+
+/// Whether a snapshot protects an input of a merge. Sorts and deletes go on, because searches need them.
+pub(super) fn is_protected(read: &dyn Read, kind: TaskKind, collection_id: i64, inputs: &[i64]) -> io::Result<bool> {
+    if !matches!(kind, TaskKind::Merge | TaskKind::Cluster) {
+        return Ok(false);
+    }
+    let protection = SnapshotView::new(read).protection(collection_id)?;
+    for id in inputs {
+        if protection.covers(*id)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a compaction of this kind must not be ordered now.

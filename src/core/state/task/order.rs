@@ -132,6 +132,7 @@ fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction, request: i64) -> 
         || (order.max_bytes <= 0 && !is_l0)
         || !COLLECTIONS.get(ctx.txn, &order.collection_id)?.is_some_and(created)
         || exclude::is_truncating(ctx.txn, order.kind(), &order.vchannel)?
+        || exclude::is_protected(ctx.txn, order.kind(), order.collection_id, &order.inputs)?
         || (!may_wait && exclude::prevents(ctx.txn, order.kind(), &order.vchannel, order.partition_id)?)
     {
         return Ok(false);

@@ -131,7 +131,7 @@ pub(super) fn wanted(read: &dyn Read, task: &store::Task) -> io::Result<Option<V
     let created = |row: store::Collection| row.state() == CollectionState::Created;
     let is_known = COLLECTIONS.get(read, &task.collection_id)?.is_some_and(created)
         && (task.kind() != TaskKind::Index || INDEXES.get(read, &(task.collection_id, task.index_id))?.is_some());
-    if !is_known {
+    if !is_known || exclude::is_protected(read, task.kind(), task.collection_id, &task.inputs)? {
         return Ok(None);
     }
     let mut segments = Vec::with_capacity(inputs(task).len());

@@ -5,6 +5,7 @@ mod alias;
 mod all_subjects;
 mod broadcast;
 mod collection;
+mod collection_snapshot;
 mod creator;
 mod damage;
 mod data_coord_golden;

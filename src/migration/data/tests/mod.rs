@@ -3,6 +3,7 @@
 mod compactions;
 mod jobs;
 mod segments;
+mod snapshots;
 mod way_back;
 
 use prost::Message;

@@ -3,6 +3,7 @@
 
 mod catalogue;
 mod cluster;
+mod collection_snapshots;
 mod data;
 mod dice;
 mod resources_and_commits;
@@ -20,7 +21,7 @@ use dice::Dice;
 type Subject = fn(&mut Dice<'_>) -> Option<Command>;
 
 /// The subjects with the mean length of their turns, in which long chains of commands complete, and their weights.
-const SUBJECTS: [((Subject, u32), u32); 18] = [
+const SUBJECTS: [((Subject, u32), u32); 19] = [
     ((catalogue::databases_and_collections, 5), 4),
     ((catalogue::dropped_collections, 12), 2),
     ((catalogue::parts, 5), 4),
@@ -39,6 +40,7 @@ const SUBJECTS: [((Subject, u32), u32); 18] = [
     ((data::garbage, 8), 3),
     ((cluster::settings, 3), 1),
     ((cluster::operators, 3), 1),
+    ((collection_snapshots::any, 14), 3),
 ];
 
 /// Runs the commands of one seed. Returns the names of those that were accepted and changed rows of their subjects.
@@ -48,8 +50,8 @@ fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
     cluster::set_up(&mut world);
     let (mut effective, mut facts) = (BTreeSet::new(), world.facts());
     let ((mut subject, mut turn), mut now_ms, mut request) = (SUBJECTS[0].0, START_MS, request(0));
-    // The last subject is new in version 10.
-    let subjects = &SUBJECTS[..SUBJECTS.len() - usize::from(apply_version < 10)];
+    // The others are new in version 10.
+    let subjects = if apply_version < 10 { &SUBJECTS[..17] } else { &SUBJECTS[..] };
     for step in 0..steps {
         let mut dice = Dice::new(&mut random, &world, TS + (step << LOGICAL_BITS));
         if dice.one_in(turn) {
@@ -91,7 +93,8 @@ const REACHED: &str = "\
     drop_partition create_alias create_index alloc_id extend_tso load_collection create_resource_group record_serving \
     grant drop_role sweep_grants etcd_put etcd_revoke_lease etcd_reclaim_history register_worker assign_pchannels \
     ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
-    begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator";
+    begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator \
+    create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task";
 
 /// Runs seeds until all these commands have had an effect.
 #[test]

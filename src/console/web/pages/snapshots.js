@@ -1,0 +1,89 @@
+// Snapshots of collections, and their restores.
+
+import { button } from "../action.js";
+import { h } from "../dom.js";
+import { bytes, count, counted, sentence } from "../format.js";
+import { read } from "../live.js";
+import { filter } from "../route.js";
+import {
+  card,
+  collectionLink,
+  continuation,
+  detail,
+  failure,
+  moment,
+  pill,
+  progress,
+  table,
+  when,
+} from "../widgets.js";
+
+/** @param {string} db @param {string} collection */
+export function snapshots(db, collection) {
+  const page = read("collection-snapshot list", { options: { db, collection, after: filter("snapshots") } });
+  const take = button("Take snapshot", {
+    question: `Take a snapshot of ${collection}?`,
+    effect: "It has the rows that are flushed. Their files stay until it is dropped.",
+    field: { label: "Name", value: "snapshot" },
+    command: (name) => ({ verb: "collection-snapshot create", options: { db }, arguments: [collection, name] }),
+  });
+  return card("Snapshots", when(page, snapshotTable), take);
+}
+
+/** @param {Reports["collection-snapshot list"]} page */
+function snapshotTable(page) {
+  const rows = table(page.snapshots, "It has no snapshots. They need Milvus 3.0.", [
+    ["Snapshot", (one) => [h("b", {}, one.name), one.description && detail(one.description)], "wide"],
+    ["State", state],
+    ["Taken", (one) => moment(one.created_ms)],
+    ["Rows", (one) => count(one.rows), "number"],
+    ["Size", (one) => bytes(one.bytes), "number"],
+    ["Actions", (one) => one.state === "ready" && actions(one), "actions"],
+  ]);
+  return [rows, continuation("snapshots", page.next)];
+}
+
+/** @param {CollectionSnapshot} one */
+function state(one) {
+  if (one.pins.length > 0) return pill("accent", counted(one.pins.length, "pin"));
+  return pill(one.state === "ready" ? "good" : "plain", sentence(one.state));
+}
+
+/** @param {CollectionSnapshot} one */
+function actions({ database: db, collection, name }) {
+  const restore = button("Restore", {
+    question: `Restore the snapshot ${name}?`,
+    effect: "Data nodes copy its files into a new collection. The page Tasks shows their progress.",
+    field: { label: "New collection", value: `${collection}_restored` },
+    command: (as) => ({ verb: "collection-snapshot restore", options: { db, as }, arguments: [collection, name] }),
+    role: "admin",
+  });
+  const drop = button("Drop", {
+    question: `Drop the snapshot ${name}?`,
+    effect: "Files that only it has kept are deleted.",
+    command: { verb: "collection-snapshot drop", options: { db }, arguments: [collection, name] },
+    role: "admin",
+    isGrave: true,
+  });
+  return [restore, " ", drop];
+}
+
+export function restores() {
+  const page = read("collection-snapshot jobs", { options: { after: filter("restores") } });
+  return card("Restores", when(page, restoreTable));
+}
+
+/** @param {Reports["collection-snapshot jobs"]} page */
+function restoreTable(page) {
+  /** @type {Record<string, Tone>} */
+  const tones = { completed: "good", undoing: "bad", failed: "bad" };
+  const rows = table(page.jobs, "No snapshot is being restored.", [
+    ["Snapshot", (job) => h("b", {}, job.snapshot)],
+    ["Into", (job) => (job.state === "failed" ? job.collection : collectionLink(job.database, job.collection))],
+    ["State", (job) => pill(tones[job.state] ?? "accent", sentence(job.state))],
+    ["Segments", (job) => progress(job.segments ? job.copied_segments / job.segments : 1)],
+    ["Since", (job) => moment(job.ended_ms ?? job.created_ms)],
+    ["Last error", (job) => failure(job.reason) ?? "–", "wide"],
+  ]);
+  return [rows, continuation("restores", page.next)];
+}

@@ -1,0 +1,135 @@
+//! The commands about snapshots of collections: those of clients first, then the leader's.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, AssignCopy, CreateSnapshot, JOBS, RestoreSnapshot, SNAPSHOTS, copy, life, restore};
+use crate::state::context::{CommandContext, Outcome};
+use crate::state::reply::Reply;
+
+/// The log stores variants by index: only append variants, never reorder, change or remove them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotCommand {
+    Create(CreateSnapshot),
+    /// Dropping a missing snapshot succeeds.
+    Drop {
+        collection_id: i64,
+        name: String,
+    },
+    Pin {
+        collection_id: i64,
+        name: String,
+        /// 0: for ever.
+        for_ms: u64,
+    },
+    /// Ending a missing pin succeeds.
+    Unpin {
+        pin: i64,
+    },
+    Restore(RestoreSnapshot),
+    /// The next step of a snapshot or of a restore. Succeeds if none is due.
+    Tend {
+        id: i64,
+    },
+    Assign(AssignCopy),
+    /// A node has copied all files of this attempt.
+    Finish {
+        job: i64,
+        task: u64,
+        attempt: i64,
+    },
+    /// Gives up a restore whose files are not all copied yet.
+    Fail {
+        job: i64,
+        reason: String,
+    },
+}
+
+/// Variants are stored by index: only append them, never reorder, change or remove them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotReply {
+    Done,
+    /// The command changed nothing, because its subject does not exist or is past it.
+    Gone,
+    /// The id of the new snapshot or pin. A large snapshot is not ready yet.
+    Created {
+        id: i64,
+    },
+}
+
+impl SnapshotCommand {
+    /// Returns the name for metrics and traces.
+    pub fn name(&self) -> &'static str {
+        match self {
+            SnapshotCommand::Create(_) => "create_collection_snapshot",
+            SnapshotCommand::Drop { .. } => "drop_collection_snapshot",
+            SnapshotCommand::Pin { .. } => "pin_collection_snapshot",
+            SnapshotCommand::Unpin { .. } => "unpin_collection_snapshot",
+            SnapshotCommand::Restore(_) => "restore_collection_snapshot",
+            SnapshotCommand::Tend { .. } => "tend_collection_snapshot",
+            SnapshotCommand::Assign(_) => "assign_restore_task",
+            SnapshotCommand::Finish { .. } => "finish_restore_task",
+            SnapshotCommand::Fail { .. } => "fail_restore",
+        }
+    }
+
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+        match self {
+            SnapshotCommand::Create(command) => command.apply(ctx),
+            SnapshotCommand::Drop { collection_id, name } => life::drop_named(ctx, *collection_id, name),
+            SnapshotCommand::Pin { collection_id, name, for_ms } => life::pin(ctx, *collection_id, name, *for_ms),
+            SnapshotCommand::Unpin { pin } => life::unpin(ctx, *pin),
+            // Its caller waits for the logs as after any creation.
+            SnapshotCommand::Restore(command) => return command.apply(ctx),
+            SnapshotCommand::Tend { id } => tend(ctx, *id),
+            SnapshotCommand::Assign(command) => command.apply(ctx),
+            SnapshotCommand::Finish { job, task, attempt } => copy::finish(ctx, *job, *task, *attempt),
+            SnapshotCommand::Fail { job, reason } => restore::give_up(ctx, *job, reason),
+        }
+        .map(Reply::CollectionSnapshot)
+    }
+}
+
+fn tend(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
+    if let Some(row) = SNAPSHOTS.get(ctx.txn, &id)? {
+        life::tend(ctx, row)?;
+    } else if let Some(job) = JOBS.get(ctx.txn, &id)? {
+        restore::tend(ctx, job)?;
+    }
+    Ok(SnapshotReply::Done)
+}
+
+/// Escapes the texts, because they come from clients and nodes.
+impl fmt::Display for SnapshotCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SnapshotCommand::Create(CreateSnapshot { collection_id, name, .. }) => {
+                write!(f, "create snapshot {} collection={collection_id}", name.escape_debug())
+            }
+            SnapshotCommand::Drop { collection_id, name } => {
+                write!(f, "drop snapshot {} collection={collection_id}", name.escape_debug())
+            }
+            SnapshotCommand::Pin { collection_id, name, for_ms } => {
+                write!(f, "pin snapshot {} collection={collection_id} ms={for_ms}", name.escape_debug())
+            }
+            SnapshotCommand::Unpin { pin } => write!(f, "unpin snapshot pin={pin}"),
+            SnapshotCommand::Restore(RestoreSnapshot { collection_id, name, database, new_name, .. }) => {
+                let (database, new_name) = (database.escape_debug(), new_name.escape_debug());
+                write!(
+                    f,
+                    "restore snapshot {} collection={collection_id} as {database}.{new_name}",
+                    name.escape_debug()
+                )
+            }
+            SnapshotCommand::Tend { id } => write!(f, "tend snapshot or restore id={id}"),
+            SnapshotCommand::Assign(AssignCopy { job, task, node, .. }) => {
+                write!(f, "assign restore job={job} task={task} node={node}")
+            }
+            SnapshotCommand::Finish { job, task, attempt } => {
+                write!(f, "finish restore job={job} task={task} attempt={attempt}")
+            }
+            SnapshotCommand::Fail { job, reason } => write!(f, "fail restore job={job}: {}", reason.escape_debug()),
+        }
+    }
+}

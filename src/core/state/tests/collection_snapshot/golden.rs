@@ -1,0 +1,55 @@
+//! The stored bytes of commands, replies and keys.
+
+use super::*;
+use crate::state::tests::golden;
+
+#[test]
+fn stored_bytes() {
+    let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
+    let reply = |reply| Reply::CollectionSnapshot(reply).encode().unwrap();
+    let create = CreateSnapshot { collection_id: 1, name: "s".into(), description: "d".into(), protection_ms: 5 };
+    let (name, database, new_name, limits) = ("s".into(), "d".into(), "n".into(), Limits::default());
+    let mut restore =
+        of(SnapshotCommand::Restore(RestoreSnapshot { collection_id: 1, name, database, new_name, ts: 5, limits }));
+    // The limits follow, which are pinned with the creation of a collection.
+    restore.truncate(11);
+    let found = [
+        ("create", of(SnapshotCommand::Create(create))),
+        ("drop", of(SnapshotCommand::Drop { collection_id: 1, name: "s".into() })),
+        ("pin", of(SnapshotCommand::Pin { collection_id: 1, name: "s".into(), for_ms: 5 })),
+        ("unpin", of(SnapshotCommand::Unpin { pin: 1 })),
+        ("restore", restore),
+        ("tend", of(SnapshotCommand::Tend { id: 1 })),
+        ("assign", of(SnapshotCommand::Assign(AssignCopy { job: 1, task: 3, node: 2, node_revision: 4 }))),
+        ("finish", of(SnapshotCommand::Finish { job: 1, task: 3, attempt: 2 })),
+        ("fail", of(SnapshotCommand::Fail { job: 1, reason: "r".into() })),
+        ("done", reply(SnapshotReply::Done)),
+        ("gone", reply(SnapshotReply::Gone)),
+        ("created", reply(SnapshotReply::Created { id: 1 })),
+        ("name", NAMES.key(&(1, "s".into()))),
+        ("segment", MEMBERS.key(&(1, LEFT_OUT, 3))),
+        ("hold", HOLDS.key(&(3, 1))),
+        ("task", TASKS.key(&(1, 3))),
+        ("due", DUE.key(&(5, 1))),
+    ];
+    let pinned = [
+        ("create", "011f00020173016405"),
+        ("drop", "011f01020173"),
+        ("pin", "011f0202017305"),
+        ("unpin", "011f0302"),
+        ("restore", "011f040201730164016e05"),
+        ("tend", "011f0502"),
+        ("assign", "011f0602030408"),
+        ("finish", "011f07020304"),
+        ("fail", "011f08020172"),
+        ("done", "012200"),
+        ("gone", "012201"),
+        ("created", "01220202"),
+        ("name", "45800000000000000173"),
+        ("segment", "478000000000000001028000000000000003"),
+        ("hold", "4880000000000000038000000000000001"),
+        ("task", "4d80000000000000010000000000000003"),
+        ("due", "4e00000000000000058000000000000001"),
+    ];
+    golden::check(&found, &pinned);
+}

@@ -1,0 +1,162 @@
+//! Tests of snapshots of collections: what they hold and for how long, their restores, and the stored bytes.
+
+mod golden;
+mod life;
+mod restores;
+
+use roost_raft::kv::Txn;
+
+use super::worker::registration;
+use crate::pb::common::IndexState;
+use crate::pb::msg::MsgPosition;
+use crate::pb::store::{self, WorkerRole};
+use crate::state::collection_snapshot::*;
+use crate::state::limits::SCALED_TO;
+use crate::state::testing::segments::flushed;
+use crate::state::testing::*;
+use crate::state::*;
+
+const ROWS: i64 = 2000;
+/// The checkpoint of both shards. The segments are older.
+const SAVED_TS: u64 = TS + 100;
+/// Segment N has the build N + this.
+const BUILDS: i64 = 1_000_000;
+
+/// A collection with two shards, two partitions and an index, in a cluster with a data node of Milvus 3.0.
+struct Shelf {
+    world: World,
+    books: store::Collection,
+    partitions: Vec<i64>,
+    index: i64,
+}
+
+fn at(vchannel: &str, timestamp: u64) -> Option<MsgPosition> {
+    Some(MsgPosition { channel_name: vchannel.into(), msg_id: vec![1], timestamp, ..MsgPosition::default() })
+}
+
+impl Shelf {
+    /// Each entry handles three rows at most.
+    fn new() -> Self {
+        SCALED_TO.set(Some(3));
+        let mut world = World::with_workers();
+        world.register(RegisterWorker { version: "3.0.0".into(), ..registration("data", WorkerRole::DataNode) });
+        let partitions = vec![DEFAULT_PARTITION.into(), "p".into()];
+        let create = CreateCollection { shards: 2, partitions, ..create_collection("", "books") };
+        let reply = world.run(Command::CreateCollection(create));
+        let Reply::CollectionCreated { collection_id: id, .. } = reply else { panic!("{reply:?}") };
+        let reply = world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "v"))));
+        let Reply::Index(IndexReply::Created { index_id: index, .. }) = reply else { panic!("{reply:?}") };
+        let books = world.view().collection_by_id(id).unwrap().unwrap();
+        let partitions = world.view().partitions(id).unwrap().iter().map(|partition| partition.id).collect();
+        let mut shelf = Shelf { world, books: books.clone(), partitions, index };
+        for vchannel in &books.vchannels {
+            shelf.edit(|txn| segment::begin_channel(txn, &at(vchannel, SAVED_TS).unwrap()).unwrap());
+        }
+        shelf
+    }
+
+    fn edit(&mut self, change: impl FnOnce(&mut Txn<'_>)) {
+        let mut txn = Txn::new(&self.world.tables);
+        change(&mut txn);
+        let rows = txn.into_rows();
+        self.world.tables.commit(rows);
+    }
+
+    /// Returns a sorted segment of the default partition, on the shard that its id leaves.
+    fn sorted(&self, id: i64) -> store::Segment {
+        let vchannel = self.books.vchannels[usize::from(id % 2 == 1)].clone();
+        let (start_position, dml_position) = (at(&vchannel, TS + 1), at(&vchannel, TS + 9));
+        let (partition_id, plain) = (self.partitions[0], flushed(id, &self.books, ROWS).0);
+        store::Segment { vchannel, partition_id, start_position, dml_position, sorted: true, invisible: false, ..plain }
+    }
+
+    /// Writes a segment, with a finished index if it counts for one.
+    fn put(&mut self, row: store::Segment) {
+        let built = store::SegmentIndex {
+            segment_id: row.id,
+            index_id: self.index,
+            collection_id: row.collection_id,
+            build_id: row.id + BUILDS,
+            rows: row.rows,
+            state: IndexState::Finished.into(),
+            version: 1,
+            files: vec!["HNSW".into()],
+            ..store::SegmentIndex::default()
+        };
+        let indexes = Vec::from_iter((row.sorted && task::counts_for_indexes(&row)).then_some(built));
+        let files = flushed(row.id, &self.books, ROWS).1;
+        self.edit(|txn| segment::insert(txn, &row, &files, &indexes).unwrap());
+    }
+
+    fn put_sorted(&mut self, ids: std::ops::Range<i64>) {
+        ids.for_each(|id| self.put(self.sorted(id)));
+    }
+
+    /// Executes a command, after which all tables must agree.
+    fn run_at(&mut self, at_ms: u64, command: Command) -> Reply {
+        let reply = self.world.run_at(at_ms, None, command);
+        assert_eq!(check::run(&self.world.tables, &|| false).unwrap().findings, []);
+        reply
+    }
+
+    #[track_caller]
+    fn run(&mut self, command: SnapshotCommand) -> SnapshotReply {
+        match self.run_at(START_MS, Command::CollectionSnapshot(command)) {
+            Reply::CollectionSnapshot(reply) => reply,
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn refused(&mut self, command: SnapshotCommand) -> i32 {
+        self.world.rejected(Command::CollectionSnapshot(command)).code()
+    }
+
+    fn creation(&self, name: &str, protection_ms: u64) -> SnapshotCommand {
+        let (collection_id, name) = (self.books.id, name.to_owned());
+        SnapshotCommand::Create(CreateSnapshot { collection_id, name, description: String::new(), protection_ms })
+    }
+
+    fn take(&mut self, name: &str) {
+        self.run(self.creation(name, 0));
+        self.tend(START_MS);
+    }
+
+    fn removal(&self, name: &str) -> SnapshotCommand {
+        SnapshotCommand::Drop { collection_id: self.books.id, name: name.into() }
+    }
+
+    /// Executes the leader's steps until none is due.
+    fn tend(&mut self, at_ms: u64) {
+        while let [id] = self.snapshots().due(at_ms, 1).unwrap()[..] {
+            let reply = self.run_at(at_ms, Command::CollectionSnapshot(SnapshotCommand::Tend { id }));
+            assert_eq!(reply, Reply::CollectionSnapshot(SnapshotReply::Done));
+        }
+    }
+
+    fn drop_collection(&mut self, name: &str) {
+        let reply = self.run_at(START_MS, drop_collection("", name));
+        let Reply::CollectionDropped { collection_id: Some(id) } = reply else { panic!("{reply:?}") };
+        while self.world.run(erase_collection(id)) == (Reply::CollectionErased { more: true }) {}
+    }
+
+    fn snapshots(&self) -> SnapshotView<'_> {
+        SnapshotView::new(&self.world.tables)
+    }
+
+    /// Returns the segments that any snapshot holds.
+    fn held(&self) -> Vec<i64> {
+        (0..100).filter(|id| self.snapshots().holds(*id).unwrap()).collect()
+    }
+
+    /// Counts the rows of all tables of snapshots and restores.
+    fn own_rows(&self) -> usize {
+        (SNAPSHOTS.tag()..=DUE.tag()).map(|tag| self.world.count(tag)).sum()
+    }
+}
+
+impl Drop for Shelf {
+    fn drop(&mut self) {
+        SCALED_TO.set(None);
+    }
+}

@@ -1,0 +1,167 @@
+//! The calls of proxies, which name collections by their ids.
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::{Rejection, ok_status};
+use roost_core::pb::data::{
+    CollectionDescription, CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse,
+    DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse,
+    ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse,
+    PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest,
+    RestoreSnapshotResponse, SnapshotInfo, SnapshotState, UnpinSnapshotDataRequest,
+};
+use roost_core::pb::store;
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
+use roost_core::state::pairs;
+
+use super::calls::{self, Standing};
+use crate::{DataCoord, definition};
+
+impl DataCoord {
+    pub(crate) async fn create_snapshot_by_id(
+        &self,
+        asked: &CallContext<CreateSnapshotRequest>,
+    ) -> Result<(), CallError> {
+        let CreateSnapshotRequest { name, description, collection_id, compaction_protection_seconds, .. } =
+            asked.message.clone();
+        let protection_ms = calls::protection_ms(compaction_protection_seconds)?;
+        self.take_snapshot(&asked.call, CreateSnapshot { collection_id, name, description, protection_ms }).await
+    }
+
+    pub(crate) async fn drop_snapshot_by_id(&self, asked: &CallContext<DropSnapshotRequest>) -> Result<(), CallError> {
+        let DropSnapshotRequest { name, collection_id, .. } = asked.message.clone();
+        self.release_snapshot(&asked.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
+    }
+
+    pub(crate) async fn list_snapshots_by_id(
+        &self,
+        asked: &CallContext<ListSnapshotsRequest>,
+    ) -> Result<ListSnapshotsResponse, CallError> {
+        // Milvus ignores the database, which proxies send only with a collection.
+        let ListSnapshotsRequest { collection_id, partition_id, .. } = asked.message;
+        let of = Some(collection_id).filter(|id| *id > 0);
+        let mut rows = self.metastore.list(&asked.call, move |view| calls::ready(view, of)).await?;
+        rows.retain(|row| partition_id <= 0 || row.partitions.contains(&partition_id));
+        Ok(ListSnapshotsResponse {
+            status: Some(ok_status()),
+            snapshots: rows.into_iter().map(|row| row.name).collect(),
+        })
+    }
+
+    pub(crate) async fn describe_snapshot_by_id(
+        &self,
+        asked: &CallContext<DescribeSnapshotRequest>,
+    ) -> Result<DescribeSnapshotResponse, CallError> {
+        let view = self.metastore.view(&asked.call).await?;
+        let row = calls::find(&view, asked.message.collection_id, &asked.message.name)?;
+        let mut response = DescribeSnapshotResponse { status: Some(ok_status()), ..Default::default() };
+        if asked.message.include_collection_info {
+            let store::SnapshotDefinition { collection, partitions, indexes } =
+                SnapshotView::new(view.as_ref()).definition(row.id)?;
+            response.collection_info = Some(description(collection.unwrap_or_default(), partitions)?);
+            response.index_infos = indexes.into_iter().map(definition).collect();
+        }
+        response.snapshot_info = Some(info(row));
+        Ok(response)
+    }
+
+    pub(crate) async fn restore_snapshot_by_id(
+        &self,
+        asked: &CallContext<RestoreSnapshotRequest>,
+    ) -> Result<RestoreSnapshotResponse, CallError> {
+        let request = &asked.message;
+        if request.external || !request.snapshot_s3_location.is_empty() || !request.external_spec.is_empty() {
+            let detail = "Roost does not support the restore of an external snapshot".to_owned();
+            return Err(Rejection::Unimplemented { detail }.into());
+        }
+        if request.name.is_empty() {
+            return Err(Rejection::missing("snapshot name is required").into());
+        }
+        if request.target_collection_name.is_empty() {
+            return Err(Rejection::missing("target collection name is required").into());
+        }
+        let target = (request.target_db_name.as_str(), request.target_collection_name.as_str());
+        let id = self.begin_restore(&asked.call, (request.source_collection_id, &request.name), target).await?;
+        Ok(RestoreSnapshotResponse { status: Some(ok_status()), job_id: id, collection_id: id })
+    }
+
+    pub(crate) async fn restore_state_by_id(
+        &self,
+        asked: &CallContext<GetRestoreSnapshotStateRequest>,
+    ) -> Result<GetRestoreSnapshotStateResponse, CallError> {
+        let job = calls::job(&self.metastore.view(&asked.call).await?, asked.message.job_id)?;
+        Ok(GetRestoreSnapshotStateResponse { status: Some(ok_status()), info: Some(job_info(job)) })
+    }
+
+    pub(crate) async fn restore_jobs_by_id(
+        &self,
+        asked: &CallContext<ListRestoreSnapshotJobsRequest>,
+    ) -> Result<ListRestoreSnapshotJobsResponse, CallError> {
+        let ListRestoreSnapshotJobsRequest { collection_id, db_id, .. } = asked.message;
+        let jobs = self.metastore.list(&asked.call, move |view| calls::jobs(view, collection_id, db_id)).await?;
+        Ok(ListRestoreSnapshotJobsResponse {
+            status: Some(ok_status()),
+            jobs: jobs.into_iter().map(job_info).collect(),
+        })
+    }
+
+    pub(crate) async fn pin_snapshot_by_id(
+        &self,
+        asked: &CallContext<PinSnapshotDataRequest>,
+    ) -> Result<PinSnapshotDataResponse, CallError> {
+        let PinSnapshotDataRequest { name, collection_id, ttl_seconds, .. } = &asked.message;
+        let pin_id = self.pin(&asked.call, *collection_id, name, calls::pin_ms(*ttl_seconds)?).await?;
+        Ok(PinSnapshotDataResponse { status: Some(ok_status()), pin_id })
+    }
+
+    pub(crate) async fn unpin_snapshot_by_id(
+        &self,
+        asked: &CallContext<UnpinSnapshotDataRequest>,
+    ) -> Result<(), CallError> {
+        self.release_snapshot(&asked.call, SnapshotCommand::Unpin { pin: asked.message.pin_id }).await.map(drop)
+    }
+}
+
+fn info(row: store::CollectionSnapshot) -> SnapshotInfo {
+    let expiring = row.pins.iter().filter(|pin| pin.expires_ms != 0);
+    SnapshotInfo {
+        id: row.id,
+        collection_id: row.collection_id,
+        create_ts: row.complete_until_ts().cast_signed(),
+        state: SnapshotState::Committed.into(),
+        compaction_expire_time: row.protected_until_ms / 1000,
+        pin_ids: row.pins.iter().map(|pin| pin.id).collect(),
+        pin_expire_at_ms: expiring.map(|pin| (pin.id, pin.expires_ms.cast_signed())).collect(),
+        name: row.name,
+        description: row.description,
+        partition_ids: row.partitions,
+        channel_seek_positions: row.positions,
+    }
+}
+
+fn description(row: store::Collection, partitions: Vec<store::Partition>) -> Result<CollectionDescription, CallError> {
+    Ok(CollectionDescription {
+        schema: Some(row.decoded_schema()?),
+        num_partitions: row.partitions.into(),
+        num_shards: row.shards.into(),
+        consistency_level: row.consistency,
+        properties: pairs(&row.properties),
+        partitions: partitions.into_iter().map(|partition| (partition.name, partition.id)).collect(),
+        virtual_channel_names: row.vchannels,
+    })
+}
+
+fn job_info(job: store::RestoreJob) -> RestoreSnapshotInfo {
+    let Standing { state, percent, took_ms } = Standing::of(&job);
+    RestoreSnapshotInfo {
+        job_id: job.id,
+        snapshot_name: job.snapshot_name,
+        collection_id: job.id,
+        state: state.into(),
+        progress: percent,
+        reason: job.reason,
+        time_cost: took_ms,
+        start_time: job.begun_ms,
+        db_id: job.database_id,
+    }
+}

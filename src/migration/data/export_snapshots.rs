@@ -1,0 +1,26 @@
+//! Snapshots of collections stay behind. Milvus reads them from files of its own, which Roost does not write.
+
+use roost_core::state::View;
+use roost_core::state::collection_snapshot::SnapshotView;
+
+use crate::{Report, Result};
+
+/// Names each snapshot, and refuses while a restore has a collection that is not complete.
+pub(super) fn name_snapshots(view: &View<'_>, report: &mut Report) -> Result<()> {
+    let snapshots = SnapshotView::new(view.as_ref());
+    for id in snapshots.ids(None)? {
+        let Some(row) = snapshots.get(id)? else { continue };
+        let collection = view.collection_by_id(row.collection_id)?.map_or(row.collection, |present| present.name);
+        report.changed.add(format!(
+            "The snapshot {} of collection {collection} is lost, and Milvus deletes its files: restore it first.",
+            row.name.escape_debug()
+        ));
+    }
+    for job in snapshots.jobs(None, usize::MAX)?.into_iter().filter(|job| !job.has_ended()) {
+        report.refusals.add(format!(
+            "The restore of a snapshot into {} has not ended: wait for it, or drop that collection.",
+            job.collection
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! Exports of a cluster with snapshots of collections.
+
+use roost_core::pb::store::WorkerRole;
+use roost_core::state::collection_snapshot::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
+use roost_core::state::testing::TS;
+use roost_core::state::{Command, Limits, RegisterWorker, WorkerCommand};
+
+use super::*;
+
+#[test]
+fn an_export_names_each_snapshot_and_waits_for_restores() {
+    let (mut world, _) = imported(&recorded());
+    let node = RegisterWorker {
+        request: "data".into(),
+        role: WorkerRole::DataNode.into(),
+        address: "10.0.0.1:21124".into(),
+        version: "3.0.0".into(),
+        hostname: String::new(),
+        labels: Default::default(),
+        capacity: None,
+        ttl_s: 10,
+    };
+    let (collection_id, name) = (COLLECTION, "monday".to_owned());
+    let create = CreateSnapshot { collection_id, name: name.clone(), description: String::new(), protection_ms: 0 };
+    for command in [
+        Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() }),
+        Command::Worker(WorkerCommand::Register(node)),
+        Command::CollectionSnapshot(SnapshotCommand::Create(create)),
+    ] {
+        world.run(command).into_result().unwrap();
+    }
+    let (_, report) = exported(&world);
+    assert_says(&report.changed, "The snapshot monday of collection");
+    assert!(!report.refusals.lines.iter().any(|line| line.contains("snapshot")), "{:#?}", report.refusals);
+
+    let (database, new_name, limits) = (String::new(), "again".to_owned(), Limits::default());
+    let restore = RestoreSnapshot { collection_id, name, database, new_name, ts: TS, limits };
+    world.run(Command::CollectionSnapshot(SnapshotCommand::Restore(restore))).into_result().unwrap();
+    assert_says(&exported(&world).1.refusals, "The restore of a snapshot into again has not ended");
+}

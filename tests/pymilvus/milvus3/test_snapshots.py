@@ -1,0 +1,228 @@
+"""Snapshots of collections: through pymilvus, and through roostctl."""
+
+import json
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from local_cluster import NODES, LocalCluster
+from pymilvus import DataType, MilvusClient, MilvusException
+
+PATIENCE_SECONDS = 60.0
+# Enough rows for index files in both shards.
+ROWS = 2400
+
+
+def until(what: str, probe: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not (found := probe()):
+        assert time.monotonic() < deadline, f"never: {what}"
+        time.sleep(0.05)
+    return found
+
+
+def failure(call: Callable[..., object], *arguments: object, **options: object) -> tuple[int, str]:
+    with pytest.raises(MilvusException) as raised:
+        call(*arguments, **options)
+    return raised.value.code, raised.value.message
+
+
+def create_books(client: MilvusClient, name: str) -> None:
+    """Creates a collection with two shards, an index, a text for matches and a JSON field."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    schema.add_field("title", DataType.VARCHAR, max_length=20, enable_analyzer=True, enable_match=True)
+    schema.add_field("notes", DataType.JSON)
+    client.create_collection(name, schema=schema, num_shards=2, consistency_level="Strong")
+    indexes = client.prepare_index_params()
+    indexes.add_index("vector", index_type="HNSW", metric_type="L2")
+    client.create_index(name, indexes, sync=False)
+
+
+@pytest.fixture
+def books(client: MilvusClient, name: str) -> Iterator[str]:
+    """An empty collection. Its copy is dropped with it."""
+    create_books(client, name)
+    yield name
+    client.drop_collection(name)
+    client.drop_collection(f"{name}_copy")
+
+
+def insert(client: MilvusClient, books: str, keys: range, partition: str = "") -> None:
+    rows = [{"id": key, "vector": [key, 1], "title": "a book", "notes": {"key": key}} for key in keys]
+    client.insert(books, rows, partition_name=partition)
+
+
+def keys_of(client: MilvusClient, books: str, *partitions: str) -> list[int]:
+    client.load_collection(books)
+    return sorted(row["id"] for row in client.query(books, "id >= 0", partition_names=list(partitions)))
+
+
+def ended(client: MilvusClient, job: int) -> Any:
+    def state() -> Any:
+        found = client.get_restore_snapshot_state(job)
+        return found.state in ("RestoreSnapshotCompleted", "RestoreSnapshotFailed") and found
+
+    return until("the restore ends", state)
+
+
+def settled(ctl: Callable[..., Any], books: str) -> None:
+    until("no task is left", lambda: not ctl("task", "list", "--collection", books)["tasks"])
+
+
+def files_of(storage: Path, folder: str, collection_id: int) -> list[Path]:
+    return [file for file in (storage / folder).rglob("*") if file.is_file() and str(collection_id) in file.parts]
+
+
+def test_a_restore_has_the_rows_partitions_and_indexes_of_its_snapshot(client, ctl, books, storage):
+    client.create_partition(books, "rare")
+    insert(client, books, range(ROWS))
+    insert(client, books, range(ROWS, ROWS + 10), "rare")
+    client.delete(books, ids=[0, 1])
+    client.flush(books)
+    settled(ctl, books)
+    client.create_snapshot(snapshot_name="before", collection_name=books, description="all books")
+    client.delete(books, ids=list(range(100)))
+    client.drop_partition(books, "rare")
+    client.drop_index(books, "vector")
+    client.truncate_collection(books)
+
+    described = client.describe_snapshot(snapshot_name="before", collection_name=books)
+    assert (described.description, described.partition_names) == ("all books", ["_default", "rare"])
+    assert client.list_snapshots(collection_name=books) == ["before"]
+    until("storage counts the files", lambda: ctl("storage", "list", "--match", books)["total"]["snapshot_bytes"])
+
+    copy = f"{books}_copy"
+    job = ended(client, client.restore_snapshot("before", books, copy))
+    assert (job.state, job.progress, job.collection_name) == ("RestoreSnapshotCompleted", 100, copy)
+    assert [one.job_id for one in client.list_restore_snapshot_jobs(collection_name=copy)] == [job.job_id]
+    # Indexes and statistics are copied, so nothing is built.
+    assert not ctl("task", "list", "--collection", copy)["tasks"]
+    assert client.describe_index(copy, "vector")["indexed_rows"] >= ROWS
+    assert files_of(storage, "text_log", job.job_id) and files_of(storage, "json_stats", job.job_id)
+    assert keys_of(client, copy) == list(range(2, ROWS + 10))
+    assert keys_of(client, copy, "rare") == list(range(ROWS, ROWS + 10))
+    # A delete reaches the shard of its row.
+    client.delete(copy, ids=list(range(ROWS)))
+    assert keys_of(client, copy) == list(range(ROWS, ROWS + 10))
+    assert ctl("doctor")["findings"] == []
+
+
+def test_a_failed_restore_frees_the_name_and_the_snapshot(client, ctl, books, storage):
+    insert(client, books, range(10))
+    client.flush(books)
+    settled(ctl, books)
+    client.create_snapshot(snapshot_name="damaged", collection_name=books)
+    for file in files_of(storage, "stats_log", client.describe_collection(books)["collection_id"]):
+        file.unlink()
+    job = ended(client, client.restore_snapshot("damaged", books, f"{books}_copy"))
+    assert job.state == "RestoreSnapshotFailed" and "failed to copy file" in job.reason
+    assert not client.has_collection(f"{books}_copy")
+    client.drop_snapshot(snapshot_name="damaged", collection_name=books)
+    assert client.list_snapshots(collection_name=books) == []
+
+
+def test_a_pin_keeps_its_snapshot_until_it_ends(client, ctl, books):
+    named = {"snapshot_name": "kept", "collection_name": books}
+    client.create_snapshot(**named)
+    lasting = client.pin_snapshot_data(**named)
+    client.pin_snapshot_data(**named, ttl_seconds=1)
+    assert failure(client.drop_snapshot, **named)[0] == 2601
+    until("a pin expires", lambda: len(ctl("collection-snapshot", "show", books, "kept")["pins"]) == 1)
+
+    collection = str(client.describe_collection(books)["collection_id"])
+    client.drop_collection(books)
+    assert ctl("collection-snapshot", "show", collection, "kept")["state"] == "orphaned"
+    job = ctl("collection-snapshot", "restore", collection, "kept", "--as", f"{books}_copy")["job"]
+    assert ended(client, job).state == "RestoreSnapshotCompleted"
+    client.unpin_snapshot_data(lasting)
+    assert ctl("collection-snapshot", "list", "--collection", collection)["snapshots"] == []
+
+
+def test_protected_segments_are_not_merged(client, ctl, books):
+    insert(client, books, range(10))
+    client.flush(books)
+    settled(ctl, books)
+    ctl("collection-snapshot", "create", books, "fixed", "--protect", "600")
+    assert ctl("compaction", "run", books)["parts"] == 0
+    ctl("collection-snapshot", "drop", books, "fixed")
+    assert ctl("compaction", "run", books)["parts"] > 0
+
+
+def test_wrong_calls_get_the_errors_of_milvus(client, books):
+    client.create_snapshot(snapshot_name="s", collection_name=books)
+    client.drop_snapshot(snapshot_name="missing", collection_name=books)
+
+    def named(name: str, **more: object) -> dict[str, object]:
+        return {"snapshot_name": name, "collection_name": books, **more}
+
+    create = client.create_snapshot
+    for found, code, text in [
+        (failure(create, **named("s")), 1100, "snapshot name s already exists in collection"),
+        (failure(create, **named("1s")), 1100, "the first character of snapshot name must be an underscore or letter"),
+        (failure(create, **named("t", compaction_protection_seconds=604801)), 1100, "must not exceed 604800"),
+        (failure(create, snapshot_name="t", collection_name="missing"), 100, "collection not found"),
+        (failure(client.describe_snapshot, **named("t")), 2600, "snapshot not found[snapshot=t]"),
+        (failure(client.pin_snapshot_data, **named("s", ttl_seconds=2592001)), 1100, "exceeds maximum of 2592000"),
+        (failure(client.restore_snapshot, "t", books, f"{books}_copy"), 2600, "snapshot not found"),
+        (failure(client.restore_snapshot, "s", books, books), 1100, "duplicate collection"),
+        (failure(client.get_restore_snapshot_state, 7), 2101, "restore job not found: jobID=7"),
+    ]:
+        assert found[0] == code and text in found[1], found
+
+
+@pytest.fixture
+def eager(tmp_path: Path) -> Iterator[LocalCluster]:
+    """A cluster whose garbage collection waits for nothing."""
+    tolerances = {f"ROOST_OBJECT_STORAGE_GC_{kind}_TOLERANCE_MS": "0" for kind in ("DROP", "MISSING")}
+    cluster = LocalCluster(tmp_path, **tolerances)
+    try:
+        cluster.command("up")
+        cluster.wait_for_apply_version()
+        cluster.simulate("3.0.0")
+        yield cluster
+    finally:
+        cluster.command("down")
+
+
+@pytest.mark.long
+def test_old_rows_return_after_their_files_were_garbage_and_the_leader_died(eager):
+    def ctl(*arguments: str) -> Any:
+        return json.loads(eager.command("ctl", "--yes", "-o", "json", *arguments))
+
+    def files() -> set[Path]:
+        ctl("gc", "run", "--wait")
+        found = (eager.home / "storage").rglob("*")
+        return {file for file in found if file.is_file() and "roost_clusters" not in file.parts}
+
+    leader = eager.leader()
+    client = eager.client(next(node for node in NODES if node != leader))
+    create_books(client, "books")
+    insert(client, "books", range(ROWS))
+    client.flush("books")
+    settled(ctl, "books")
+    inserts = eager.home / "storage/insert_log"
+    until("the unsorted segments are collected", lambda: files() and len(ctl("segment", "list")["segments"]) == 2)
+    old = files()
+    assert any(inserts in file.parents for file in old)
+    client.create_snapshot(snapshot_name="before", collection_name="books")
+
+    client.drop_index("books", "vector")
+    assert ctl("compaction", "run", "books")["parts"] > 0
+    settled(ctl, "books")
+    client.truncate_collection("books")
+    until("only the snapshot's files are left", lambda: files() == old)
+
+    # The restore waits for the data node, which returns under another leader.
+    eager.command("sim", "switch", "5", "pause")
+    job = client.restore_snapshot("before", "books", "copy")
+    client.drop_collection("books")
+    eager.kill(leader)
+    eager.command("sim", "switch", "5", "run")
+    assert ended(client, job).state == "RestoreSnapshotCompleted"
+    assert keys_of(client, "copy") == list(range(ROWS))
+    until("the snapshot's files have gone with it", lambda: files().isdisjoint(old))
+    assert ctl("doctor")["findings"] == []
