@@ -14,7 +14,7 @@ use super::limits::{MAX_INDEXES, scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{INDEX_STARTS, INDEX_TOTALS, INDEXES, LOADS};
-use super::{collection, id, index_kind, schema, task};
+use super::{collection, id, index_kind, schema, task, worker};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::param_key::METRIC_TYPE;
@@ -212,6 +212,9 @@ impl AlterIndex {
             index.user_params = user_params;
             index.index_params = index_params;
             index.updated_ts = index.updated_ts.max(self.ts);
+            if index_kind::warms_up_later(&index) {
+                worker::begin_use(ctx, worker::Feature::NewIndexKind)?;
+            }
             INDEXES.put(ctx.txn, &key, &index);
             ctx.events.push(Event::IndexAltered { collection_id: collection.id, index_id: index.id });
         }

@@ -1,7 +1,7 @@
 //! The indexes that only nodes of Milvus 3.0 can build and load. Creating one ends the way back to 2.6.
 
 use super::context::{CommandContext, Refusal};
-use super::param_key::INDEX_TYPE;
+use super::param_key::{INDEX_TYPE, WARMUP};
 use super::worker::{self, Feature};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
@@ -30,9 +30,15 @@ pub fn needs_3(schema: &CollectionSchema, index: &store::Index) -> bool {
     super::schema::field(schema, index.field_id).is_some_and(|field| is_new(field, index)) || has_new_parameter(index)
 }
 
+/// Whether the index has the warmup policy that 2.6 lacks. AlterIndex can set it.
+pub(super) fn warms_up_later(index: &store::Index) -> bool {
+    index.param(WARMUP) == Some("async")
+}
+
 fn is_new(field: &FieldSchema, index: &store::Index) -> bool {
     let index_type = index.param(INDEX_TYPE).unwrap_or_default();
     match field.data_type() {
+        _ if warms_up_later(index) => true,
         DataType::Json => NEW_JSON_INDEX_TYPES.contains(&index_type),
         DataType::Array => index_type == "STL_SORT",
         DataType::SparseFloatVector => {

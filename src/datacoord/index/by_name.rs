@@ -57,7 +57,8 @@ impl DataCoord {
         if let Some(key) = keys.find(|key| !params::is_changeable(key)) {
             return Err(Rejection::invalid(format!("{key} is not a configable index property")).into());
         }
-        params::check_warmup(&request.extra_params.iter().cloned().map(|pair| (pair.key, pair.value)).collect())?;
+        let set = request.extra_params.iter().cloned().map(|pair| (pair.key, pair.value)).collect();
+        params::check_warmup(&set, newer::apply_to(&self.metastore.now()?)?)?;
         let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
         if request.index_name.is_empty() {
             return Err(Rejection::invalid("index name is empty").into());

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roost_core::config::Index;
 use roost_core::error::{Rejection, inserted};
+use roost_core::limits::Dialect;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 use roost_core::schema;
@@ -75,7 +76,7 @@ pub(crate) fn complete(
             });
         }
     }
-    check_warmup(&asked)?;
+    check_warmup(&asked, is_3)?;
     let mut wanted = IndexSpec {
         type_params: Vec::new(),
         index_params: Vec::new(),
@@ -299,9 +300,9 @@ fn check_mmap(index_type: &str, params: &Map) -> Result<(), Rejection> {
 }
 
 /// Checks the policy for loading the index in advance.
-pub(crate) fn check_warmup(params: &Map) -> Result<(), Rejection> {
+pub(crate) fn check_warmup(params: &Map, is_3: bool) -> Result<(), Rejection> {
     let Some(policy) = params.get(WARMUP) else { return Ok(()) };
-    schema::check_warmup(policy, roost_core::limits::Dialect::Milvus2)
+    schema::check_warmup(policy, if is_3 { Dialect::Milvus3 } else { Dialect::Milvus2 })
         .map_err(|why| Rejection::invalid(format!("invalid warmup params: {why}")))
 }
 

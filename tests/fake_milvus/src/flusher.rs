@@ -12,11 +12,10 @@ use super::channels::Open;
 use super::coordinator::{Said, ask, said};
 use super::message;
 use super::node::Node;
-use super::saved::{Buffer, STORAGE_VERSION, Saver};
+use super::saved::{Buffer, Saver, storage_version};
 use super::store::Row;
 use super::wal::Record;
 use crate::limits;
-use crate::manifest;
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::data::{
@@ -201,7 +200,7 @@ impl Flusher {
             }
             return self.report().await;
         }
-        let (base, format) = (self.base(), self.storage_version());
+        let (base, format) = (self.base(), storage_version(&self.node));
         let Some(channel) = self.channels.get_mut(&vchannel) else { return Ok(()) };
         if record.time_tick <= channel.from.timestamp {
             return Ok(());
@@ -323,11 +322,6 @@ impl Flusher {
             self.save(vchannel, segment_id, &last, Ending::Growing).await?;
         }
         Ok(())
-    }
-
-    /// Returns the format of new segments.
-    fn storage_version(&self) -> i64 {
-        if self.node.knobs().storage_v3 && self.node.is_3() { manifest::V3 } else { STORAGE_VERSION }
     }
 
     fn saver(&self, vchannel: &str, collection_id: i64) -> Saver<'_> {

@@ -5,6 +5,7 @@ use tonic::Status;
 use super::coordinator::{Said, ask, said};
 use super::flusher::Ending;
 use super::manifest;
+use super::node::Node;
 use super::store::Row;
 use super::world::World;
 use crate::limits;
@@ -19,7 +20,12 @@ use roost_core::pb::schema::CollectionSchema;
 
 /// Milvus' codes after which a node does not try again: the channel is another's, the segment is not known.
 const DONE: [i32; 2] = [500, 600];
-pub const STORAGE_VERSION: i64 = 2;
+const STORAGE_VERSION: i64 = 2;
+
+/// Returns the format in which a node starts segments.
+pub fn storage_version(node: &Node) -> i64 {
+    if node.knobs().storage_v3 && node.is_3() { manifest::V3 } else { STORAGE_VERSION }
+}
 
 /// One growing segment.
 pub struct Buffer {
