@@ -8,8 +8,8 @@ use roost_core::state::vector::is_vector_field;
 use super::subject::Subject;
 use super::versions::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
 
-/// Returns why the node would do harm. Milvus 3.0 keeps the deletes of a segment with a manifest in that manifest, which
-/// Roost cannot write. 2.6 may have given a manifest to a segment of storage V2.
+/// Returns why the node would do harm. Milvus 3.0 keeps the deletes of a segment with a manifest in that manifest,
+/// which Roost cannot write. 2.6 may have given a manifest to a segment of storage V2.
 pub(super) fn harm(subject: &Subject, kind: TaskKind) -> Option<&'static str> {
     let by_manifest = |row: &store::Segment| row.is_v3() || (subject.node_is_3 && !row.manifest_path.is_empty());
     match kind {
