@@ -45,7 +45,7 @@ sim_start() {
     mkdir -p "$SIM_HOME"
     ROOST_CLUSTER_SECRET=$(nodes_secret) setsid "$ROOST_SIM" run --control "$(sim_control)" --nodes "$SIM_NODES" \
         "${SIM_OTHERS[@]}" --proxy-port "$(proxy_port)" --ttl "$SIM_TTL" --register etcd "${endpoints[@]}" \
-        ${SIM_VERSION:+"--milvus-version=$SIM_VERSION"} </dev/null >"$(sim_log)" 2>&1 9>&- &
+        --store "$(nodes_storage)" ${SIM_VERSION:+"--milvus-version=$SIM_VERSION"} </dev/null >"$(sim_log)" 2>&1 9>&- &
     pid=$!
     echo "$pid" >"$SIM_HOME/roost-sim.pid"
     disown "$pid"
