@@ -36,6 +36,8 @@ impl Gateway {
 
     pub(super) async fn alter_collection(&self, asked: &CallContext<AlterCollectionRequest>) -> Result<(), CallError> {
         self.catalog.judged(&asked.call, self.catalog.check_alteration(asked).await).await?;
+        let groups = self.check_groups(asked, &asked.message.properties, "collection.resource_groups").await;
+        self.catalog.judged(&asked.call, groups).await?;
         self.catalog.alter_collection(asked).await
     }
 
@@ -215,6 +217,8 @@ impl Gateway {
             self.catalog.require_database(&asked.call, asked.database(db_name)).await?;
             return Err(schema::database_without_replication().into());
         }
+        let groups = self.check_groups(asked, properties, "database.resource_groups").await;
+        self.catalog.judged(&asked.call, groups).await?;
         self.catalog.alter_database(&asked.call, db_name, properties, delete_keys).await
     }
 }

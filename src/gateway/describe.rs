@@ -28,7 +28,7 @@ impl Gateway {
             false => self.described(&asked.call, database, collection_name).await?,
             true => match self.catalog.name_of(&asked.call, *collection_id).await {
                 Ok(name) => self.described(&asked.call, database, &name).await?,
-                Err(error) => refused(error, database, "")?,
+                Err(error) => refused(error, database, "", self.runs_3()?)?,
             },
         };
         Ok(DescribeCollectionResponse { collection_name: collection_name.clone(), ..reply })
@@ -71,15 +71,16 @@ impl Gateway {
         database: &str,
         name: &str,
     ) -> Result<DescribeCollectionResponse, CallError> {
+        let is_3 = self.runs_3()?;
         let found = async {
             schema::collection_name(name)?;
-            let found = self.catalog.describe_to_client(call, database, name).await?;
+            let found = self.catalog.describe_to_client(call, database, name, is_3).await?;
             self.accounts.sight(&self.policy, call)?.check(&found)?;
             Ok(found)
         };
         let reply = match found.await {
             Ok(found) => found,
-            Err(error) => refused(error, database, name)?,
+            Err(error) => refused(error, database, name, is_3)?,
         };
         let (collection_name, db_name) = (name.to_owned(), database.to_owned());
         Ok(DescribeCollectionResponse { collection_name, db_name, ..reply })
@@ -87,9 +88,12 @@ impl Gateway {
 }
 
 /// Converts a rejection to a response. Errors that require a retry stay errors.
-fn refused(error: CallError, database: &str, name: &str) -> Result<DescribeCollectionResponse, CallError> {
+fn refused(error: CallError, database: &str, name: &str, is_3: bool) -> Result<DescribeCollectionResponse, CallError> {
     use Rejection::{CollectionIdNotFound, CollectionNotFound};
     let status = match error {
+        CallError::Rejected(CollectionNotFound { .. } | CollectionIdNotFound { .. }) if is_3 => {
+            Rejection::CollectionNotDescribed { database: database.to_owned(), collection: name.to_owned() }.to_status()
+        }
         CallError::Rejected(CollectionNotFound { .. } | CollectionIdNotFound { .. }) => {
             undescribed_collection(database, name)
         }

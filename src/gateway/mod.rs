@@ -6,6 +6,7 @@ mod ddl;
 mod describe;
 mod file_resources;
 mod methods;
+mod milvus_3;
 mod retired;
 mod service;
 

@@ -162,8 +162,8 @@ impl Lister for Gateway {
 #[tonic::async_trait]
 impl MilvusService for Gateway {
     async fn get_version(&self, _request: Request<GetVersionRequest>) -> Result<Response<GetVersionResponse>, Status> {
-        let status = Some(common::Status::default());
-        Ok(Response::new(GetVersionResponse { status, version: MILVUS_VERSION.to_owned() }))
+        let version = self.catalog.milvus_version().unwrap_or_else(|_| MILVUS_VERSION.to_owned());
+        Ok(Response::new(GetVersionResponse { status: Some(common::Status::default()), version }))
     }
 
     async fn check_health(
@@ -331,7 +331,7 @@ impl MilvusService for Gateway {
         run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |this, asked| this.querycoord.analyze(asked);
 
         manual_compaction(ManualCompactionRequest) -> ManualCompactionResponse =
-            |this, asked| this.datacoord.compact_named(asked);
+            |this, asked| this.compact(asked);
         create_snapshot(milvus::CreateSnapshotRequest) -> common::Status =
             |this, asked| this.datacoord.create_snapshot_named(asked);
         drop_snapshot(milvus::DropSnapshotRequest) -> common::Status =

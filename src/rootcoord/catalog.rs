@@ -15,6 +15,7 @@ use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::analyzers_of;
+use roost_core::state::worker::{MILVUS_3, parse_version};
 use roost_core::state::{AllocId, Command, Reply};
 use roost_querycoord::validate_analyzers;
 
@@ -34,6 +35,18 @@ pub struct Catalog {
 impl Catalog {
     pub fn new(metastore: Metastore, cache: Arc<MetadataCache>, cluster: &MilvusCluster) -> Arc<Self> {
         Arc::new(Catalog { metastore, cache, cluster: cluster.clone(), allocated_ids: Counter::default() })
+    }
+
+    /// Returns the version of Milvus that clients are told: in a cluster of 3.0, the lowest among its nodes. It needs
+    /// no quorum, because clients ask for it to test their connection.
+    pub fn milvus_version(&self) -> Result<String, CallError> {
+        let view = self.metastore.now()?;
+        if !view.access().runs_3()? {
+            return Ok(roost_core::MILVUS_VERSION.to_owned());
+        }
+        let versions = view.workers()?.into_iter().filter_map(|worker| parse_version(&worker.version));
+        let [major, minor, patch] = versions.filter(|version| *version >= MILVUS_3).min().unwrap_or(MILVUS_3);
+        Ok(format!("{major}.{minor}.{patch}"))
     }
 
     /// Must run on the leader. Returns the first of `count` consecutive ids.

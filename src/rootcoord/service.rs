@@ -40,8 +40,9 @@ use roost_core::pb::proxy::InvalidateCollMetaCacheRequest;
 use roost_core::pb::rootcoord::root_coord_server::RootCoord;
 use roost_core::pb::rootcoord::{
     AllocIdRequest, AllocIdResponse, AllocTimestampRequest, AllocTimestampResponse, AlterDatabaseRequest,
-    DescribeDatabaseRequest, DescribeDatabaseResponse, GetCredentialRequest, GetCredentialResponse,
-    GetPChannelInfoRequest, GetPChannelInfoResponse, ShowCollectionIDsRequest, ShowCollectionIDsResponse,
+    CreatePartitionResponse, DescribeDatabaseRequest, DescribeDatabaseResponse, GetCredentialRequest,
+    GetCredentialResponse, GetPChannelInfoRequest, GetPChannelInfoResponse, ShowCollectionIDsRequest,
+    ShowCollectionIDsResponse,
 };
 use roost_core::pb::{common, store};
 use roost_core::proxies::{ProxyStatuses, QuotaReports};
@@ -156,6 +157,10 @@ impl RootCoordService {
     }
 }
 
+fn created_partition(partition_id: i64) -> CreatePartitionResponse {
+    CreatePartitionResponse { status: Some(common::Status::default()), partition_id }
+}
+
 #[tonic::async_trait]
 impl Lister for RootCoordService {
     /// Returns the encoded reply if the caller may see all collections.
@@ -191,6 +196,7 @@ impl RootCoordService {
             Row::log("TruncateCollection"),
             Row::log("RenameCollection"),
             Row::log("CreatePartition"),
+            Row::log("CreatePartitionV2"),
             Row::log("DropPartition"),
             Row::here("HasPartition").unaudited(),
             Row::here("ShowPartitions").unaudited().listing().viewer(),
@@ -320,6 +326,8 @@ impl RootCoord for RootCoordService {
         // Partitions.
         create_partition(CreatePartitionRequest) -> common::Status =
             |this, asked| this.catalog.create_partition(asked).map_ok(drop);
+        create_partition_v2(CreatePartitionRequest) -> CreatePartitionResponse =
+            |this, asked| this.catalog.create_partition(asked).map_ok(created_partition);
         drop_partition(DropPartitionRequest) -> common::Status = |this, asked| this.catalog.drop_partition(asked);
         has_partition(HasPartitionRequest) -> BoolResponse = |this, asked| this.catalog.has_partition(asked);
         show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse =

@@ -45,7 +45,7 @@ impl Accounts {
         for group in &meta.privilege_groups {
             let name = group.group_name.trim();
             names::group(name)?;
-            if groups::is_reserved(name) {
+            if groups::is_reserved(name, false) {
                 let detail = format!("privilege group [{name}] already exists");
                 return Err(Rejection::invalid(detail).into());
             }
@@ -53,7 +53,8 @@ impl Accounts {
             restore.groups.push((name.to_owned(), members));
         }
         for entity in &meta.grants {
-            restore.grants.push(grants::restored(entity)?);
+            let is_group = restore.groups.iter().any(|(name, _)| *name == grants::privilege_of(entity));
+            restore.grants.push(grants::restored(entity, is_group)?);
         }
         for UserInfo { user, password, roles } in &meta.users {
             names::user(user, &self.metastore.config().limits)?;

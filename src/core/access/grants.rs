@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::built_in::{BuiltInGroup, legacy_group};
-use super::groups::{every_group, is_defined, members_by_group};
+use super::groups::{every_group, is_defined_in, members_by_group};
 use super::judge::{Operation, require_role};
 use super::policy::{Entry, Groups, entries};
 use super::privilege::Privilege;
@@ -158,7 +158,7 @@ impl Accounts {
             let status = Some(common::Status::default());
             let privilege_groups = every_group(view, &security.privilege_groups)?;
             let mut reply = ListPolicyResponse { status, privilege_groups, ..ListPolicyResponse::default() };
-            let groups = members_by_group(view, &security.privilege_groups)?;
+            let groups = members_by_group(view, &security.privilege_groups, view.runs_3()?)?;
             for (role, _) in super::roles::all_roles(view)? {
                 let mut lines = BTreeSet::new();
                 without_condition(view, &role)?.for_each(|(key, _)| lines.extend(policy_infos(&key, &groups)));
@@ -258,22 +258,24 @@ pub(super) fn without_condition(
     Ok(view.grants_of(role)?.into_iter().filter(|(_, row)| row.condition.is_empty()))
 }
 
-/// Converts a grant from a backup.
-pub(super) fn restored(entity: &GrantEntity) -> Result<Grant, Rejection> {
+/// Converts a grant from a backup. `is_group`: the backup has a custom group with the name of the privilege.
+pub(super) fn restored(entity: &GrantEntity, is_group: bool) -> Result<Grant, Rejection> {
     let entity = checked_entity(Some(entity))?;
     let name = privilege_of(entity);
     let object = entity.object.as_ref().map(|object| object.name.as_str()).unwrap_or_default();
     let user = entity.grantor.as_ref().and_then(|grantor| grantor.user.as_ref());
     let database = if entity.db_name.is_empty() { DEFAULT_DATABASE } else { &entity.db_name };
+    let of_group = name != ANY && (is_group || !is_defined_in(&name, true));
+    let is_wide = !of_group && is_wide(Privilege::named(&name));
     Ok(Grant {
         grantor: user.map(|user| user.name.clone()).unwrap_or_default(),
-        of_group: name != ANY && !is_defined(&name),
+        of_group,
         key: GrantKey {
             role: named(entity.role.as_ref()),
             object_type: object_type(object)?,
             database: database.to_owned(),
-            object: if is_wide(Privilege::named(&name)) { ANY.to_owned() } else { entity.object_name.clone() },
-            privilege: stored_name(&name),
+            object: if is_wide { ANY.to_owned() } else { entity.object_name.clone() },
+            privilege: if of_group { name } else { stored_name(&name) },
         },
     })
 }

@@ -3,7 +3,7 @@
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::Groups;
 use super::privilege::Privilege;
-use super::{Accounts, names};
+use super::{Accounts, milvus_3, names};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::config::PrivilegeGroups;
@@ -28,7 +28,7 @@ impl Accounts {
         names::group(name)?;
         crate::schema::new_name("privilege group", name, &self.metastore.config().limits)?;
         let context = (ErrorCode::CreatePrivilegeGroupFailure, "failed to check if privilege group creatable");
-        if is_reserved(name) {
+        if is_reserved(name, self.metastore.now()?.access().runs_3()?) {
             let refusal = Rejection::invalid(format!(
                 "privilege group name [{name}] is defined by built in privileges or privilege groups in system"
             ));
@@ -91,8 +91,10 @@ impl Accounts {
         if members.is_empty() {
             return Err(Rejection::invalid("privileges is empty when alter the privilege group").into());
         }
+        // After the way back to 2.6, a privilege of 3.0 can still be removed.
+        let is_3 = view.runs_3()? || !adds;
         for PrivilegeEntity { name } in members {
-            if !is_defined(name) && view.group(name)?.is_none() {
+            if !is_defined_in(name, is_3) && view.group(name)?.is_none() {
                 let what = "there is no privilege name or privilege group name";
                 return Err(Rejection::invalid(format!("{what} [{name}] defined in system to operate")).into());
             }
@@ -123,7 +125,7 @@ pub(super) fn every_group(
     view: AccessView<'_>,
     settings: &PrivilegeGroups,
 ) -> Result<Vec<PrivilegeGroupInfo>, CallError> {
-    let overrides: Groups = settings.overrides().collect();
+    let overrides = overrides(settings, view.runs_3()?);
     let built_in = BUILT_IN_GROUPS.iter().map(|group| match overrides.get(group.name) {
         Some(privileges) => info(group.name.to_owned(), privileges.iter().map(String::as_str)),
         None => info(group.name.to_owned(), group.privileges()),
@@ -132,10 +134,20 @@ pub(super) fn every_group(
 }
 
 /// Returns the groups with which grants are compiled.
-pub(super) fn members_by_group(view: AccessView<'_>, settings: &PrivilegeGroups) -> std::io::Result<Groups> {
+pub(super) fn members_by_group(
+    view: AccessView<'_>,
+    settings: &PrivilegeGroups,
+    is_3: bool,
+) -> std::io::Result<Groups> {
     // Only the settings may override a built-in group, never a row.
-    let custom = view.groups()?.into_iter().filter(|(name, _)| !is_defined(name));
-    Ok(custom.map(|(name, row)| (name, row.privileges)).chain(settings.overrides()).collect())
+    let custom = view.groups()?.into_iter().filter(|(name, _)| !is_defined_in(name, false));
+    Ok(custom.map(|(name, row)| (name, row.privileges)).chain(overrides(settings, is_3)).collect())
+}
+
+/// Returns the built-in groups whose members are not those of Milvus 2.6.
+fn overrides(settings: &PrivilegeGroups, is_3: bool) -> Groups {
+    let newer = if is_3 { milvus_3::groups() } else { Vec::new() };
+    newer.into_iter().chain(settings.overrides()).collect()
 }
 
 pub(super) fn custom_groups(view: AccessView<'_>) -> Result<Vec<PrivilegeGroupInfo>, CallError> {
@@ -148,15 +160,15 @@ fn info<'a>(group_name: String, privileges: impl IntoIterator<Item = &'a str>) -
     PrivilegeGroupInfo { group_name, privileges }
 }
 
-/// Whether the API's name denotes a privilege or a built-in group.
-pub(super) fn is_defined(name: &str) -> bool {
-    Privilege::named(name).is_some() || BuiltInGroup::named(name).is_some()
+/// Whether the API's name denotes a privilege or a built-in group, in Milvus 2.6 or 3.0.
+pub(super) fn is_defined_in(name: &str, is_3: bool) -> bool {
+    Privilege::named(name).is_some_and(|one| is_3 || !one.is_of_3()) || BuiltInGroup::named(name).is_some()
 }
 
 /// Whether a custom group must not have this name. Grants store custom groups by their own name and everything else by
 /// the stored name, so the two must not collide.
-pub(super) fn is_reserved(name: &str) -> bool {
-    is_defined(name) || Privilege::stored(name).is_some()
+pub(super) fn is_reserved(name: &str, is_3: bool) -> bool {
+    is_defined_in(name, is_3) || Privilege::stored(name).is_some()
 }
 
 /// The level of a privilege or a built-in group; `None` for anything else.

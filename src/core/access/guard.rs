@@ -12,7 +12,6 @@ use std::time::SystemTime;
 use http::HeaderMap;
 use tonic::Status;
 
-use super::Hasher;
 use super::condition::ConditionContext;
 pub use super::credential::Caller;
 use super::credential::{self, Credential, Verified};
@@ -20,6 +19,7 @@ use super::policy::{UserPolicy, Wanted};
 use super::policy_cache::{Policy, PolicyCache};
 use super::rules::{Need, ObjectField, Rule};
 use super::turns::Turns;
+use super::{Hasher, milvus_3};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::replica::Replica;
@@ -35,6 +35,8 @@ use crate::state::name::shown;
 /// Fields of `GrantEntity` and `RoleEntity` that lead from SelectGrant's request to the role's name.
 const ROLE_OF_GRANT: u32 = 1;
 const NAME: u32 = 1;
+/// The field `newDBName` of RenameCollection's request.
+const NEW_DATABASE: u32 = 5;
 
 /// Authenticates and authorizes clients' calls.
 pub struct Guard {
@@ -157,8 +159,15 @@ impl Guard {
         let connected = access.connection_database;
         let in_connection =
             access.rule.in_connection && (!access.rule.in_default_only || connected == DEFAULT_DATABASE);
-        let database = if in_connection { connected } else { named };
+        let mut database = if in_connection { connected } else { named };
         let malformed = |error: Malformed| Status::invalid_argument(error.to_string());
+        // In 3.0 the administrator of one database may rename, but must not move a collection into another.
+        if policy.is_3 && need.privilege.name() == milvus_3::RENAME {
+            let target = fields::text(access.message, NEW_DATABASE).map_err(malformed)?;
+            if !target.is_empty() && target != named {
+                database = ANY;
+            }
+        }
         let objects = match &by_id {
             Some(found) => vec![found.collection.as_str()],
             None => objects(access.message, need.object).map_err(malformed)?,

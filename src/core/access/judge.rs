@@ -4,7 +4,7 @@
 use super::Accounts;
 use super::built_in::BuiltInGroup;
 use super::grants::{is_wide, named, privilege_of, stored_name};
-use super::groups::is_defined;
+use super::milvus_3;
 use super::privilege::Privilege;
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
@@ -35,15 +35,17 @@ impl Accounts {
         let name = privilege_of(entity);
         let (database, object) = (entity.db_name.clone(), entity.object_name.clone());
         let role = named(entity.role.as_ref());
+        // After the way back to 2.6, a privilege of 3.0 can still be revoked.
+        let privilege = milvus_3::known(view, &name, view.runs_3()? || !grants)?;
         let (key, of_group) = if is_v2 {
-            let of_group = !is_defined(&name) && name != ANY;
-            check_v2(view, &name, &database, &object)?;
-            let privilege = Privilege::named(&name);
+            let of_group = privilege.is_none() && BuiltInGroup::named(&name).is_none() && name != ANY;
+            check_v2(view, &name, privilege, &database, &object)?;
             let object = if object.is_empty() || is_wide(privilege) { ANY.to_owned() } else { object };
             let object_type = privilege.map_or(ObjectType::Global, Privilege::object_type);
-            (GrantKey { role, object_type, database, object, privilege: stored_name(&name) }, of_group)
+            let privilege = if of_group { name } else { stored_name(&name) };
+            (GrantKey { role, object_type, database, object, privilege }, of_group)
         } else {
-            let privilege = stored_v1(view, &name, object_type)?;
+            let privilege = stored_v1(view, &name, privilege, object_type)?;
             // Global privileges have no object. Built-in groups by name and level keep theirs, even in this form.
             let is_wide = object_type == ObjectType::Global && BuiltInGroup::stored(&privilege).is_none();
             let object = if is_wide { ANY.to_owned() } else { object };
@@ -92,7 +94,12 @@ pub(super) fn require_role(view: AccessView<'_>, role: &str) -> Result<(), CallE
 }
 
 /// The stored name of a v1 grant's privilege. Built-in and custom groups by name and level are rejected.
-fn stored_v1(view: AccessView<'_>, name: &str, object_type: ObjectType) -> Result<String, CallError> {
+fn stored_v1(
+    view: AccessView<'_>,
+    name: &str,
+    privilege: Option<Privilege>,
+    object_type: ObjectType,
+) -> Result<String, CallError> {
     if name == ANY {
         return Ok(name.to_owned());
     }
@@ -102,7 +109,7 @@ fn stored_v1(view: AccessView<'_>, name: &str, object_type: ObjectType) -> Resul
     if BuiltInGroup::named(name).is_some() {
         return Err(Rejection::invalid(format!("can not operate the built-in privilege group [{name}]")).into());
     }
-    match Privilege::named(name).filter(|privilege| privilege.belongs_to(object_type)) {
+    match privilege.filter(|privilege| privilege.belongs_to(object_type)) {
         Some(privilege) => Ok(privilege.stored_name().to_owned()),
         None => {
             let object = object_type.name();
@@ -113,17 +120,23 @@ fn stored_v1(view: AccessView<'_>, name: &str, object_type: ObjectType) -> Resul
 
 /// Checks the name of a v2 grant's privilege, and the level of a group. As in Milvus, the first member of a group has
 /// the group's level. Groups without members have none.
-fn check_v2(view: AccessView<'_>, name: &str, database: &str, object: &str) -> Result<(), CallError> {
+fn check_v2(
+    view: AccessView<'_>,
+    name: &str,
+    privilege: Option<Privilege>,
+    database: &str,
+    object: &str,
+) -> Result<(), CallError> {
     let level = match (BuiltInGroup::named(name), view.group(name)?) {
         (Some(group), _) => Some(group.level),
         (None, Some(row)) => match row.privileges.first() {
             None => return Ok(()),
             Some(first) => Privilege::named(first).and_then(Privilege::level),
         },
-        (None, None) if is_defined(name) || name == ANY => {
+        (None, None) if privilege.is_some() || name == ANY => {
             // `*` and groups without a level need at least a whole database, the narrowest scope that proxies support
             // for them.
-            let is_single = Privilege::named(name).and_then(Privilege::level).is_some();
+            let is_single = privilege.and_then(Privilege::level).is_some();
             if is_single {
                 return Ok(());
             }

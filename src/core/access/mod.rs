@@ -1,6 +1,6 @@
 //! Users, roles, grants and privilege groups: the calls that manage them, and the check of all other calls.
 //!
-//! - `privilege`, `built_in`: the catalogue of privileges and built-in groups
+//! - `privilege`, `built_in`, `milvus_3`: the catalogue of privileges and built-in groups
 //! - `names`, `password`: validation of names, and hashing of passwords
 //! - `users`, `roles`, `grants`, `groups`, `backup`: the calls, as parts of [`Accounts`]; `judge`: the checks of grants
 //! - `rules`, `credential`: the privileges that each call needs, and the caller's credential
@@ -24,6 +24,7 @@ mod grants;
 mod groups;
 pub mod guard;
 mod judge;
+mod milvus_3;
 pub mod names;
 mod operator_guard;
 pub mod password;

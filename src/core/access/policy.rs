@@ -15,7 +15,7 @@ use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PrivilegeLevel};
 /// Users with more roles get a merged table; with fewer, the roles are checked one by one.
 const ROLES_ASKED_ONE_BY_ONE: usize = 8;
 
-/// The members of custom groups, and of the built-in ones that the settings override, by the API's name of the group.
+/// The members of custom groups, and of the built-in ones that differ from Milvus 2.6's, by the API's name.
 pub type Groups = BTreeMap<String, Vec<String>>;
 
 /// A privilege on an object, as a check needs it.
@@ -275,6 +275,8 @@ fn members(group: &str, groups: &Groups) -> PrivilegeSet {
         for member in groups.get(name).into_iter().flatten() {
             match (BuiltInGroup::named(member), Privilege::named(member)) {
                 (Some(group), _) => all = all.union(built_in_set(group, groups)),
+                // A custom group may be older than the privilege with its name.
+                (None, Some(one)) if one.is_of_3() && groups.contains_key(member) => open.push(member),
                 (None, Some(one)) => all = all.union(PrivilegeSet::only(one)),
                 (None, None) => open.push(member),
             }

@@ -28,6 +28,8 @@ pub struct Policy {
     roles: HashMap<Box<str>, Arc<RolePolicy>>,
     groups: Arc<Groups>,
     public: Arc<RolePolicy>,
+    /// Whether the cluster runs Milvus 3.0, and so has its built-in groups.
+    pub is_3: bool,
 }
 
 impl Policy {
@@ -66,6 +68,7 @@ struct Changes {
     users: BTreeSet<String>,
     roles: BTreeSet<String>,
     groups: bool,
+    workers: bool,
     everything: bool,
     aliases: Vec<Event>,
 }
@@ -77,6 +80,7 @@ impl Changes {
             Event::Access(AccessEvent::Role { name }) => _ = self.roles.insert(name.clone()),
             Event::Access(AccessEvent::Groups) => self.groups = true,
             Event::Access(AccessEvent::Everything) => self.everything = true,
+            Event::WorkerChanged { .. } => self.workers = true,
             event if Aliases::concerns(event) => self.aliases.push(event.clone()),
             _ => {}
         }
@@ -97,6 +101,7 @@ impl PolicyCache {
             roles: HashMap::new(),
             groups: Arc::default(),
             public: Arc::new(RolePolicy::compile(PUBLIC, Vec::new(), &Groups::new())),
+            is_3: false,
         };
         let current = ArcSwap::from_pointee(nothing);
         Arc::new(PolicyCache { replica, settings, current, aliases: RwLock::default(), feed })
@@ -111,6 +116,11 @@ impl PolicyCache {
                 Change::Events(events) => events.iter().for_each(|event| changes.record(event)),
                 Change::Reset => changes.everything = true,
             }
+        }
+        if changes.workers {
+            feed.stale = true;
+            changes.everything |= self.replica.view()?.access().runs_3()? != self.current.load().is_3;
+            feed.stale = changes.everything;
         }
         if changes.is_empty() {
             return Ok(self.current.load_full());
@@ -156,7 +166,8 @@ impl PolicyCache {
 
 /// Reads the whole policy from the tables.
 fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> {
-    let groups = Arc::new(members_by_group(view, settings)?);
+    let is_3 = view.runs_3()?;
+    let groups = Arc::new(members_by_group(view, settings, is_3)?);
     let mut roles = HashMap::new();
     for (name, _) in view.roles(None, usize::MAX)? {
         roles.insert(name.as_str().into(), role(view, &name, &groups)?);
@@ -166,7 +177,7 @@ fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> 
         users.insert(name.as_str().into(), user(view, &name, row, &roles)?);
     }
     let public = public(&roles, &groups);
-    Ok(Policy { users, roles, groups, public })
+    Ok(Policy { users, roles, groups, public, is_3 })
 }
 
 /// Reads the changed roles and users again. If groups changed, the roles that have custom groups are recompiled from
@@ -174,7 +185,7 @@ fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> 
 fn amended(view: AccessView<'_>, settings: &PrivilegeGroups, old: &Policy, changes: Changes) -> io::Result<Policy> {
     let Changes { users: mut touched, roles: changed, groups: regrouped, .. } = changes;
     let (mut users, mut roles) = (old.users.clone(), old.roles.clone());
-    let groups = if regrouped { Arc::new(members_by_group(view, settings)?) } else { old.groups.clone() };
+    let groups = if regrouped { Arc::new(members_by_group(view, settings, old.is_3)?) } else { old.groups.clone() };
     let with_groups: Vec<RolePolicy> = match regrouped {
         true => roles.values().filter(|role| role.has_groups()).map(|role| role.recompiled(&groups)).collect(),
         false => Vec::new(),
@@ -197,7 +208,7 @@ fn amended(view: AccessView<'_>, settings: &PrivilegeGroups, old: &Policy, chang
         }
     }
     let public = public(&roles, &groups);
-    Ok(Policy { users, roles, groups, public })
+    Ok(Policy { users, roles, groups, public, is_3: old.is_3 })
 }
 
 fn public(roles: &HashMap<Box<str>, Arc<RolePolicy>>, groups: &Groups) -> Arc<RolePolicy> {

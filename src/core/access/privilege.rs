@@ -2,6 +2,7 @@
 //! names have no prefix, and stored names have the prefix `Privilege`.
 
 use super::built_in::BUILT_IN_GROUPS;
+use super::milvus_3;
 use crate::pb::common::ObjectPrivilege;
 use crate::state::access::{ObjectType, PrivilegeLevel};
 
@@ -69,11 +70,18 @@ impl Privilege {
         self.name().starts_with("Group") || self.name() == "All"
     }
 
+    /// Whether Milvus 2.6 does not know it.
+    pub fn is_of_3(self) -> bool {
+        let number = i32::from(self.0);
+        number >= ObjectPrivilege::PrivilegeCreateSnapshot as i32
+            && number != ObjectPrivilege::PrivilegeGetReplicateConfiguration as i32
+    }
+
     /// The level on which it can be granted; `None` for privileges that exist only in grants by object type.
     pub fn level(self) -> Option<PrivilegeLevel> {
         let name = self.name();
         let group = BUILT_IN_GROUPS.iter().find(|group| group.name == name || group.own.contains(&name));
-        group.map(|group| group.level)
+        group.map(|group| group.level).or_else(|| milvus_3::level(name))
     }
 
     /// This privilege and those that it implies.
@@ -116,7 +124,9 @@ impl PrivilegeSet {
     /// The privileges of this level.
     pub fn of_level(level: PrivilegeLevel) -> Self {
         let groups = BUILT_IN_GROUPS.iter().filter(|group| group.level == level);
-        groups.fold(Self::NONE, |all, group| all.union(Self::of(group.own)))
+        let of_2 = groups.clone().fold(Self::NONE, |all, group| all.union(Self::of(group.own)));
+        let added = groups.flat_map(|group| milvus_3::added_to(group.name)).filter(|name| **name != milvus_3::RENAME);
+        added.fold(of_2, |all, name| all.union(Self::of(&[*name])))
     }
 
     pub fn is_empty(self) -> bool {
@@ -158,6 +168,13 @@ const COLLECTION_PRIVILEGES: &[&str] = &[
     "GetImportProgress",
     "ListImport",
     "AddCollectionField",
+    "AlterCollectionSchema",
+    "RefreshExternalCollection",
+    "CreateSnapshot",
+    "DropSnapshot",
+    "DescribeSnapshot",
+    "RestoreSnapshot",
+    "ListSnapshots",
 ];
 const USER_PRIVILEGES: &[&str] = &["UpdateUser", "SelectUser"];
 const GLOBAL_PRIVILEGES: &[&str] = &[
@@ -205,6 +222,11 @@ const GLOBAL_PRIVILEGES: &[&str] = &[
     "GroupCollectionReadWrite",
     "GroupCollectionAdmin",
     "UpdateReplicateConfiguration",
+    "PinSnapshotData",
+    "UnpinSnapshotData",
+    "RestoreExternalSnapshot",
+    "ExportSnapshot",
+    "Expr",
 ];
 
 #[cfg(test)]

@@ -11,8 +11,7 @@ use roost_core::cluster::proposer::read_reply;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, CompactionState};
 use roost_core::pb::milvus::{
-    CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse, GetCompactionStateRequest,
-    GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
+    GetCompactionStateRequest, GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
 };
 use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
@@ -25,7 +24,7 @@ use crate::DataCoord;
 use crate::task::versions::Rebuild;
 
 /// Milvus returns this id if there is nothing to compact, and as the result of an unfinished compaction.
-const NOTHING: i64 = -1;
+pub(super) const NOTHING: i64 = -1;
 /// How long a request waits for the compactions that prevent it.
 const HELD_MAX: Duration = Duration::from_secs(5);
 const HELD_INTERVAL: Duration = Duration::from_millis(100);
@@ -178,23 +177,6 @@ impl DataCoord {
             failed_plan_no: count(CompactionPlanState::Failed),
         })
     }
-
-    /// Returns which segments a user's compaction has replaced.
-    pub async fn compaction_plans(
-        &self,
-        asked: &CallContext<GetCompactionPlansRequest>,
-    ) -> Result<GetCompactionPlansResponse, CallError> {
-        let plans = self.recorded(&asked.call, asked.message.compaction_id).await?.map(|row| row.plans);
-        let plans = plans.unwrap_or_default();
-        let state = state(&plans).into();
-        // Clients expect one result.
-        let info = |plan: store::CompactionPlan| CompactionMergeInfo {
-            sources: plan.sources,
-            target: plan.targets.first().copied().unwrap_or(NOTHING),
-        };
-        let merge_infos = plans.into_iter().map(info).collect();
-        Ok(GetCompactionPlansResponse { status: Some(common::Status::default()), state, merge_infos })
-    }
 }
 
 /// Returns the user's compaction whose clustering of the collection has not ended.
@@ -213,7 +195,7 @@ fn running_clustering(view: &View<'_>, collection_id: i64) -> io::Result<Option<
 }
 
 /// A clustering goes on until its segments are sorted and indexed, and its results are the sorted ones.
-fn follow_sorts(view: &View<'_>, plan: &mut store::CompactionPlan) -> io::Result<()> {
+pub(super) fn follow_sorts(view: &View<'_>, plan: &mut store::CompactionPlan) -> io::Result<()> {
     let first = plan.targets.first().map(|id| view.segments().get(*id)).transpose()?.flatten();
     let Some(first) = first.filter(|row| row.level() == common::SegmentLevel::L2) else { return Ok(()) };
     let open = view.tasks().clusterings(Some(&first.vchannel))?;

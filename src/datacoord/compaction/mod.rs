@@ -4,11 +4,13 @@
 //! - `picture`: what the policies know about segments; `read`: reads it from the replicated state;
 //! - `policy`: decides what is compacted; `planner`: orders it while this node leads;
 //! - `changes`: which collections have changed; `calls`: requests of users; `metrics`: the planner's rounds;
-//! - `room`: how large a segment the nodes can take; `clustering`: what follows the task of a clustering.
+//! - `room`: how large a segment the nodes can take; `clustering`: what follows the task of a clustering;
+//! - `listing`: compactions as clients see them.
 
 mod calls;
 pub(crate) mod changes;
 pub(crate) mod clustering;
+mod listing;
 mod metrics;
 mod picture;
 mod planner;

@@ -141,13 +141,22 @@ impl DataCoord {
         &self,
         asked: &CallContext<GetPersistentSegmentInfoRequest>,
     ) -> Result<GetPersistentSegmentInfoResponse, CallError> {
-        let GetPersistentSegmentInfoRequest { db_name, collection_name, .. } = &asked.message;
+        let GetPersistentSegmentInfoRequest { db_name, collection_name, states, .. } = &asked.message;
         let row = self.collection(asked, db_name, collection_name).await?;
+        let states: BTreeSet<i32> = match states.is_empty() {
+            true => [SegmentState::Flushing, SegmentState::Flushed, SegmentState::Sealed].map(i32::from).into(),
+            false => states.iter().copied().collect(),
+        };
         let read = move |view: &View<'_>| {
             let mut segments = recovery::current(view, row.id, None)?;
-            segments.retain(|row| {
-                matches!(row.state(), SegmentState::Flushing | SegmentState::Flushed | SegmentState::Sealed)
-            });
+            if states.contains(&i32::from(SegmentState::Dropped)) {
+                segments.retain(|row| row.state() != SegmentState::Dropped);
+                for vchannel in &row.vchannels {
+                    let all = view.segments().of_channel(vchannel)?;
+                    segments.extend(all.into_iter().filter(|row| row.state() == SegmentState::Dropped));
+                }
+            }
+            segments.retain(|row| states.contains(&row.state));
             Ok(segments.into_iter().map(persistent).collect())
         };
         let infos = self.metastore.list(&asked.call, read).await?;
@@ -169,5 +178,7 @@ fn persistent(row: store::Segment) -> PersistentSegmentInfo {
         level: row.level,
         is_sorted: row.sorted,
         storage_version: row.storage_version,
+        insert_channel: row.vchannel,
+        compaction_from: row.compaction_from,
     }
 }

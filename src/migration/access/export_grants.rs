@@ -132,7 +132,11 @@ fn of_custom_group(key: &GrantKey, groups: &FlatGroups) -> Equivalent {
 fn everything(key: &GrantKey) -> Vec<GrantKey> {
     match key.object_type {
         ObjectType::Global => vec![GrantKey { privilege: ANY.to_owned(), ..key.clone() }],
-        ObjectType::Collection | ObjectType::User => singles(key, PrivilegeSet::ALL),
+        ObjectType::Collection | ObjectType::User => {
+            // The export must stay readable for Milvus 2.6.
+            let of_2 = PrivilegeSet::ALL.iter().filter(|one| !one.is_of_3());
+            singles(key, of_2.map(PrivilegeSet::only).fold(PrivilegeSet::NONE, PrivilegeSet::union))
+        }
     }
 }
 

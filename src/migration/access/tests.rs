@@ -71,7 +71,7 @@ fn create_group(world: &mut World, name: &str, members: &[&str]) {
 /// Asks for every privilege in two databases and on two objects. Global ones name only the object of the grants.
 fn rights(allows: impl Fn(&'static str, &'static str, Privilege) -> bool) -> Rights {
     let mut rights = Rights::new();
-    for privilege in PrivilegeSet::ALL.iter().filter(|privilege| !privilege.is_group()) {
+    for privilege in PrivilegeSet::ALL.iter().filter(|privilege| !privilege.is_group() && !privilege.is_of_3()) {
         let objects: &[&str] = match privilege.object_type() {
             ObjectType::Global if scope::has_no_object(privilege) => &[ANY],
             ObjectType::Global => &["c"],

@@ -65,12 +65,20 @@ impl Catalog {
         call: &Call,
         database: &str,
         name: &str,
+        is_3: bool,
     ) -> Result<DescribeCollectionResponse, CallError> {
         let read = || async {
             let found = self.described(call, database, name).await?;
             Ok((found.internal().collection_id, found))
         };
-        Ok(self.announced(call, Reader::Client, read).await?.client().clone())
+        let found = self.announced(call, Reader::Client, read).await?;
+        let mut reply = found.client().clone();
+        // A proxy of Milvus 2.6 leaves these out.
+        if let (true, Some(shown), Some(stored)) = (is_3, &mut reply.schema, &found.internal().schema) {
+            shown.version = stored.version;
+            reply.db_id = found.internal().db_id;
+        }
+        Ok(reply)
     }
 
     /// Returns the name of the collection with this id.

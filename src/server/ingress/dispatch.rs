@@ -29,7 +29,7 @@ use super::import_gate::ImportGate;
 use super::leader_hint::LeaderHint;
 use super::methods::{Method, Methods, Route};
 use super::until_shutdown::UntilShutdown;
-use super::{anonymous, etcd, inflate, proxied, rest, unary};
+use super::{anonymous, etcd, inflate, proxied, rest, unary, unserved};
 use crate::calls::{Record, Recorder};
 use crate::dataplane::{DataPlane, RELAYED};
 use crate::etcd::access::Guard as EtcdGuard;
@@ -187,6 +187,9 @@ impl Ingress {
         call::strip(request.headers_mut());
         let started = Instant::now();
         let Some(method) = method else {
+            if let Some(answer) = unserved::answer(side, request.uri().path()) {
+                return answer;
+            }
             return match &self.clients.data_plane {
                 Some(plane) if side == Side::Client && rest::is_path(request.uri().path()) => {
                     rest::serve(self, plane, self.clients.guard.as_deref(), request, record).await

@@ -213,21 +213,29 @@ impl Method {
 
     /// Builds a reply that rejects the call: in the reply's status if it has one, or else as a gRPC error.
     pub fn refuse(&self, rejection: &Rejection) -> Response<Body> {
-        let Some(at) = self.status else {
-            return rejection.to_tonic().into_http();
-        };
-        let status = rejection.to_status().encode_to_vec();
-        let message = match at {
-            StatusAt::Whole => status,
-            StatusAt::Field(number) => nested(number, &status),
-        };
-        let mut frame = BytesMut::with_capacity(message.len() + FRAME_HEADER);
-        frame.put_u8(0); // not compressed
-        // A status is a few hundred bytes.
-        frame.put_u32(u32::try_from(message.len()).unwrap_or(0));
-        frame.put_slice(&message);
-        grpc_reply(frame.freeze())
+        refusal(self.status, rejection)
     }
+}
+
+/// See [`Method::refuse`].
+pub(super) fn refusal(at: Option<StatusAt>, rejection: &Rejection) -> Response<Body> {
+    let Some(at) = at else {
+        return rejection.to_tonic().into_http();
+    };
+    let status = rejection.to_status().encode_to_vec();
+    match at {
+        StatusAt::Whole => framed(&status),
+        StatusAt::Field(number) => framed(&nested(number, &status)),
+    }
+}
+
+/// Builds a reply of one small message.
+pub(super) fn framed(message: &[u8]) -> Response<Body> {
+    let mut frame = BytesMut::with_capacity(message.len() + FRAME_HEADER);
+    frame.put_u8(0); // not compressed
+    frame.put_u32(u32::try_from(message.len()).unwrap_or(0));
+    frame.put_slice(message);
+    grpc_reply(frame.freeze())
 }
 
 /// Encodes a message with one length-delimited field.

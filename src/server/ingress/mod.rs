@@ -34,6 +34,7 @@ mod roles;
 #[cfg(test)]
 mod tests;
 mod unary;
+mod unserved;
 mod until_shutdown;
 
 pub use audit::Denials;

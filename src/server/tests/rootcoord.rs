@@ -33,6 +33,7 @@ const METHODS: &[&str] = &[
     "AlterCollectionFunction",
     "DropCollectionFunction",
     "CreatePartition",
+    "CreatePartitionV2",
     "DropPartition",
     "HasPartition",
     "ShowPartitions",

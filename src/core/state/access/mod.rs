@@ -110,6 +110,11 @@ impl<'a> AccessView<'a> {
         AccessView { read }
     }
 
+    /// Whether the privileges and groups are those of Milvus 3.0.
+    pub fn runs_3(&self) -> std::io::Result<bool> {
+        crate::state::worker::runs_3(self.read)
+    }
+
     pub fn user(&self, name: &str) -> io::Result<Option<store::User>> {
         USERS.get(self.read, &name.to_owned())
     }

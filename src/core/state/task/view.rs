@@ -125,6 +125,12 @@ impl<'a> TaskView<'a> {
         COMPACTIONS.get(self.read, &id)
     }
 
+    /// Returns the recorded compactions of a collection. Reads those of all collections, which expire.
+    pub fn compactions_of_collection(&self, collection_id: i64) -> io::Result<Vec<store::Compaction>> {
+        let rows = COMPACTIONS.page(self.read, &(), None, usize::MAX)?.into_iter().map(|(_, row)| row);
+        Ok(rows.filter(|row| row.collection_id == collection_id).collect())
+    }
+
     /// Returns up to `limit` new indexes, as collection and index, with unchecked older segments.
     pub fn starts(&self, limit: usize) -> io::Result<Vec<(i64, i64)>> {
         let page = INDEX_STARTS.page(self.read, &(), None, limit)?;

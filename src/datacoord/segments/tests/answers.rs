@@ -122,7 +122,7 @@ async fn a_clustering_lasts_until_its_segments_are_sorted_and_indexed() {
     cluster.propose(Command::Collection(CollectionChange::AddField(add))).await;
     let compaction_id = cluster.compact(true).await;
     let plans = async || {
-        let request = GetCompactionPlansRequest { compaction_id };
+        let request = GetCompactionPlansRequest { compaction_id, ..Default::default() };
         cluster.service().get_compaction_state_with_plans(asked(request)).await.unwrap().into_inner()
     };
     let mut last = store::Task::default();

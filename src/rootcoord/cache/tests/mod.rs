@@ -130,7 +130,7 @@ impl Fixture {
         for _ in 0..2 {
             let found = self.describe(name).await;
             assert_eq!(found.as_ref(), truth.as_ref().map(Described::internal), "{name}");
-            let found = self.catalog.describe_to_client(&ask(()).call, "default", name).await.ok();
+            let found = self.catalog.describe_to_client(&ask(()).call, "default", name, false).await.ok();
             assert_eq!(found.as_ref(), truth.as_ref().map(Described::client), "{name}");
         }
         let has = HasCollectionRequest { collection_name: name.into(), ..Default::default() };
