@@ -1,11 +1,12 @@
 """File resources. A simulated node refuses an analyzer, a load and a compaction whose resource it has not got."""
 
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from local_cluster import CALL_SECONDS, LocalCluster
+from local_cluster import CALL_SECONDS, NODES, LocalCluster
 from pymilvus import CollectionSchema, DataType, MilvusClient
 
 INVALID = 1100
@@ -79,3 +80,35 @@ def test_new_nodes_get_a_resource_that_stays_until_its_collection_is_dropped(
     client.drop_collection(name)
     ctl("file-resource", "remove", name)
     assert name not in paths(client)
+
+
+@pytest.mark.long
+def test_a_new_leader_supplies_a_node_once_a_lost_file_is_back(tmp_path: Path) -> None:
+    cluster = LocalCluster(tmp_path)
+    try:
+        cluster.command("up")
+        cluster.wait_for_apply_version()
+        cluster.simulate("3.0.0")
+        leader = cluster.leader()
+        client = cluster.client(next(node for node in NODES if node != leader))
+        file = cluster.home / "storage" / "words.txt"
+        file.touch()
+        client.add_file_resource("words", str(file))
+        client.create_collection("books", schema=schema_reading("words"))
+        client.insert("books", [{"id": 1, "text": "the word", "vector": [1, 0]}])
+        client.flush("books")
+
+        file.unlink()
+        cluster.replace_simulated(4, "3.0.0")
+        deadline = time.monotonic() + 60
+        while "cannot fetch the file resources" not in cluster.command("ctl", "problems", check=False):
+            assert time.monotonic() < deadline, "the node without the file is not named"
+            time.sleep(1)
+        cluster.kill(leader)
+        file.touch()
+        indexes = MilvusClient.prepare_index_params("vector", index_type="FLAT", metric_type="L2")
+        client.create_index("books", indexes, timeout=60)
+        client.load_collection("books", timeout=60)
+        assert client.query("books", output_fields=["count(*)"])[0]["count(*)"] == 1
+    finally:
+        cluster.command("down", "--wipe")
