@@ -121,6 +121,11 @@ setup_recording() {
     INSTALLED_AS=recording setup_environment "$VENV" "$CHECKOUT/tests/milvus/requirements.txt" 'hpack and protoc'
 }
 
+setup_newest_recording() {
+    setup_newest_python
+    INSTALLED_AS=recording setup_environment "$NEWEST_VENV" "$CHECKOUT/tests/milvus/requirements.txt" 'hpack and protoc'
+}
+
 setup_newest_python() { setup_environment "$NEWEST_VENV" "$CHECKOUT/tests/pymilvus/newest.txt" 'the newest pymilvus'; }
 
 # Few of their modules are ever loaded, so compiling all of them would only take time.

@@ -37,7 +37,7 @@ first_with() {
 # workers_find PROGRAM: sets WORKER_PROGRAM, WORKER_CONFIGS and WORKER_LIBRARIES, wherever a package or an image has them.
 workers_find() {
     local beside missing
-    [[ -f $1 && -x $1 ]] || die "$1 is not a program: name the file milvus of a Milvus 2.6"
+    [[ -f $1 && -x $1 ]] || die "$1 is not a program: name the file milvus of a Milvus 2.6 or 3.0"
     WORKER_PROGRAM=$(realpath -- "$1")
     beside=$(dirname "$WORKER_PROGRAM")
     WORKER_CONFIGS=${MILVUSCONF:-$(first_with milvus.yaml "$beside/configs" "$beside/../configs" /etc/milvus/configs)} ||

@@ -15,6 +15,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--milvus", help="the program")
     parser.addoption("--milvus-configs", help="the folder of its milvus.yaml")
     parser.addoption("--milvus-libraries", default="", help="its LD_LIBRARY_PATH")
+    parser.addoption("--older", nargs=3, help="the program, the settings and the libraries that an upgrade starts from")
     parser.addoption("--milvus-backup", help="the program milvus-backup; without it, its test is skipped")
     parser.addoption("--log", default="woodpecker", choices=["woodpecker", "kafka"])
     parser.addoption("--record", action="store_true", help="keep the requests of Milvus' coordinators")
@@ -37,6 +38,14 @@ def milvus(pytestconfig: pytest.Config) -> Milvus:
     option = pytestconfig.option
     assert option.milvus, "start these tests with scripts/test --milvus PROGRAM"
     return Milvus(Path(option.milvus), Path(option.milvus_configs), option.milvus_libraries, option.log)
+
+
+@pytest.fixture(scope="session")
+def older(pytestconfig: pytest.Config) -> Milvus:
+    option = pytestconfig.option
+    assert option.older, "start this test with scripts/test --milvus PROGRAM --upgrade-from=PROGRAM"
+    program, configs, libraries = option.older
+    return Milvus(Path(program), Path(configs), libraries, option.log)
 
 
 @pytest.fixture(scope="session")

@@ -6,13 +6,15 @@ log and the login at the object store.
 """
 
 import json
+import re
 import secrets
 import shutil
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 
 import servers
@@ -102,6 +104,15 @@ class Node(Process):
         """From here on the process is Milvus itself, and no longer a script that starts it."""
         eventually(f"{self.home.name} listens", lambda: listens(self._monitoring_port))
 
+    def version(self) -> str:
+        """Returns the minor version, such as 2.6."""
+        with closing(HTTPConnection("127.0.0.1", self._monitoring_port, timeout=PATIENCE_SECONDS)) as connection:
+            connection.request("GET", "/metrics")
+            metrics = connection.getresponse().read().decode()
+        found = re.search(r'^milvus_build_info\{.*version="v?(\d+\.\d+)', metrics, re.MULTILINE)
+        assert found, f"{self.home.name} tells no version"
+        return found[1]
+
 
 class Deployment:
     def __init__(self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...]) -> None:
@@ -134,6 +145,16 @@ class Deployment:
         for node in self.nodes:
             node.wait_until_ready()
 
+    def replace_node(self, number: int, program: Milvus, etcd: str) -> None:
+        """Stops a node in good order, and starts the program of another installation in its place."""
+        self.nodes[number].stop()
+        milvus = replace(program, settings=self.milvus.settings)
+        self.nodes[number] = Node(milvus, self.home, self._roles[number], number, etcd)
+        self.serve(self.nodes[number])
+
+    def version(self) -> str:
+        return self.nodes[0].version()
+
     def having(self, role: str) -> list[Node]:
         return [node for node in self.nodes if node.role == role]
 
@@ -151,6 +172,9 @@ class UnderRoost(Deployment):
         login = {"ETCD_AUTH_ENABLED": "true", "ETCD_AUTH_USERNAME": "root", "ETCD_AUTH_PASSWORD": secret}
         self.milvus = replace(self.milvus, settings=self.milvus.settings | login)
         self.uri = self.roost.uri(NODES[0])
+
+    def endpoints(self) -> str:
+        return ",".join(self.roost.uri(node).removeprefix("http://") for node in NODES)
 
     def wait_for_proxy(self) -> None:
         """Waits until every node of Roost forwards calls to the proxy."""
@@ -198,7 +222,7 @@ def under_roost(milvus: Milvus, home: Path, roles: tuple[str, ...] = ROLES, **se
     with ExitStack() as stack:
         deployment = UnderRoost(milvus, home, stack, roles)
         deployment.start_roost(settings)
-        deployment.start_nodes(",".join(deployment.roost.uri(node).removeprefix("http://") for node in NODES))
+        deployment.start_nodes(deployment.endpoints())
         deployment.wait_for_proxy()
         yield deployment
 

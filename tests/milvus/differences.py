@@ -10,7 +10,7 @@ from decoding import decode
 from fields import PRESENT, Collector, Field, row_counts
 
 RECORDED = Path(__file__).parent / "recorded"
-MILVUS_CALLS = RECORDED / "milvus.jsonl.xz"
+RECORDINGS = {"2.6": RECORDED / "milvus.jsonl.xz", "3.0": RECORDED / "milvus-3.jsonl.xz"}
 
 
 @dataclass(frozen=True)
@@ -35,6 +35,7 @@ class Accepted:
     roost: list[str] = field(default_factory=list)
     nodes: str = "any"
     life: str = "any"
+    version: str = "any"
     timing: bool = False
 
     def covers(self, difference: Difference) -> bool:
@@ -84,20 +85,21 @@ def complaints(differences: list[Difference], accepted: list[Accepted]) -> list[
     return found + [f"differs no more: {entry.reason}" for entry in stale]
 
 
-def listed(nodes: str, life: str) -> list[Accepted]:
+def listed(nodes: str, life: str, version: str) -> list[Accepted]:
     entries = tomllib.loads((RECORDED / "differences.toml").read_text(encoding="utf-8"))["difference"]
-    accepted = [Accepted(**entry) for entry in entries]
+    accepted = [Accepted(**entry) for entry in entries if entry.get("version", version) == version]
     return [entry for entry in accepted if entry.nodes in ("any", nodes) and entry.life in ("any", life)]
 
 
-def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str) -> None:
+def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str, version: str) -> None:
     """`nodes` says what Roost's requests went to: real or simulated."""
-    found = complaints(compare(milvus_calls, roost_calls, exact_rows=nodes == "real"), listed(nodes, "long"))
+    differences = compare(milvus_calls, roost_calls, exact_rows=nodes == "real")
+    found = complaints(differences, listed(nodes, "long", version))
     assert not found, f"{len(found)} entries of differences.toml are missing or stale:\n" + "\n".join(found)
 
 
-def check_short_life(milvus_calls: list[Call], roost_calls: list[Call]) -> None:
+def check_short_life(milvus_calls: list[Call], roost_calls: list[Call], version: str) -> None:
     """The configuration decides which entries are needed, so none is stale."""
-    accepted = [replace(entry, timing=True) for entry in listed("real", "short")]
+    accepted = [replace(entry, timing=True) for entry in listed("real", "short", version)]
     found = complaints(compare(milvus_calls, roost_calls, exact_rows=True), accepted)
     assert not found, f"{len(found)} differences have no entry in differences.toml:\n" + "\n".join(found)

@@ -77,6 +77,7 @@ class Steps(ABC):
 class Life(Steps):
     rows: int
     newer_rows: int
+    version = "2.6"  # of the nodes
 
     def __init__(self, client: MilvusClient) -> None:
         super().__init__(client)
@@ -124,9 +125,15 @@ class Life(Steps):
     def replace_index(self) -> None:
         self.step("drop an index", lambda: self.client.drop_index(NAME, "year", **WAITING))
         # If the successor is built first, Milvus 2.6.20 tries to load it for ever, and never drops the old index.
-        self.settle({"node DropIndex": SEGMENTS})
+        dropped = {"node DropIndex": SEGMENTS}
+        loaded = {"LoadSegments Index": SEGMENTS}
+        if self.version != "2.6":
+            # Both changes reopen the segments.
+            dropped = {"LoadSegments Reopen": SEGMENTS}
+            loaded = {"LoadSegments Reopen": 2 * SEGMENTS}
+        self.settle(dropped)
         self.step("build its successor", self.index_again)
-        self.settle({"LoadSegments Index": SEGMENTS})
+        self.settle(loaded)
 
     def change_rows(self) -> None:
         """The new segments are large enough for indexes. They still grow when the collection is loaded again."""

@@ -69,6 +69,11 @@ class Process:
     def wait_until_ended(self) -> None:
         self._child.wait(PATIENCE_SECONDS)
 
+    def stop(self) -> None:
+        """Lets the process hand over its work."""
+        self._child.terminate()
+        self.wait_until_ended()
+
     def kill(self) -> None:
         self._child.kill()
         self._child.wait()

@@ -78,6 +78,11 @@ def loaded_segments(cluster: Deployment, collection: int) -> list[Any]:
     return [segment for segment in segments if segment.collection == collection]
 
 
+def index_types(segment: Any) -> set[str]:
+    params = [pair for index in segment.index_info.values() for pair in index.index_params]
+    return {pair.value for pair in params if pair.key == "index_type"}
+
+
 def rest(uri: str, path: str, body: Row, token: str = ROOT) -> tuple[int, Row]:
     """Posts to Milvus' REST API. Returns the HTTP status and the answer."""
     headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})

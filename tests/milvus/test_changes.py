@@ -65,8 +65,7 @@ def test_a_typo_in_an_analyzer_is_refused_and_harms_no_node(client: MilvusClient
 def test_a_replaced_index_leaves_the_nodes(cluster: UnderRoost, client: MilvusClient) -> None:
     def wait_for_indexes(*types: str) -> None:
         def has_them(segment: Any) -> bool:
-            params = [pair for index in segment.index_info.values() for pair in index.index_params]
-            return {pair.value for pair in params if pair.key == "index_type"} - {"FLAT"} == set(types)
+            return table.index_types(segment) - {"FLAT"} == set(types)
 
         wait_for_segments(cluster, client, f"have the scalar indexes {types}", has_them)
 

@@ -24,6 +24,7 @@ class RealLife(Life):
     def __init__(self, deployment: Deployment) -> None:
         super().__init__(deployment.client())
         self.deployment = deployment
+        self.version = deployment.version()
 
     def calls(self) -> list[Call]:
         return self.deployment.capture.calls()
@@ -46,6 +47,7 @@ class RealLife(Life):
 class Run:
     steps: list[Step]
     calls: list[Call]
+    version: str
 
 
 def run(deployment: Deployment) -> Run:
@@ -57,7 +59,7 @@ def run(deployment: Deployment) -> Run:
         calls.save(life.calls(), deployment.home / "calls.jsonl.xz")
     deployment.capture.assert_complete()
     assert all(node.running for node in deployment.nodes), f"a process of Milvus ended; see {deployment.home}"
-    return Run(life.steps, life.calls())
+    return Run(life.steps, life.calls(), life.version)
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +67,7 @@ def with_milvus(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory, pytest
     with under_mixcoord(milvus, tmp_path_factory.mktemp("mixcoord")) as deployment:
         done = run(deployment)
     if pytestconfig.option.record:
-        calls.save(done.calls, differences.MILVUS_CALLS)
+        calls.save(done.calls, differences.RECORDINGS[done.version])
     return done
 
 
@@ -91,4 +93,4 @@ def test_no_step_is_much_slower(with_milvus: Run, with_roost: Run, capsys: pytes
 
 
 def test_the_nodes_are_sent_the_same(with_milvus: Run, with_roost: Run) -> None:
-    differences.check(with_milvus.calls, with_roost.calls, "real")
+    differences.check(with_milvus.calls, with_roost.calls, "real", with_milvus.version)

@@ -21,6 +21,7 @@ from pymilvus import MilvusClient
 
 SIM = "roost.sim.v1.Sim"
 SHOW_PARTITIONS = "milvus.proto.rootcoord.RootCoord/ShowPartitions"
+RELEASES = {"2.6": "2.6.20", "3.0": "3.0.0"}
 ROOST_SETTINGS = {
     "ROOST_SECURITY_AUTHORIZATION_ENABLED": "true",
     "ROOST_OBJECT_STORAGE_KIND": "remote",
@@ -35,8 +36,9 @@ class SimulatedLife(Life):
     rows = newer_rows = 4400
     quiet_seconds = 0.3
 
-    def __init__(self, roost: LocalCluster, control: int, received: Path) -> None:
+    def __init__(self, roost: LocalCluster, control: int, received: Path, version: str) -> None:
         super().__init__(MilvusClient(roost.uri(1), token=ROOT, **WAITING))
+        self.version = version
         self._coordinator = int(roost.internal(1).rpartition(":")[2])
         self._control = control
         self._received = received
@@ -70,10 +72,10 @@ class SimulatedLife(Life):
         return int(self.client.describe_collection(NAME, **WAITING)["collection_id"])
 
 
-def simulate(roost: LocalCluster, home: Path, control: int) -> Process:
+def simulate(roost: LocalCluster, home: Path, control: int, version: str) -> Process:
     command = [str(place("ROOST_SIM")), "run", "--control", f"127.0.0.1:{control}", "--record", str(home / "received")]
     command += ["--nodes=1", "--query-nodes=1", "--data-nodes=1", "--proxies=1", "--register=etcd", "--ttl=60"]
-    command.append(f"--proxy-port={OTHER_PORTS[0] + roost.offset}")
+    command += [f"--proxy-port={OTHER_PORTS[0] + roost.offset}", f"--milvus-version={RELEASES[version]}"]
     for node in NODES:
         command.append(f"--etcd-endpoint={roost.uri(node).removeprefix('http://')}")
         command.append(f"--endpoint={roost.internal(node)}")
@@ -86,8 +88,8 @@ def simulate(roost: LocalCluster, home: Path, control: int) -> Process:
     return Process(home, command, secret, registered)
 
 
-@pytest.fixture
-def life(tmp_path: Path) -> Iterator[SimulatedLife]:
+@pytest.fixture(params=RELEASES)
+def life(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[SimulatedLife]:
     with ExitStack() as stack:
         # Requests must name a remote store. This port is reserved and refuses connections.
         store = stack.enter_context(socket.socket())
@@ -98,10 +100,10 @@ def life(tmp_path: Path) -> Iterator[SimulatedLife]:
         roost.command("up")
         roost.wait_for_apply_version()
         control = OTHER_PORTS[1] + roost.offset
-        simulation = simulate(roost, tmp_path / "sim", control)
+        simulation = simulate(roost, tmp_path / "sim", control, request.param)
         stack.callback(simulation.kill)
         simulation.wait_until_ready()
-        yield SimulatedLife(roost, control, tmp_path / "sim/received")
+        yield SimulatedLife(roost, control, tmp_path / "sim/received", request.param)
 
 
 def test_simulated_nodes_are_sent_what_milvus_sends(life: SimulatedLife, tmp_path: Path) -> None:
@@ -109,4 +111,4 @@ def test_simulated_nodes_are_sent_what_milvus_sends(life: SimulatedLife, tmp_pat
         life.live()
     finally:
         calls.save(life.calls(), tmp_path / "calls.jsonl.xz")
-    differences.check(calls.load(differences.MILVUS_CALLS), life.calls(), "simulated")
+    differences.check(calls.load(differences.RECORDINGS[life.version]), life.calls(), "simulated", life.version)
