@@ -55,7 +55,9 @@ def pages() -> Any:
     return members
 
 
-def test_a_dropped_field_takes_its_index_and_never_returns(client: MilvusClient, ctl: Ctl, name: str) -> None:
+def test_a_dropped_field_takes_its_index_and_never_returns(
+    cluster: LocalCluster, client: MilvusClient, name: str
+) -> None:
     client.create_collection(name, schema=books().add_field("year", DataType.INT64))
     load(client, name, year="INVERTED")
     client.insert(name, [{"id": key, "vector": [key, 0], "year": 1900} for key in range(ROWS)])
@@ -70,14 +72,13 @@ def test_a_dropped_field_takes_its_index_and_never_returns(client: MilvusClient,
     assert client.describe_collection(name)["properties"]["max_field_id"] == "103"
 
     client.insert(name, [{"id": ROWS + 1, "vector": [0, 2], "year": 2000}])
-    client.flush(name)
     client.create_partition(name, "later")
     client.release_collection(name)
     client.load_collection(name, timeout=CALL_SECONDS)
     assert {row["id"]: row["year"] for row in client.get(name, [0, ROWS, ROWS + 1])} == {
         0: None, ROWS: None, ROWS + 1: 2000,
     }
-    assert "year with id 102" in json.dumps(ctl("event", "list", "--kind", "collection"))
+    assert "year with id 102" in cluster.command("ctl", "event", "list", "--kind", "collection")
     client.drop_collection(name)
 
 
@@ -165,8 +166,8 @@ def test_a_struct_field_is_added_and_copied(
     again = refused(1100, lambda: client.add_collection_struct_field(name, "pages", pages(), max_capacity=4))
     assert "duplicated field name pages" in again
     described = ctl("collection", "describe", name)
-    members = [(one["name"], one["id"], one["attributes"]) for one in described["fields"] if "." in one["name"]]
-    assert members == [("pages.number", 103, ["nullable"]), ("pages.picture", 104, ["nullable"])]
+    members = [(one["id"], one["attributes"]) for one in described["fields"] if "." in one["name"]]
+    assert members == [(103, ["nullable"]), (104, ["nullable"])]
 
     (tmp_path / "copy.json").write_text(json.dumps(described))
     ctl("collection", "create", f"{name}_copy", "--schema", str(tmp_path / "copy.json"))

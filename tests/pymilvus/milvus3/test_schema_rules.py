@@ -8,10 +8,10 @@ from typing import Any
 import grpc
 import pytest
 from local_cluster import CALL_SECONDS, LocalCluster
-from pymilvus import DataType, Function, FunctionType, MilvusClient
+from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
 from pymilvus.client.prepare import Prepare
 from pymilvus.grpc_gen import milvus_pb2_grpc, schema_pb2
-from test_fields import Refused, books, ids_of_fields, pages
+from test_fields import Refused, books, ids_of_fields, pages, wait_for
 
 
 def with_min_hash(dim: int = 64, **params: object) -> Any:
@@ -141,5 +141,38 @@ def test_older_nodes_allow_only_the_addition_of_a_field(refused: Refused, tmp_pa
         cluster.replace_simulated(5, "3.0.0")
         for _, call in calls:
             assert "runs 2.6.20" in refused(10, call)
+    finally:
+        cluster.command("down", "--wipe")
+
+
+@pytest.mark.long
+def test_the_privilege_to_add_a_field_allows_no_drop(tmp_path: Path) -> None:
+    cluster = LocalCluster(tmp_path, ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
+
+    def login(user: str) -> MilvusClient | None:
+        try:
+            return MilvusClient(uri=cluster.uri(1), user=user, password="Milvus", timeout=CALL_SECONDS)
+        except MilvusException:
+            return None
+
+    try:
+        cluster.command("up")
+        cluster.wait_for_apply_version()
+        wait_for("root exists", lambda: login("root"))
+        root = login("root")
+        assert root is not None
+        root.create_collection("books", schema=books())
+        root.create_user("ann", "Milvus")
+        root.create_role("adding")
+        root.grant_role("ann", "adding")
+        ann = login("ann")
+        assert ann is not None
+        with pytest.raises((MilvusException, grpc.RpcError), match="permission deny"):
+            ann.add_collection_field("books", "year", DataType.INT64, nullable=True)
+        root.grant_privilege_v2("adding", "AddCollectionField", "books", "default")
+        ann.add_collection_field("books", "year", DataType.INT64, nullable=True)
+        with pytest.raises((MilvusException, grpc.RpcError), match="PrivilegeAlterCollectionSchema: permission deny"):
+            ann.drop_collection_field("books", "year")
+        assert "year" in ids_of_fields(root, "books")
     finally:
         cluster.command("down", "--wipe")
