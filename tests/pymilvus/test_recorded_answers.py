@@ -12,11 +12,12 @@ import json
 import lzma
 import re
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import grpc
-import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
 from local_cluster import LocalCluster
@@ -68,25 +69,31 @@ def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict[str,
     return comparable(json_format.MessageToDict(reply, preserving_proto_field_name=True))
 
 
-@pytest.fixture(scope="module")
-def milvus(tmp_path_factory):
+@contextmanager
+def simulated(home: Path, version: str) -> Iterator[milvus_pb2_grpc.MilvusServiceStub]:
     """A cluster of its own with simulated nodes: the calls leave databases, roles and resource groups behind."""
-    cluster = LocalCluster(tmp_path_factory.mktemp("recorded"))
+    cluster = LocalCluster(home)
     try:
         cluster.command("up")
         cluster.wait_for_apply_version()
-        cluster.command("milvus", "--simulated")
+        cluster.simulate(version)
         with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
             yield milvus_pb2_grpc.MilvusServiceStub(channel)
     finally:
         cluster.command("down", "--wipe")
 
 
-def test_every_call_is_answered_as_by_milvus(milvus):
-    exceptions = json.loads((RECORDED / "exceptions.json").read_text(encoding="utf-8"))
-    used, different = set(), []
+def test_every_call_is_answered_as_by_milvus(tmp_path):
+    with simulated(tmp_path, "2.6.20") as milvus:
+        replay(milvus, recorded("answers") + recorded("generated"), "exceptions.json")
+
+
+def replay(milvus: milvus_pb2_grpc.MilvusServiceStub, cases: list[dict[str, Any]], listed: str) -> None:
+    """Fails unless the answers that differ are those of the file `listed`, and at most one in a hundred."""
+    exceptions = json.loads((RECORDED / listed).read_text(encoding="utf-8"))
+    used, different, excepted = set(), [], 0
     patient_until = 0.0
-    for case in recorded("answers") + recorded("generated"):
+    for case in cases:
         call, fields = case["call"], case["req"]
         if call == "pause":
             # The recording pauses for a load, and asks for its state next. A busy machine needs longer.
@@ -107,8 +114,10 @@ def test_every_call_is_answered_as_by_milvus(milvus):
             if call in exception["calls"] and re.search(exception["request"], text)
         ]
         used.update(allowed)
+        excepted += 1
         if not allowed:
             different.append(f"{case['scene']}: {call} {text[:300]}\n  Milvus: {case['answer']}\n  Roost:  {given}")
     assert not different, f"{len(different)} answers differ:\n" + "\n".join(different[:40])
     unused = [exceptions[index]["reason"] for index in range(len(exceptions)) if index not in used]
     assert not unused, f"these answers do not differ any more: {unused}"
+    assert excepted <= len(cases) // 100

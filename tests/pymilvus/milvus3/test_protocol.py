@@ -17,6 +17,8 @@ UNIMPLEMENTED = 10
 CLIENTS = "milvus.proto.milvus."
 ROOT_COORD = "/milvus.proto.rootcoord.RootCoord"
 HEARTBEAT = "ClientHeartbeat"
+# These only shape calls about rows, which a proxy gets unchanged. The simulated one cannot answer them.
+ONLY_AT_REAL_PROXIES = {"query_iterator", "search_iterator", "session"}
 IGNORED = tomllib.loads((Path(__file__).parent / "ignored_fields.toml").read_text(encoding="utf-8"))
 
 
@@ -39,6 +41,7 @@ def test_every_method_is_served_or_refused_by_name(roost, public, internal):
             if place is not None or not re.match(rf"Roost does not support .*\({name}\)", error.details()):
                 wrong[method] = error.details()
             continue
+        assert place is not None, f"{method} has succeeded"
         status = common_pb2.Status.FromString(reply if place == WHOLE else b"".join(values(reply, place)))
         if (status.code, status.retriable) != (UNIMPLEMENTED, False) or f"({name})" not in status.reason:
             wrong[method] = status
@@ -94,11 +97,10 @@ def test_every_field_of_a_request_is_read_or_listed(roost):
         seen.add(pair)
         for number, (name, kind) in NEWEST.messages[message].items():
             own_name, own_kind = roost.messages[own].get(number, ("", ""))
-            if own_name.lower().replace("_", "") not in words - {""}:
+            if not own_name or own_name.lower().replace("_", "") not in words:
                 unread.add(message if message in listed() else f"{message}.{name}")
             elif kind and own_kind:
                 pending.append((kind, own_kind))
-    unread = {name for name in unread if not name.endswith(".base")}
     assert sorted(unread - listed()) == [], "read or refuse these fields, or list them in ignored_fields.toml"
     assert sorted(listed() - unread) == [], "these fields are no longer ignored"
 
@@ -110,4 +112,5 @@ def listed() -> set[str]:
 def test_every_method_of_the_client_is_in_a_test():
     tests = "".join(file.read_text(encoding="utf-8") for file in (CHECKOUT / "tests/pymilvus").rglob("test_*.py"))
     methods = {name for client in (MilvusClient, AsyncMilvusClient) for name in dir(client) if name[0] != "_"}
-    assert sorted(name for name in methods if not re.search(rf'\.{name}\(|"{name}"', tests)) == []
+    untested = [name for name in methods - ONLY_AT_REAL_PROXIES if not re.search(rf'\.{name}\(|"{name}"', tests)]
+    assert sorted(untested) == []
