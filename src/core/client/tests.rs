@@ -103,6 +103,10 @@ impl SessionApi for Arc<Stub> {
         unused()
     }
 
+    async fn list_features(&self, _: Request<ListFeaturesRequest>) -> Answer<ListFeaturesResponse> {
+        unused()
+    }
+
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn watch(&self, _: Request<WatchRequest>) -> Answer<Self::WatchStream> {

@@ -18,6 +18,8 @@ use crate::{catalogue, data};
 
 const COLLECTION: i64 = 471_221_620_495_877_213;
 
+type Change = fn(&mut KeyMap);
+
 fn of_3() -> KeyMap {
     let mut keys = recorded();
     put(&mut keys, "session/version", "3.0.0".into());
@@ -64,7 +66,7 @@ fn a_cluster_without_new_features_can_return_to_2_6() {
 
 #[test]
 fn each_feature_that_ends_the_way_back_is_recorded() {
-    let cases: [(fn(&mut KeyMap), &str); 5] = [
+    let cases: [(Change, &str); 5] = [
         (|keys| set_property(keys, "max_field_id", "150"), "dropping a field"),
         (|keys| set_property(keys, "ttl_field", "expiry"), "TTL by entity"),
         (|keys| _ = keys.insert(b"by-dev/woodpecker/instance".to_vec(), Vec::new()), "Woodpecker below the root path"),
@@ -117,7 +119,7 @@ fn file_resources_move_in_both_directions_with_their_users() {
 
 #[test]
 fn each_feature_that_roost_lacks_is_named() {
-    let cases: [(fn(&mut KeyMap), &str); 7] = [
+    let cases: [(Change, &str); 7] = [
         (|keys| add_field(keys, DataType::Text, Vec::new()), "the type TEXT"),
         (|keys| set_property(keys, "rls.enabled", "true"), "row-level security"),
         (|keys| put(keys, "datacoord-meta/snapshot/1/2", vec![8, 1]), "Milvus' snapshots"),

@@ -39,7 +39,7 @@ async fn an_error_of_grpc_ends_its_stream_on_every_node() {
     let malformed = [0x12, 1, 0xff];
     for node in &cluster().await {
         for (method, code) in
-            [("CreateDatabase", Code::Internal), ("ShowCollections", Code::Internal), ("Prewarm", Code::Unimplemented)]
+            [("CreateDatabase", Code::Internal), ("ShowCollections", Code::Internal), ("Unheard", Code::Unimplemented)]
         {
             let reply = send(node, method, "identity", &malformed).await;
             let status = tonic::Status::from_header_map(&reply.headers).unwrap();

@@ -19,7 +19,7 @@ const ROWS: i64 = 2400;
 
 impl Life {
     /// Replaces these nodes one after the other.
-    pub(super) async fn replace(&self, numbers: &[u32], version: &str) {
+    pub(super) async fn replace_nodes(&self, numbers: &[u32], version: &str) {
         for number in numbers {
             self.sim.replace(*number, version).await.unwrap();
             self.all_registered().await;
@@ -48,7 +48,7 @@ async fn indexes_come_and_go_with_each_pair_of_delegator_and_worker() {
     life.load().await;
     let steps: [(&[u32], &str); 4] = [(&[], NEW), (&QUERY, OLD), (&STREAMING, OLD), (&QUERY, NEW)];
     for (numbers, version) in steps {
-        life.replace(numbers, version).await;
+        life.replace_nodes(numbers, version).await;
         life.check(&format!("nodes {numbers:?} run {version}")).await;
         // The segments are loaded before the index exists.
         have_indexes(&life, &["IVF_FLAT"]).await;

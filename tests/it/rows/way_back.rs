@@ -89,7 +89,7 @@ async fn new_index_versions_and_kinds_wait_for_the_last_node() {
     assert!(refusal.code == 10 && refusal.reason.contains("runs 2.6.20"), "{refusal:?}");
     assert!(life.has_way_back().await);
 
-    life.replace(&STREAMING[..1], NEW).await;
+    life.replace_nodes(&STREAMING[..1], NEW).await;
     drop_index(&mut life, "year").await;
     have_indexes(&life, &["IVF_FLAT", "INVERTED"]).await;
     create_index(&mut life, "year", "BITMAP").await;

@@ -57,7 +57,8 @@ def described(files: Iterable[bytes]) -> Protocol:
 def newest() -> Protocol:
     modules = (common_pb2, feder_pb2, milvus_pb2, msg_pb2, rg_pb2, schema_pb2)
     protocol = described(module.DESCRIPTOR.serialized_pb for module in modules)
-    internal = json.loads(lzma.decompress((Path(__file__).parents[1] / "recorded/coordinators-3.0.json.xz").read_bytes()))
+    recorded = Path(__file__).parents[1] / "recorded/coordinators-3.0.json.xz"
+    internal = json.loads(lzma.decompress(recorded.read_bytes()))
     protocol.methods |= {name: tuple(method) for name, method in internal["methods"].items()}
     for name, fields in internal["messages"].items():
         protocol.messages[name] = {int(number): tuple(one) for number, one in fields.items()}

@@ -98,7 +98,8 @@ def test_a_function_is_not_added_to_a_collection(client, refused, books):
     function = Function("bm25", FunctionType.BM25, input_field_names=["text"], output_field_names=["words"])
     index = MilvusClient.prepare_index_params()
     index.add_index("words", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
-    assert "backfill" in refused(UNIMPLEMENTED, lambda: client.add_function_field(books, field, function, index, **SOON))
+    why = refused(UNIMPLEMENTED, lambda: client.add_function_field(books, field, function, index, **SOON))
+    assert "backfill" in why
 
 
 def test_calls_about_a_loaded_collection(client, refused, books):

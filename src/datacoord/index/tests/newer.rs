@@ -11,6 +11,8 @@ fn value<'s>(wanted: &'s IndexSpec, key: &str) -> &'s str {
     built(wanted).into_iter().find(|(known, _)| *known == key).unwrap().1
 }
 
+type Params<'a> = &'a [(&'a str, &'a str)];
+
 const SPARSE: [(&str, &str); 2] = [("index_type", "SPARSE_INVERTED_INDEX"), ("metric_type", "IP")];
 
 #[test]
@@ -33,7 +35,7 @@ fn new_kinds_are_valid_only_for_3_0() {
 #[test]
 fn their_parameters_are_checked() {
     let long = "x".repeat(100 << 10);
-    let requests: [(&str, &[(&str, &str)], &str); 7] = [
+    let requests: [(&str, Params<'_>, &str); 7] = [
         ("float", &[("index_type", "FAISS"), ("metric_type", "L2")], "faiss_index_name"),
         ("float", &[("index_type", "SVS_VAMANA"), ("metric_type", "L2")], "invalid index type"),
         ("float", &[("index_type", "IVF_RABITQ"), ("metric_type", "L2"), ("rbq_bits", "10")], "rbq_bits"),

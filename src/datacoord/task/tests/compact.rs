@@ -53,6 +53,7 @@ fn plan(task: &store::Task, mut inputs: Vec<Content>, targets: Vec<Content>) -> 
         index: None,
         versions: Versions { vector: 8, scalar: 3, non_encoding: true },
         node_is_3: false,
+        resources: Vec::new(),
         now_ms: 1_797_567_654_100,
         full_bytes: 1 << 30,
         config: Default::default(),
