@@ -1,7 +1,7 @@
 //! The calls about file resources. A change is answered when all nodes have it.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use roost_core::client::data::{FileResource, ListResourcesResponse};
 use roost_core::cluster::call::Call;
@@ -24,6 +24,8 @@ use crate::DataCoord;
 
 /// Collections that a listing names for each resource.
 const USERS_SHOWN: usize = 8;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl DataCoord {
     pub async fn add_file_resource(&self, asked: &CallContext<AddFileResourceRequest>) -> Result<(), CallError> {
@@ -57,6 +59,7 @@ impl DataCoord {
         if file_resource::check(name, "").is_err() {
             return Ok(false);
         }
+        self.wait_for_drops(call).await?;
         let changed = self.change_resources(call, FileResourceCommand::Remove { name: name.to_owned() }).await?;
         if changed {
             self.spread_resources(call, "remove").await?;
@@ -71,6 +74,15 @@ impl DataCoord {
         Ok(ListFileResourcesResponse { status: Some(common::Status::default()), resources })
     }
 
+    /// Spares a removal right after a collection's drop its refusal.
+    async fn wait_for_drops(&self, call: &Call) -> Result<(), CallError> {
+        let until = answer_by(call);
+        while Instant::now() < until && file_resource::is_any_drop_unconsumed(self.metastore.now()?.as_ref())? {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
     async fn change_resources(&self, call: &Call, command: FileResourceCommand) -> Result<bool, CallError> {
         let changed = reply!(Reply::FileResourceSet { changed } => changed);
         self.metastore.propose(call, Command::FileResource(command), changed).await
@@ -82,11 +94,14 @@ impl DataCoord {
             let view = self.metastore.now()?;
             (file_resource::list(view.as_ref())?, receivers(view.as_ref())?)
         };
-        let until = call.deadline.checked_sub(CHANGE_BARRIER_MARGIN).unwrap_or_else(Instant::now);
-        let sent = send_to_all(&self.resources.cluster, &nodes, &list, until).await;
+        let sent = send_to_all(&self.resources.cluster, &nodes, &list, answer_by(call)).await;
         let context = format!("{verb} file resource success but some node sync failed");
         sent.map_err(|why| CallError::Committed(why.within(context)))
     }
+}
+
+fn answer_by(call: &Call) -> Instant {
+    call.deadline.checked_sub(CHANGE_BARRIER_MARGIN).unwrap_or_else(Instant::now)
 }
 
 pub(crate) fn list_for_operators(read: &dyn Read) -> Result<ListResourcesResponse, CallError> {

@@ -19,7 +19,7 @@ use crate::pb::internal::{FileResourceInfo, SyncFileResourceRequest};
 use crate::pb::store;
 
 pub(super) use users::{adopt, bind, release, resolve};
-pub use users::{is_any_used, named_by, users};
+pub use users::{is_any_drop_unconsumed, is_any_used, named_by, users};
 
 /// Keyed by name.
 pub(super) const FILE_RESOURCES: Table<String, store::FileResource> = Table::new(0x9a, "file resource");
@@ -117,6 +117,10 @@ fn remove(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<bool, Refusal>
     let uses = users(ctx.txn, row.id)?.len();
     if uses > 0 {
         return Err(Rejection::invalid(format!("file resource {name} is still in use: {uses}")).into());
+    }
+    if is_any_drop_unconsumed(ctx.txn)? {
+        let detail = format!("file resource {name} may be in use until streaming nodes have read a collection's drop");
+        return Err(Rejection::Unavailable { detail }.into());
     }
     FILE_RESOURCES.delete(ctx.txn, &name);
     let count = FILE_RESOURCE_BOOK.get_or_default(ctx.txn, &())?.count;

@@ -10,9 +10,12 @@ use serde_json::Value;
 
 use super::{FILE_RESOURCE_USERS, FILE_RESOURCES, SINCE};
 use crate::error::Rejection;
+use crate::pb::messages::MessageType;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
+use crate::state::broadcast::BroadcastView;
 use crate::state::context::{CommandContext, Refusal};
+use crate::state::limits::{MAX_LOOKED_AT_BROADCASTS, scaled};
 use crate::state::param_key::ENABLE_ANALYZER;
 use crate::state::worker::{self, Feature};
 use crate::state::{name, switch};
@@ -118,6 +121,21 @@ pub(in crate::state) fn release(ctx: &mut CommandContext<'_, '_>, row: &store::C
 pub fn users(read: &dyn Read, id: i64) -> io::Result<Vec<i64>> {
     let rows = FILE_RESOURCE_USERS.page(read, &id, None, usize::MAX)?;
     Ok(rows.into_iter().map(|((_, collection_id), _)| collection_id).collect())
+}
+
+/// Whether a dropped collection may still need its resources. A streaming node ends if it reads a schema in its log,
+/// and lacks a resource of it.
+pub fn is_any_drop_unconsumed(read: &dyn Read) -> io::Result<bool> {
+    let broadcasts = BroadcastView::new(read);
+    let most = scaled(MAX_LOOKED_AT_BROADCASTS);
+    let pending = broadcasts.ids(store::BroadcastState::Pending, None, most)?;
+    for id in &pending {
+        let Some(task) = broadcasts.task(*id)? else { continue };
+        if task.ack_sync_up && task.message_type == i32::from(MessageType::DropCollection) {
+            return Ok(true);
+        }
+    }
+    Ok(pending.len() == most)
 }
 
 pub fn is_any_used(read: &dyn Read) -> io::Result<bool> {

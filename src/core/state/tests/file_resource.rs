@@ -1,12 +1,16 @@
 //! Tests of file resources, and of the collections that use them.
 
 use prost::Message;
+use roost_raft::kv::Txn;
 
 use super::golden;
+use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{DataType, FieldSchema};
+use crate::pb::store;
+use crate::state::broadcast::Acked;
 use crate::state::file_resource::{FILE_RESOURCE_BOOK, FILE_RESOURCE_USERS, FILE_RESOURCES};
-use crate::state::testing::imports::register_node_of_3;
+use crate::state::testing::imports::{enable_streaming, register_node_of_3};
 use crate::state::testing::*;
 use crate::state::undrop::UndropCollection;
 use crate::state::*;
@@ -51,6 +55,16 @@ fn used_by(world: &World, name: &str) -> Vec<i64> {
     row.decoded_schema().unwrap().file_resource_ids
 }
 
+/// Lets all logs acknowledge the next message about a collection, and returns its task.
+fn deliver(world: &mut World, collection_id: i64) -> store::BroadcastTask {
+    let id = world.view().broadcasts().about(collection_id, 1).unwrap()[0];
+    let task = world.view().broadcasts().task(id).unwrap().unwrap();
+    let checkpoints = task.channels.iter().map(|channel| (channel.vchannel.clone(), Vec::new())).collect();
+    world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
+    world.run(Command::Broadcast(BroadcastCommand::Acked(Acked { id, checkpoints, finish: true })));
+    task
+}
+
 #[test]
 fn only_a_change_raises_the_version() {
     assert!(World::default().rejected(add("words", "a.txt")).reason().contains("needs Milvus 3.0"));
@@ -82,6 +96,21 @@ fn a_resource_stays_while_a_collection_uses_it() {
         assert_eq!(world.rejected(remove("words")).reason(), expected);
         world.run(drop_collection("", name));
     }
+    assert_eq!(world.run(remove("words")), Reply::FileResourceSet { changed: true });
+}
+
+#[test]
+fn a_resource_stays_until_the_nodes_have_read_the_drop() {
+    let mut world = with_words();
+    let mut txn = Txn::new(&world.tables);
+    enable_streaming(&mut txn);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+    let Reply::CollectionCreated { collection_id, .. } = world.run(create_reading("a", "words")) else { panic!() };
+    deliver(&mut world, collection_id);
+    world.run(drop_collection("", "a"));
+    assert!(matches!(world.rejected(remove("words")), Rejection::Unavailable { .. }));
+    assert!(deliver(&mut world, collection_id).ack_sync_up);
     assert_eq!(world.run(remove("words")), Reply::FileResourceSet { changed: true });
 }
 

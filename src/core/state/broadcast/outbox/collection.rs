@@ -25,7 +25,7 @@ use crate::state::broadcast::task;
 use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
-use crate::state::{pairs, pchannel};
+use crate::state::{file_resource, pairs, pchannel};
 
 /// Milvus' names for the changed parts of a collection.
 const MASK_DATABASE: &str = "db";
@@ -147,7 +147,9 @@ pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::C
         collection_id: row.id,
     };
     let outgoing = Outgoing::new(MessageType::DropCollection, &header, &body);
-    Outgoing { takes_away: true, ..addressed(outgoing, &control, &database, row) }.send(ctx)
+    // The collection's file resources must stay until the nodes have read its logs to their end.
+    let ack_sync_up = ctx.apply_version >= file_resource::SINCE && !row.decoded_schema()?.file_resource_ids.is_empty();
+    Outgoing { takes_away: true, ack_sync_up, ..addressed(outgoing, &control, &database, row) }.send(ctx)
 }
 
 /// Announces the changes of a row, before the old row is overwritten.
