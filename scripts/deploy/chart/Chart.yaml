@@ -1,6 +1,6 @@
 apiVersion: v2
 name: roost
-description: The coordinators and the etcd of a Milvus 2.6 cluster, as one replicated program
+description: The coordinators and the etcd of a Milvus cluster, as one replicated program
 type: application
 version: 0.3.0
 appVersion: 0.3.0
