@@ -14,7 +14,7 @@ use crate::state::event::Event;
 use crate::state::limits::MAX_PROPERTY_BYTES;
 use crate::state::property::{self, Properties};
 use crate::state::reply::Reply;
-use crate::state::{load, name};
+use crate::state::{collection_snapshot, load, name};
 
 /// Sets properties, and settings that clients pass as properties. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +81,7 @@ impl TruncateCollection {
             revision::save(ctx, &mut row);
             let (database_id, collection_id, name) = (row.database_id, row.id, row.name.clone());
             ctx.events.push(Event::CollectionTruncated { database_id, collection_id, name });
+            collection_snapshot::target_truncated(ctx, collection_id)?;
         }
         Ok(Reply::CollectionAltered { collection_id: row.id, changed })
     }

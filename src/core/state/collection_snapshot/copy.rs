@@ -43,10 +43,11 @@ impl AssignCopy {
         }
         let Some((job, mut task)) = open_task(ctx.txn, self.job, self.task)? else { return Ok(SnapshotReply::Gone) };
         let collection = COLLECTIONS.get(ctx.txn, &job.id)?.ok_or_else(|| COLLECTIONS.missing(&job.id))?;
-        // A truncation drops only the segments that exist.
-        if collection.truncated_ts != 0 {
-            let reason = format!("collection {} truncated", job.id);
-            restore::fail(ctx, store::RestoreJob { leaves_collection: true, ..job }, &reason)?;
+        let view = SnapshotView::new(ctx.txn);
+        let sources = task.sources.iter().map(|id| view.source(&job, &task, *id)).collect::<io::Result<Vec<_>>>()?;
+        // A node copies only the listed logs, so the copy would go on reading the files of its source.
+        if let Some(old) = sources.iter().flat_map(|source| &source.segment).find(|old| !old.manifest_path.is_empty()) {
+            restore::fail(ctx, job, &format!("Roost cannot copy the segment {}, which has a manifest", old.id))?;
             return Ok(SnapshotReply::Gone);
         }
         discard(ctx, &task)?;
@@ -54,8 +55,7 @@ impl AssignCopy {
         let definition = definition.ok_or_else(|| DEFINITIONS.missing(&job.snapshot_id))?;
         let destination = Destination { job: &job, collection, definition };
         let mut copies = Vec::with_capacity(task.sources.len());
-        for id in &task.sources {
-            let source = SnapshotView::new(ctx.txn).source(&job, &task, *id)?;
+        for source in sources {
             copies.extend(destination.write_hidden(ctx, source)?);
         }
         task.copies = copies;

@@ -28,6 +28,7 @@ pub use command::{SnapshotCommand, SnapshotReply};
 pub use copy::AssignCopy;
 pub(super) use life::collection_dropped;
 pub use restore::RestoreSnapshot;
+pub(super) use restore::target_truncated;
 pub use take::CreateSnapshot;
 pub(super) use take::segment_changes;
 pub use view::{Protection, SnapshotView};

@@ -21,7 +21,7 @@ use crate::state::partition::CreatePartition;
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTIONS, DATABASES, INDEXES, SEGMENT_TOTALS};
 use crate::state::worker::{Feature, begin_use};
-use crate::state::{database, id, journal, name, task};
+use crate::state::{database, id, journal, load, name, task, undrop};
 
 /// Maximum number of segments in one task. One entry writes all their lists of files.
 const TASK_SEGMENTS: usize = 64;
@@ -196,7 +196,9 @@ fn reveal(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) -> Result<()
         return task.copies.iter().try_for_each(|made| copy::reveal(ctx, made.target));
     }
     tell(ctx, &job, "completed", format!("{} segments", job.segments))?;
-    Ok(enter(ctx, job, RestoreStage::Completed)?)
+    let row = COLLECTIONS.get(ctx.txn, &job.id)?.ok_or_else(|| COLLECTIONS.missing(&job.id))?;
+    enter(ctx, job, RestoreStage::Completed)?;
+    load::preload(ctx, &row)
 }
 
 pub(super) fn give_up(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> Answer {
@@ -208,8 +210,21 @@ pub(super) fn give_up(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -
 
 /// Ends the restore into a collection that a client has dropped, if there is one.
 pub(super) fn target_dropped(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
+    // An undrop would bring back only the segments that are revealed so far.
+    if JOBS.get(ctx.txn, &id)?.is_some_and(|job| job.stage() == RestoreStage::Revealing) {
+        undrop::expire(ctx.txn, id)?;
+    }
+    interrupt(ctx, id, "dropped")
+}
+
+/// Ends the restore into a collection that a client has truncated, if there is one.
+pub(in crate::state) fn target_truncated(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
+    interrupt(ctx, id, "truncated")
+}
+
+fn interrupt(ctx: &mut CommandContext<'_, '_>, id: i64, how: &str) -> io::Result<()> {
     let Some(job) = JOBS.get(ctx.txn, &id)?.filter(|job| !job.has_ended()) else { return Ok(()) };
-    fail(ctx, store::RestoreJob { leaves_collection: true, ..job }, &format!("collection {id} dropped"))
+    fail(ctx, store::RestoreJob { leaves_collection: true, ..job }, &format!("collection {id} {how}"))
 }
 
 /// The first reason stays.

@@ -90,6 +90,14 @@ pub(in crate::state) fn is_index_kept(read: &dyn Read, collection_id: i64, index
     Ok(KEPT_INDEXES.get(read, &(collection_id, index_id))?.is_some())
 }
 
+/// Ends the chance of a collection that was dropped just now.
+pub(in crate::state) fn expire(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
+    if let Some(mut row) = DROPPED.get(txn, &collection_id)? {
+        enter(txn, &mut row, DroppedState::Expired);
+    }
+    Ok(())
+}
+
 /// Gives a dropped segment to garbage collection, which ends the chance of its collection. Returns false if the
 /// segment must stay, because its collection is being brought back.
 pub(in crate::state) fn release(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<bool> {

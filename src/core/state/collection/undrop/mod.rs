@@ -19,7 +19,9 @@ use crate::pb::store::{self, DroppedState};
 use crate::state::table::Table;
 
 pub use begin::UndropCollection;
-pub(in crate::state) use keep::{is_index_kept, keep_collection, keep_index, keep_partition, keep_segment, release};
+pub(in crate::state) use keep::{
+    expire, is_index_kept, keep_collection, keep_index, keep_partition, keep_segment, release,
+};
 pub use step::TendDropped;
 pub use view::UndropView;
 

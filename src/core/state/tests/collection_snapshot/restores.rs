@@ -142,6 +142,54 @@ fn a_failed_one_leaves_a_collection_with_rows_of_a_client() {
 }
 
 #[test]
+fn its_collection_is_not_loaded_before_its_end() {
+    let mut shelf = Shelf::new();
+    shelf.put_sorted(1..2);
+    let job = shelf.begin_restore();
+    let load = Command::Load(LoadCommand::Collection(load_of(job)));
+    shelf.copy_all(job);
+    assert!(shelf.world.rejected(load.clone()).reason().contains("is being restored"));
+    shelf.tend(START_MS);
+    assert!(matches!(shelf.run_at(START_MS, load), Reply::Load(_)));
+}
+
+#[test]
+fn a_truncation_fails_it_also_after_all_is_copied() {
+    let mut shelf = Shelf::new();
+    shelf.put_sorted(1..2);
+    let job = shelf.begin_restore();
+    shelf.copy_all(job);
+    shelf.run_at(START_MS, change(CollectionChange::Truncate(truncate_collection("copy", TS + 300))));
+    shelf.tend(START_MS);
+    assert_eq!(shelf.job(job).stage(), RestoreStage::Failed);
+    assert!(shelf.job(job).reason.ends_with("truncated"));
+    assert!(shelf.world.view().collection_by_id(job).unwrap().is_some());
+}
+
+#[test]
+fn half_of_its_rows_are_not_brought_back_after_a_drop() {
+    let mut shelf = Shelf::new();
+    shelf.put_sorted(1..6);
+    let job = shelf.begin_restore();
+    shelf.copy_all(job);
+    shelf.run(SnapshotCommand::Tend { id: job });
+    shelf.drop_collection("copy");
+    shelf.tend(START_MS);
+    let dropped = undrop::UndropView::new(&shelf.world.tables).get(job).unwrap().unwrap();
+    assert_eq!(dropped.state(), store::DroppedState::Expired);
+}
+
+#[test]
+fn a_segment_with_a_manifest_fails_it() {
+    let mut shelf = Shelf::new();
+    shelf.put(store::Segment { manifest_path: "elsewhere".into(), ..shelf.sorted(1) });
+    let job = shelf.begin_restore();
+    shelf.run(SnapshotCommand::Assign(AssignCopy { job, task: 0, node: 5, node_revision: 1 }));
+    shelf.tend(START_MS);
+    assert!(shelf.job(job).has_ended() && shelf.job(job).reason.ends_with("has a manifest"));
+}
+
+#[test]
 fn it_needs_a_snapshot_and_a_free_name() {
     let mut shelf = Shelf::new();
     shelf.take("s");
