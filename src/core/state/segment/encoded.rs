@@ -63,7 +63,9 @@ impl EncodedFiles {
         Self::decode(files.encode_to_vec().as_slice())
     }
 
-    pub fn forget_formats(&mut self) {
+    /// Removes what members before apply version 10 do not know, because all must store the same.
+    pub fn forget_newer_fields(&mut self) {
+        self.expiry_quantiles.clear();
         let lists = [&mut self.binlogs, &mut self.statslogs, &mut self.deltalogs, &mut self.bm25_logs];
         lists.into_iter().flatten().for_each(|group| group.format.clear());
     }

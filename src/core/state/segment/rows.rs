@@ -63,7 +63,10 @@ pub(in crate::state) fn save_files(
     row: store::Segment,
     files: &store::SegmentFiles,
 ) -> io::Result<store::Segment> {
-    let files = EncodedFiles::of(files).map_err(|error| unreadable(row.id, &error))?;
+    let mut files = EncodedFiles::of(files).map_err(|error| unreadable(row.id, &error))?;
+    if ctx.apply_version < format::SINCE {
+        files.forget_newer_fields();
+    }
     let row = with_totals(row, &files)?;
     save_encoded(ctx, row, &files)
 }

@@ -94,9 +94,8 @@ impl SaveSegment {
 
     fn save(&self, ctx: &mut CommandContext<'_, '_>, row: store::Segment, is_l0: bool) -> Result<(), Refusal> {
         let mut files = self.files.applied(rows::encoded_files(ctx.txn, row.id)?)?;
-        // Older members do not know the field, and all must store the same.
         if ctx.apply_version < format::SINCE {
-            files.forget_formats();
+            files.forget_newer_fields();
         }
         let mut row = rows::with_totals(row, &files)?;
         let state = row.state;
