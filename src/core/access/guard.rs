@@ -30,6 +30,7 @@ use crate::rpc::fields::{self, Malformed};
 use crate::rpc::handler::connection_database;
 use crate::state::DEFAULT_DATABASE;
 use crate::state::access::{ANY, ObjectType, PUBLIC, ROOT};
+use crate::state::name::database_or_default;
 use crate::state::name::shown;
 
 /// Fields of `GrantEntity` and `RoleEntity` that lead from SelectGrant's request to the role's name.
@@ -37,6 +38,8 @@ const ROLE_OF_GRANT: u32 = 1;
 const NAME: u32 = 1;
 /// The field `newDBName` of RenameCollection's request.
 const NEW_DATABASE: u32 = 5;
+/// The field `target_db_name` of RestoreSnapshot's request.
+const TARGET_DATABASE: u32 = 6;
 
 /// Authenticates and authorizes clients' calls.
 pub struct Guard {
@@ -57,6 +60,15 @@ struct PrivilegeRequest<'a> {
     /// The database in which the privilege is needed.
     database: &'a str,
     objects: Vec<&'a str>,
+}
+
+/// Returns the database into which a request puts a collection, if its privilege can be had for a single database.
+fn target_database<'a>(policy: &Policy, need: Need, message: &'a [u8]) -> Result<Option<&'a str>, Malformed> {
+    Ok(match need.privilege.name() {
+        milvus_3::RENAME if policy.is_3 => Some(fields::text(message, NEW_DATABASE)?).filter(|name| !name.is_empty()),
+        "RestoreSnapshot" => Some(database_or_default(fields::text(message, TARGET_DATABASE)?)),
+        _ => None,
+    })
 }
 
 struct Named {
@@ -161,12 +173,9 @@ impl Guard {
             access.rule.in_connection && (!access.rule.in_default_only || connected == DEFAULT_DATABASE);
         let mut database = if in_connection { connected } else { named };
         let malformed = |error: Malformed| Status::invalid_argument(error.to_string());
-        // In 3.0 the administrator of one database may rename, but must not move a collection into another.
-        if policy.is_3 && need.privilege.name() == milvus_3::RENAME {
-            let target = fields::text(access.message, NEW_DATABASE).map_err(malformed)?;
-            if !target.is_empty() && target != named {
-                database = ANY;
-            }
+        // The administrator of one database must not put a collection into another.
+        if target_database(&policy, need, access.message).map_err(malformed)?.is_some_and(|target| target != named) {
+            database = ANY;
         }
         let objects = match &by_id {
             Some(found) => vec![found.collection.as_str()],

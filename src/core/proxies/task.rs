@@ -98,6 +98,10 @@ impl LeaderTask for ProxyTask {
     }
 }
 
+fn runs_3(leader: &Leader) -> io::Result<bool> {
+    leader.replica().view()?.access().runs_3()
+}
+
 /// The state of one term. Dropping it ends all connections.
 struct LeaderState<'t> {
     task: &'t ProxyTask,
@@ -108,12 +112,15 @@ struct LeaderState<'t> {
     sessions_changed: bool,
     /// The cached catalogue of limits; `None` after a change.
     catalogue: Option<Arc<Catalogue>>,
+    /// Whether the built-in groups of privileges are those of Milvus 3.0.
+    runs_3: bool,
 }
 
 impl<'t> LeaderState<'t> {
     fn new(task: &'t ProxyTask, leader: &'t Leader) -> Self {
         let (links, tasks) = (BTreeMap::new(), JoinSet::new());
-        LeaderState { task, leader, links, tasks, sessions_changed: true, catalogue: None }
+        let runs_3 = runs_3(leader).unwrap_or_default();
+        LeaderState { task, leader, links, tasks, sessions_changed: true, catalogue: None, runs_3 }
     }
 
     /// Updates the connections to match the registered proxies, if these may have changed.
@@ -162,6 +169,9 @@ impl<'t> LeaderState<'t> {
 
     fn record(&mut self, events: &[Event]) {
         self.sessions_changed |= events.iter().any(|event| self.task.place.changes_with(event));
+        if events.iter().any(|event| matches!(event, Event::WorkerChanged { .. })) {
+            self.follow_version();
+        }
         if self.links.is_empty() {
             self.catalogue = None;
             return;
@@ -176,6 +186,14 @@ impl<'t> LeaderState<'t> {
                 tracing::error!(%error, "cannot read a change");
                 self.invalidate(&[Invalidation::Everything]);
             }
+        }
+    }
+
+    /// The built-in groups change with the last node of an upgrade, after the other proxies have read them.
+    fn follow_version(&mut self) {
+        let now = runs_3(self.leader).unwrap_or(!self.runs_3);
+        if std::mem::replace(&mut self.runs_3, now) != now {
+            self.invalidate(&[Invalidation::Policy]);
         }
     }
 
@@ -195,6 +213,7 @@ impl<'t> LeaderState<'t> {
     fn reset(&mut self) {
         self.sessions_changed = true;
         self.catalogue = None;
+        self.follow_version();
         self.invalidate(&[Invalidation::Everything]);
     }
 

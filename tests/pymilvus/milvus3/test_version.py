@@ -57,6 +57,10 @@ def test_privileges_follow_the_nodes_to_3_0_and_back(own, refused):
     with pytest.raises(Exception, match="PrivilegeRenameCollection: permission deny"):
         ann.rename_collection("second", "third", target_db="other", **SOON)
     root.grant_privilege_v2("keeper", "CreateSnapshot", "*", "default", **SOON)
+    root.grant_privilege_v2("keeper", "RestoreSnapshot", "*", "default", **SOON)
+    refused(2600, lambda: ann.restore_snapshot("none", "second", "copy", **SOON))
+    with pytest.raises(Exception, match="PrivilegeRestoreSnapshot: permission deny"):
+        ann.restore_snapshot("none", "second", "copy", target_db_name="other", **SOON)
 
     own.replace_simulated(PROXY, "2.6.20")
     until(lambda: root.get_server_version(**SOON) == "2.6.20")
