@@ -107,12 +107,9 @@ async fn supply_resources(
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let (list, mut nodes) = {
-        let view = metastore.view(call).await?;
-        (file_resource::list(view.as_ref())?, file_resources::receivers(view.as_ref())?)
-    };
-    nodes.retain(Worker::is_embedded);
-    file_resources::send_to_all(cluster, &nodes, &list, until(call, Some(limits::QUERY_NODE_CALL_WAIT))).await?;
+    metastore.barrier(call).await?;
+    let until = until(call, Some(limits::QUERY_NODE_CALL_WAIT));
+    let list = file_resources::supply_streaming_nodes(metastore, cluster, until).await?;
     Ok(list.resources.iter().filter(|resource| names.contains(&resource.name)).map(|resource| resource.id).collect())
 }
 

@@ -8,13 +8,15 @@ use futures::{StreamExt, stream};
 use roost_raft::kv::Read;
 
 use super::milvus_channel::{MilvusCluster, NodeChannel, dial};
+use crate::cluster::call_error::CallError;
+use crate::cluster::metastore::Metastore;
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::data::data_node_client::DataNodeClient;
 use crate::pb::internal::SyncFileResourceRequest;
 use crate::pb::query::query_node_client::QueryNodeClient;
 use crate::pb::store::{Worker, WorkerRole};
-use crate::state::worker;
+use crate::state::{file_resource, worker};
 
 /// Nodes that fetch files at the same time for one call.
 const NODES_AT_ONCE: usize = 64;
@@ -50,6 +52,21 @@ async fn call(channel: NodeChannel, role: WorkerRole, list: SyncFileResourceRequ
     };
     let status = answer.map_err(|status| status.message().to_owned())?.into_inner();
     if status.code == 0 && status.error_code == 0 { Ok(()) } else { Err(status.reason) }
+}
+
+/// Returns the list of resources once all streaming nodes have its files. They end on a schema whose file they lack.
+pub async fn supply_streaming_nodes(
+    metastore: &Metastore,
+    cluster: &MilvusCluster,
+    until: Instant,
+) -> Result<SyncFileResourceRequest, CallError> {
+    let (list, mut nodes) = {
+        let view = metastore.now()?;
+        (file_resource::list(view.as_ref())?, receivers(view.as_ref())?)
+    };
+    nodes.retain(Worker::is_embedded);
+    send_to_all(cluster, &nodes, &list, until).await?;
+    Ok(list)
 }
 
 /// Returns when all these nodes have all files. Fails with the reason of the first that has not.

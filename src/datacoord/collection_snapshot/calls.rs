@@ -49,6 +49,13 @@ pub(crate) fn find(view: &View<'_>, collection_id: i64, name: &str) -> Result<st
         .ok_or_else(|| Rejection::SnapshotNotFound { snapshot: quoted(name).to_owned(), collection: collection_id })?)
 }
 
+/// Returns the collection as a snapshot has it, if there is such a snapshot.
+fn source_of(view: &View<'_>, collection_id: i64, name: &str) -> Result<Option<store::Collection>, CallError> {
+    let snapshots = SnapshotView::new(view.as_ref());
+    let Some(row) = snapshots.named(collection_id, name)? else { return Ok(None) };
+    Ok(snapshots.definition(row.id)?.collection)
+}
+
 /// Returns the snapshots of one collection or of all that are ready, oldest first.
 pub(super) fn ready(view: &View<'_>, collection_id: Option<i64>) -> Result<Vec<store::CollectionSnapshot>, CallError> {
     let (snapshots, mut found) = (SnapshotView::new(view.as_ref()), Vec::new());
@@ -132,6 +139,8 @@ impl DataCoord {
         (collection_id, name): (i64, &str),
         (database, new_name): (&str, &str),
     ) -> Result<i64, CallError> {
+        let source = source_of(&self.metastore.view(call).await?, collection_id, name)?;
+        self.supply_resources_of(call, &source.unwrap_or_default()).await?;
         let command = RestoreSnapshot {
             collection_id,
             name: name.to_owned(),

@@ -9,11 +9,11 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::limits::CHANGE_BARRIER_MARGIN;
-use roost_core::nodes::file_resources::{receivers, send_to_all};
-use roost_core::pb::common;
+use roost_core::nodes::file_resources::{receivers, send_to_all, supply_streaming_nodes};
 use roost_core::pb::milvus::{
     AddFileResourceRequest, FileResourceInfo, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
+use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::worker::{Feature, check_open, knows_3};
 use roost_core::state::{Command, FileResourceCommand, Reply, View, file_resource};
@@ -72,6 +72,14 @@ impl DataCoord {
         let resources = list.resources.into_iter();
         let resources = resources.map(|one| FileResourceInfo { id: one.id, name: one.name, path: one.path }).collect();
         Ok(ListFileResourcesResponse { status: Some(common::Status::default()), resources })
+    }
+
+    /// Must precede the return of a collection, which streaming nodes that have joined since may not be able to read.
+    pub(crate) async fn supply_resources_of(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
+        if !row.decoded_schema()?.file_resource_ids.is_empty() {
+            supply_streaming_nodes(&self.metastore, &self.resources.cluster, answer_by(call)).await?;
+        }
+        Ok(())
     }
 
     /// Spares a removal right after a collection's drop its refusal.

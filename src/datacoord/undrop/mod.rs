@@ -113,6 +113,8 @@ impl DataCoord {
         if !message.skip_file_check && row.state() == DroppedState::Kept {
             self.check_files(row.id).await?;
         }
+        let definition = UndropView::new(self.metastore.now()?.as_ref()).definition(row.id)?;
+        self.supply_resources_of(call, &definition.unwrap_or_default()).await?;
         let command = UndropCollection {
             collection_id: row.id,
             name: if message.new_name.is_empty() { row.name } else { message.new_name.clone() },

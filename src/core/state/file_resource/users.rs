@@ -40,7 +40,8 @@ pub fn named_by(params: &str) -> BTreeSet<String> {
     names
 }
 
-fn named_in(schema: &CollectionSchema) -> BTreeSet<String> {
+/// Returns the resources that the analyzers of a schema name.
+pub fn named_in(schema: &CollectionSchema) -> BTreeSet<String> {
     let params = schema.fields.iter().filter(|field| is_analyzed(field)).flat_map(|field| &field.type_params);
     params.filter(|pair| ANALYZERS.contains(&pair.key.as_str())).flat_map(|pair| named_by(&pair.value)).collect()
 }
@@ -75,8 +76,10 @@ pub(in crate::state) fn bind(
         return Ok(false);
     }
     let ids = resolve(ctx, schema)?;
-    if ids.iter().any(|id| !schema.file_resource_ids.contains(id)) {
-        worker::begin_use(ctx, Feature::FileResourcesInSchema)?;
+    for id in &ids {
+        if FILE_RESOURCE_USERS.get(ctx.txn, &(*id, collection_id))?.is_none() {
+            worker::begin_use(ctx, Feature::FileResourcesInSchema)?;
+        }
     }
     Ok(record(ctx, collection_id, schema, ids)?)
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::{AT_ONCE, DROPPED, DUE, KEPT_INDEXES, KEPT_SEGMENTS};
+use super::{AT_ONCE, DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_SEGMENTS};
 use crate::pb::common::IndexState;
 use crate::pb::store;
 use crate::state::clock;
@@ -25,6 +25,10 @@ impl<'a> UndropView<'a> {
 
     pub fn get(&self, collection_id: i64) -> io::Result<Option<store::DroppedCollection>> {
         DROPPED.get(self.read, &collection_id)
+    }
+
+    pub fn definition(&self, collection_id: i64) -> io::Result<Option<store::Collection>> {
+        DEFINITIONS.get(self.read, &collection_id)
     }
 
     /// Returns up to `limit` collections in any state, after the id `after`.
