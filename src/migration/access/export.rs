@@ -24,6 +24,7 @@ pub(super) struct FlatGroup {
 }
 
 pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
+    let runs_3 = !crate::milvus3::reasons(view, target.root_path)?.is_empty();
     let view = view.access();
     users(view, target, report)?;
     let groups = custom_groups(view, report)?;
@@ -39,7 +40,7 @@ pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
         report.count("roles");
         roles.push(name);
     }
-    export_grants::export(view, &roles, (&groups, &flat_groups), target, report)
+    export_grants::export(view, &roles, (&groups, &flat_groups), runs_3, target, report)
 }
 
 fn users(view: AccessView<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {

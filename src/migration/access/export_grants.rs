@@ -24,6 +24,7 @@ pub(super) fn export(
     view: AccessView<'_>,
     roles: &[String],
     (groups, flat_groups): (&Groups, &FlatGroups),
+    runs_3: bool,
     target: &mut Target<'_>,
     report: &mut Report,
 ) -> Result<()> {
@@ -33,8 +34,10 @@ pub(super) fn export(
         for (key, row) in view.grants_of(role)? {
             let keys = if row.condition.is_empty() { equivalent(&key, flat_groups) } else { Err("it has a condition") };
             match keys {
-                Ok(keys) => {
+                Ok(mut keys) => {
                     if is_spelled_out(&key, flat_groups) {
+                        // Milvus 2.6 could not read the newer privileges.
+                        keys.retain(|key| runs_3 || !Privilege::stored(&key.privilege).is_some_and(Privilege::is_of_3));
                         report.changed.add(format!("the grant of {key} becomes {} grants in Milvus", keys.len()));
                     }
                     partly_global.note(&key, groups);
@@ -132,11 +135,7 @@ fn of_custom_group(key: &GrantKey, groups: &FlatGroups) -> Equivalent {
 fn everything(key: &GrantKey) -> Vec<GrantKey> {
     match key.object_type {
         ObjectType::Global => vec![GrantKey { privilege: ANY.to_owned(), ..key.clone() }],
-        ObjectType::Collection | ObjectType::User => {
-            // The export must stay readable for Milvus 2.6.
-            let of_2 = PrivilegeSet::ALL.iter().filter(|one| !one.is_of_3());
-            singles(key, of_2.map(PrivilegeSet::only).fold(PrivilegeSet::NONE, PrivilegeSet::union))
-        }
+        ObjectType::Collection | ObjectType::User => singles(key, PrivilegeSet::ALL),
     }
 }
 

@@ -24,6 +24,7 @@ impl Importer<'_> {
         if !info.field_indexes.is_empty() {
             self.report.leave("lists of indexes from Milvus 2.1, which Milvus no longer reads");
         }
+        self.drop_idle_ttl_field(title, &mut info.properties)?;
         let row = store::Collection {
             id: info.id,
             database_id: info.db_id,

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::store::Property;
+use roost_core::state::param_key::TTL_FIELD;
 use roost_core::state::switch;
 
 use super::Importer;
+use crate::{Result, cluster};
 
 pub(super) const NAMESPACES: &str = "Roost does not support namespaces: copy the rows into a collection without them";
 const ENCRYPTION: &str = "Roost does not support encryption: copy the rows into a database without it";
@@ -31,6 +33,15 @@ impl Importer<'_> {
             self.refuse(title, reason);
         }
         properties
+    }
+
+    /// Removes a `ttl_field` that Milvus 2.6 has stored unchecked and ignored. Nodes of 3.0 would hide rows by it.
+    pub(super) fn drop_idle_ttl_field(&mut self, title: &str, pairs: &mut Vec<KeyValuePair>) -> Result<()> {
+        if pairs.iter().any(|pair| pair.key == TTL_FIELD) && !cluster::is_of_3(self.meta)? {
+            pairs.retain(|pair| pair.key != TTL_FIELD);
+            self.report.changed.add(format!("{title}: the property {TTL_FIELD} had no effect, and is left out"));
+        }
+        Ok(())
     }
 }
 

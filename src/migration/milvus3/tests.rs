@@ -6,7 +6,7 @@ use roost_core::pb::data::{CompactionTask, SegmentInfo};
 use roost_core::pb::etcd_meta::CollectionInfo;
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::internal::FileResourceInfo;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::streaming::StreamingVersion;
 use roost_core::state::testing::World;
 use roost_core::state::{file_resource, worker};
@@ -65,6 +65,16 @@ fn a_cluster_without_new_features_can_return_to_2_6() {
 }
 
 #[test]
+fn a_ttl_field_that_2_6_has_ignored_is_left_out() {
+    let mut keys = recorded();
+    set_property(&mut keys, "ttl_field", "expiry");
+    let (world, told) = imported(&keys);
+    assert!(told.changed.lines.iter().any(|line| line.contains("ttl_field had no effect")), "{told:?}");
+    let row = world.view().collection_by_id(COLLECTION).unwrap().unwrap();
+    assert!(row.properties.iter().all(|property| property.key != "ttl_field"));
+}
+
+#[test]
 fn each_feature_that_ends_the_way_back_is_recorded() {
     let cases: [(Change, &str); 5] = [
         (|keys| set_property(keys, "max_field_id", "150"), "dropping a field"),
@@ -105,10 +115,9 @@ fn file_resources_move_in_both_directions_with_their_users() {
     put(&mut keys, resources::VERSION, "1".into());
     let analyzer = r#"{"filter": [{"stop_words_file": {"type": "remote", "resource_name": "words"}}]}"#;
     add_field(&mut keys, DataType::VarChar, vec![pair("enable_analyzer", "true"), pair("analyzer_params", analyzer)]);
-    let schema = Some(CollectionSchema { file_resource_ids: vec![7], ..CollectionSchema::default() });
-    extend(&mut keys, catalogue::path::COLLECTIONS, &CollectionInfo { schema, ..CollectionInfo::default() });
 
     let (world, told) = imported(&keys);
+    assert_eq!(uses(&world), ["an analyzer with a file resource"]);
     assert_eq!((told.moved["file resources"], told.unknown.is_empty()), (1, true));
     assert_eq!(file_resource::users(world.view().as_ref(), 7).unwrap(), [COLLECTION]);
     let (back, _) = exported(&world);

@@ -9,7 +9,7 @@ use roost_core::state::param_key::MAX_FIELD_ID;
 use roost_core::state::quarantine::WOODPECKER;
 use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
-use roost_core::state::{features_of_properties, features_of_schema, index_kind, pairs};
+use roost_core::state::{features_of_properties, features_of_schema, file_resource, index_kind, pairs};
 
 use crate::catalogue::{Catalogue, Known};
 use crate::data::{has_two_phases, path};
@@ -50,7 +50,8 @@ fn of_collection(known: &Known) -> Result<Vec<Feature>> {
     let last_id = last_id.and_then(|property| property.value.parse::<i64>().ok()).unwrap_or(0);
     let signs = [
         (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
-        (Feature::FileResourcesInSchema, !schema.file_resource_ids.is_empty()),
+        // Milvus does not store the ids of the resources of fields that were added or changed.
+        (Feature::FileResourcesInSchema, !file_resource::named_in(&schema).is_empty()),
         (Feature::NewIndexKind, known.indexes.values().any(|index| index_kind::needs_3(&schema, index))),
     ];
     let mut used = features_of_schema(&schema);

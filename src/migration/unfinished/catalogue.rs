@@ -118,15 +118,26 @@ pub(super) fn alter_index(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome
 /// A message without ids drops all indexes of the collection.
 pub(super) fn drop_index(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let DropIndexMessageHeader { collection_id, index_ids } = task.header()?;
+    let dropped = drop_indexes(keys, collection_id, |id, _| index_ids.is_empty() || index_ids.contains(&id))?;
+    Ok(indexes_finished(collection_id, &dropped))
+}
+
+/// Drops the indexes that are chosen by their id and that of their field, and returns their ids.
+pub(super) fn drop_indexes(
+    keys: &mut Overlay<'_>,
+    collection_id: i64,
+    is_chosen: impl Fn(i64, i64) -> bool,
+) -> Result<Vec<i64>> {
     let mut dropped = Vec::new();
     for entry in keys.list(&path::parts(path::INDEXES, collection_id))? {
         let [id] = entry.ids()?;
-        if index_ids.is_empty() || index_ids.contains(&id) {
-            keys.put(&path::index(collection_id, id), FieldIndex { deleted: true, ..entry.decode()? }.encode_to_vec());
+        let index: FieldIndex = entry.decode()?;
+        if is_chosen(id, index.index_info.as_ref().map_or(0, |info| info.field_id)) {
+            keys.put(&path::index(collection_id, id), FieldIndex { deleted: true, ..index }.encode_to_vec());
             dropped.push(id);
         }
     }
-    Ok(indexes_finished(collection_id, &dropped))
+    Ok(dropped)
 }
 
 fn indexes_finished(collection_id: i64, ids: &[i64]) -> Outcome {

@@ -186,6 +186,7 @@ pub(super) fn alter(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) ->
             _ => return Ok(Outcome::Refused("Roost does not know a part that it changes")),
         }
     }
+    catalogue::drop_indexes(keys, id, |_, field_id| header.dropped_field_ids.contains(&field_id))?;
     info.schema = Some(schema);
     info.update_timestamp = info.update_timestamp.max(task.time());
     let path = if info.db_id == old.info.db_id { old.path.clone() } else { path::collection(info.db_id, id) };

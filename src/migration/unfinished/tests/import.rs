@@ -204,6 +204,19 @@ fn a_renamed_collection_takes_its_grants_along() {
 }
 
 #[test]
+fn a_dropped_field_takes_its_index_along() {
+    let (orders, index) = (471_221_620_496_558_365, 471_221_620_496_718_397);
+    let field_id = message::<FieldIndex>(&recorded(), &path::index(orders, index)).index_info.unwrap().field_id;
+    let dropped_field_ids = vec![field_id];
+    let header =
+        AlterCollectionMessageHeader { db_id: SHOP, collection_id: orders, dropped_field_ids, ..Default::default() };
+    let body = AlterCollectionMessageBody { updates: Some(AlterCollectionMessageUpdates::default()) };
+    let (world, _) = imported(&with(&pending(MessageType::AlterCollection, &header, &body, &[])));
+    let left = world.view().indexes(orders).unwrap();
+    assert!(left.len() == 1 && left[0].id != index);
+}
+
+#[test]
 fn a_truncation_drops_the_rows_of_each_shard_that_has_it() {
     let vchannels = articles().virtual_channel_names;
     let header = TruncateCollectionMessageHeader { db_id: 1, collection_id: ARTICLES, segment_ids: Vec::new() };
