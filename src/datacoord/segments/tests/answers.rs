@@ -186,6 +186,7 @@ async fn a_segment_of_storage_v3_is_accepted_and_reported() {
 #[tokio::test]
 async fn a_growing_segment_keeps_what_a_node_of_3_0_needs_to_take_it_over() {
     let cluster = Cluster::new().await;
+    cluster.replica.raise_apply_version(10);
     let request = data::AllocSegmentRequest {
         collection_id: cluster.collection.id,
         partition_id: cluster.partition,

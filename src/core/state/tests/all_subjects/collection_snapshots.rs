@@ -1,25 +1,22 @@
 //! Random commands about snapshots of collections and their restores.
 
+use super::data;
 use super::dice::Dice;
 use crate::pb::store::WorkerRole;
 use crate::state::collection_snapshot::*;
+use crate::state::tables::{CHECKPOINTS, COLLECTIONS, SEGMENTS};
 use crate::state::tests::worker::registration;
-use crate::state::worker::{Feature, check_open};
+use crate::state::worker::knows_3;
 use crate::state::{Command, Limits, RegisterWorker, WorkerCommand};
 
 pub fn any(dice: &mut Dice<'_>) -> Option<Command> {
-    if check_open(&dice.world.tables, Feature::Snapshots).is_err() {
+    if !knows_3(&dice.world.tables).unwrap() {
         let node = RegisterWorker { version: "3.0.0".into(), ..registration("copier", WorkerRole::DataNode) };
         return Some(Command::Worker(WorkerCommand::Register(node)));
     }
     Some(Command::CollectionSnapshot(match dice.below(32) {
-        0..=4 => SnapshotCommand::Create(CreateSnapshot {
-            collection_id: dice.collection()?.id,
-            name: dice.name(&["s", "t", "u", "v"]),
-            description: String::new(),
-            protection_ms: dice.pick(&[0, 0, 20_000])?,
-        }),
-        5..=11 => of_snapshot(dice)?,
+        0..=6 => return take(dice),
+        7..=11 => of_snapshot(dice)?,
         12 => SnapshotCommand::Unpin { pin: dice.row(&PINS)?.0 },
         13..=21 => {
             let due = SnapshotView::new(&dice.world.tables).due(dice.world.view().clock_ms().unwrap(), 9).unwrap();
@@ -27,6 +24,24 @@ pub fn any(dice: &mut Dice<'_>) -> Option<Command> {
         }
         _ => of_task(dice)?,
     }))
+}
+
+/// Prefers a collection with segments, and first saves the checkpoints that its snapshot needs.
+fn take(dice: &mut Dice<'_>) -> Option<Command> {
+    let tables = &dice.world.tables;
+    let filled = dice.row(&SEGMENTS).and_then(|(_, row)| COLLECTIONS.get(tables, &row.collection_id).unwrap());
+    let collection = filled.or_else(|| dice.collection())?;
+    for vchannel in collection.vchannels {
+        if CHECKPOINTS.get(tables, &vchannel).unwrap().is_none() || dice.one_in(4) {
+            return data::checkpoint(dice, vchannel).map(Command::Segment);
+        }
+    }
+    Some(Command::CollectionSnapshot(SnapshotCommand::Create(CreateSnapshot {
+        collection_id: collection.id,
+        name: dice.name(&["s", "t", "u", "v"]),
+        description: String::new(),
+        protection_ms: dice.pick(&[0, 0, 20_000])?,
+    })))
 }
 
 fn of_snapshot(dice: &mut Dice<'_>) -> Option<SnapshotCommand> {

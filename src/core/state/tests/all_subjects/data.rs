@@ -41,6 +41,11 @@ fn owner(dice: &Dice<'_>, vchannel: &str) -> Option<i64> {
     Some(PCHANNEL_ROWS.get(&dice.world.tables, &vchannel.rsplit_once('_')?.0.to_owned()).unwrap()?.node?.server_id)
 }
 
+pub fn checkpoint(dice: &Dice<'_>, vchannel: String) -> Option<SegmentCommand> {
+    let node = owner(dice, &vchannel)?;
+    Some(SegmentCommand::Checkpoints(SaveCheckpoints { node, positions: vec![(vchannel, position(dice))] }))
+}
+
 /// Returns mostly a segment in this state, and sometimes any.
 fn segment(dice: &mut Dice<'_>, state: SegmentState) -> Option<store::Segment> {
     let is_any = dice.one_in(8);
@@ -104,10 +109,7 @@ pub fn segments(dice: &mut Dice<'_>) -> Option<Command> {
             let files = deletes(dice);
             save(dice, row, &files)?
         }
-        26..=32 => {
-            let node = owner(dice, &vchannel)?;
-            SegmentCommand::Checkpoints(SaveCheckpoints { node, positions: vec![(vchannel, position(dice))] })
-        }
+        26..=32 => checkpoint(dice, vchannel)?,
         33 | 34 => {
             let states = [SegmentState::Dropped, SegmentState::Sealed, SegmentState::Growing, SegmentState::Flushed];
             let indexed = dice.keys(&SEGMENT_INDEXES, 1).into_iter().map(|(segment, _)| segment);
