@@ -137,6 +137,8 @@ impl Publisher {
                 tracing::info!(term = leader.term(), "coordinator's sessions published");
                 *lease = Some(granted);
             }
+            // Nodes that start together take server ids from the same counter. The next round tries again.
+            Err(Error::Outrun) => tracing::debug!(term = leader.term(), "coordinator's sessions not published yet"),
             Err(error) => tracing::warn!(term = leader.term(), %error, "coordinator's sessions not published"),
         }
     }
