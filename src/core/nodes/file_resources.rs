@@ -1,5 +1,5 @@
 //! Gives the list of file resources to query and data nodes, which then fetch the files. A node that has the list's
-//! version answers at once, so whoever depends on the files sends the list again.
+//! version answers at once, so a call that depends on the files sends the list again.
 
 use std::io;
 use std::time::Instant;

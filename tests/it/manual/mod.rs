@@ -40,8 +40,9 @@ fn scripts_have_the_options_that_are_named() {
             }
             let usage = usages.entry(script.clone()).or_insert_with(|| usage(script));
             let named = words.iter().skip(1).take_while(|word| *word != "ctl");
-            for word in named.filter(|word| !is_placeholder(word) && word.parse::<u64>().is_err()) {
-                if !usage.contains(word) {
+            let is_number = |word: &str| word.split('.').all(|part| part.parse::<u64>().is_ok());
+            for word in named.filter(|word| !is_placeholder(word) && !is_number(word)) {
+                if !usage.contains(word.split_once('=').map_or(word.as_str(), |(option, _)| option)) {
                     wrong.push(format!("{}: {line}: no `{word}` in its usage", page.name()));
                 }
             }

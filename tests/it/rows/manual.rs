@@ -58,7 +58,7 @@ impl Life {
             assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
             // The last attempt alone does not show what has used up the time.
             eprintln!("repeating {line}: {ran:?}");
-            if ran.stdout.contains("syncs its log in") {
+            if ran.stdout.contains("syncs its log in") || ran.stdout.contains("[slow_disk]") {
                 self.sync_more().await;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
