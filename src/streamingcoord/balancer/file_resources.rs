@@ -38,7 +38,7 @@ impl Operation {
     fn needs(&self, node: i64) -> io::Result<Option<(SyncFileResourceRequest, Option<Worker>)>> {
         let view = self.replica.view()?;
         let read = view.as_ref();
-        if !file_resource::is_any_used(read)? {
+        if !file_resource::is_any_needed(read)? {
             return Ok(None);
         }
         Ok(Some((file_resource::list(read)?, worker::find(read, node, WorkerRole::QueryNode)?)))

@@ -19,7 +19,7 @@ use crate::pb::internal::{FileResourceInfo, SyncFileResourceRequest};
 use crate::pb::store;
 
 pub(super) use users::{adopt, bind, release, resolve};
-pub use users::{is_any_drop_unconsumed, is_any_used, named_by, named_in, users};
+pub use users::{is_any_drop_unconsumed, is_any_needed, named_by, named_in, users};
 
 /// Keyed by name.
 pub(super) const FILE_RESOURCES: Table<String, store::FileResource> = Table::new(0x9a, "file resource");

@@ -141,7 +141,12 @@ pub fn is_any_drop_unconsumed(read: &dyn Read) -> io::Result<bool> {
     Ok(pending.len() == most)
 }
 
-pub fn is_any_used(read: &dyn Read) -> io::Result<bool> {
+/// Whether a streaming node may find a schema with a resource in a log.
+pub fn is_any_needed(read: &dyn Read) -> io::Result<bool> {
+    Ok(super::version(read)? > 0 && (is_any_used(read)? || is_any_drop_unconsumed(read)?))
+}
+
+fn is_any_used(read: &dyn Read) -> io::Result<bool> {
     // The version is cheaper to read than a range.
     Ok(super::version(read)? > 0 && !FILE_RESOURCE_USERS.page(read, &(), None, 1)?.is_empty())
 }

@@ -110,7 +110,9 @@ fn a_resource_stays_until_the_nodes_have_read_the_drop() {
     deliver(&mut world, collection_id);
     world.run(drop_collection("", "a"));
     assert!(matches!(world.rejected(remove("words")), Rejection::Unavailable { .. }));
+    assert!(file_resource::is_any_needed(&world.tables).unwrap());
     assert!(deliver(&mut world, collection_id).ack_sync_up);
+    assert!(!file_resource::is_any_needed(&world.tables).unwrap());
     assert_eq!(world.run(remove("words")), Reply::FileResourceSet { changed: true });
 }
 
