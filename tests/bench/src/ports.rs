@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, bail};
 
@@ -11,17 +11,17 @@ use anyhow::{Result, bail};
 const FIRST: u16 = 24_000;
 const LAST: u16 = 26_900;
 
-/// Number of ports that are tried: several times as many as all rounds of all workloads need.
-const TRIED: u16 = LAST - FIRST;
+const COUNT: u16 = LAST - FIRST + 1;
 
 /// Random, because another benchmark may be running, or its clients may still try to reach its servers.
-static BEGIN: LazyLock<u16> = LazyLock::new(|| rand::random_range(FIRST..=LAST));
-static GIVEN: AtomicU16 = AtomicU16::new(0);
+static BEGIN: LazyLock<u32> = LazyLock::new(|| rand::random_range(0..COUNT.into()));
+static GIVEN: AtomicU32 = AtomicU32::new(0);
 
-/// Returns a port that was free a moment ago, and never returns it again.
+/// Returns a port that was free a moment ago, and returns it again only after all others.
 pub fn free() -> Result<u16> {
-    while let given @ 0..TRIED = GIVEN.fetch_add(1, Ordering::Relaxed) {
-        let port = FIRST + (*BEGIN - FIRST + given) % (LAST - FIRST + 1);
+    for _ in 0..COUNT {
+        let turn = *BEGIN + GIVEN.fetch_add(1, Ordering::Relaxed);
+        let port = FIRST + (turn % u32::from(COUNT)) as u16;
         // On every interface, like Milvus.
         if TcpListener::bind(("0.0.0.0", port)).is_ok() {
             return Ok(port);
