@@ -28,7 +28,7 @@ struct Line {
 }
 
 /// Returns the picture, or `None` if no workload was measured with several numbers of clients.
-pub fn svg(entries: &[Entry]) -> Option<String> {
+pub fn svg(entries: &[Entry], peer: &str) -> Option<String> {
     let mut names: Vec<&str> = Vec::new();
     for entry in entries.iter().filter(|entry| entry.ours_figures.p50_ms.is_some()) {
         let several = entries.iter().any(|other| other.workload == entry.workload && other.clients != entry.clients);
@@ -45,7 +45,7 @@ pub fn svg(entries: &[Entry]) -> Option<String> {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"{width}\" height=\"{height}\" fill=\"white\"/>\n"
     );
-    for (at, (name, color)) in [("Roost", OURS), ("etcd", THEIRS)].into_iter().enumerate() {
+    for (at, (name, color)) in [("Roost", OURS), (peer, THEIRS)].into_iter().enumerate() {
         let x = LEFT + 90.0 * at as f64;
         out += &format!("<rect x=\"{x}\" y=\"12\" width=\"14\" height=\"4\" fill=\"{color}\"/>");
         out += &format!("<text x=\"{}\" y=\"18\">{name}</text>\n", x + 20.0);
@@ -148,11 +148,13 @@ mod tests {
 
     #[test]
     fn a_workload_with_several_numbers_of_clients_is_drawn() {
-        let picture = svg(&[entry("puts", 1, 10.0), entry("puts", 256, 90.0), entry("once", 4, 1.0)]).unwrap();
+        let picture =
+            svg(&[entry("puts", 1, 10.0), entry("puts", 256, 90.0), entry("once", 4, 1.0)], "etcd 3.7.1").unwrap();
+        assert!(picture.contains(">etcd 3.7.1<"));
         assert!(picture.contains("puts [/s]") && !picture.contains("once"));
         assert!(picture.contains("Roost, 256 clients: 90.00"));
         assert_eq!(picture.matches("<svg").count(), picture.matches("</svg>").count());
-        assert!(svg(&[entry("once", 4, 1.0)]).is_none());
+        assert!(svg(&[entry("once", 4, 1.0)], "etcd").is_none());
     }
 
     #[test]

@@ -21,10 +21,10 @@ use crate::ports;
 use crate::process::Server;
 
 const NODES: usize = 3;
-/// Time limit between the start of the processes and a write through each of them.
 pub const SECRET: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 /// The key whose write shows that a server is ready.
 pub const READY_KEY: &[u8] = b"bench/ready";
+/// Time limit between the start of the processes and a write through each of them.
 const READY_IN: Duration = Duration::from_secs(60);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
@@ -73,7 +73,7 @@ impl Cluster {
         let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
         let Started { servers, endpoints, internal, http } = match side {
             Side::Roost => start_roost(lab, home.path(), settings, backup)?,
-            Side::Etcd => start_etcd(home.path())?,
+            Side::Etcd => start_etcd(lab, home.path())?,
         };
         let mut cluster = Cluster { side, servers, endpoints, internal, http, home };
         for node in 0..NODES {
@@ -191,7 +191,7 @@ fn port_pairs() -> Result<Vec<(u16, u16)>> {
 }
 
 /// Starts etcd with its defaults, including fsync.
-fn start_etcd(home: &Path) -> Result<Started> {
+fn start_etcd(lab: &Lab, home: &Path) -> Result<Started> {
     let pairs = port_pairs()?;
     let members: Vec<String> =
         pairs.iter().enumerate().map(|(node, (_, peer))| format!("n{node}=http://127.0.0.1:{peer}")).collect();
@@ -208,7 +208,7 @@ fn start_etcd(home: &Path) -> Result<Started> {
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={}", members.join(",")),
         ];
-        servers.push(Server::start(&format!("etcd{}", node + 1), home, Path::new("etcd"), arguments)?);
+        servers.push(Server::start(&format!("etcd{}", node + 1), home, &lab.etcd.program, arguments)?);
     }
     Ok(Started {
         servers,

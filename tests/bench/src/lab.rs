@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::etcd::Etcd;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
     Quick,
@@ -13,6 +15,7 @@ pub enum Size {
 pub struct Lab {
     pub size: Size,
     pub data: PathBuf,
+    pub etcd: Etcd,
     pub roostd: PathBuf,
     pub roost_sim: PathBuf,
     pub milvus_python: PathBuf,

@@ -9,6 +9,7 @@ mod bare;
 mod chart;
 mod cluster;
 mod connect;
+mod etcd;
 mod full_log;
 mod lab;
 mod load;
@@ -43,6 +44,7 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 
 use crate::cluster::Side;
+use crate::etcd::Etcd;
 use crate::lab::{Lab, Size};
 use crate::report::Report;
 use crate::workload::Workload;
@@ -75,6 +77,9 @@ struct Options {
     /// Data directory of the servers.
     #[arg(long, value_name = "DIRECTORY", default_value = "/tmp")]
     data: PathBuf,
+    /// The etcd to compare with [default: the one in PATH].
+    #[arg(long, value_name = "PROGRAM")]
+    etcd: Option<PathBuf>,
     /// The server under test.
     #[arg(long, value_name = "FILE")]
     roostd: PathBuf,
@@ -95,6 +100,7 @@ async fn main() -> Result<()> {
     let lab = Lab {
         size: if options.quick { Size::Quick } else { Size::Full },
         data: options.data.clone(),
+        etcd: Etcd::find(options.etcd.as_deref())?,
         roostd: options.roostd.clone(),
         roost_sim: options.roost_sim.clone(),
         milvus_python: options.milvus_python.clone(),
@@ -106,7 +112,7 @@ async fn main() -> Result<()> {
         false => options.workloads.clone(),
     };
 
-    let mut report = Report::default();
+    let mut report = Report::beside(lab.etcd.to_string());
     let mut failures = Vec::new();
     for workload in workloads {
         for round in 1..=rounds {
@@ -122,7 +128,8 @@ async fn main() -> Result<()> {
         std::fs::write(file, report.json()?).with_context(|| format!("writing {}", file.display()))?;
     }
     if let Some(file) = &options.chart {
-        let picture = chart::svg(&report.entries()).context("--chart: nothing was measured with several clients")?;
+        let picture = chart::svg(&report.entries(), &lab.etcd.to_string())
+            .context("--chart: nothing was measured with several clients")?;
         std::fs::write(file, picture).with_context(|| format!("writing {}", file.display()))?;
     }
     if !failures.is_empty() {

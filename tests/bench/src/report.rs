@@ -1,6 +1,6 @@
 //! Compares the sides: every round, the median of the rounds, and whether the target is met.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::Result;
@@ -150,6 +150,8 @@ struct Row {
 
 #[derive(Default)]
 pub struct Report {
+    /// The other side, with its version.
+    peer: String,
     rows: Vec<Row>,
     /// The limits of the machine, with a sample for each time that they were measured.
     limits: Vec<(Metric, Vec<Sample>)>,
@@ -165,6 +167,8 @@ pub struct Entry {
     pub ours: Option<f64>,
     pub theirs: Option<f64>,
     pub ratio: Option<f64>,
+    /// The program and version behind `theirs`.
+    pub peer: Option<String>,
     /// The result of the machine itself, which belongs to neither side.
     pub machine: Option<f64>,
     pub target: String,
@@ -193,6 +197,10 @@ const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/etcd's. CPU: of all three
                       the load's own process, which shares the cores with them.";
 
 impl Report {
+    pub fn beside(peer: String) -> Self {
+        Report { peer, ..Report::default() }
+    }
+
     pub fn add(&mut self, round: usize, side: Side, samples: Vec<Sample>) {
         for sample in samples {
             let at = self.rows.iter().position(|row| row.metric == sample.metric).unwrap_or_else(|| {
@@ -247,7 +255,12 @@ impl Report {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
-        format!("{limits}{table}{LEGEND}{}", self.about_the_log())
+        format!("{limits}{table}{LEGEND}{}{}", self.about_the_peers(), self.about_the_log())
+    }
+
+    fn about_the_peers(&self) -> String {
+        let peers: BTreeSet<String> = self.entries().into_iter().filter_map(|entry| entry.peer).collect();
+        peers.iter().map(|peer| format!("\nCompared with {peer}.")).collect()
     }
 
     /// Describes the initial state of the log for writes, and lists the rows in which the log was not purged.
@@ -282,12 +295,12 @@ impl Report {
             machine: median(samples.iter().map(|sample| sample.value)),
             ..Entry::default()
         };
-        self.limits.iter().map(limit).chain(self.rows.iter().map(Row::entry)).collect()
+        self.limits.iter().map(limit).chain(self.rows.iter().map(|row| row.entry(&self.peer))).collect()
     }
 }
 
 impl Row {
-    fn entry(&self) -> Entry {
+    fn entry(&self, peer: &str) -> Entry {
         let round = |sides: &BTreeMap<Side, Sample>| {
             let value = |side| sides.get(&side).map(|sample| sample.value);
             let note = |side| sides.get(&side).map(|sample| sample.note.clone()).unwrap_or_default();
@@ -306,6 +319,7 @@ impl Row {
         };
         let rounds: Vec<Round> = self.rounds.values().map(round).collect();
         let ours = median(rounds.iter().filter_map(|round| round.ours));
+        let theirs = median(rounds.iter().filter_map(|round| round.theirs));
         let ratio = median(rounds.iter().filter_map(|round| round.ratio));
         let figures = |of: fn(&Round) -> Figures| Figures::medians(&rounds.iter().map(of).collect::<Vec<_>>());
         Entry {
@@ -313,8 +327,9 @@ impl Row {
             clients: self.metric.clients,
             unit: self.metric.unit,
             ours,
-            theirs: median(rounds.iter().filter_map(|round| round.theirs)),
+            theirs,
             ratio,
+            peer: theirs.map(|_| peer.to_owned()),
             machine: None,
             target: self.metric.goal.to_string(),
             met: self.metric.goal.met(ours, ratio),
@@ -396,6 +411,16 @@ mod tests {
         let mut report = Report::default();
         report.add(1, Side::Roost, vec![Sample::new(SPEED, 5.0)]);
         assert_eq!(report.entries()[0].met, None);
+    }
+
+    #[test]
+    fn the_peer_is_named_once_it_has_run() {
+        let mut report = Report::beside("etcd 3.7.1".to_owned());
+        report.add(1, Side::Roost, vec![Sample::new(SPEED, 5.0)]);
+        assert!(!report.table().contains("3.7.1"));
+        report.add(1, Side::Etcd, vec![Sample::new(SPEED, 5.0)]);
+        assert!(report.table().contains("Compared with etcd 3.7.1."));
+        assert!(report.json().unwrap().contains(r#""peer": "etcd 3.7.1""#));
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl Source {
     pub async fn start(lab: &Lab, collections: usize) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
         let endpoint = format!("127.0.0.1:{}", ports::free()?);
-        let mut server = start_etcd(home.path(), &endpoint)?;
+        let mut server = start_etcd(lab, home.path(), &endpoint)?;
         wait_for_write(&mut server, &endpoint).await?;
         let puts = exported(collections)?;
         let keys = puts.len();
@@ -51,7 +51,7 @@ impl Source {
     }
 }
 
-fn start_etcd(home: &Path, endpoint: &str) -> Result<Server> {
+fn start_etcd(lab: &Lab, home: &Path, endpoint: &str) -> Result<Server> {
     let peer = format!("http://127.0.0.1:{}", ports::free()?);
     let arguments = [
         format!("--listen-client-urls=http://{endpoint}"),
@@ -61,7 +61,7 @@ fn start_etcd(home: &Path, endpoint: &str) -> Result<Server> {
         format!("--initial-cluster=default={peer}"),
         format!("--quota-backend-bytes={QUOTA_BYTES}"),
     ];
-    Server::start("etcd", home, Path::new("etcd"), arguments)
+    Server::start("etcd", home, &lab.etcd.program, arguments)
 }
 
 fn exported(collections: usize) -> Result<Vec<PutRequest>> {
