@@ -94,6 +94,12 @@ impl Sample {
         Sample { figures: Figures::of(outcome), purged: outcome.purged, ..Sample::new(metric, outcome.per_second()) }
     }
 
+    /// Returns the servers' CPU time per call of the load whose speed is `of`, as a row with a target.
+    pub fn cpu(workload: &'static str, of: Metric, outcome: &Outcome) -> Self {
+        let metric = Metric { workload, unit: "us", goal: Goal::RatioAtMost(0.6), ..of };
+        Sample::new(metric, outcome.cpu_us_per_call())
+    }
+
     /// Adds the servers' CPU time per operation, in microseconds.
     pub fn with_cpu(mut self, cpu_us: f64) -> Self {
         self.figures.server_cpu_us = Some(cpu_us);

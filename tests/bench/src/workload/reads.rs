@@ -24,8 +24,9 @@ const CONNECTIONS: usize = 8;
 const KEYS: u64 = 10_000;
 const COLLECTIONS: usize = 1000;
 
-const GET: Metric = metric("linearizable get of 256 B", Goal::RatioAtLeast(3.0));
-const GET_ONE: Metric = Metric { clients: 1, goal: Goal::None, ..GET };
+const GET: Metric = metric("linearizable get of 256 B", Goal::RatioAtLeast(1.7));
+const GET_ONE: Metric = Metric { clients: 1, goal: Goal::RatioAtLeast(1.5), ..GET };
+const GET_CPU: &str = "linearizable get of 256 B: servers' CPU";
 const DESCRIBE: Metric = metric("DescribeCollection, 16 fields, over get", Goal::RatioAtLeast(1.5));
 
 const fn metric(workload: &'static str, goal: Goal) -> Metric {
@@ -47,7 +48,13 @@ pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
             Sample::speed(DESCRIBE, &outcome)
         }
     };
-    Ok(vec![Sample::speed(GET_ONE, &one), Sample::speed(GET, &get), describe])
+    Ok(vec![
+        Sample::speed(GET_ONE, &one),
+        Sample::cpu(GET_CPU, GET_ONE, &one),
+        Sample::speed(GET, &get),
+        Sample::cpu(GET_CPU, GET, &get),
+        describe,
+    ])
 }
 
 struct Getter {

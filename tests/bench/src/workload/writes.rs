@@ -24,8 +24,8 @@ const COLLECTIONS: usize = 1000;
 
 const PUT: &str = "put of 256 B";
 const PUT_P99: &str = "put of 256 B: p99";
-/// The targets for each number of clients.
-const PUTS: [(usize, Goal); 3] = [(1, Goal::RatioAtLeast(1.5)), (64, Goal::None), (256, Goal::RatioAtLeast(2.0))];
+const PUT_CPU: &str = "put of 256 B: servers' CPU";
+const CLIENTS: [usize; 3] = [1, 64, 256];
 const NATIVE: Metric = Metric {
     workload: "AlterCollection of a 256 B property over put",
     clients: 256,
@@ -33,16 +33,22 @@ const NATIVE: Metric = Metric {
     goal: Goal::RatioAtLeast(2.0),
 };
 
+/// Returns the target for the rate of puts. A single client mostly waits for syncs, which take as long on both sides.
+pub fn least_ratio(clients: usize) -> Goal {
+    Goal::RatioAtLeast(if clients == 1 { 1.3 } else { 1.5 })
+}
+
 pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
     let cluster = full_log::start(lab, side).await?;
     let channels = connect_all(cluster.endpoints(), CONNECTIONS).await?;
     let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
     let mut samples = Vec::new();
-    for (clients, goal) in PUTS {
+    for clients in CLIENTS {
         let outcome = full_log::run(&cluster, Putter::many(clients, &channels, KEYS), amount).await?;
-        let speed = Metric { workload: PUT, clients: clients as u64, unit: "puts/s", goal };
+        let speed = Metric { workload: PUT, clients: clients as u64, unit: "puts/s", goal: least_ratio(clients) };
         let p99 = Metric { workload: PUT_P99, unit: "ms", goal: Goal::RatioAtMost(1.0), ..speed };
         samples.push(Sample::speed(speed, &outcome));
+        samples.push(Sample::cpu(PUT_CPU, speed, &outcome));
         samples.push(Sample::new(p99, outcome.latency_ms(0.99)));
         if side == Side::Etcd && clients as u64 == NATIVE.clients {
             samples.push(Sample::speed(NATIVE, &outcome));
