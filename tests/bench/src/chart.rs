@@ -85,7 +85,10 @@ fn latencies(entries: &[&Entry]) -> Vec<Line> {
 }
 
 fn points(entries: &[&Entry], value: fn(&Entry) -> Option<f64>) -> Vec<(u64, f64)> {
-    entries.iter().filter_map(|entry| Some((entry.clients, value(entry)?))).collect()
+    let mut points: Vec<_> = entries.iter().filter_map(|entry| Some((entry.clients, value(entry)?))).collect();
+    // Several workloads may contribute to one line.
+    points.sort_by_key(|(clients, _)| *clients);
+    points
 }
 
 /// The numbers of clients are spaced evenly, not to scale: 1, 64 and 256 would be too close to read.

@@ -43,6 +43,16 @@ impl fmt::Display for Side {
     }
 }
 
+/// What differs from the defaults.
+#[derive(Clone, Copy, Default)]
+pub struct Setup<'a> {
+    /// Further sections in Roost's configuration files.
+    pub settings: &'a str,
+    /// The backup whose state Roost begins with.
+    pub backup: Option<&'a Path>,
+    pub etcd_flags: &'a [&'a str],
+}
+
 /// A running cluster. Dropping it kills the servers, then removes their data.
 pub struct Cluster {
     side: Side,
@@ -61,19 +71,19 @@ impl Cluster {
 
     /// Does the same with further sections in Roost's configuration files.
     pub async fn start_with(lab: &Lab, side: Side, settings: &str) -> Result<Self> {
-        Self::start_from(lab, side, settings, None).await
+        Self::start_as(lab, side, Setup { settings, ..Setup::default() }).await
     }
 
     /// Starts three nodes of Roost with exactly the state of a backup.
     pub async fn restored(lab: &Lab, settings: &str, backup: &Path) -> Result<Self> {
-        Self::start_from(lab, Side::Roost, settings, Some(backup)).await
+        Self::start_as(lab, Side::Roost, Setup { settings, backup: Some(backup), ..Setup::default() }).await
     }
 
-    async fn start_from(lab: &Lab, side: Side, settings: &str, backup: Option<&Path>) -> Result<Self> {
+    pub async fn start_as(lab: &Lab, side: Side, setup: Setup<'_>) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
         let Started { servers, endpoints, internal, http } = match side {
-            Side::Roost => start_roost(lab, home.path(), settings, backup)?,
-            Side::Etcd => start_etcd(lab, home.path())?,
+            Side::Roost => start_roost(lab, home.path(), setup)?,
+            Side::Etcd => start_etcd(lab, home.path(), setup.etcd_flags)?,
         };
         let mut cluster = Cluster { side, servers, endpoints, internal, http, home };
         for node in 0..NODES {
@@ -190,8 +200,8 @@ fn port_pairs() -> Result<Vec<(u16, u16)>> {
     (0..NODES).map(|_| Ok((ports::free()?, ports::free()?))).collect()
 }
 
-/// Starts etcd with its defaults, including fsync.
-fn start_etcd(lab: &Lab, home: &Path) -> Result<Started> {
+/// Starts etcd with its defaults, including fsync, and the given flags.
+fn start_etcd(lab: &Lab, home: &Path, flags: &[&str]) -> Result<Started> {
     let pairs = port_pairs()?;
     let members: Vec<String> =
         pairs.iter().enumerate().map(|(node, (_, peer))| format!("n{node}=http://127.0.0.1:{peer}")).collect();
@@ -208,6 +218,7 @@ fn start_etcd(lab: &Lab, home: &Path) -> Result<Started> {
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={}", members.join(",")),
         ];
+        let arguments = arguments.iter().map(String::as_str).chain(flags.iter().copied());
         servers.push(Server::start(&format!("etcd{}", node + 1), home, &lab.etcd.program, arguments)?);
     }
     Ok(Started {
@@ -219,7 +230,8 @@ fn start_etcd(lab: &Lab, home: &Path) -> Result<Started> {
 }
 
 /// Starts Roost with its defaults, the etcd API and the given settings.
-fn start_roost(lab: &Lab, home: &Path, settings: &str, backup: Option<&Path>) -> Result<Started> {
+fn start_roost(lab: &Lab, home: &Path, setup: Setup) -> Result<Started> {
+    let Setup { settings, backup, .. } = setup;
     let clients_and_peers = port_pairs()?;
     let internal_and_http = port_pairs()?;
     let (mut members, mut voters) = (String::new(), BTreeMap::new());

@@ -59,7 +59,7 @@ struct Options {
     /// What to measure; default: everything, or with --quick the quick workloads.
     #[arg(value_enum)]
     workloads: Vec<Workload>,
-    /// Use smaller sizes and one round: minutes instead of an hour.
+    /// Use smaller sizes and one round: minutes instead of hours.
     #[arg(long)]
     quick: bool,
     /// Number of rounds of each workload [default: 3, or 1 with --quick].
@@ -99,7 +99,7 @@ async fn main() -> Result<()> {
     let options = Options::parse();
     let lab = Lab {
         size: if options.quick { Size::Quick } else { Size::Full },
-        data: options.data.clone(),
+        data: std::path::absolute(&options.data)?,
         etcd: Etcd::find(options.etcd.as_deref())?,
         roostd: options.roostd.clone(),
         roost_sim: options.roost_sim.clone(),

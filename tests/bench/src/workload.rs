@@ -18,6 +18,7 @@ mod query_coord;
 mod reads;
 mod restart;
 mod root_coord;
+mod steady;
 mod streaming;
 mod timestamps;
 mod tls;
@@ -39,6 +40,10 @@ pub enum Workload {
     Machine,
     /// Replicated writes of 256 B from 1, 64 and 256 clients; AlterCollection.
     Writes,
+    /// Puts from 256 clients in minutes 3 and 4, while the history is compacted; then a minute with a backup.
+    Steady,
+    /// The same four minutes with 1 and with 64 clients.
+    SteadyFew,
     /// Puts with a full log compared with earlier puts: rate, and disk writes per put.
     FullLog,
     /// Linearizable reads through every node; DescribeCollection.
@@ -80,9 +85,11 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 21] = [
+    pub const ALL: [Workload; 23] = [
         Workload::Machine,
         Workload::Writes,
+        Workload::Steady,
+        Workload::SteadyFew,
         Workload::FullLog,
         Workload::Reads,
         Workload::Ddl,
@@ -112,6 +119,8 @@ impl Workload {
                 | Workload::CheckPerf
                 | Workload::RootCoord
                 | Workload::Idle
+                | Workload::Steady
+                | Workload::SteadyFew
                 | Workload::CreateCollection
         )
     }
@@ -130,6 +139,8 @@ impl Workload {
         match self {
             Workload::Machine => Ok(Vec::new()),
             Workload::Writes => writes::run(lab, side).await,
+            Workload::Steady => steady::run(lab, side).await,
+            Workload::SteadyFew => steady::run_with_few(lab, side).await,
             Workload::FullLog => full_log::run(lab, side).await,
             Workload::Reads => reads::run(lab, side).await,
             Workload::Ddl => ddl::run(lab, side).await,

@@ -17,8 +17,8 @@ use crate::load::{Amount, Client};
 use crate::milvus::accepted;
 use crate::report::{Goal, Metric, Sample};
 
-const CONNECTIONS: usize = 8;
-const KEYS: u64 = 10_000;
+pub const CONNECTIONS: usize = 8;
+pub const KEYS: u64 = 10_000;
 /// Number of collections whose properties are changed.
 const COLLECTIONS: usize = 1000;
 
