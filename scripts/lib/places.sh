@@ -20,8 +20,7 @@ VENV=${ROOST_VENV:-$CACHE/roost-venv}
 # A Python environment with the newest pymilvus, for a smoke test in scripts/test.
 NEWEST_VENV=${ROOST_NEWEST_VENV:-$CACHE/roost-newest-venv}
 
-# A Python environment with a real Milvus server and its older client, for scripts/quickstart --as-etcd and
-# scripts/bench.
+# A Python environment with a real Milvus server and its older client, for scripts/quickstart --as-etcd.
 MILVUS_VENV=${ROOST_MILVUS_VENV:-$CACHE/roost-milvus-venv}
 
 # Programs that only scripts/test needs: Python's linters and an S3 server, and a server of Azure's Blob Storage.

@@ -115,8 +115,10 @@ class Node(Process):
 
 
 class Deployment:
-    def __init__(self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...]) -> None:
-        """Starts the servers that the nodes need. `stack` ends them."""
+    def __init__(
+        self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...], captured: bool = True
+    ) -> None:
+        """Starts the servers that the nodes need. `stack` ends them. A capture takes CPU time from a benchmark."""
         assert [name for _, name in socket.if_nameindex()] == ["lo"], "start these tests with scripts/test --milvus"
         self.milvus = milvus.configured_in(home / "configs")
         self.home = home
@@ -131,8 +133,9 @@ class Deployment:
             servers.store().make_bucket(servers.BUCKET)
         if milvus.log == "kafka":
             self.serve(servers.kafka(home / "kafka"))
-        ports = {FIRST_PORT + index: roles[index // 2] for index in range(2 * len(roles))}
-        self.capture = stack.enter_context(Capture(ports, lambda: [node.pid for node in self.nodes]))
+        if captured:
+            ports = {FIRST_PORT + index: roles[index // 2] for index in range(2 * len(roles))}
+            self.capture = stack.enter_context(Capture(ports, lambda: [node.pid for node in self.nodes]))
 
     def serve(self, process: Process) -> None:
         self._stack.callback(process.kill)

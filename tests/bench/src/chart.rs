@@ -27,10 +27,12 @@ struct Line {
     points: Vec<(u64, f64)>,
 }
 
-/// Returns the picture, or `None` if no workload was measured with several numbers of clients.
+/// Returns the picture, or `None` if no workload was measured with several numbers of clients. Rows with another
+/// peer are left out.
 pub fn svg(entries: &[Entry], peer: &str) -> Option<String> {
     let mut names: Vec<&str> = Vec::new();
-    for entry in entries.iter().filter(|entry| entry.ours_figures.p50_ms.is_some()) {
+    let fits = |entry: &&Entry| entry.peer.as_deref().is_none_or(|own| own == peer);
+    for entry in entries.iter().filter(fits).filter(|entry| entry.ours_figures.p50_ms.is_some()) {
         let several = entries.iter().any(|other| other.workload == entry.workload && other.clients != entry.clients);
         if several && !names.contains(&entry.workload) {
             names.push(entry.workload);

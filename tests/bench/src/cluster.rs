@@ -31,6 +31,8 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Side {
     Roost,
+    /// etcd; in workloads with real nodes, Milvus' coordinators on it.
+    #[value(alias = "milvus")]
     Etcd,
 }
 
@@ -48,6 +50,8 @@ impl fmt::Display for Side {
 pub struct Setup<'a> {
     /// Further sections in Roost's configuration files.
     pub settings: &'a str,
+    /// Further variables in the environment of Roost.
+    pub variables: &'a [(String, String)],
     /// The backup whose state Roost begins with.
     pub backup: Option<&'a Path>,
     pub etcd_flags: &'a [&'a str],
@@ -231,7 +235,7 @@ fn start_etcd(lab: &Lab, home: &Path, flags: &[&str]) -> Result<Started> {
 
 /// Starts Roost with its defaults, the etcd API and the given settings.
 fn start_roost(lab: &Lab, home: &Path, setup: Setup) -> Result<Started> {
-    let Setup { settings, backup, .. } = setup;
+    let Setup { settings, variables, backup, .. } = setup;
     let clients_and_peers = port_pairs()?;
     let internal_and_http = port_pairs()?;
     let (mut members, mut voters) = (String::new(), BTreeMap::new());
@@ -257,7 +261,8 @@ fn start_roost(lab: &Lab, home: &Path, setup: Setup) -> Result<Started> {
             home.join(format!("data{id}")).display(),
         );
         fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
-        servers.push(Server::start(&format!("roost{id}"), home, &lab.roostd, ["--config".as_ref(), file.as_os_str()])?);
+        let arguments = ["--config".as_ref(), file.as_os_str()];
+        servers.push(Server::start_with(&format!("roost{id}"), home, &lab.roostd, arguments, variables)?);
     }
     Ok(Started {
         servers,

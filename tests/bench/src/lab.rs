@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::etcd::Etcd;
+use crate::nodes::Milvus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
@@ -18,8 +19,7 @@ pub struct Lab {
     pub etcd: Etcd,
     pub roostd: PathBuf,
     pub roost_sim: PathBuf,
-    pub milvus_python: PathBuf,
-    pub milvus_launcher: PathBuf,
+    pub milvus: Option<Milvus>,
 }
 
 impl Lab {

@@ -1,20 +1,22 @@
 //! `roost-bench`: the same load on three nodes of Roost and three of etcd, on the same disk, in alternating rounds.
 //!
-//! [`cluster`] starts either side, [`full_log`] fills its log, and [`milvus`] runs a stock Milvus on it. [`load`] is
-//! the closed loop that makes calls through the connections of [`connect`]. Each file of [`workload`] measures one
-//! thing on one side. [`report`] compares the sides, and [`chart`] draws the results. scripts/bench installs and builds
-//! everything that this program needs.
+//! [`cluster`] starts either side, [`full_log`] fills its log, and [`deployment`] adds the real [`nodes`] of Milvus.
+//! [`load`] is the closed loop that makes calls through the connections of [`connect`]. Each file of [`workload`]
+//! measures one thing on one side. [`report`] compares the sides, and [`chart`] draws the results. scripts/bench
+//! installs and builds everything that this program needs.
 
 mod bare;
 mod chart;
 mod cluster;
 mod connect;
+mod deployment;
 mod etcd;
 mod full_log;
 mod lab;
 mod load;
 mod metrics;
 mod milvus;
+mod nodes;
 mod offline;
 mod ports;
 mod process;
@@ -46,13 +48,14 @@ use clap::Parser;
 use crate::cluster::Side;
 use crate::etcd::Etcd;
 use crate::lab::{Lab, Size};
+use crate::nodes::Milvus;
 use crate::report::Report;
 use crate::workload::Workload;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Compares Roost with etcd and reports which targets are met.
+/// Compares Roost with etcd and with Milvus' coordinators, and reports which targets are met.
 #[derive(Debug, Parser)]
 #[command(name = "roost-bench")]
 struct Options {
@@ -86,12 +89,44 @@ struct Options {
     /// Program for simulated streaming nodes.
     #[arg(long, value_name = "FILE")]
     roost_sim: PathBuf,
-    /// A Python with a real Milvus server.
+    /// The Milvus 2.6 to compare with. Its nodes need the network of scripts/lib/isolated.
+    #[arg(long, value_name = "PROGRAM", requires = "milvus_configs")]
+    milvus: Option<PathBuf>,
+    /// The folder of its milvus.yaml.
+    #[arg(long, value_name = "DIRECTORY")]
+    milvus_configs: Option<PathBuf>,
+    /// Its LD_LIBRARY_PATH.
+    #[arg(long, value_name = "DIRECTORIES", default_value = "")]
+    milvus_libraries: String,
+    /// A Python with the packages of tests/milvus.
     #[arg(long, value_name = "FILE")]
     milvus_python: PathBuf,
-    /// The script that starts this server: tests/milvus_on_roost/server.py.
+    /// The script that starts the nodes: tests/bench/nodes/main.py.
     #[arg(long, value_name = "FILE")]
     milvus_launcher: PathBuf,
+}
+
+impl Options {
+    fn milvus(&self) -> Option<Milvus> {
+        Some(Milvus {
+            program: self.milvus.clone()?,
+            configs: self.milvus_configs.clone()?,
+            libraries: self.milvus_libraries.clone(),
+            python: self.milvus_python.clone(),
+            launcher: self.milvus_launcher.clone(),
+        })
+    }
+
+    fn workloads(&self) -> Result<Vec<Workload>> {
+        let possible = |workload: &Workload| self.milvus.is_some() || !workload.needs_milvus();
+        if let Some(workload) = self.workloads.iter().find(|workload| !possible(workload)) {
+            bail!("the workload {workload} needs --milvus PROGRAM");
+        }
+        if !self.workloads.is_empty() {
+            return Ok(self.workloads.clone());
+        }
+        Ok(Workload::ALL.into_iter().filter(possible).filter(|workload| !(self.quick && workload.is_long())).collect())
+    }
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -103,14 +138,10 @@ async fn main() -> Result<()> {
         etcd: Etcd::find(options.etcd.as_deref())?,
         roostd: options.roostd.clone(),
         roost_sim: options.roost_sim.clone(),
-        milvus_python: options.milvus_python.clone(),
-        milvus_launcher: options.milvus_launcher.clone(),
+        milvus: options.milvus(),
     };
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 });
-    let workloads = match options.workloads.is_empty() {
-        true => Workload::ALL.into_iter().filter(|workload| !(options.quick && workload.is_long())).collect(),
-        false => options.workloads.clone(),
-    };
+    let workloads = options.workloads()?;
 
     let mut report = Report::beside(lab.etcd.to_string());
     let mut failures = Vec::new();
@@ -124,6 +155,9 @@ async fn main() -> Result<()> {
         }
     }
     println!("{}", report.table());
+    if lab.milvus.is_none() {
+        println!("Without --milvus, nothing is compared with Milvus' coordinators.");
+    }
     if let Some(file) = &options.json {
         std::fs::write(file, report.json()?).with_context(|| format!("writing {}", file.display()))?;
     }

@@ -29,6 +29,17 @@ impl Server {
         program: &Path,
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Self> {
+        Self::start_with(name, directory, program, arguments, &[])
+    }
+
+    /// Does the same with further variables in its environment.
+    pub fn start_with<A: AsRef<OsStr>>(
+        name: &str,
+        directory: &Path,
+        program: &Path,
+        arguments: impl IntoIterator<Item = A>,
+        variables: &[(String, String)],
+    ) -> Result<Self> {
         let log = directory.join(format!("{name}.log"));
         let output = File::create(&log).with_context(|| format!("creating {}", log.display()))?;
         // util-linux' setpriv becomes the program itself, and ends it if this benchmark is killed.
@@ -37,12 +48,17 @@ impl Server {
             .args(["--pdeathsig", "KILL", "--"])
             .arg(program)
             .args(arguments)
+            .envs(variables.iter().cloned())
             .current_dir(directory)
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
         let child = start.spawn().with_context(|| format!("starting {}", program.display()))?;
         Ok(Server { name: name.to_owned(), start, child, log })
+    }
+
+    pub fn id(&self) -> u32 {
+        self.child.id()
     }
 
     /// Kills the server like a power failure. None of it is running when this returns.
@@ -60,12 +76,12 @@ impl Server {
 
     /// Returns the CPU time of all its threads since its start.
     pub fn cpu(&self) -> Result<Duration> {
-        cpu_of(&self.child.id().to_string())
+        cpu_of(self.child.id())
     }
 
     /// Returns its current memory use in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
-        memory_of(self.child.id(), "VmRSS:")
+        resident_bytes_of(self.child.id())
     }
 
     /// Returns its highest memory use since its start, in bytes.
@@ -98,7 +114,12 @@ impl Server {
 
 /// Returns the CPU time of this process, which is the load's own.
 pub fn own_cpu() -> Result<Duration> {
-    cpu_of("self")
+    cpu_of(std::process::id())
+}
+
+/// Returns the current memory use of a running process, in bytes.
+pub fn resident_bytes_of(process: u32) -> Result<u64> {
+    memory_of(process, "VmRSS:")
 }
 
 /// Returns the highest memory use of a running process, in bytes.
@@ -113,7 +134,8 @@ fn memory_of(process: u32, field: &'static str) -> Result<u64> {
     Ok(kib * 1024)
 }
 
-fn cpu_of(process: &str) -> Result<Duration> {
+/// Returns the CPU time of all threads of a running process.
+pub fn cpu_of(process: u32) -> Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     // The name in parentheses may contain anything. Fields 3 and following come after it. User time is 14, system time
     // 15.

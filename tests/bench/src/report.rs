@@ -19,6 +19,8 @@ pub enum Goal {
     RatioAtMost(f64),
     OursAtLeast(f64),
     OursAtMost(f64),
+    /// Ours must be 0 in every round, because a median would hide a rare error.
+    Never,
 }
 
 impl fmt::Display for Goal {
@@ -29,6 +31,7 @@ impl fmt::Display for Goal {
             Goal::RatioAtMost(most) => write!(f, "ratio <= {most}"),
             Goal::OursAtLeast(least) => write!(f, "ours >= {least}"),
             Goal::OursAtMost(most) => write!(f, "ours <= {most}"),
+            Goal::Never => write!(f, "ours 0 in every round"),
         }
     }
 }
@@ -80,13 +83,15 @@ pub struct Sample {
     value: f64,
     figures: Figures,
     note: String,
+    /// The other side, if it is not etcd alone.
+    peer: Option<String>,
     /// Whether the log was full and was purged throughout, if that was checked.
     purged: Option<bool>,
 }
 
 impl Sample {
     pub fn new(metric: Metric, value: f64) -> Self {
-        Sample { metric, value, figures: Figures::default(), note: String::new(), purged: None }
+        Sample { metric, value, figures: Figures::default(), note: String::new(), peer: None, purged: None }
     }
 
     /// Returns the speed of a load together with its other figures.
@@ -114,6 +119,11 @@ impl Sample {
 
     pub fn with_purged(mut self, purged: Option<bool>) -> Self {
         self.purged = purged;
+        self
+    }
+
+    pub fn with_peer(mut self, peer: &str) -> Self {
+        self.peer = Some(peer.to_owned());
         self
     }
 
@@ -198,8 +208,8 @@ pub struct Round {
 }
 
 const HEADER: [&str; 12] =
-    ["WORKLOAD", "CLIENTS", "ROUND", "ROOST", "ETCD", "RATIO", "p50 ms", "p99 ms", "CPU us", "LOAD us", "TARGET", ""];
-const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/etcd's. CPU: of all three servers for each operation; LOAD: of \
+    ["WORKLOAD", "CLIENTS", "ROUND", "ROOST", "PEER", "RATIO", "p50 ms", "p99 ms", "CPU us", "LOAD us", "TARGET", ""];
+const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/the peer's. CPU: of all its servers for each operation; LOAD: of \
                       the load's own process, which shares the cores with them.";
 
 impl Report {
@@ -239,7 +249,7 @@ impl Report {
                 limits += &format!("{workload}, {clients} clients: {} {unit}\n", number(value));
                 continue;
             }
-            let name = format!("{} [{}]", entry.workload, entry.unit);
+            let name = format!("{} [{}]{}", entry.workload, entry.unit, self.mark(entry.peer.as_deref()));
             // A single round equals its median.
             if entry.rounds.len() > 1 {
                 for (index, round) in entry.rounds.iter().enumerate() {
@@ -266,7 +276,12 @@ impl Report {
 
     fn about_the_peers(&self) -> String {
         let peers: BTreeSet<String> = self.entries().into_iter().filter_map(|entry| entry.peer).collect();
-        peers.iter().map(|peer| format!("\nCompared with {peer}.")).collect()
+        peers.iter().map(|peer| format!("\nCompared{} with {peer}.", self.mark(Some(peer)))).collect()
+    }
+
+    /// Returns the mark of rows whose other side is not etcd alone.
+    fn mark(&self, peer: Option<&str>) -> &'static str {
+        if peer.is_some_and(|peer| peer != self.peer) { " *" } else { "" }
     }
 
     /// Describes the initial state of the log for writes, and lists the rows in which the log was not purged.
@@ -315,7 +330,7 @@ impl Row {
             Round {
                 ours,
                 theirs,
-                ratio: ours.zip(theirs).map(|(ours, theirs)| ours / theirs),
+                ratio: ours.zip(theirs).map(|(ours, theirs)| ours / theirs).filter(|ratio| !ratio.is_nan()),
                 ours_figures: figures(Side::Roost),
                 theirs_figures: figures(Side::Etcd),
                 ours_note: note(Side::Roost),
@@ -325,6 +340,7 @@ impl Row {
         };
         let rounds: Vec<Round> = self.rounds.values().map(round).collect();
         let ours = median(rounds.iter().filter_map(|round| round.ours));
+        let own_peer = self.rounds.values().find_map(|sides| sides.get(&Side::Etcd)?.peer.as_deref());
         let theirs = median(rounds.iter().filter_map(|round| round.theirs));
         let ratio = median(rounds.iter().filter_map(|round| round.ratio));
         let figures = |of: fn(&Round) -> Figures| Figures::medians(&rounds.iter().map(of).collect::<Vec<_>>());
@@ -335,10 +351,10 @@ impl Row {
             ours,
             theirs,
             ratio,
-            peer: theirs.map(|_| peer.to_owned()),
+            peer: theirs.map(|_| own_peer.unwrap_or(peer).to_owned()),
             machine: None,
             target: self.metric.goal.to_string(),
-            met: self.metric.goal.met(ours, ratio),
+            met: self.metric.goal.met(ours, ratio, &rounds),
             ours_figures: figures(|round| round.ours_figures),
             theirs_figures: figures(|round| round.theirs_figures),
             rounds,
@@ -348,13 +364,14 @@ impl Row {
 
 impl Goal {
     /// Returns `None` if there is no target, or no value to compare with it.
-    fn met(self, ours: Option<f64>, ratio: Option<f64>) -> Option<bool> {
+    fn met(self, ours: Option<f64>, ratio: Option<f64>, rounds: &[Round]) -> Option<bool> {
         match self {
             Goal::None => None,
             Goal::RatioAtLeast(least) => ratio.map(|ratio| ratio >= least),
             Goal::RatioAtMost(most) => ratio.map(|ratio| ratio <= most),
             Goal::OursAtLeast(least) => ours.map(|ours| ours >= least),
             Goal::OursAtMost(most) => ours.map(|ours| ours <= most),
+            Goal::Never => ours.map(|_| rounds.iter().filter_map(|round| round.ours).all(|ours| ours == 0.0)),
         }
     }
 }
@@ -413,6 +430,16 @@ mod tests {
     }
 
     #[test]
+    fn an_error_in_one_round_of_three_misses_the_target() {
+        let errors = Metric { goal: Goal::Never, ..SPEED };
+        let mut report = Report::default();
+        for (round, count, met) in [(1, 0.0, true), (2, 6.0, false), (3, 0.0, false)] {
+            report.add(round, Side::Roost, vec![Sample::new(errors, count)]);
+            assert_eq!(report.entries()[0].met, Some(met));
+        }
+    }
+
+    #[test]
     fn a_single_side_has_no_ratio() {
         let mut report = Report::default();
         report.add(1, Side::Roost, vec![Sample::new(SPEED, 5.0)]);
@@ -427,6 +454,16 @@ mod tests {
         report.add(1, Side::Etcd, vec![Sample::new(SPEED, 5.0)]);
         assert!(report.table().contains("Compared with etcd 3.7.1."));
         assert!(report.json().unwrap().contains(r#""peer": "etcd 3.7.1""#));
+    }
+
+    #[test]
+    fn rows_with_another_peer_are_marked() {
+        let mut report = Report::beside("etcd 3.7.1".to_owned());
+        let other = Sample::new(Metric { workload: "other", ..SPEED }, 5.0).with_peer("Milvus 2.6");
+        report.add(1, Side::Etcd, vec![Sample::new(SPEED, 5.0), other]);
+        let table = report.table();
+        assert!(table.contains("other [/s] *") && !table.contains("w [/s] *"));
+        assert!(table.contains("Compared * with Milvus 2.6.") && table.contains("Compared with etcd 3.7.1."));
     }
 
     #[test]

@@ -8,16 +8,21 @@ mod data_coord;
 mod data_plane;
 mod ddl;
 mod fail_over;
+mod footprint;
 mod full_log;
 mod growth;
 mod idle;
+mod life;
 mod machine;
 mod migration;
+mod pauses;
 mod puts;
 mod query_coord;
 mod reads;
+mod recovery;
 mod restart;
 mod root_coord;
+mod saves;
 mod steady;
 mod streaming;
 mod timestamps;
@@ -33,6 +38,7 @@ use clap::ValueEnum;
 use crate::cluster::Side;
 use crate::lab::Lab;
 use crate::report::Sample;
+use pauses::Log;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
@@ -62,10 +68,22 @@ pub enum Workload {
     Growth,
     /// etcd's own performance check with its large load; takes a minute per side.
     CheckPerf,
-    /// CreateCollection of a stock Milvus on the cluster.
+    /// CreateCollection of clients, compared with Milvus' coordinators.
     CreateCollection,
-    /// Direct calls to RootCoord, compared with a stock Milvus with its embedded etcd.
+    /// Direct calls to RootCoord, compared with Milvus' coordinators.
     RootCoord,
+    /// SaveBinlogPaths from 64 clients. Needs --milvus.
+    Saves,
+    /// A small collection from its creation to its first search. Needs --milvus.
+    Life,
+    /// The coordinators start again with 10,000 collections. Needs --milvus.
+    Recovery,
+    /// CPU time and memory of idle coordinators with 1,000 loaded collections. Needs --milvus.
+    Footprint,
+    /// Pauses after a killed or hung coordinator, query node or streaming node, on Woodpecker. Needs --milvus.
+    Pauses,
+    /// The same on Kafka. Needs --milvus.
+    PausesKafka,
     /// Rates, idle nodes and starts with many collections; permission checks. Roost only.
     Catalogue,
     /// CPU time with many idle watchers and leases.
@@ -85,7 +103,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 23] = [
+    pub const ALL: [Workload; 29] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -102,6 +120,12 @@ impl Workload {
         Workload::Idle,
         Workload::CreateCollection,
         Workload::RootCoord,
+        Workload::Saves,
+        Workload::Life,
+        Workload::Recovery,
+        Workload::Footprint,
+        Workload::Pauses,
+        Workload::PausesKafka,
         Workload::Catalogue,
         Workload::Streaming,
         Workload::DataPlane,
@@ -122,6 +146,19 @@ impl Workload {
                 | Workload::Steady
                 | Workload::SteadyFew
                 | Workload::CreateCollection
+        ) || self.needs_milvus()
+    }
+
+    /// Returns whether even Roost's side needs real nodes.
+    pub fn needs_milvus(self) -> bool {
+        matches!(
+            self,
+            Workload::Saves
+                | Workload::Life
+                | Workload::Recovery
+                | Workload::Footprint
+                | Workload::Pauses
+                | Workload::PausesKafka
         )
     }
 
@@ -151,8 +188,17 @@ impl Workload {
             Workload::Watch => watch::run(lab, side).await,
             Workload::Growth => growth::run(lab, side).await,
             Workload::CheckPerf => check_perf::run(lab, side).await,
+            Workload::CreateCollection | Workload::RootCoord if side == Side::Etcd && lab.milvus.is_none() => {
+                Ok(Vec::new())
+            }
             Workload::CreateCollection => create_collection::run(lab, side).await,
             Workload::RootCoord => root_coord::run(lab, side).await,
+            Workload::Saves => saves::run(lab, side).await,
+            Workload::Life => life::run(lab, side).await,
+            Workload::Recovery => recovery::run(lab, side).await,
+            Workload::Footprint => footprint::run(lab, side).await,
+            Workload::Pauses => pauses::run(lab, side, Log::Woodpecker).await,
+            Workload::PausesKafka => pauses::run(lab, side, Log::Kafka).await,
             Workload::Catalogue if side == Side::Roost => catalogue::run(lab).await,
             Workload::Catalogue => Ok(Vec::new()),
             Workload::Idle => idle::run(lab, side).await,

@@ -79,7 +79,7 @@ impl Filled {
         rounds::cover(&cluster.http()[cluster.leader().await?], count).await?;
         eprintln!("    the leader has read {count} segments after {:.0?}", started.elapsed());
         fixture::rest(&cluster).await?;
-        Ok(Filled { cluster, segments: Arc::new(Segments { homes, next: count.into() }) })
+        Ok(Filled { cluster, segments: Arc::new(Segments { homes, owner: fixture::OWNER, next: count.into() }) })
     }
 
     async fn leader(&self) -> Result<String> {

@@ -67,7 +67,7 @@ pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
     eprintln!("    the leader has checked {count} segments after {:.0?}", began.elapsed());
     fixture::rest(&cluster).await?;
 
-    let segments = Arc::new(Segments { homes, next: count.into() });
+    let segments = Arc::new(Segments { homes, owner: fixture::OWNER, next: count.into() });
     let mut samples = Vec::new();
     for clients in CLIENTS {
         let proxies = (0..clients).map(|_| Proxy(QueryCoordClient::new(channel.clone()), segments.clone())).collect();

@@ -1,5 +1,5 @@
 //! RootCoord, called as by Milvus' own nodes. It is the one coordinator whose session key is published. Compares
-//! Roost's leader of three nodes with a stock Milvus on its embedded etcd, which replicates nothing.
+//! Roost's leader of three nodes with Milvus' mixcoord on three nodes of etcd.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,11 +17,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::machine::Pinger;
-use crate::cluster::{Cluster, Side};
+use crate::cluster::Side;
 use crate::connect::{Share, connect_all};
+use crate::deployment::{Deployment, Plan};
 use crate::lab::{Lab, Size};
 use crate::load::{self, Amount, Client, Outcome};
-use crate::milvus::{Milvus, accepted, schema};
+use crate::milvus::{accepted, schema};
 use crate::report::{Goal, Metric, Sample};
 
 pub const CLIENTS: usize = 16;
@@ -55,15 +56,8 @@ const fn metric(workload: &'static str, unit: &'static str, goal: Goal) -> Metri
 }
 
 pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let (mut cluster, mut milvus) = (None, None);
-    let addresses = match side {
-        Side::Roost => {
-            let cluster = cluster.insert(Cluster::start(lab, side).await?);
-            vec![cluster.internal()[cluster.leader().await?].clone()]
-        }
-        Side::Etcd => vec![milvus.insert(Milvus::start_with_its_own_etcd(lab).await?).root_coord().to_owned()],
-    };
-    let channels = connect_all(&addresses, CONNECTIONS).await?;
+    let deployment = Deployment::start(lab, side, Plan::ONE_OF_EACH).await?;
+    let channels = connect_all(&[deployment.coordinator().await?], CONNECTIONS).await?;
     let quick = lab.size == Size::Quick;
     let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
     let mut samples = Vec::new();
@@ -89,7 +83,7 @@ pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
             samples.push(Sample::new(ratio, seen.per_second() / empty.per_second()));
         }
     }
-    Ok(samples)
+    deployment.finish(samples)
 }
 
 /// Returns the rate of each of [`READS`]. The first [`EXIST`] collections must exist.

@@ -9,7 +9,7 @@ use roost_core::pb::data::{AllocSegmentRequest, CheckPoint, SaveBinlogPathsReque
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::fixture::{Home, OWNER, SAVES, files, position, segment_id};
+use super::fixture::{Home, SAVES, files, position, segment_id};
 use crate::load::Client;
 use crate::milvus::accepted;
 
@@ -19,6 +19,8 @@ const STRIDE: usize = 7919;
 /// The collections of a cluster, and the number of its next segment.
 pub struct Segments {
     pub homes: Vec<Home>,
+    /// The server id of the streaming node that owns all channels.
+    pub owner: i64,
     pub next: AtomicUsize,
 }
 
@@ -57,7 +59,7 @@ impl Writer {
         let start = SegmentStartPosition { segment_id, start_position: Some(position(vchannel, segment_id)) };
         let saved = CheckPoint { segment_id, position: Some(position(vchannel, segment_id + saves)), num_of_rows: 0 };
         let request = SaveBinlogPathsRequest {
-            base: Some(MsgBase { source_id: OWNER, ..Default::default() }),
+            base: Some(MsgBase { source_id: self.segments.owner, ..Default::default() }),
             segment_id,
             collection_id,
             partition_id,

@@ -1,0 +1,139 @@
+"""Runs real nodes of Milvus for roost-bench, which runs Roost or etcd itself. Also makes the calls about rows.
+
+Each line of the input names a method of `Bench` and its arguments, as JSON. A line of the output has the result.
+All processes end with the input.
+"""
+
+import argparse
+import json
+import logging
+import os
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import grpc
+from deployment import Deployment, Milvus, Node, forwards
+from outage import Outage
+from processes import eventually
+from protocol import ask
+from rows import Collection
+
+# Smaller segments get no index.
+ROWS = 2000
+ROWS_OF_IDLE = 100
+LOADERS = 16
+MIXCOORD_PORT = 22125
+
+
+class Bench:
+    def __init__(self, deployment: Deployment, stack: ExitStack) -> None:
+        self._deployment = deployment
+        self._stack = stack
+        self._mixcoords: list[Node] = []
+
+    def variables(self) -> dict[str, str]:
+        """Returns the settings that Roost shares with the nodes."""
+        return self._deployment.milvus.variables()
+
+    def start(self, etcd: str, mixcoords: int, entries: list[str]) -> str:
+        """Starts the nodes, and waits until each entry serves. A second mixcoord stands by. Returns the version."""
+        start_mixcoord = partial(self._start_mixcoord, etcd, standby=mixcoords > 1)
+        # It may wait for a streaming node before it reports that it is healthy.
+        if mixcoords:
+            start_mixcoord()
+        self._deployment.start_nodes(etcd)
+        for entry in entries:
+            eventually(f"{entry} serves", partial(forwards, f"http://{entry}"))
+        if mixcoords > 1:
+            start_mixcoord()
+        for mixcoord in self._mixcoords:
+            mixcoord.wait_until_ready()
+        return self._deployment.version()
+
+    def mixcoord(self) -> int:
+        """Returns the process of the active one."""
+        return self._mixcoords[0].pid
+
+    def stop_mixcoord(self) -> None:
+        self._mixcoords[0].stop()
+
+    def start_mixcoord_again(self) -> None:
+        self._mixcoords[0].start()
+
+    def live(self, entry: str, name: str) -> dict[str, float]:
+        with connect(entry) as channel:
+            return Collection(channel, name).live(ROWS)
+
+    def load(self, entry: str, count: int) -> None:
+        """Leaves so many loaded collections, each with a flushed segment."""
+        with connect(entry) as channel, ThreadPoolExecutor(LOADERS) as loaders:
+            collections = [Collection(channel, f"idle_{number}", poll_seconds=0.5) for number in range(count)]
+            list(loaders.map(lambda collection: collection.live(ROWS_OF_IDLE), collections))
+
+    def outage(self, entry: str, victim: int | str, hangs: bool) -> dict[str, object]:
+        """`victim` is a process, or a role of which the busiest node fails."""
+        with connect(entry) as channel:
+            collection = Collection(channel, "outage")
+            collection.live(ROWS, shards=2)
+
+            def fail() -> None:
+                process = victim if isinstance(victim, int) else self._busiest(victim).pid
+                os.kill(process, signal.SIGSTOP if hangs else signal.SIGKILL)
+
+            return Outage(collection, ROWS).measure(fail)
+
+    def check(self) -> None:
+        """A node that has ended would leave its cores and its work to the others."""
+        for node in self._deployment.nodes + self._mixcoords:
+            assert node.running, f"{node.home.name} ended:\n{node.log.read_text()[-3000:]}"
+
+    def _start_mixcoord(self, etcd: str, standby: bool) -> None:
+        number = len(self._mixcoords)
+        own = {"ROOTCOORD_PORT": str(MIXCOORD_PORT + number), "MIXCOORD_ENABLEACTIVESTANDBY": str(standby).lower()}
+        milvus = replace(self._deployment.milvus, settings=self._deployment.milvus.settings | own)
+        # The numbers from 50 on are no node's.
+        self._mixcoords.append(Node(milvus, self._deployment.home, "mixcoord", 50 + number, etcd))
+        self._stack.callback(self._mixcoords[-1].kill)
+
+    def _busiest(self, role: str) -> Node:
+        def holdings(node: Node) -> int:
+            held = ask(node.query_port, "milvus.proto.query.QueryNode/GetDataDistribution")
+            return len(held.channels if role == "streamingnode" else held.segments)
+
+        busiest = max(self._deployment.having(role), key=holdings)
+        assert holdings(busiest), f"no {role} serves the collection"
+        return busiest
+
+
+def connect(entry: str) -> grpc.Channel:
+    return grpc.insecure_channel(entry, [("grpc.enable_http_proxy", 0), ("grpc.enable_retries", 0)])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    for name in ("program", "configs", "home"):
+        parser.add_argument(f"--{name}", type=Path, required=True)
+    parser.add_argument("--libraries", default="")
+    parser.add_argument("--log", required=True)
+    parser.add_argument("--set", action="append", default=[], metavar="VARIABLE=VALUE")
+    parser.add_argument("roles", nargs="+")
+    options = parser.parse_args()
+    # pymilvus logs each retry with a traceback.
+    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
+    # The load of roost-bench has no login.
+    settings = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "false"} | dict(each.split("=", 1) for each in options.set)
+    milvus = Milvus(options.program, options.configs, options.libraries, options.log, settings)
+    with ExitStack() as stack:
+        bench = Bench(Deployment(milvus, options.home, stack, tuple(options.roles), captured=False), stack)
+        for line in sys.stdin:
+            method, arguments = json.loads(line)
+            print(json.dumps(getattr(bench, method)(**arguments)), flush=True)
+
+
+if __name__ == "__main__":
+    main()

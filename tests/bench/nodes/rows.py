@@ -1,0 +1,125 @@
+"""A client of collections that makes each call once.
+
+pymilvus repeats failed calls, which can store a row twice. It also polls at intervals that are longer than most steps.
+"""
+
+import struct
+import time
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+from processes import PATIENCE_SECONDS
+from pymilvus.grpc_gen import common_pb2 as common
+from pymilvus.grpc_gen import milvus_pb2 as milvus
+from pymilvus.grpc_gen import schema_pb2 as schema
+from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
+
+DIMENSIONS = 8
+
+
+class Refused(Exception):
+    """The server answered with an error."""
+
+
+FAILURES = (Refused, grpc.RpcError)
+
+
+def pairs(**values: object) -> list[Any]:
+    return [common.KeyValuePair(key=key, value=str(value)) for key, value in values.items()]
+
+
+def vector(key: int) -> list[float]:
+    return [float(key)] * DIMENSIONS
+
+
+class Collection:
+    def __init__(self, channel: grpc.Channel, name: str, poll_seconds: float = 0.01) -> None:
+        self.call_seconds = PATIENCE_SECONDS
+        self._stub = MilvusServiceStub(channel)
+        self._name = name
+        self._poll_seconds = poll_seconds
+
+    def live(self, rows: int, shards: int = 1) -> dict[str, float]:
+        """Takes a new collection to its first search. Returns the seconds of each step."""
+        steps: dict[str, Callable[[], None]] = {
+            "create": lambda: self._create(shards),
+            "insert": lambda: self.insert(range(rows)),
+            "flush": self._flush,
+            "index": self._index,
+            "load": self._load,
+            "search": lambda: self._search(rows // 2),
+        }
+        seconds = {}
+        for name, step in steps.items():
+            began = time.monotonic()
+            step()
+            seconds[name] = time.monotonic() - began
+        return seconds
+
+    def insert(self, keys: range) -> None:
+        ids = schema.FieldData(field_name="id", type=schema.Int64)
+        ids.scalars.long_data.data.extend(keys)
+        vectors = schema.FieldData(field_name="vector", type=schema.FloatVector)
+        vectors.vectors.dim = DIMENSIONS
+        vectors.vectors.float_vector.data.extend(value for key in keys for value in vector(key))
+        self._call("Insert", fields_data=[ids, vectors], num_rows=len(keys))
+
+    def count(self) -> int:
+        """Counts rows with the same key separately."""
+        return self._query("", "count(*)")[0]
+
+    def keys(self) -> set[int]:
+        return set(self._query("id >= 0", "id"))
+
+    def _query(self, condition: str, field: str) -> list[int]:
+        found = self._call("Query", expr=condition, output_fields=[field], consistency_level=common.Strong)
+        return list(found.fields_data[0].scalars.long_data.data)
+
+    def _create(self, shards: int) -> None:
+        key = schema.FieldSchema(name="id", data_type=schema.Int64, is_primary_key=True)
+        vectors = schema.FieldSchema(name="vector", data_type=schema.FloatVector, type_params=pairs(dim=DIMENSIONS))
+        declared = schema.CollectionSchema(name=self._name, fields=[key, vectors])
+        self._call("CreateCollection", schema=declared.SerializeToString(), shards_num=shards)
+
+    def _flush(self) -> None:
+        flush = self._send("Flush", milvus.FlushRequest(collection_names=[self._name]))
+        sealed = {"segmentIDs": flush.coll_segIDs[self._name].data, "flush_ts": flush.coll_flush_ts[self._name]}
+        self._poll("flushed", lambda: self._call("GetFlushState", **sealed).flushed)
+
+    def _index(self) -> None:
+        self._call("CreateIndex", field_name="vector", extra_params=pairs(index_type="FLAT", metric_type="L2"))
+        self._poll("indexed", lambda: self._call("DescribeIndex").index_descriptions[0].state == common.Finished)
+
+    def _load(self) -> None:
+        self._call("LoadCollection")
+        self._poll("loaded", lambda: self._call("GetLoadingProgress").progress == 100)
+
+    def _search(self, key: int) -> None:
+        packed = struct.pack(f"<{DIMENSIONS}f", *vector(key))
+        wanted = common.PlaceholderValue(tag="$0", type=common.FloatVector, values=[packed])
+        found = self._call(
+            "Search",
+            placeholder_group=common.PlaceholderGroup(placeholders=[wanted]).SerializeToString(),
+            dsl_type=common.BoolExprV1,
+            nq=1,
+            search_params=pairs(anns_field="vector", topk=1, metric_type="L2", params="{}"),
+            consistency_level=common.Strong,
+        )
+        assert list(found.results.ids.int_id.data) == [key], f"the search for row {key} found {found.results.ids}"
+
+    def _poll(self, what: str, holds: Callable[[], object]) -> None:
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while not holds():
+            assert time.monotonic() < deadline, f"{self._name} is not {what} after {PATIENCE_SECONDS:.0f} s"
+            time.sleep(self._poll_seconds)
+
+    def _call(self, method: str, **fields: object) -> Any:
+        return self._send(method, getattr(milvus, f"{method}Request")(collection_name=self._name, **fields))
+
+    def _send(self, method: str, request: Any) -> Any:
+        reply = getattr(self._stub, method)(request, timeout=self.call_seconds)
+        status = getattr(reply, "status", reply)
+        if status.code or status.error_code:
+            raise Refused(f"{method} of {self._name}: {status.reason}")
+        return reply
