@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::kv::{Read, Txn};
+use crate::kv::{Batch, Read, Txn};
 use crate::types::NodeId;
 
 /// The position of a command in the log, and its proposer.
@@ -51,9 +51,25 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
+    /// Returns a new sweeper, if the machine leaves dead rows behind.
+    fn sweeper(&self) -> Option<Box<dyn Sweeper>> {
+        None
+    }
+
     /// Describes a command in one readable line, for `roostctl log tail`. Never fails.
     fn describe(&self, command: &[u8]) -> String;
 
     /// Called with a consistent view after a start or a snapshot installation, before any request is served.
     fn restored(&self, view: &dyn Read) -> io::Result<()>;
+}
+
+/// Finds dead rows: rows outside the state hash on which no read and no later command depends. Each node deletes them
+/// by itself while apply goes on.
+///
+/// The state must be sound after every batch, because a crash or a snapshot may cut the work there. A new sweeper then
+/// takes over, and must find the rest.
+pub trait Sweeper: Send {
+    /// Does a bounded piece of work. Returns its deletions, which may be none, or `None` if no dead row is left. The
+    /// view may still show the rows of earlier steps.
+    fn step(&mut self, view: &dyn Read, apply_version: u32) -> io::Result<Option<Batch>>;
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_raft::apply::AppliedEvents;
 use roost_raft::kv::{MemTables, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_raft::machine::{ApplyContext, Machine, Sweeper};
 use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::Leadership;
 use tokio::sync::{broadcast, watch};
@@ -18,6 +18,7 @@ use crate::cluster::leader::Leader;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::replica::{Applied, ChangeFeed, Error, Peer, Proposal, Replica};
+use crate::state::keyspace::HistorySweeper;
 use crate::state::{Event, Roost, View};
 
 /// Event batches that a subscriber may fall behind. The number is small so that tests reach it.
@@ -187,6 +188,14 @@ impl Replica for SoloReplica {
             return Err(Error::Unknown("the test lost the answer".into()));
         }
         Ok(Applied { index: context.index, term, reply })
+    }
+
+    async fn swept(&self, _index: u64) {
+        let apply_version = self.apply_version_max.load(Ordering::Relaxed);
+        let (mut tables, mut sweeper) = (self.tables.lock(), HistorySweeper::default());
+        while let Some(batch) = sweeper.step(tables.rows.as_ref(), apply_version).unwrap() {
+            Arc::make_mut(&mut tables.rows).write(&batch);
+        }
     }
 
     async fn read_barrier(&self, _deadline: Instant) -> Result<u64, Error> {

@@ -1,5 +1,5 @@
-//! The leader task that limits the history. It reclaims compacted rows, a bounded number with each log entry, and
-//! compacts automatically unless that is turned off.
+//! The leader task that limits the history. It compacts automatically unless that is turned off. Before apply version
+//! 10 it also reclaims the compacted rows, a bounded number with each log entry; then each node sweeps its own.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -99,6 +99,8 @@ impl HistoryTask {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use prost::Message;
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
     use roost_core::cluster::proposer::Proposer;
@@ -124,9 +126,10 @@ mod tests {
     }
 
     impl Bench {
-        /// Starts a leader that keeps this many revisions.
+        /// Starts a leader that keeps this many revisions, at an apply version whose log deletes the rows.
         fn keeping(revisions: u64) -> Self {
             let replica = SoloReplica::new();
+            replica.apply_version_max.store(9, Ordering::Relaxed);
             let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
             clock.settled_for(1);
             let proposer = Proposer::new(replica.clone(), clock);

@@ -109,7 +109,7 @@ impl Keyspace {
         Ok(response)
     }
 
-    /// Compacts the history. A physical compaction is answered only after the rows are deleted.
+    /// Compacts the history. A physical compaction is answered only after this node has deleted the rows.
     pub async fn compact(
         &self,
         call: &Call,
@@ -120,11 +120,18 @@ impl Keyspace {
             return Err(unexpected_reply());
         };
         if request.physical {
-            while let KeyspaceReply::HistoryReclaimed { more: true } =
-                self.submit(call, KeyspaceCommand::ReclaimHistory).await?
-            {}
+            self.delete_compacted(call).await?;
         }
         Ok(api::CompactionResponse { header: Some(self.headers.stamp(revision)) })
+    }
+
+    /// The apply version decides whether the log or this node's sweeper deletes the rows. The other has nothing to do.
+    async fn delete_compacted(&self, call: &Call) -> Result<(), Status> {
+        while let KeyspaceReply::HistoryReclaimed { more: true } =
+            self.submit(call, KeyspaceCommand::ReclaimHistory).await?
+        {}
+        let applied = self.replica.read_barrier(call.deadline).await.map_err(|failed| error::status(failed.into()))?;
+        tokio::time::timeout_at(call.deadline.into(), self.replica.swept(applied)).await.map_err(|_| TIMEOUT.status())
     }
 
     /// Returns the header of an answer that is not read from the key space, with the current revision of this node.

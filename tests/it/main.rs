@@ -12,6 +12,7 @@ mod disk;
 mod etcd_copy;
 mod etcd_differential;
 mod etcd_failover;
+mod etcd_history;
 mod etcd_members;
 mod etcd_quorum;
 mod etcd_watch_install;

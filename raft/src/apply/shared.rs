@@ -13,7 +13,7 @@ use tokio::sync::{broadcast, watch};
 use super::hash::StateHash;
 use super::position::Position;
 use crate::failpoint;
-use crate::kv::{KeyRange, Read, Space, Visit};
+use crate::kv::{Batch, KeyRange, Read, Space, Visit};
 use crate::machine::Machine;
 use crate::mutation;
 use crate::snapshot::{SnapshotData, SnapshotHeader};
@@ -53,6 +53,8 @@ pub(crate) struct StateShared<M: Machine> {
     pub(super) snapshot_dir: PathBuf,
     /// The previous rows while a snapshot replaces them. Readers neither see a half-installed state nor wait for it.
     replaced: RwLock<Option<Arc<dyn Read>>>,
+    /// The number of snapshots that have replaced the rows. It changes only under the lock of `replaced`.
+    installs: AtomicU64,
     pub(super) newest: Mutex<Option<Snapshot>>,
     /// Decoded system rows. They are replaced before the index that changed them is published.
     pub(super) system: RwLock<Arc<SystemFacts>>,
@@ -126,6 +128,7 @@ impl<M: Machine> StateShared<M> {
             wal,
             snapshot_dir,
             replaced: RwLock::new(None),
+            installs: AtomicU64::new(0),
             newest: Mutex::new(None),
             system: RwLock::new(system),
             recent: Mutex::new(VecDeque::with_capacity(RECENT_HASHES)),
@@ -151,7 +154,32 @@ impl<M: Machine> StateShared<M> {
     }
 
     pub(super) fn show_replaced(&self) {
-        *self.replaced.write() = None;
+        let mut replaced = self.replaced.write();
+        self.installs.fetch_add(1, Ordering::SeqCst);
+        *replaced = None;
+    }
+
+    /// Returns the number of snapshots that have replaced the rows.
+    pub fn installs(&self) -> u64 {
+        self.installs.load(Ordering::SeqCst)
+    }
+
+    /// Writes a sweeper's deletions. Returns `false` instead if the rows are no longer those after `installs`
+    /// snapshots: among the rows of another node, the same deletions could uncover a dead one.
+    pub fn delete_dead(&self, batch: Batch, installs: u64) -> io::Result<bool> {
+        let is_sweepable = |space: &Space| Space::REPLICATED.contains(space) && !space.hashed();
+        let is_allowed = batch.cleared.iter().all(|(space, ..)| is_sweepable(space))
+            && batch.ops.iter().all(|(space, _, row)| is_sweepable(space) && row.is_none());
+        if !is_allowed {
+            return Err(io::Error::other("a sweeper may only delete replicated rows outside the state hash"));
+        }
+        // The lock is held during the write, so that no installation begins after the check.
+        let replaced = self.replaced.read();
+        if replaced.is_some() || self.installs() != installs {
+            return Ok(false);
+        }
+        self.engine.write(batch)?;
+        Ok(true)
     }
 
     /// Returns the last index whose rows a view may show. An index counts as applied only after its rows were written.

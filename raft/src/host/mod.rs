@@ -23,6 +23,7 @@ mod shortage;
 mod start;
 mod status;
 mod succession;
+mod sweep;
 mod warnings;
 
 pub use barrier::Confirmed;

@@ -23,6 +23,7 @@ use super::failure::watch_failure;
 use super::read::FollowerChecks;
 use super::shortage::{self, Shortage};
 use super::succession::{self, Heard};
+use super::sweep::{self, Sweeps};
 use super::{arrival, bootstrap, housekeeping};
 use crate::apply::{AppliedEvents, StateShared, StateStore};
 use crate::error::StartError;
@@ -82,6 +83,7 @@ pub struct HostCore<M: Machine> {
     /// Allows one decision about a new node at a time. It is taken before `changing`.
     pub(super) admitting: tokio::sync::Mutex<()>,
     pub(super) heard: Mutex<Heard>,
+    pub(super) sweeps: Sweeps,
 }
 
 /// A running node. Dropping it without [`Host::stop`] is a crash that the disk survives.
@@ -197,7 +199,8 @@ impl<M: Machine> HostCore<M> {
         let wal = Wal::start_as(&syncing, engine.clone(), &config.data_dir.join("synced.mark"))?;
         let log = LogStore::open(engine.clone(), wal.clone())?;
         let founders = join::disk::founders(engine.as_ref())?;
-        if log.is_pristine() {
+        let pristine = log.is_pristine();
+        if pristine {
             config.initial_members.extend(founders.numbered().map(|(id, node)| (id, node.profile.member.clone())));
         }
         let snapshot_dir = config.data_dir.join("snapshots");
@@ -206,10 +209,7 @@ impl<M: Machine> HostCore<M> {
         let shared = store.shared();
         let lease = config.lease();
         let identity = Arc::new(Identity::new(marker, config.shared_secret.clone(), lease, engine));
-        let configured = config.initial_members.iter().map(|(id, member)| (*id, member.peer.clone())).collect();
-        let no_progress = lease.max(Duration::from_millis(500)) * 2;
-        let transport = Transport::new(identity.clone(), dial.clone(), configured, no_progress, lease);
-        let pristine = log.is_pristine();
+        let transport = transport(&config, identity.clone(), dial.clone());
         let options = Arc::new(config.openraft(pristine)?);
         let granted = log.exchange_lease(lease)?;
         let raft = openraft::Raft::new(config.node_id, options, transport.clone(), log.clone(), store).await;
@@ -242,6 +242,7 @@ impl<M: Machine> HostCore<M> {
             receiving: Semaphore::new(1),
             admitting: tokio::sync::Mutex::new(()),
             heard: Mutex::default(),
+            sweeps: Sweeps::default(),
             raft,
             config,
         });
@@ -259,6 +260,7 @@ impl<M: Machine> HostCore<M> {
         tokio::spawn(housekeeping::run(self.clone()));
         tokio::spawn(shortage::run(self.clone()));
         tokio::spawn(arrival::run(self.clone()));
+        tokio::spawn(sweep::run(self.clone()));
         tokio::spawn(succession::run(self.clone(), founders));
     }
 
@@ -329,6 +331,12 @@ impl<M: Machine> HostCore<M> {
 /// Shuts down Raft's runtime and waits for it, so that the disk is not in use when the process ends.
 async fn end(runtime: Runtime) {
     let _ = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(STOP_TIMEOUT)).await;
+}
+
+fn transport(config: &HostConfig, identity: Arc<Identity>, dial: Dial) -> Transport {
+    let configured = config.initial_members.iter().map(|(id, member)| (*id, member.peer.clone())).collect();
+    let no_progress = config.lease().max(Duration::from_millis(500)) * 2;
+    Transport::new(identity, dial, configured, no_progress, config.lease())
 }
 
 /// Derives the current leader from openraft's metrics, and counts the leaders after the first.

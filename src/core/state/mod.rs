@@ -144,7 +144,8 @@
 //! bytes of length. A subject is a collection or a database.
 //!
 //! The etcd key space has its own spaces, so that a stored key is the user's key and sorts as in etcd. `KEYS` holds the
-//! current values; the other two hold the history of all revisions and are not part of the state hash.
+//! current values; the other two hold the history of all revisions and are not part of the state hash. Nodes
+//! differ in the compacted rows that they still have (keyspace/sweep.rs).
 //!
 //! | space       | key                                    | value                                                |
 //! |-------------|----------------------------------------|------------------------------------------------------|
@@ -224,7 +225,7 @@ pub mod worker;
 use std::io;
 
 use roost_raft::kv::{Read, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_raft::machine::{ApplyContext, Machine, Sweeper};
 
 pub use alias::AliasCommand;
 pub use broadcast::{BroadcastCommand, BroadcastReply};
@@ -306,6 +307,10 @@ impl Machine for Roost {
 
     fn is_common(event: &Event) -> bool {
         event.is_of_plain_keys()
+    }
+
+    fn sweeper(&self) -> Option<Box<dyn Sweeper>> {
+        Some(Box::new(keyspace::HistorySweeper::default()))
     }
 
     fn describe(&self, command: &[u8]) -> String {

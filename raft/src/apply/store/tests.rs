@@ -179,3 +179,34 @@ async fn readers_see_the_old_state_until_a_snapshot_is_installed_and_wait_for_no
     assert!(seen.len() >= 3 && seen.iter().all(|view| *view == before), "{seen:?}");
     assert_eq!(shows(&state), after);
 }
+
+#[tokio::test]
+async fn dead_rows_are_deleted_only_from_the_state_in_which_they_were_found() {
+    let (far, engine) = (Arc::<Watched>::default(), Arc::<Watched>::default());
+    let (_far, mut source) = opened(&far);
+    let mut row = Batch::default();
+    row.put(Space::VERSIONS, *b"k", *b"");
+    far.write(row.clone()).unwrap();
+    source.apply(futures::stream::iter([Ok(entry(1, Payload::Blank))])).await.unwrap();
+    let snapshot = source.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    let deletion = |space| {
+        let mut batch = Batch::default();
+        batch.delete(space, *b"k");
+        batch
+    };
+
+    let (_dir, mut store) = opened(&engine);
+    let state = store.shared();
+    let before = state.installs();
+    state.keep_showing();
+    assert!(!state.delete_dead(deletion(Space::VERSIONS), before).unwrap(), "an installation has begun");
+    store.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+    assert!(!state.delete_dead(deletion(Space::VERSIONS), before).unwrap(), "it has ended");
+    for forbidden in [deletion(Space::KEYS), deletion(Space::LOG), row] {
+        state.delete_dead(forbidden, state.installs()).unwrap_err();
+    }
+    let pinned = state.view();
+    assert!(state.delete_dead(deletion(Space::VERSIONS), state.installs()).unwrap());
+    assert_eq!(engine.get(Space::VERSIONS, b"k").unwrap(), None);
+    assert_eq!(pinned.get(Space::VERSIONS, b"k").unwrap(), Some(Vec::new()));
+}

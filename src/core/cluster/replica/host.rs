@@ -45,6 +45,10 @@ impl Replica for HostReplica {
         Ok(self.host.read_barrier(deadline.into()).await?)
     }
 
+    async fn swept(&self, index: u64) {
+        self.host.swept(index).await;
+    }
+
     fn view(&self) -> io::Result<View<'_>> {
         Ok(View::pinned(self.host.view()?.into_rows()))
     }

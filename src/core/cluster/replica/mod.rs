@@ -83,6 +83,9 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the applied index once [`Replica::view`] shows everything that was acknowledged before this call.
     async fn read_barrier(&self, deadline: Instant) -> Result<u64, Error>;
 
+    /// Waits until this node has deleted the history that the entries up to `index` have compacted.
+    async fn swept(&self, _index: u64) {}
+
     /// Returns a consistent view of the current tables.
     fn view(&self) -> io::Result<View<'_>>;
 

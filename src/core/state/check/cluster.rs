@@ -81,7 +81,9 @@ fn keys(checker: &mut Checker<'_>) {
     });
     checker.each_of(Space::VERSIONS, |row, key, _| {
         let revision = key.last_chunk::<16>().map_or(&[][..], |revision| revision);
-        row.require(row.read.get(Space::REVISIONS, revision)?.is_some(), "its revision is missing in the history");
+        // The sweeper deletes the revision of a dead version first.
+        let is_sound = row.read.get(Space::REVISIONS, revision)?.is_some() || keyspace::is_superseded(row.read, key)?;
+        row.require(is_sound, "its revision is missing in the history");
         Ok(())
     });
 }

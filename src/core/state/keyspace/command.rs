@@ -27,8 +27,7 @@ pub enum KeyspaceCommand {
     DeleteRange(#[serde(with = "serde_bytes")] Vec<u8>),
     /// An encoded `etcdserverpb.TxnRequest` that may write.
     Txn(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// Makes the history below `revision` unreadable. [`KeyspaceCommand::ReclaimHistory`] deletes the rows later, in
-    /// steps.
+    /// Makes the history below `revision` unreadable. Its rows are deleted later.
     Compact {
         revision: i64,
     },
@@ -50,7 +49,8 @@ pub enum KeyspaceCommand {
     CheckpointLeases {
         leases: Vec<(i64, u64, i64)>,
     },
-    /// Proposed by the leader: deletes a bounded number of compacted rows of history.
+    /// Proposed by the leader: deletes a bounded number of compacted rows of history. From apply version 10 on it does
+    /// nothing, because each node has a [`super::HistorySweeper`].
     ReclaimHistory,
 }
 
@@ -139,7 +139,7 @@ impl KeyspaceCommand {
     }
 
     fn execute(&self, ctx: &mut CommandContext<'_, '_>) -> Result<KeyspaceReply, QueryError> {
-        let CommandContext { txn, events, now_ms, .. } = ctx;
+        let CommandContext { txn, events, now_ms, apply_version, .. } = ctx;
         let now_ms = *now_ms;
         match self {
             KeyspaceCommand::Put(request) => {
@@ -159,7 +159,7 @@ impl KeyspaceCommand {
             KeyspaceCommand::RevokeLease { id } => lease::revoke(txn, events, now_ms, *id),
             KeyspaceCommand::ExpireLeases { leases } => lease::expire(txn, events, now_ms, leases),
             KeyspaceCommand::CheckpointLeases { leases } => lease::checkpoint(txn, leases),
-            KeyspaceCommand::ReclaimHistory => Ok(history::reclaim(txn)?),
+            KeyspaceCommand::ReclaimHistory => Ok(history::reclaim(txn, *apply_version)?),
         }
     }
 }

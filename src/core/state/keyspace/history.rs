@@ -1,7 +1,7 @@
 //! The revision history: reads from a revision, and compaction.
 //!
-//! Compaction takes effect at once, and its rows are deleted later in steps. The steps are commands too, so every node
-//! has the same history at the same applied index.
+//! Compaction takes effect at once, and each node deletes its rows later (sweep.rs). Before apply version 10, commands
+//! delete them in steps. Their progress is part of the state hash, so every node must then have the same history.
 //!
 //! A step processes the changes up to the compaction in order. Each change makes the previous version of its key
 //! unreadable, so that version is deleted. A deletion is deleted as well, unless it has the compaction's own revision,
@@ -23,6 +23,9 @@ use crate::pb::etcd::kv::event::EventType;
 use crate::state::Event;
 use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS, scaled};
 use crate::state::tables::KEY_SPACE;
+
+/// The first apply version at which each node deletes compacted history by itself.
+pub(super) const SWEPT_SINCE: u32 = 10;
 
 pub(super) fn compact(txn: &mut Txn<'_>, events: &mut Vec<Event>, revision: i64) -> Result<KeyspaceReply, QueryError> {
     let mut space = key_space(txn)?;
@@ -53,13 +56,13 @@ pub fn skip_revisions(txn: &mut Txn<'_>, margin: i64) -> io::Result<()> {
 }
 
 /// Executes one step of deleting compacted history.
-pub(super) fn reclaim(txn: &mut Txn<'_>) -> io::Result<KeyspaceReply> {
+pub(super) fn reclaim(txn: &mut Txn<'_>, apply_version: u32) -> io::Result<KeyspaceReply> {
     let mut space = key_space(txn)?;
-    if space.reclaimed >= space.compacted {
+    if apply_version >= SWEPT_SINCE || space.reclaimed >= space.compacted {
         return Ok(KeyspaceReply::HistoryReclaimed { more: false });
     }
     let from = Revision::new(space.reclaim_main, space.reclaim_sub);
-    let page = changes_of(txn, from, space.compacted)?;
+    let page = changes_of(txn, from, space.compacted, scaled(RECLAIM_ROWS))?;
     for (at, change) in &page.changes {
         if !is_creation(change)
             && let Some((before, _)) = version_before(txn, &change.key, *at)?
@@ -83,30 +86,30 @@ pub(super) fn reclaim(txn: &mut Txn<'_>) -> io::Result<KeyspaceReply> {
     Ok(KeyspaceReply::HistoryReclaimed { more: page.next.is_some() })
 }
 
-fn is_deletion(change: &kv::KeyValue) -> bool {
+pub(super) fn is_deletion(change: &kv::KeyValue) -> bool {
     // A put increments the version, so the version is at least 1.
     change.version == 0
 }
 
 /// Whether the key did not exist before the change.
-fn is_creation(change: &kv::KeyValue) -> bool {
+pub(super) fn is_creation(change: &kv::KeyValue) -> bool {
     change.version == 1
 }
 
-struct Page {
-    changes: Vec<(Revision, kv::KeyValue)>,
+pub(super) struct Page {
+    pub changes: Vec<(Revision, kv::KeyValue)>,
     /// The first change after the page, or `None` if the page reaches its last revision.
-    next: Option<Revision>,
+    pub next: Option<Revision>,
 }
 
-/// Returns the changes from `from` to revision `last`, as many as one step may read.
-fn changes_of(read: &dyn Read, from: Revision, last: i64) -> io::Result<Page> {
+/// Returns the changes from `from` to revision `last` without their values, as many as one step may read.
+pub(super) fn changes_of(read: &dyn Read, from: Revision, last: i64, rows: usize) -> io::Result<Page> {
     let (from, to) = (from.key(), Revision::new(last.saturating_add(1), 0).key());
     let mut page = Page { changes: Vec::new(), next: None };
     let mut bytes = 0;
     read.scan(Space::REVISIONS, KeyRange::new(&from, &to), false, &mut |key, row| {
         let at = Revision::parse(key)?;
-        if page.changes.len() >= scaled(RECLAIM_ROWS) || bytes >= RECLAIM_BYTES {
+        if page.changes.len() >= rows || bytes >= RECLAIM_BYTES {
             page.next = Some(at);
             return Ok(ControlFlow::Break(()));
         }

@@ -10,6 +10,7 @@ mod lease;
 mod query;
 mod range;
 mod rows;
+mod sweep;
 mod txn;
 mod write;
 
@@ -21,3 +22,5 @@ pub use query::{
     HashedKeys, Lease, QueryError, Revisions, changes, get, has_below, hash, lease, lease_keys, leases, range,
     read_txn, reads_only, revisions,
 };
+pub(in crate::state) use rows::is_superseded;
+pub use sweep::{HistorySweeper, SweepSizes};

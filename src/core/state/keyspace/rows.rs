@@ -15,10 +15,10 @@ use crate::state::tables::KEY_SPACE;
 /// The value of a deletion's row in `VERSIONS`. The value of a put is empty.
 pub(super) const DELETED: &[u8] = &[1];
 /// Number of rows of one key that a scan skips before it seeks the right one directly.
-const PASSED_ROWS: usize = 32;
+pub(super) const PASSED_ROWS: usize = 32;
 
 /// The position of one change: the main revision, and its index among the changes of that revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Revision {
     pub main: i64,
     pub sub: i64,
@@ -27,6 +27,11 @@ pub(super) struct Revision {
 impl Revision {
     pub fn new(main: i64, sub: i64) -> Self {
         Revision { main, sub }
+    }
+
+    /// Returns the lowest position after this one.
+    pub fn next(self) -> Self {
+        Revision { main: self.main, sub: self.sub.saturating_add(1) }
     }
 
     /// Returns the key in `REVISIONS`, which is also the end of the key in `VERSIONS`.
@@ -76,7 +81,7 @@ pub(super) fn version_key(key: &[u8], at: Revision) -> Vec<u8> {
 }
 
 /// Splits a key in `VERSIONS` into the escaped key and the revision.
-fn split_version(row: &[u8]) -> io::Result<(&[u8], Revision)> {
+pub(super) fn split_version(row: &[u8]) -> io::Result<(&[u8], Revision)> {
     let at = row.len().checked_sub(16).ok_or_else(|| corrupt("a version's key is too short"))?;
     let (escaped, revision) = row.split_at(at);
     Ok((escaped, Revision::parse(revision)?))
@@ -128,6 +133,13 @@ pub(super) fn event_row(read: &dyn Read, at: Revision) -> io::Result<kv::KeyValu
 /// Returns the newest version of a key below `end`, and whether it is a deletion.
 pub(super) fn version_before(read: &dyn Read, key: &[u8], end: Revision) -> io::Result<Option<(Revision, bool)>> {
     newest_version(read, &versions_of(key), end)
+}
+
+/// Whether a later version up to the compaction hides the row with this key in `VERSIONS`.
+pub(in crate::state) fn is_superseded(read: &dyn Read, row: &[u8]) -> io::Result<bool> {
+    let (escaped, at) = split_version(row)?;
+    let beyond = Revision::new(key_space(read)?.compacted.saturating_add(1), 0);
+    Ok(newest_version(read, escaped, beyond)?.is_some_and(|(newest, _)| newest > at))
 }
 
 fn newest_version(read: &dyn Read, escaped: &[u8], end: Revision) -> io::Result<Option<(Revision, bool)>> {

@@ -116,7 +116,7 @@ impl Node {
     async fn compact(&self, revision: i64) {
         let reply = self.submit(KeyspaceCommand::Compact { revision }).await;
         assert!(matches!(reply, KeyspaceReply::Compacted { .. }), "{reply:?}");
-        while let KeyspaceReply::HistoryReclaimed { more: true } = self.submit(KeyspaceCommand::ReclaimHistory).await {}
+        self.replica.swept(u64::MAX).await;
     }
 
     fn open(&self) -> Client {

@@ -91,7 +91,7 @@ impl Drop for Context {
 const REACHED: &str = "\
     create_database drop_collection erase_collection rename_collection undrop_collection create_partition \
     drop_partition create_alias create_index alloc_id extend_tso load_collection create_resource_group record_serving \
-    grant drop_role sweep_grants etcd_put etcd_revoke_lease etcd_reclaim_history register_worker assign_pchannels \
+    grant drop_role sweep_grants etcd_put etcd_revoke_lease register_worker assign_pchannels \
     ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
     begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator \
     create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task";

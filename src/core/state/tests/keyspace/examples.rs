@@ -103,8 +103,7 @@ fn compaction_leaves_the_newest_version_of_each_key() {
     assert_eq!(world.keyspace(compact(9)).0, Err(KeyspaceError::FutureRevision));
     assert_eq!(world.keyspace(compact(7)).0, Ok(KeyspaceReply::Compacted { revision: 8 }));
     assert_eq!(world.keyspace(compact(7)).0, Err(KeyspaceError::Compacted));
-    let reclaim = KeyspaceCommand::ReclaimHistory;
-    assert_eq!(world.keyspace(reclaim.clone()).0, Ok(KeyspaceReply::HistoryReclaimed { more: false }));
+    world.sweep();
     let history = |world: &World| {
         let mut revisions = Vec::new();
         world
@@ -123,6 +122,6 @@ fn compaction_leaves_the_newest_version_of_each_key() {
     let then = world.range(&api::RangeRequest { revision: 7, ..all() }).unwrap();
     assert_eq!(show(&then.kvs), "a=2@2-4v2");
     world.keyspace(compact(8)).0.unwrap();
-    world.keyspace(reclaim).0.unwrap();
+    world.sweep();
     assert_eq!(history(&world), [8]);
 }

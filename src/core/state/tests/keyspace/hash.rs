@@ -17,7 +17,6 @@ fn compact(world: &mut World, revision: i64) {
 fn hashes_are_those_of_a_real_etcd() {
     use KeyspaceError::{Compacted, FutureRevision};
     let mut world = World::default();
-    world.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
     let empty = HashedKeys { hash: 1084519789, current_revision: 1, compact_revision: -1 };
     assert_eq!(hash(&world.tables, 0).unwrap(), empty);
     for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
@@ -40,17 +39,17 @@ fn hashes_are_those_of_a_real_etcd() {
         let golden = [Err(Compacted), Ok(2744225441), Ok(2511012945), Ok(2796686109), Err(FutureRevision)];
         assert_eq!(hashes(&world, 7..=11), golden);
         assert_eq!(hash(&world.tables, 0).unwrap().compact_revision, 7);
-        world.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
+        world.sweep();
     }
     world.delete("\0", "\0");
     assert_eq!(hashes(&world, 0..=0), [Ok(3552422064)]);
     compact(&mut world, 9);
     for _ in 0..2 {
         assert_eq!(hashes(&world, 10..=11), [Ok(3011698395), Ok(4101277204)]);
-        world.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
+        world.sweep();
     }
     compact(&mut world, 11);
-    world.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
+    world.sweep();
     world.put("n", "1");
     assert_eq!(hashes(&world, 0..=0), [Ok(2036232985)]);
     world.put("n", "2");

@@ -163,8 +163,8 @@ proptest! {
 }
 
 #[test]
-fn history_is_deleted_in_steps_of_equal_size() {
-    let mut world = World::default();
+fn version_9_deletes_history_in_steps_of_equal_size() {
+    let mut world = World { apply_version: 9, ..World::default() };
     let rows = 2 * RECLAIM_ROWS + 2;
     let puts: Vec<_> = (0..rows)
         .map(|number| {

@@ -7,3 +7,4 @@ mod limits;
 mod model;
 mod model_test;
 pub mod support;
+mod sweep;

@@ -18,7 +18,7 @@ use crate::state::keyspace::*;
 use crate::state::testing::*;
 
 #[derive(Clone, Debug)]
-enum Op {
+pub enum Op {
     Put(PutRequest),
     Delete(DeleteRangeRequest),
     Txn(TxnRequest),
@@ -49,7 +49,7 @@ fn lease() -> impl Strategy<Value = i64> {
     prop_oneof![3 => Just(0), 2 => Just(7), 1 => Just(-8)]
 }
 
-fn put() -> impl Strategy<Value = PutRequest> {
+pub fn put() -> impl Strategy<Value = PutRequest> {
     let rare = || proptest::bool::weighted(0.15);
     (key(), vec(b'x'..b'z', 0..2), lease(), any::<bool>(), rare(), rare()).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| PutRequest {
@@ -125,7 +125,7 @@ fn txn() -> impl Strategy<Value = TxnRequest> {
     txn(prop_oneof![4 => leaf, 1 => nested].boxed())
 }
 
-fn op() -> impl Strategy<Value = Op> {
+pub fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         8 => put().prop_map(Op::Put),
         4 => delete().prop_map(Op::Delete),
@@ -139,7 +139,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn command(op: &Op, model: &Model) -> KeyspaceCommand {
+pub fn command(op: &Op, model: &Model) -> KeyspaceCommand {
     let generation = |id: &i64| model.leases.get(id).map_or(1, |(generation, ..)| *generation);
     match op {
         Op::Put(request) => put_command(request),
@@ -158,7 +158,7 @@ fn reply_of<T: prost::Message>(answer: Result<T, KeyspaceError>) -> Result<Keysp
     answer.map(|response| KeyspaceReply::Done(response.encode_to_vec()))
 }
 
-fn expected(op: &Op, model: &mut Model) -> Result<KeyspaceReply, KeyspaceError> {
+pub fn expected(op: &Op, model: &mut Model) -> Result<KeyspaceReply, KeyspaceError> {
     match op {
         Op::Put(request) => reply_of(model.put(request)),
         Op::Delete(request) => reply_of(Ok(model.delete(request))),
@@ -188,7 +188,7 @@ fn changed(events: &[Event]) -> Vec<(i64, Vec<KeyEvent>)> {
     changed.collect()
 }
 
-fn history(world: &World) -> Vec<(i64, Vec<u8>)> {
+pub fn history(world: &World) -> Vec<(i64, Vec<u8>)> {
     let (mut by_revision, mut by_key) = (Vec::new(), BTreeSet::new());
     let number = |bytes: &[u8]| i64::from_be_bytes(bytes.try_into().unwrap());
     let row = &mut |key: &[u8], row: &[u8]| {
@@ -215,7 +215,7 @@ fn history(world: &World) -> Vec<(i64, Vec<u8>)> {
 }
 
 /// Compares every row and every old revision with the model.
-fn compare_all(world: &World, model: &Model, asked: &RangeRequest) {
+pub fn compare_all(world: &World, model: &Model, asked: &RangeRequest) {
     let read = &world.tables;
     assert_eq!(revisions(read).unwrap(), Revisions { current: model.current(), compacted: model.compacted });
     assert_eq!(world.range(asked), model.range(asked));
@@ -270,7 +270,8 @@ proptest! {
 
     #[test]
     fn answers_and_rows_follow_the_model(log in vec((op(), range_request()), 1..30)) {
-        let (mut world, mut model) = (World::default(), Model::default());
+        // The last version whose log deletes history. sweep.rs compares the later ones with the model.
+        let (mut world, mut model) = (World { apply_version: 9, ..World::default() }, Model::default());
         world.put("first", "apply");
         model.put(&PutRequest { key: b"first".to_vec(), value: b"apply".to_vec(), ..Default::default() }).unwrap();
         for (op, asked) in &log {
