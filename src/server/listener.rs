@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use roost_core::rpc::gather::Gather;
 use roost_core::tls::{self, Acceptor, PlainCount};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
@@ -77,7 +78,15 @@ impl Listener {
                     let silence = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_WAIT)));
                     let ticket = self.lobby.as_ref().map(|lobby| lobby.enter(Some(&stream.connect_info())));
                     let stream = tls::Stream::Plain(stream);
-                    return Connection { stream, silence, authorities: None, ticket, _plain: None, _slot: slot };
+                    return Connection {
+                        stream,
+                        silence,
+                        authorities: None,
+                        gather: None,
+                        ticket,
+                        _plain: None,
+                        _slot: slot,
+                    };
                 }
                 Err(error) => {
                     // Without file descriptors this lasts, and every attempt fails.
@@ -135,6 +144,7 @@ pub struct Connection {
     silence: Option<Pin<Box<Sleep>>>,
     /// Where callers may name this server by a URL.
     authorities: Option<Authorities>,
+    gather: Option<Gather>,
     ticket: Option<Ticket>,
     _plain: Option<PlainCount>,
     _slot: OwnedSemaphorePermit,
@@ -166,6 +176,11 @@ impl Connection {
     /// Accepts HTTP/2 calls that name this server by a URL.
     pub(super) fn named_by_url(self) -> Self {
         Connection { authorities: Some(Authorities::default()), ..self }
+    }
+
+    /// Sends the replies that are ready at the same time in one write.
+    pub(super) fn gathering(self) -> Self {
+        Connection { gather: Some(Gather::default()), ..self }
     }
 
     /// Calls [`roost_raft::network::break_when_dead`], for protocols that do not check whether the other end is alive.
@@ -216,7 +231,11 @@ impl AsyncRead for Connection {
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check_ticket(context)?;
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let Connection { stream, gather, .. } = &mut *self;
+        match gather {
+            Some(gather) => gather.poll_write(stream, context, bytes),
+            None => Pin::new(stream).poll_write(context, bytes),
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -234,10 +253,14 @@ impl AsyncWrite for Connection {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_ticket(context)?;
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let Connection { stream, gather, .. } = &mut *self;
+        match gather {
+            Some(gather) => gather.poll_write_vectored(stream, context, slices),
+            None => Pin::new(stream).poll_write_vectored(context, slices),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.stream.is_write_vectored() && self.gather.as_ref().is_none_or(Gather::is_write_vectored)
     }
 }

@@ -148,7 +148,7 @@ pub async fn run(
     let client_layers = ServiceBuilder::new().layer(JsonLayer(json)).layer(ingress(Side::Client)).into_inner();
     let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true).layer(client_layers).add_routes(client);
     let connections = listeners.client.with_lobby(node.ingress.lobby(Side::Client).clone()).incoming();
-    let connections = connections.map_ok(Connection::named_by_url);
+    let connections = connections.map_ok(Connection::named_by_url).map_ok(Connection::gathering);
     let client = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
     let internal = services::internal(&node, health)?;
@@ -158,6 +158,7 @@ pub async fn run(
         ServiceBuilder::new().layer((node.operators.clone(), node.internal_secret.clone(), node.addressee.clone()));
     let serving = builder().layer(checks.layer(ingress(Side::Internal)).into_inner()).add_routes(internal);
     let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
+    let connections = connections.map_ok(Connection::gathering);
     let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
 
     let stamped = (PeerTimingLayer(node.ingress.clone()), PeerGateLayer(node.ingress.clone()));

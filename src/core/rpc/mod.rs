@@ -7,6 +7,7 @@ mod database;
 pub mod encoded;
 pub mod fields;
 mod forwarded_call;
+pub mod gather;
 pub mod handler;
 pub mod json;
 
