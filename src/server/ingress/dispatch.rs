@@ -168,6 +168,7 @@ impl Ingress {
         self.methods.get(path).filter(|method| method.for_clients || side == Side::Internal)
     }
 
+    /// This future is copied for every call. The long branches are boxed, so that it stays small.
     pub(super) async fn serve<S>(
         &self,
         side: Side,
@@ -192,9 +193,9 @@ impl Ingress {
             }
             return match &self.clients.data_plane {
                 Some(plane) if side == Side::Client && rest::is_path(request.uri().path()) => {
-                    rest::serve(self, plane, self.clients.guard.as_deref(), request, record).await
+                    Box::pin(rest::serve(self, plane, self.clients.guard.as_deref(), request, record)).await
                 }
-                _ => anonymous::other(self, inner, request).await,
+                _ => Box::pin(anonymous::other(self, inner, request)).await,
             };
         };
         if request.version() < Version::HTTP_2 {
@@ -205,7 +206,7 @@ impl Ingress {
             (Some(kind), Some(guard)) => etcd::guarded(self, guard, inner, request, (method, kind)).await,
             // This listener has no such service, and says so without reading the request.
             (Some(kind), None) => Ok(etcd::serve(self, inner, request, method, kind).await),
-            (None, _) => self.checked(side, inner, request, method, record).await,
+            (None, _) => Box::pin(self.checked(side, inner, request, method, record)).await,
         };
         let response = served.unwrap_or_else(tonic::Status::into_http);
         let series = self.series[method.place].get_or_init(|| self.metrics.method(uri.path()));
