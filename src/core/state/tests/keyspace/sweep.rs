@@ -204,7 +204,8 @@ proptest! {
             prop_assert_eq!(&unswept.keyspace(command).0, &wanted);
         }
         // One more compaction, because the log may have deleted rows of the last one's own revision.
-        for op in [Op::Put(PutRequest { key: b"last".to_vec(), ..Default::default() }), Op::Compact(model.current() + 1)] {
+        let last = PutRequest { key: b"last".to_vec(), ..Default::default() };
+        for op in [Op::Put(last), Op::Compact(model.current() + 1)] {
             for world in [&mut swept, &mut unswept] {
                 world.apply_version = 10;
                 world.keyspace(command(&op, &model)).0.unwrap();
