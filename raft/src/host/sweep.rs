@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::start::HostCore;
 use crate::apply::StateShared;
+use crate::kv::{Batch, Space};
 use crate::machine::{Machine, Sweeper};
 use crate::offload::blocking;
 use crate::system;
@@ -51,14 +52,14 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 }
 
 /// Sweeps until a snapshot has replaced the rows. It may have dead rows that this sweeper has passed.
-async fn sweep<M: Machine>(core: &HostCore<M>, mut sweeper: Box<dyn Sweeper>) -> io::Result<()> {
-    let installs = core.shared.installs();
+async fn sweep<M: Machine>(core: &HostCore<M>, sweeper: Box<dyn Sweeper>) -> io::Result<()> {
+    let mut sweep = Sweep { sweeper, installs: core.shared.installs(), cleared: Vec::new() };
     loop {
         let (shared, began) = (core.shared.clone(), Instant::now());
         let applied = shared.applied.borrow().map_or(0, |id| id.index());
-        let work = move || turn(&shared, sweeper.as_mut(), installs).map(|end| (sweeper, end));
+        let work = move || sweep.turn(&shared).map(|end| (sweep, end));
         let (same, end) = blocking(work).await?;
-        sweeper = same;
+        sweep = same;
         match end {
             // Takes at most half a core.
             TurnEnd::More => tokio::time::sleep(began.elapsed()).await,
@@ -80,19 +81,43 @@ enum TurnEnd {
     Replaced,
 }
 
-fn turn<M: Machine>(shared: &StateShared<M>, sweeper: &mut dyn Sweeper, installs: u64) -> io::Result<TurnEnd> {
-    let view = shared.view();
-    if shared.installs() != installs {
-        return Ok(TurnEnd::Replaced);
-    }
-    let apply_version = system::apply_version(&view)?;
-    let steps = std::iter::from_fn(|| sweeper.step(&view, apply_version).transpose());
-    let batches = steps.take(TURN_STEPS).collect::<io::Result<Vec<_>>>()?;
-    let end = if batches.len() < TURN_STEPS { TurnEnd::Clean } else { TurnEnd::More };
-    for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
-        if !shared.delete_dead(batch, installs)? {
+/// A sweeper's work on the rows after a number of snapshots.
+struct Sweep {
+    sweeper: Box<dyn Sweeper>,
+    installs: u64,
+    /// The spaces with deleted ranges that may be only in a write buffer.
+    cleared: Vec<Space>,
+}
+
+impl Sweep {
+    fn turn<M: Machine>(&mut self, shared: &StateShared<M>) -> io::Result<TurnEnd> {
+        let view = shared.view();
+        if shared.installs() != self.installs {
             return Ok(TurnEnd::Replaced);
         }
+        let apply_version = system::apply_version(&view)?;
+        let steps = std::iter::from_fn(|| self.sweeper.step(&view, apply_version).transpose());
+        let batches = steps.take(TURN_STEPS).collect::<io::Result<Vec<_>>>()?;
+        let has_more = batches.len() == TURN_STEPS;
+        for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
+            self.note_ranges(&batch);
+            if !shared.delete_dead(batch, self.installs)? {
+                return Ok(TurnEnd::Replaced);
+            }
+        }
+        if has_more {
+            return Ok(TurnEnd::More);
+        }
+        // A few ranges never fill a buffer, so an idle or full node would keep the rows below them.
+        self.cleared.drain(..).try_for_each(|space| shared.engine.flush(space))?;
+        Ok(TurnEnd::Clean)
     }
-    Ok(end)
+
+    fn note_ranges(&mut self, batch: &Batch) {
+        for (space, ..) in &batch.cleared {
+            if !self.cleared.contains(space) {
+                self.cleared.push(*space);
+            }
+        }
+    }
 }

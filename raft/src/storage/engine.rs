@@ -22,6 +22,11 @@ pub trait Engine: Read + 'static {
     /// obsolete are therefore synced first.
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()>;
 
+    /// Begins to write the space's buffer to a file. Deleted ranges free no room while they are only in the buffer.
+    fn flush(&self, _space: Space) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the approximate size of a space, on disk and in memory.
     fn size(&self, space: Space) -> u64;
 

@@ -13,8 +13,8 @@ use std::sync::{Arc, OnceLock};
 
 use rocksdb::{
     BlockBasedOptions, BlockBasedTablePinningTier, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, LruCacheOptions, MultiThreaded, Options,
-    ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager, WriteOptions,
+    DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, FlushOptions, LruCacheOptions,
+    MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use super::engine::Engine;
@@ -266,6 +266,12 @@ impl Engine for RocksEngine {
         self.sync()?;
         // Only deletes whole files, including a file whose last key is `to`.
         self.db.delete_file_in_range_cf(&self.family(space)?, from, to).map_err(storage)
+    }
+
+    fn flush(&self, space: Space) -> io::Result<()> {
+        let mut options = FlushOptions::default();
+        options.set_wait(false);
+        self.db.flush_cf_opt(&self.family(space)?, &options).map_err(storage)
     }
 
     fn size(&self, space: Space) -> u64 {
