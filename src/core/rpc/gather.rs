@@ -17,7 +17,7 @@ use tokio::io::AsyncWrite;
 const ENOUGH_BYTES: usize = 8 << 10;
 
 /// Wakes a task once this thread has no other task to run, or has run some dozens of them.
-pub fn wake_after_ready_tasks(waker: &Waker) {
+fn wake_after_ready_tasks(waker: &Waker) {
     // The first poll hands the waker to the scheduler.
     let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
 }

@@ -209,8 +209,8 @@ pub struct Round {
 
 const HEADER: [&str; 12] =
     ["WORKLOAD", "CLIENTS", "ROUND", "ROOST", "PEER", "RATIO", "p50 ms", "p99 ms", "CPU us", "LOAD us", "TARGET", ""];
-const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/the peer's. CPU: of all its servers for each operation; LOAD: of \
-                      the load's own process, which shares the cores with them.";
+const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/the peer's. CPU: of all its servers for each operation; LOAD: \
+                      of the load's own process, which shares the cores with them.";
 
 impl Report {
     pub fn beside(peer: String) -> Self {
