@@ -1,5 +1,7 @@
 //! Compares the sides: every round, the median of the rounds, and whether the target is met.
 
+mod cells;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -10,6 +12,7 @@ use serde::Serialize;
 use crate::cluster::Side;
 use crate::full_log;
 use crate::load::Outcome;
+use cells::{both, number, shown};
 
 /// The target of a metric, which the medians must meet.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -381,34 +384,6 @@ fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / 2).copied()
-}
-
-/// Formats a number with three significant digits.
-fn number(value: f64) -> String {
-    match value.abs() {
-        100.0.. => format!("{value:.0}"),
-        10.0.. => format!("{value:.1}"),
-        1.0.. => format!("{value:.2}"),
-        _ => format!("{value:.3}"),
-    }
-}
-
-fn shown(value: Option<f64>) -> String {
-    value.map(number).unwrap_or_default()
-}
-
-/// Returns a cell for each figure, with our value and theirs.
-fn both(ours: &Figures, theirs: &Figures) -> [String; 4] {
-    let cell = |figure: fn(&Figures) -> Option<f64>| match (figure(ours), figure(theirs)) {
-        (None, None) => String::new(),
-        (ours, theirs) => format!("{}/{}", shown(ours), shown(theirs)),
-    };
-    [
-        cell(|figures| figures.p50_ms),
-        cell(|figures| figures.p99_ms),
-        cell(|figures| figures.server_cpu_us),
-        cell(|figures| figures.load_cpu_us),
-    ]
 }
 
 #[cfg(test)]
