@@ -6,6 +6,7 @@
 The simulated nodes keep their files in memory, so a scan of the S3 server by `roostctl gc run` misses them.
 """
 
+import csv
 import json
 import os
 import subprocess
@@ -134,8 +135,8 @@ class WatchedCluster(LocalCluster):
 
     def simulated(self, role: str) -> tuple[str, int]:
         """Returns the number in roost-sim, and the server id, of the first simulated node with this role."""
-        rows = [line.split("\t") for line in self.sim("nodes").splitlines()]
-        return next((row[0], int(row[1])) for row in rows if row[-1] == role)
+        rows = csv.DictReader(self.sim("nodes").splitlines(), delimiter="\t")
+        return next((row["number"], int(row["server id"])) for row in rows if row["role"] == role)
 
     def client(self, node: int = 1) -> MilvusClient:
         """Logs in as root, in case the settings require that."""
