@@ -8,8 +8,9 @@ use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::internal::FileResourceInfo;
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::streaming::StreamingVersion;
+use roost_core::state::access::{ANY, AccessCommand, Grant, GrantKey, ObjectType};
 use roost_core::state::testing::World;
-use roost_core::state::{file_resource, worker};
+use roost_core::state::{Command, file_resource, worker};
 
 use super::refusals::{Build, Collection, Restore, Source};
 use super::{RESTORES, resources};
@@ -72,6 +73,19 @@ fn a_ttl_field_that_2_6_has_ignored_is_left_out() {
     assert!(told.changed.lines.iter().any(|line| line.contains("ttl_field had no effect")), "{told:?}");
     let row = world.view().collection_by_id(COLLECTION).unwrap().unwrap();
     assert!(row.properties.iter().all(|property| property.key != "ttl_field"));
+}
+
+#[test]
+fn a_wildcard_grant_names_newer_privileges_only_if_2_6_is_ruled_out() {
+    let mut used = of_3();
+    set_property(&mut used, "max_field_id", "150");
+    for (keys, has_newer) in [(of_3(), false), (used, true)] {
+        let (mut world, _) = imported(&keys);
+        let [role, database, object, privilege] = ["keeper", "shop", "c", ANY].map(str::to_owned);
+        let key = GrantKey { role, object_type: ObjectType::Collection, database, object, privilege };
+        world.run(Command::Access(AccessCommand::Grant(Grant { key, grantor: "root".into(), of_group: false })));
+        assert_eq!(exported(&world).0.keys().any(|key| key.ends_with(b"/PrivilegeCreateSnapshot")), has_newer);
+    }
 }
 
 #[test]

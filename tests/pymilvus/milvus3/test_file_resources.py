@@ -82,6 +82,23 @@ def test_new_nodes_get_a_resource_that_stays_until_its_collection_is_dropped(
     assert name not in paths(client)
 
 
+def test_a_collection_returns_only_when_the_streaming_nodes_have_its_file(
+    cluster: LocalCluster, client: MilvusClient, ctl: Callable[..., Any], name: str, words: str
+) -> None:
+    client.add_file_resource(name, words)
+    client.create_collection(name, schema=schema_reading(name), timeout=CALL_SECONDS)
+    client.drop_collection(name)
+    Path(words).unlink()
+    cluster.replace_simulated(3, "3.0.0")
+    cluster.command("ctl", "--yes", "collection", "undrop", name, check=False)
+    assert not client.has_collection(name)
+    Path(words).touch()
+    ctl("collection", "undrop", name)
+    assert client.has_collection(name)
+    client.drop_collection(name)
+    client.remove_file_resource(name)
+
+
 @pytest.mark.long
 def test_a_new_leader_supplies_a_node_once_a_lost_file_is_back(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path)

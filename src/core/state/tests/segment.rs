@@ -211,6 +211,19 @@ fn a_segment_is_created_saved_and_flushed() {
 }
 
 #[test]
+fn a_format_is_stored_only_once_all_members_know_the_field() {
+    let mut reported = files(1, false);
+    reported.binlogs[0].format = "parquet".into();
+    for (apply_version, stored) in [(9, files(1, false)), (10, reported.clone())] {
+        let mut cluster = Cluster::new();
+        cluster.world.apply_version = apply_version;
+        cluster.alloc(SEGMENT);
+        assert_eq!(cluster.tell(cluster.save(SEGMENT, &reported, 10)), Ok(SegmentReply::Done));
+        assert_eq!(cluster.world.view().segments().files(SEGMENT).unwrap(), stored);
+    }
+}
+
+#[test]
 fn only_the_owner_of_the_log_can_report() {
     let mut cluster = Cluster::new();
     cluster.alloc(SEGMENT);

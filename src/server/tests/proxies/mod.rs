@@ -1,6 +1,7 @@
 //! Milvus' proxies of a cluster of three whole servers: real Proxy services that record the calls they receive.
 
 mod loads;
+mod upgrade;
 
 use std::sync::atomic::AtomicBool;
 
