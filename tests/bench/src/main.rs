@@ -143,7 +143,7 @@ async fn main() -> Result<()> {
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 });
     let workloads = options.workloads()?;
 
-    let mut report = Report::beside(lab.etcd.to_string());
+    let mut report = Report::beside(lab.etcd.to_string(), rounds);
     let mut failures = Vec::new();
     for workload in workloads {
         for round in 1..=rounds {

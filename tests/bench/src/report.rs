@@ -171,6 +171,8 @@ struct Row {
 pub struct Report {
     /// The other side, with its version.
     peer: String,
+    /// The number of rounds that each row should have.
+    rounds: usize,
     rows: Vec<Row>,
     /// The limits of the machine, with a sample for each time that they were measured.
     limits: Vec<(Metric, Vec<Sample>)>,
@@ -210,14 +212,23 @@ pub struct Round {
     purged: Option<bool>,
 }
 
+impl Round {
+    fn notes(&self) -> String {
+        if self.theirs_note.is_empty() || self.theirs_note == self.ours_note {
+            return self.ours_note.clone();
+        }
+        format!("{} (peer: {})", self.ours_note, self.theirs_note)
+    }
+}
+
 const HEADER: [&str; 12] =
     ["WORKLOAD", "CLIENTS", "ROUND", "ROOST", "PEER", "RATIO", "p50 ms", "p99 ms", "CPU us", "LOAD us", "TARGET", ""];
 const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/the peer's. CPU: of all its servers for each operation; LOAD: \
                       of the load's own process, which shares the cores with them.";
 
 impl Report {
-    pub fn beside(peer: String) -> Self {
-        Report { peer, ..Report::default() }
+    pub fn beside(peer: String, rounds: usize) -> Self {
+        Report { peer, rounds, ..Report::default() }
     }
 
     pub fn add(&mut self, round: usize, side: Side, samples: Vec<Sample>) {
@@ -256,18 +267,19 @@ impl Report {
             // A single round equals its median.
             if entry.rounds.len() > 1 {
                 for (index, round) in entry.rounds.iter().enumerate() {
-                    let Round { ours, theirs, ratio, ours_figures, theirs_figures, ours_note, .. } = round;
+                    let Round { ours, theirs, ratio, ours_figures, theirs_figures, .. } = round;
                     let start = [name.clone(), entry.clients.to_string(), (index + 1).to_string()];
                     let values = [*ours, *theirs, *ratio].map(shown);
                     let figures = both(ours_figures, theirs_figures);
-                    table.add_row(start.into_iter().chain(values).chain(figures).chain([ours_note.clone()]));
+                    table.add_row(start.into_iter().chain(values).chain(figures).chain([round.notes()]));
                 }
             }
             let start = [name, entry.clients.to_string(), "median".to_owned()];
             let values = [entry.ours, entry.theirs, entry.ratio].map(shown);
             let figures = both(&entry.ours_figures, &entry.theirs_figures);
             let met = entry.met.map_or("", |met| if met { "met" } else { "MISSED" }).to_owned();
-            table.add_row(start.into_iter().chain(values).chain(figures).chain([entry.target.clone(), met]));
+            let notes = if let [only] = &entry.rounds[..] { only.notes() } else { String::new() };
+            table.add_row(start.into_iter().chain(values).chain(figures).chain([entry.target.clone(), met, notes]));
         }
         for column in 1..=9 {
             if let Some(column) = table.column_mut(column) {
@@ -319,12 +331,12 @@ impl Report {
             machine: median(samples.iter().map(|sample| sample.value)),
             ..Entry::default()
         };
-        self.limits.iter().map(limit).chain(self.rows.iter().map(|row| row.entry(&self.peer))).collect()
+        self.limits.iter().map(limit).chain(self.rows.iter().map(|row| row.entry(&self.peer, self.rounds))).collect()
     }
 }
 
 impl Row {
-    fn entry(&self, peer: &str) -> Entry {
+    fn entry(&self, peer: &str, wanted_rounds: usize) -> Entry {
         let round = |sides: &BTreeMap<Side, Sample>| {
             let value = |side| sides.get(&side).map(|sample| sample.value);
             let note = |side| sides.get(&side).map(|sample| sample.note.clone()).unwrap_or_default();
@@ -347,6 +359,8 @@ impl Row {
         let theirs = median(rounds.iter().filter_map(|round| round.theirs));
         let ratio = median(rounds.iter().filter_map(|round| round.ratio));
         let figures = |of: fn(&Round) -> Figures| Figures::medians(&rounds.iter().map(of).collect::<Vec<_>>());
+        // A round in which Roost failed has no value, and must not count as a good one.
+        let is_complete = rounds.iter().filter(|round| round.ours.is_some()).count() >= wanted_rounds;
         Entry {
             workload: self.metric.workload,
             clients: self.metric.clients,
@@ -357,7 +371,7 @@ impl Row {
             peer: theirs.map(|_| own_peer.unwrap_or(peer).to_owned()),
             machine: None,
             target: self.metric.goal.to_string(),
-            met: self.metric.goal.met(ours, ratio, &rounds),
+            met: self.metric.goal.met(ours, ratio, &rounds).map(|met| met && is_complete),
             ours_figures: figures(|round| round.ours_figures),
             theirs_figures: figures(|round| round.theirs_figures),
             rounds,
@@ -379,84 +393,12 @@ impl Goal {
     }
 }
 
-/// Returns the lower of the two middle values if their number is even: never better than a measured value.
 fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
-    values.get(values.len().saturating_sub(1) / 2).copied()
+    let upper = values.get(values.len() / 2)?;
+    Some(upper.midpoint(values[(values.len() - 1) / 2]))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SPEED: Metric = Metric { workload: "w", clients: 1, unit: "/s", goal: Goal::RatioAtLeast(2.0) };
-
-    #[test]
-    fn the_ratio_is_the_median_of_the_rounds_not_the_ratio_of_medians() {
-        let mut report = Report::default();
-        for (round, ours, theirs) in [(1, 10.0, 10.0), (2, 30.0, 10.0), (3, 40.0, 20.0)] {
-            report.add(round, Side::Roost, vec![Sample::new(SPEED, ours)]);
-            report.add(round, Side::Etcd, vec![Sample::new(SPEED, theirs)]);
-        }
-        let entry = &report.entries()[0];
-        assert_eq!((entry.ours, entry.theirs, entry.ratio, entry.met), (Some(30.0), Some(10.0), Some(2.0), Some(true)));
-        assert!(report.table().contains("met"));
-    }
-
-    #[test]
-    fn an_error_in_one_round_of_three_misses_the_target() {
-        let errors = Metric { goal: Goal::Never, ..SPEED };
-        let mut report = Report::default();
-        for (round, count, met) in [(1, 0.0, true), (2, 6.0, false), (3, 0.0, false)] {
-            report.add(round, Side::Roost, vec![Sample::new(errors, count)]);
-            assert_eq!(report.entries()[0].met, Some(met));
-        }
-    }
-
-    #[test]
-    fn a_single_side_has_no_ratio() {
-        let mut report = Report::default();
-        report.add(1, Side::Roost, vec![Sample::new(SPEED, 5.0)]);
-        assert_eq!(report.entries()[0].met, None);
-    }
-
-    #[test]
-    fn the_peer_is_named_once_it_has_run() {
-        let mut report = Report::beside("etcd 3.7.1".to_owned());
-        report.add(1, Side::Roost, vec![Sample::new(SPEED, 5.0)]);
-        assert!(!report.table().contains("3.7.1"));
-        report.add(1, Side::Etcd, vec![Sample::new(SPEED, 5.0)]);
-        assert!(report.table().contains("Compared with etcd 3.7.1."));
-        assert!(report.json().unwrap().contains(r#""peer": "etcd 3.7.1""#));
-    }
-
-    #[test]
-    fn rows_with_another_peer_are_marked() {
-        let mut report = Report::beside("etcd 3.7.1".to_owned());
-        let other = Sample::new(Metric { workload: "other", ..SPEED }, 5.0).with_peer("Milvus 2.6");
-        report.add(1, Side::Etcd, vec![Sample::new(SPEED, 5.0), other]);
-        let table = report.table();
-        assert!(table.contains("other [/s] *") && !table.contains("w [/s] *"));
-        assert!(table.contains("Compared * with Milvus 2.6.") && table.contains("Compared with etcd 3.7.1."));
-    }
-
-    #[test]
-    fn a_log_that_was_not_purged_is_reported() {
-        let mut report = Report::default();
-        assert!(!report.table().contains("full log"));
-        for (round, purged) in [(1, true), (2, false)] {
-            report.add(round, Side::Roost, vec![Sample::new(SPEED, 5.0).with_purged(Some(purged))]);
-            report.add(round, Side::Etcd, vec![Sample::new(SPEED, 5.0)]);
-        }
-        let named: Vec<String> =
-            report.table().lines().skip_while(|line| !line.contains("full log")).skip(1).map(str::to_owned).collect();
-        assert_eq!(named, ["NOT PURGED during the measurement: w, 1 clients, round 2"]);
-    }
-
-    #[test]
-    fn the_median_of_an_even_number_is_the_lower_middle_value() {
-        assert_eq!(median([4.0, 1.0, 3.0, 2.0].into_iter()), Some(2.0));
-        assert_eq!(median(std::iter::empty()), None);
-    }
-}
+mod tests;

@@ -44,8 +44,8 @@ pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
     deployment.finish(vec![sample])
 }
 
-/// Returns when the new processes were started. Milvus has the easier part: its etcd keeps running, and mixcoord is
-/// stopped in good order, so that no session has to expire. All nodes of Roost are killed.
+/// Returns when the new processes were started. Milvus' etcd keeps running, and mixcoord is stopped in good order, so
+/// that no session has to expire. All nodes of Roost are killed.
 fn restart(deployment: &mut Deployment, side: Side) -> Result<Instant> {
     if side == Side::Etcd {
         deployment.call::<()>("stop_mixcoord", json!({}))?;

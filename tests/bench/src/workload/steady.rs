@@ -5,8 +5,9 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use roost_core::pb::etcd::api::RangeRequest;
 use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_core::pb::etcd::api::{RangeRequest, StatusRequest};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tonic::Code;
@@ -90,6 +91,7 @@ impl Loaded {
             Sample::speed(rate, &late),
             Sample::cpu("put of 256 B, minutes 3 and 4: servers' CPU", rate, &late),
             Sample::new(kept, late.per_second() / early.per_second()),
+            Sample::new(self.metric("data of a node after minute 4", "MiB", Goal::None), self.stored_mib().await?),
         ])
     }
 
@@ -103,6 +105,12 @@ impl Loaded {
         let request = RangeRequest { key: puts::key(0), revision, ..Default::default() };
         let reply = KvClient::new(self.channels[0].clone()).range(request).await?.into_inner();
         Ok(reply.header.unwrap_or_default().revision)
+    }
+
+    /// Shows whether a side has also deleted what it has compacted.
+    async fn stored_mib(&self) -> Result<f64> {
+        let status = MaintenanceClient::new(self.channels[0].clone()).status(StatusRequest {}).await?;
+        Ok((status.into_inner().db_size_in_use >> 20) as f64)
     }
 
     /// A side that kept its history would have had less work.
