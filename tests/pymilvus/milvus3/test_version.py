@@ -34,6 +34,7 @@ def own(tmp_path):
 def test_privileges_follow_the_nodes_to_3_0_and_back(own, refused):
     # Before there are nodes of 3.0, its names are free for groups.
     root = own.client(1)
+    until(lambda: "root" in root.list_users(**SOON))
     root.create_role("keeper", **SOON)
     refused(1100, lambda: root.grant_privilege_v2("keeper", "CreateSnapshot", "*", "default", **SOON))
     root.create_privilege_group("Expr", **SOON)
