@@ -18,6 +18,12 @@ const CREATORS: usize = 16;
 const CALL_IN: Duration = Duration::from_secs(30);
 const RETRY_EVERY: Duration = Duration::from_millis(20);
 const RECOVERED_IN: Duration = Duration::from_secs(600);
+const CREATE: Metric = Metric {
+    workload: "CreateCollection with syncs every 10 ms",
+    clients: CREATORS as u64,
+    unit: "/s",
+    goal: Goal::None,
+};
 const RESTART: Metric = Metric {
     workload: "coordinators started again, until CreateCollection works",
     clients: 1,
@@ -29,7 +35,8 @@ pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
     let mut deployment = Deployment::start(lab, side, Plan::SHORT_SYNCS).await?;
     let count = if lab.size == Size::Quick { COLLECTIONS_QUICK } else { COLLECTIONS_FULL };
     let entries = deployment.entries();
-    load::run(creators(&entries, CREATORS, "kept").await?, Amount::Calls(count), || deployment.cpu()).await?;
+    let creators = creators(&entries, CREATORS, "kept").await?;
+    let created = load::run(creators, Amount::Calls(count), || deployment.cpu()).await?;
     let started = restart(&mut deployment, side)?;
     let mut attempt = 0;
     // A call that failed may have created its collection, so each has a new name.
@@ -41,7 +48,7 @@ pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
         tokio::time::sleep(RETRY_EVERY).await;
     }
     let sample = Sample::new(RESTART, started.elapsed().as_secs_f64()).with_note(&format!("{count} collections"));
-    deployment.finish(vec![sample])
+    deployment.finish(vec![Sample::speed(CREATE, &created), sample])
 }
 
 /// Returns when the new processes were started. Milvus' etcd keeps running, and mixcoord is stopped in good order, so
