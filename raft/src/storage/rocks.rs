@@ -5,6 +5,8 @@
 //! crate rests on the order of that one log. Writes reach the log's file when it is synced, or when there are many of
 //! them. Unsynced writes may therefore be lost with the process, not only with the machine.
 
+mod spaces;
+
 use std::io;
 use std::mem::ManuallyDrop;
 use std::ops::{Bound, ControlFlow};
@@ -12,9 +14,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use rocksdb::{
-    BlockBasedOptions, BlockBasedTablePinningTier, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, FlushOptions, LruCacheOptions,
-    MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager, WriteOptions,
+    BoundColumnFamily, Cache, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, FlushOptions,
+    LruCacheOptions, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager,
+    WriteOptions,
 };
 
 use super::engine::Engine;
@@ -22,12 +24,6 @@ use crate::kv::{Batch, KeyRange, Read, Space, Visit};
 
 type Db = DBWithThreadMode<MultiThreaded>;
 
-/// Number of unmerged tables of a space at which RocksDB slows all writers down, and at which it stops them. A bulk
-/// load soon reaches RocksDB's defaults of 20 and 36, which would also delay the log's appends.
-const WAITING_TABLES_SLOW: i32 = 128;
-const WAITING_TABLES_STOP: i32 = 256;
-/// Parts of the memory for written rows. A space may fill all of them before its writers wait for the disk.
-const WRITE_BUFFERS: usize = 16;
 /// A quarter of these jobs flush, the others merge.
 const BACKGROUND_JOBS_MIN: usize = 4;
 /// The index or filter of one table can take megabytes, which would fill one of RocksDB's usual 64 shards.
@@ -120,28 +116,8 @@ impl RocksEngine {
         options.set_stats_dump_period_sec(0);
         // Smooths write-back, so that one sync does not wait for megabytes of table files.
         options.set_bytes_per_sync(1 << 20);
-        let spaces = Space::ALL.map(|space| {
-            let mut table = BlockBasedOptions::default();
-            table.set_block_cache(&cache);
-            table.set_bloom_filter(10.0, false);
-            table.set_cache_index_and_filter_blocks(true);
-            // Every read needs them. Once evicted, a whole index would be decompressed to find one row.
-            table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-            let mut family = Options::default();
-            family.set_block_based_table_factory(&table);
-            family.set_compression_type(DBCompressionType::Lz4);
-            family.set_write_buffer_size(budget.write_buffer_bytes / WRITE_BUFFERS);
-            family.set_max_write_buffer_number(WRITE_BUFFERS as i32);
-            family.set_level_zero_slowdown_writes_trigger(WAITING_TABLES_SLOW);
-            family.set_level_zero_stop_writes_trigger(WAITING_TABLES_STOP);
-            // Most rows that apply looks up are new. With this filter, the buffers are not searched for them.
-            family.set_memtable_prefix_bloom_ratio(0.05);
-            family.set_memtable_whole_key_filtering(true);
-            if space == Space::STATE {
-                shrink_upper_levels(&mut family);
-            }
-            ColumnFamilyDescriptor::new(space.name(), family)
-        });
+        let spaces = Space::ALL.into_iter().map(|space| spaces::describe(space, &cache, budget));
+        let spaces = spaces.collect::<Result<Vec<_>, _>>().map_err(storage)?;
         let db = Db::open_cf_descriptors(&options, dir, spaces).map_err(storage)?;
         Ok(RocksEngine { db: Arc::new(db), reading: Arc::default(), damage: Damage::default() })
     }
@@ -156,15 +132,6 @@ impl RocksEngine {
     fn family(&self, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
         family(&self.db, space)
     }
-}
-
-/// The keys of every flushed buffer span the whole space, so it is merged with the whole first level. By default that
-/// level has up to 256 MiB, which would be rewritten for every few megabytes. Files grow from level to level, so that a
-/// large state has few.
-fn shrink_upper_levels(family: &mut Options) {
-    family.set_max_bytes_for_level_base(16 << 20);
-    family.set_target_file_size_base(4 << 20);
-    family.set_target_file_size_multiplier(4);
 }
 
 fn family(db: &Db, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
