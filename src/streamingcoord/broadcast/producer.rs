@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -94,6 +95,7 @@ pub(super) struct Producer {
     /// Waiting callers by the number of their append; `None` when the stream is closed.
     waiting: Arc<Waiting>,
     next: Mutex<i64>,
+    is_retired: AtomicBool,
     pump: AbortHandle,
 }
 
@@ -112,7 +114,7 @@ impl Producer {
         let (requests, answers) = created?;
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         let pump = tokio::spawn(pump(answers, waiting.clone())).abort_handle();
-        Ok(Producer { owner, requests, waiting, next: Mutex::new(0), pump })
+        Ok(Producer { owner, requests, waiting, next: Mutex::new(0), is_retired: AtomicBool::new(false), pump })
     }
 
     async fn create(
@@ -134,7 +136,7 @@ impl Producer {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.requests.is_closed() || self.waiting.lock().is_none()
+        self.is_retired.load(Ordering::Relaxed) || self.requests.is_closed() || self.waiting.lock().is_none()
     }
 
     /// Appends a message. Any failure closes the stream, unless the node rejects this message or too many others wait.
@@ -169,6 +171,11 @@ impl Producer {
             let (pchannel, address) = (self.owner.pchannel.clone(), self.owner.node.address.clone());
             Error::Refused { pchannel, address, error }
         })
+    }
+
+    /// Makes later appends use another stream. Those in flight still get their answers.
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
     }
 
     /// Closes the stream. All waiting callers get an error.

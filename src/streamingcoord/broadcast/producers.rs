@@ -27,6 +27,15 @@ struct Slot {
     reported: i64,
 }
 
+impl Slot {
+    /// Closes a stream to an earlier owner, so that no caller waits for its answers.
+    fn close_before(&mut self, owner: &Owner) {
+        if let Some(outdated) = self.producer.take_if(|producer| producer.owner.term < owner.term) {
+            outdated.end();
+        }
+    }
+}
+
 /// The append streams of one leader term.
 pub(super) struct Producers {
     leader: Leader,
@@ -51,6 +60,7 @@ impl Producers {
         {
             return Ok(producer.clone());
         }
+        place.close_before(&owner);
         place.producer = None;
         let connection = self.nodes.channel(&owner.node).map_err(|error| owner.broken(error))?;
         match Producer::open(connection, owner.clone()).await {
@@ -74,7 +84,7 @@ impl Producers {
         let outcome = producer.append(message).await;
         if outcome.as_ref().is_err_and(Error::is_not_owner) {
             // The next attempt opens a new stream, which shows why the node refused.
-            producer.end();
+            producer.retire();
         }
         outcome
     }
@@ -91,18 +101,17 @@ impl Producers {
         owner.broken("the node has lost the channel")
     }
 
-    /// Closes the streams to nodes that no longer own their pchannel, so that no caller waits for their answers.
+    /// Closes the streams of pchannels that have a new owner. While a pchannel moves, its stream stays: the old owner
+    /// may still answer, and a message without an answer would be appended twice.
     pub(super) fn recheck(&self) {
         let places: Vec<_> = self.places.lock().values().cloned().collect();
         for place in places {
             // A locked stream is being opened to the current owner.
             let Ok(mut place) = place.try_lock() else { continue };
             let Some(producer) = &place.producer else { continue };
-            if self.owner(&producer.owner.pchannel).is_ok_and(|owner| owner == producer.owner) {
-                continue;
+            if let Ok(owner) = self.owner(&producer.owner.pchannel) {
+                place.close_before(&owner);
             }
-            producer.end();
-            place.producer = None;
         }
     }
 
