@@ -166,11 +166,10 @@ impl Export<'_, '_, '_> {
         if let Some(task) = pending.into_iter().find(|task| task.channels.iter().all(may_stay)) {
             return task;
         }
-        let vchannels = unopened.into_iter().chain([self.control.clone()]);
         store::BroadcastTask {
             id,
             message_type: MessageType::CreateCollection.into(),
-            channels: vchannels.map(|vchannel| store::BroadcastChannel { vchannel, ..Default::default() }).collect(),
+            channels: unopened.into_iter().map(unacknowledged).collect(),
             ..store::BroadcastTask::default()
         }
     }
@@ -199,6 +198,10 @@ impl Export<'_, '_, '_> {
         locks: &[ResourceKey],
         subject: &str,
     ) -> Result<()> {
+        // Milvus takes the time of a change from the control channel.
+        if task.channels.iter().all(|channel| channel.vchannel != self.control) {
+            task.channels.push(unacknowledged(self.control.clone()));
+        }
         let keys = locks.iter().cloned().chain([ResourceKey::cluster(true)]);
         let row = |ResourceKey { domain, key, shared }| store::ResourceKey { domain: domain.into(), key, shared };
         task.keys = keys.map(row).collect();
@@ -214,6 +217,10 @@ impl Export<'_, '_, '_> {
         self.report.unfinished.add(format!("{} of {subject}: Milvus sends it to logs that lack it", name(&task)));
         self.target.put(&format!("{TASKS}{}", task.id), stored.encode_to_vec())
     }
+}
+
+fn unacknowledged(vchannel: String) -> store::BroadcastChannel {
+    store::BroadcastChannel { vchannel, ..Default::default() }
 }
 
 /// Returns the acknowledgement if it has all that Milvus needs. Otherwise the message is appended once more.

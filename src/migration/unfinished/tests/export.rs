@@ -105,7 +105,7 @@ fn messages_whose_order_matters_are_refused() {
     assert!(refusals(&world)[0].contains("default.articles have not reached its logs: start the streaming nodes"));
     let mut world = world_after([create("new")]);
     let id = world.view().broadcasts().about(collection(&world, 1, "new").id, 1).unwrap()[0];
-    ack(&mut world, id, CONTROL, LATE_TS);
+    world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
     assert!(refusals(&world).is_empty());
     world.run(create_partition("new", "a"));
     assert_eq!(refusals(&world).len(), 1, "a node may have the creation without the partition");

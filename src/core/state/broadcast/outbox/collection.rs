@@ -1,4 +1,4 @@
-//! Messages about collections and partitions. They go to every vchannel of the collection and to the control channel.
+//! Messages about collections and partitions. They go to every vchannel of the collection.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,6 +38,9 @@ const MASK_SCHEMA: &str = "schema";
 /// The first apply version that sends schemas with everything that nodes read, and masks and cache expirations as
 /// secondary clusters expect.
 const WHOLE_SINCE: u32 = 9;
+/// The first apply version without a copy for the control channel. Nodes ignore it, but lock that channel for a sync of
+/// the log. On Woodpecker that would limit the whole cluster to five changes a second.
+const ONLY_SHARDS_SINCE: u32 = 10;
 /// The changed name of a collection, as other Milvus clusters call it in a mask.
 const MASK_COLLECTION_NAME: &str = "collection_name";
 
@@ -52,11 +55,18 @@ fn whole_schema(apply_version: u32, row: &store::Collection, database: &str) -> 
     Ok(schema)
 }
 
-/// Addresses the message to the collection's vchannels and the control channel. Locks the collection exclusively and
-/// its database as shared.
-fn addressed(mut outgoing: Outgoing, control: &str, database: &str, row: &store::Collection) -> Outgoing {
+/// Addresses the message to the collection's vchannels. Locks the collection exclusively and its database as shared.
+fn addressed(
+    ctx: &CommandContext<'_, '_>,
+    mut outgoing: Outgoing,
+    control: &str,
+    database: &str,
+    row: &store::Collection,
+) -> Outgoing {
     outgoing.vchannels.clone_from(&row.vchannels);
-    outgoing.vchannels.push(control.to_owned());
+    if ctx.apply_version < ONLY_SHARDS_SINCE {
+        outgoing.vchannels.push(control.to_owned());
+    }
     outgoing.keys = vec![ResourceKey::database(database, true), ResourceKey::collection(database, &row.name)];
     outgoing.subject_id = row.id;
     outgoing
@@ -70,7 +80,7 @@ pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) 
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
     let database = database_name(ctx.txn, row.database_id)?;
     let outgoing = creation(ctx.txn, ctx.apply_version, &row, &database)?;
-    addressed(outgoing, control, &database, &row).send(ctx)
+    addressed(ctx, outgoing, control, &database, &row).send(ctx)
 }
 
 pub(in crate::state::broadcast) fn present_creation(
@@ -149,7 +159,7 @@ pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::C
     let outgoing = Outgoing::new(MessageType::DropCollection, &header, &body);
     // The collection's file resources must stay until the nodes have read its logs to their end.
     let ack_sync_up = ctx.apply_version >= file_resource::SINCE && !row.decoded_schema()?.file_resource_ids.is_empty();
-    Outgoing { takes_away: true, ack_sync_up, ..addressed(outgoing, &control, &database, row) }.send(ctx)
+    Outgoing { takes_away: true, ack_sync_up, ..addressed(ctx, outgoing, &control, &database, row) }.send(ctx)
 }
 
 /// Announces the changes of a row, before the old row is overwritten.
@@ -248,7 +258,7 @@ fn alteration(
     };
     let body = AlterCollectionMessageBody { updates: Some(updates) };
     let outgoing = Outgoing::new(MessageType::AlterCollection, &header, &body);
-    let mut outgoing = addressed(outgoing, control, &database, row);
+    let mut outgoing = addressed(ctx, outgoing, control, &database, row);
     outgoing.keys.extend(whole_databases.iter().map(|name| ResourceKey::database(name, false)));
     outgoing.send(ctx)
 }
@@ -262,7 +272,7 @@ pub(super) fn truncated(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64
     let outgoing = Outgoing::new(MessageType::TruncateCollection, &header, &TruncateCollectionMessageBody {});
     // As in Milvus, the task ends when nodes have consumed the message, not when it is in the logs.
     let ack_sync_up = ctx.apply_version >= FULL_SINCE;
-    Outgoing { ack_sync_up, ..addressed(outgoing, control, &database, &row) }.send(ctx)
+    Outgoing { ack_sync_up, ..addressed(ctx, outgoing, control, &database, &row) }.send(ctx)
 }
 
 pub(super) fn partition_created(
@@ -284,7 +294,7 @@ pub(super) fn partition_created(
         collection_id,
         partition_id,
     };
-    addressed(Outgoing::new(MessageType::CreatePartition, &header, &body), control, &database, &row).send(ctx)
+    addressed(ctx, Outgoing::new(MessageType::CreatePartition, &header, &body), control, &database, &row).send(ctx)
 }
 
 pub(super) fn partition_dropped(
@@ -311,5 +321,5 @@ pub(super) fn partition_dropped(
         partition_id,
     };
     let outgoing = Outgoing::new(MessageType::DropPartition, &header, &body);
-    Outgoing { takes_away: true, ..addressed(outgoing, control, &database, &row) }.send(ctx)
+    Outgoing { takes_away: true, ..addressed(ctx, outgoing, control, &database, &row) }.send(ctx)
 }

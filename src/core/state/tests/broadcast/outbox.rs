@@ -93,14 +93,25 @@ fn no_messages_before_the_first_streaming_node() {
 }
 
 #[test]
-fn a_new_collection_is_announced_to_its_channels_and_the_control_channel() {
+fn only_older_apply_versions_announce_a_collection_to_the_control_channel() {
+    for (apply_version, copies) in [(9, 2), (10, 0)] {
+        let mut world = World { apply_version, ..streaming() };
+        world.created("c");
+        world.run(create_partition("c", "p"));
+        let channels = world.pending().into_iter().flat_map(|task| task.channels);
+        assert_eq!(channels.filter(|channel| message::is_control_channel(&channel.vchannel)).count(), copies);
+    }
+}
+
+#[test]
+fn a_new_collection_is_announced_to_its_channels() {
     let mut world = streaming();
     let id = world.created("c");
     let task = &world.pending()[0];
     assert!(task.own && task.subject_id == id);
     let channels: Vec<&str> = task.channels.iter().map(|channel| channel.vchannel.as_str()).collect();
     let row = world.view().collection_by_id(id).unwrap().unwrap();
-    assert_eq!(channels, [&row.vchannels[0], &row.vchannels[1], "by-dev-rootcoord-dml_0_vcchan"]);
+    assert_eq!(channels, row.vchannels);
     assert_eq!(task.keys.len(), 3);
     let (header, body): (CreateCollectionMessageHeader, CreateCollectionRequest) = world.carried(task.id);
     assert_eq!((header.collection_id, header.partition_ids.len(), header.db_id), (id, 1, 1));
