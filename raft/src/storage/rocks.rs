@@ -13,6 +13,7 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rocksdb::{
     BoundColumnFamily, Cache, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, FlushOptions,
     LruCacheOptions, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager,
@@ -50,6 +51,8 @@ pub struct RocksEngine {
     db: Arc<Db>,
     /// Created once, because creating them costs as much as finding a row in memory.
     reading: Arc<ReadOptions>,
+    /// Readers share it until the next write. A new one takes RocksDB's central lock, and so does its release.
+    last_view: Arc<Mutex<Option<Arc<PinnedView>>>>,
     damage: Damage,
 }
 
@@ -119,7 +122,12 @@ impl RocksEngine {
         let spaces = Space::ALL.into_iter().map(|space| spaces::describe(space, &cache, budget));
         let spaces = spaces.collect::<Result<Vec<_>, _>>().map_err(storage)?;
         let db = Db::open_cf_descriptors(&options, dir, spaces).map_err(storage)?;
-        Ok(RocksEngine { db: Arc::new(db), reading: Arc::default(), damage: Damage::default() })
+        Ok(RocksEngine {
+            db: Arc::new(db),
+            reading: Arc::default(),
+            last_view: Arc::default(),
+            damage: Damage::default(),
+        })
     }
 
     fn last_key(&self, space: Space) -> io::Result<Option<Vec<u8>>> {
@@ -226,7 +234,14 @@ impl Engine for RocksEngine {
     }
 
     fn pin(&self) -> Arc<dyn Read> {
-        Arc::new(PinnedView::new(self.db.clone(), self.damage.clone()))
+        let sequence = self.db.latest_sequence_number();
+        if let Some(view) = self.last_view.lock().as_ref().filter(|view| view.sequence >= sequence) {
+            return view.clone();
+        }
+        let view = Arc::new(PinnedView::new(self.db.clone(), self.damage.clone()));
+        // It is released after the lock.
+        let _outdated = self.last_view.lock().replace(view.clone());
+        view
     }
 
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()> {
@@ -262,6 +277,8 @@ struct PinnedView {
     // Dropped manually, before `db`.
     snapshot: ManuallyDrop<SnapshotWithThreadMode<'static, Db>>,
     db: Arc<Db>,
+    /// The snapshot has at least the writes up to this number.
+    sequence: u64,
     /// Refers to the snapshot.
     reading: ReadOptions,
     damage: Damage,
@@ -270,6 +287,7 @@ struct PinnedView {
 #[allow(unsafe_code, reason = "RocksDB's snapshot borrows its database; here they live and die together")]
 impl PinnedView {
     fn new(db: Arc<Db>, damage: Damage) -> Self {
+        let sequence = db.latest_sequence_number();
         let snapshot = db.snapshot();
         // SAFETY: the snapshot borrows the heap allocation behind `db`, which this value keeps alive and never moves;
         // `Drop` releases the snapshot first, and no reference with the extended lifetime leaves this type.
@@ -278,7 +296,7 @@ impl PinnedView {
         };
         let mut reading = ReadOptions::default();
         reading.set_snapshot(&snapshot);
-        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, reading, damage }
+        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, sequence, reading, damage }
     }
 }
 

@@ -105,6 +105,22 @@ fn a_pinned_view_outlives_its_engine_handle_and_later_writes() {
     assert_eq!(scanned(view.as_ref(), Space::STATE, KeyRange::ALL, true, 9), [(b"k".to_vec(), b"old".to_vec())]);
 }
 
+#[test]
+fn readers_share_a_view_until_the_next_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = rocks(dir.path()).unwrap();
+    assert!(Arc::ptr_eq(&engine.pin(), &engine.pin()));
+    let write_and_read = |key: u8| {
+        for value in 0..=u8::MAX {
+            let mut batch = Batch::default();
+            batch.put(Space::STATE, [key], [value]);
+            engine.write(batch).unwrap();
+            assert_eq!(engine.pin().get(Space::STATE, &[key]).unwrap(), Some(vec![value]));
+        }
+    };
+    std::thread::scope(|scope| (0..4).for_each(|key| _ = scope.spawn(move || write_and_read(key))));
+}
+
 /// The deletion of a file is not written to the write-ahead log.
 #[test]
 fn files_are_deleted_only_after_earlier_writes_are_durable() {
