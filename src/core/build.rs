@@ -61,8 +61,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     // Encoded by protox itself, because decoding it here would drop the privilege annotations.
     let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
-    fs::write(out_dir.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
+    fs::write(out_dir.join("documented.bin"), compiler.encode_file_descriptor_set())?;
     let mut files = compiler.file_descriptor_set();
+    fs::write(out_dir.join("descriptors.bin"), compiler.include_source_info(false).encode_file_descriptor_set())?;
     fs::write(out_dir.join("replies.rs"), replies(&files.file))?;
     for file in files.file.iter_mut().filter(|file| !file.package().starts_with("roost.")) {
         file.service.clear();

@@ -40,8 +40,10 @@ pub mod etcd {
     };
 }
 
-/// Every package's descriptors, annotations included, for gRPC reflection.
+/// Every package's descriptors, annotations included.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+/// The same with comments, for gRPC reflection. Their positions take many megabytes when they are decoded.
+pub const DOCUMENTED_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/documented.bin"));
 
 /// Writes 0 and the empty text as null, because a message has no other way to say that a field is not set.
 fn null_if_unset<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>

@@ -2,7 +2,7 @@
 
 use roost_core::cluster::method_table::Api;
 use roost_core::limits;
-use roost_core::pb::FILE_DESCRIPTOR_SET;
+use roost_core::pb::DOCUMENTED_DESCRIPTOR_SET;
 use roost_core::pb::milvus::milvus_service_server::MilvusServiceServer;
 use roost_core::pb::relay::relay_server::RelayServer;
 use roost_core::rpc::component::limited;
@@ -55,7 +55,7 @@ pub(super) fn peer(node: &Node, raft: Routes) -> Routes {
 fn reflecting(routes: Routes, names: &[&str]) -> Result<Routes, ReflectionError> {
     let builder = || {
         let all = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(DOCUMENTED_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .with_service_name(HEALTH);
         names.iter().fold(all, |builder, name| builder.with_service_name(*name))

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use crate::types::Entry;
 
 /// Maximum encoded size of the cached entries.
-const BYTES_MAX: usize = 64 << 20;
+const BYTES_MAX: usize = 16 << 20;
 /// Maximum number of cached entries.
-const ENTRIES_MAX: usize = 65_536;
+const ENTRIES_MAX: usize = 4096;
 
 /// A contiguous tail of the log.
 #[derive(Default)]

@@ -29,7 +29,8 @@ use crate::mutation;
 use crate::types::TypeConfig;
 
 /// Jobs that may wait for one sync. If there are more, the writer waits, which is the intended back-pressure.
-const QUEUE_MAX: usize = 65_536;
+/// The whole queue is allocated at once.
+const QUEUE_MAX: usize = 8192;
 /// The number of syncs that the reported p99 covers.
 const LATENCY_WINDOW: usize = 1024;
 

@@ -55,9 +55,7 @@ impl JsonGateway {
         // The descriptors of Milvus' messages would take megabytes of memory.
         let of_etcd = |file: &&FileDescriptorProto| ETCD.iter().chain(&ETCD_MESSAGES).any(|of| *of == file.package());
         let all = DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET)?;
-        let without_comments =
-            |file: &FileDescriptorProto| FileDescriptorProto { source_code_info: None, ..file.clone() };
-        let file = all.file_descriptor_protos().filter(of_etcd).map(without_comments).collect();
+        let file = all.file_descriptor_protos().filter(of_etcd).cloned().collect();
         let pool = DescriptorPool::from_file_descriptor_set(FileDescriptorSet { file })?;
         let method = |(path, service, name): &(&'static str, &str, &str)| {
             Some((*path, Arc::new(JsonMethod::find(&pool, service, name)?)))
