@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use prost::Message;
 use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// The codec of streams.
 pub struct SliceCodec<Sent, Received>(PhantomData<(Sent, Received)>);
@@ -62,6 +62,14 @@ impl<T: Message + Default> Decoder for Slices<T> {
 /// The codec of unary calls, whose messages are encoded and decoded outside of tonic.
 pub(crate) struct BytesCodec;
 
+/// Most messages are small, and tonic would allocate 8 KiB for each. A larger one reserves its size at once.
+fn small_buffers() -> BufferSettings {
+    const FIRST_BYTES: usize = 512;
+    /// tonic's default.
+    const SENT_AT_BYTES: usize = 32 << 10;
+    BufferSettings::new(FIRST_BYTES, SENT_AT_BYTES)
+}
+
 impl Codec for BytesCodec {
     type Encode = Vec<u8>;
     type Decode = Bytes;
@@ -85,6 +93,10 @@ impl Encoder for BytesCodec {
         out.put_slice(&message);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
+    }
 }
 
 impl Decoder for BytesCodec {
@@ -93,5 +105,9 @@ impl Decoder for BytesCodec {
 
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(source.copy_to_bytes(source.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
     }
 }

@@ -203,6 +203,11 @@ impl<'a> Txn<'a> {
         Savepoint(self.undo.len())
     }
 
+    /// Ends all savepoints. The next command then reuses their memory while the processor still caches it.
+    pub(crate) fn release_savepoints(&mut self) {
+        self.undo.clear();
+    }
+
     /// Undoes every write since `mark`.
     pub fn rollback(&mut self, mark: Savepoint) {
         while self.undo.len() > mark.0 {

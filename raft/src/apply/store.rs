@@ -275,6 +275,7 @@ fn execute<M: Machine>(
                     break;
                 }
                 let reply = shared.machine.apply(&context, &command, txn, events).map_err(unreadable)?;
+                txn.release_savepoints();
                 reply_bytes += reply.len();
                 replies.push(reply);
             }

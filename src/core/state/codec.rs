@@ -31,13 +31,17 @@ pub enum Error {
 /// the length would therefore reject valid entries; this one cannot.
 const MAX_CLAIMED_BYTES: usize = 16 * MAX_ENTRY_BYTES;
 
+/// Enough for most replies, and for an entry up to its command.
+const USUAL_BYTES: usize = 96;
+
 fn configuration() -> Configuration<LittleEndian, Varint, Limit<MAX_CLAIMED_BYTES>> {
     config::standard().with_limit::<MAX_CLAIMED_BYTES>()
 }
 
 /// Encodes `value`. Rejects everything that [`decode`] would reject.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, Error> {
-    let mut bytes = vec![VERSION];
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    bytes.push(VERSION);
     bincode::serde::encode_into_std_write(value, &mut bytes, configuration())?;
     match bytes.len() {
         length if length > MAX_ENTRY_BYTES => Err(Error::TooLong { length }),
