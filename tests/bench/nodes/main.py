@@ -26,7 +26,8 @@ from rows import Collection
 # Smaller segments get no index.
 ROWS = 2000
 ROWS_OF_IDLE = 100
-LOADERS = 16
+# Each mostly waits for periodic work of the nodes.
+LOADERS = 64
 MIXCOORD_PORT = 22125
 
 
@@ -120,13 +121,12 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=Path, required=True)
     parser.add_argument("--libraries", default="")
     parser.add_argument("--log", required=True)
-    parser.add_argument("--set", action="append", default=[], metavar="VARIABLE=VALUE")
     parser.add_argument("roles", nargs="+")
     options = parser.parse_args()
     # pymilvus logs each retry with a traceback.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
     # The load of roost-bench has no login.
-    settings = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "false"} | dict(each.split("=", 1) for each in options.set)
+    settings = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "false"}
     milvus = Milvus(options.program, options.configs, options.libraries, options.log, settings)
     with ExitStack() as stack:
         bench = Bench(Deployment(milvus, options.home, stack, tuple(options.roles), captured=False), stack)

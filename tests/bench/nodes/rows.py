@@ -88,7 +88,9 @@ class Collection:
         self._poll("flushed", lambda: self._call("GetFlushState", **sealed).flushed)
 
     def _index(self) -> None:
-        self._call("CreateIndex", field_name="vector", extra_params=pairs(index_type="FLAT", metric_type="L2"))
+        # FLAT would count as built without a task of a data node.
+        parameters = pairs(index_type="IVF_FLAT", nlist=16, metric_type="L2")
+        self._call("CreateIndex", field_name="vector", extra_params=parameters)
         self._poll("indexed", lambda: self._call("DescribeIndex").index_descriptions[0].state == common.Finished)
 
     def _load(self) -> None:

@@ -28,8 +28,6 @@ pub struct Plan {
     /// The value of Milvus' `mq.type`.
     pub log: &'static str,
     pub roles: &'static [&'static str],
-    /// Milvus' settings that differ from the shipped ones, as `VARIABLE=value`.
-    pub settings: &'static [&'static str],
     /// Whether a second mixcoord stands by.
     pub standby: bool,
     /// Whether Roost begins with a full log.
@@ -40,13 +38,11 @@ impl Plan {
     pub const ONE_OF_EACH: Plan = Plan {
         log: "woodpecker",
         roles: &["streamingnode", "querynode", "datanode", "proxy"],
-        settings: &[],
         standby: false,
         full_log: false,
     };
-    /// For workloads that first create many collections. Each creation waits for a sync of the log, by default 200 ms.
-    pub const SHORT_SYNCS: Plan =
-        Plan { settings: &["WOODPECKER_LOGSTORE_SEGMENTSYNCPOLICY_MAXINTERVAL=10ms"], ..Plan::ONE_OF_EACH };
+    /// For workloads that first create many collections. On Woodpecker, Milvus creates five a second.
+    pub const ON_KAFKA: Plan = Plan { log: "kafka", ..Plan::ONE_OF_EACH };
 }
 
 pub struct Deployment {
@@ -67,9 +63,8 @@ impl Deployment {
         let (mut nodes, mut variables) = (None, BTreeMap::new());
         if let Some(milvus) = &lab.milvus {
             let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
-            variables = nodes
-                .insert(Nodes::prepare(milvus, home, plan.log, plan.roles, plan.settings)?)
-                .call("variables", json!({}))?;
+            variables =
+                nodes.insert(Nodes::prepare(milvus, home, plan.log, plan.roles)?).call("variables", json!({}))?;
             settings += &format!("milvus: {{ config_dir: {:?} }}\n", milvus.configs);
         }
         let variables: Vec<(String, String)> = variables.into_iter().collect();

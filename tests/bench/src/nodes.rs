@@ -29,7 +29,7 @@ pub struct Nodes {
 
 impl Nodes {
     /// Starts the object store and the log. The nodes follow with the call `start`.
-    pub fn prepare(milvus: &Milvus, home: TempDir, log: &str, roles: &[&str], settings: &[&str]) -> Result<Self> {
+    pub fn prepare(milvus: &Milvus, home: TempDir, log: &str, roles: &[&str]) -> Result<Self> {
         let mut launcher = Command::new(&milvus.python)
             .arg("-B")
             .arg(&milvus.launcher)
@@ -38,7 +38,6 @@ impl Nodes {
             .arg(format!("--libraries={}", milvus.libraries))
             .arg(format!("--home={}", home.path().display()))
             .arg(format!("--log={log}"))
-            .args(settings.iter().map(|setting| format!("--set={setting}")))
             .args(roles)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

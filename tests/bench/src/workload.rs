@@ -46,7 +46,7 @@ pub enum Workload {
     Machine,
     /// Replicated writes of 256 B from 1, 64 and 256 clients; AlterCollection.
     Writes,
-    /// Puts from 256 clients in minutes 3 and 4, while the history is compacted; then a minute with a backup.
+    /// Puts from 256 clients in minutes 3 and 4, while the history is compacted; then during a backup.
     Steady,
     /// The same four minutes with 1 and with 64 clients.
     SteadyFew,

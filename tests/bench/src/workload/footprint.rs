@@ -25,7 +25,7 @@ const CPU: Metric = metric("idle coordinators with loaded collections: CPU", "% 
 const MEMORY: Metric = metric("idle coordinators with loaded collections: memory", "MiB");
 
 pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let mut deployment = Deployment::start(lab, side, Plan::SHORT_SYNCS).await?;
+    let mut deployment = Deployment::start(lab, side, Plan::ON_KAFKA).await?;
     let count = if lab.size == Size::Quick { COLLECTIONS_QUICK } else { COLLECTIONS_FULL };
     let entry = deployment.entry().await?;
     deployment.call::<()>("load", json!({ "entry": entry, "count": count }))?;

@@ -18,12 +18,8 @@ const CREATORS: usize = 16;
 const CALL_IN: Duration = Duration::from_secs(30);
 const RETRY_EVERY: Duration = Duration::from_millis(20);
 const RECOVERED_IN: Duration = Duration::from_secs(600);
-const CREATE: Metric = Metric {
-    workload: "CreateCollection with syncs every 10 ms",
-    clients: CREATORS as u64,
-    unit: "/s",
-    goal: Goal::None,
-};
+const CREATE: Metric =
+    Metric { workload: "CreateCollection on Kafka", clients: CREATORS as u64, unit: "/s", goal: Goal::None };
 const RESTART: Metric = Metric {
     workload: "coordinators started again, until CreateCollection works",
     clients: 1,
@@ -32,7 +28,7 @@ const RESTART: Metric = Metric {
 };
 
 pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let mut deployment = Deployment::start(lab, side, Plan::SHORT_SYNCS).await?;
+    let mut deployment = Deployment::start(lab, side, Plan::ON_KAFKA).await?;
     let count = if lab.size == Size::Quick { COLLECTIONS_QUICK } else { COLLECTIONS_FULL };
     let entries = deployment.entries();
     let creators = creators(&entries, CREATORS, "kept").await?;

@@ -24,7 +24,7 @@ const CLIENTS: usize = 64;
 const CONNECTIONS: usize = 4;
 const COLLECTIONS: usize = 100;
 /// The saved files do not exist, so a data node would fail to sort them again and again.
-const PLAN: Plan = Plan { roles: &["streamingnode", "querynode", "proxy"], full_log: true, ..Plan::SHORT_SYNCS };
+const PLAN: Plan = Plan { roles: &["streamingnode", "querynode", "proxy"], full_log: true, ..Plan::ON_KAFKA };
 const SAVE: Metric = Metric {
     workload: "SaveBinlogPaths beside real nodes",
     clients: CLIENTS as u64,

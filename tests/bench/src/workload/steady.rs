@@ -30,13 +30,13 @@ const TWO_MINUTES: Duration = Duration::from_secs(120);
 const ETCD_FLAGS: [&str; 3] =
     ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1m", "--quota-backend-bytes=8589934592"];
 
-/// Measures four minutes with many clients, and a fifth with a backup.
+/// Measures four minutes with many clients, and then the first seconds of a backup.
 pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
     let loaded = Loaded::start(lab, side, MANY).await?;
     let mut samples = loaded.four_minutes().await?;
-    let (outcome, took) = tokio::try_join!(loaded.put_for(MINUTE), loaded.back_up(lab, side))?;
+    let (outcome, took) = tokio::try_join!(loaded.put_for(lab.measured()), loaded.back_up(lab, side))?;
     samples.extend([
-        Sample::speed(loaded.metric("put of 256 B, minute 5, with a backup", "puts/s", Goal::None), &outcome),
+        Sample::speed(loaded.metric("put of 256 B during a backup", "puts/s", Goal::None), &outcome),
         Sample::new(loaded.metric("that backup, which only Roost verifies", "s", Goal::None), took.as_secs_f64()),
     ]);
     Ok(samples)
