@@ -38,13 +38,15 @@ impl World {
 
 #[test]
 fn a_collection_begins_at_its_creation_in_the_logs() {
-    let mut world = World::default();
+    // Its task has the control channel too, and ends after the upgrade.
+    let mut world = World { apply_version: 9, ..World::default() };
     world.run(alloc(1));
     enable(&mut world);
     world.run(Command::CreateCollection(CreateCollection { shards: 2, ..create_collection("", "c") }));
     let (task, row) = (world.told(MessageType::CreateCollection), world.row("c"));
     let [first, second] = [0, 1].map(|shard| row.vchannels[shard].clone());
     let control = task.channels[2].vchannel.clone();
+    world.apply_version = 10;
     let events = world.came(task.id, vec![(control, checkpoint("1", 3)), (first.clone(), checkpoint("f", 5))]);
     assert!(events.iter().any(|event| matches!(event, Event::CollectionAltered { .. })), "caches are invalidated");
     // A repeated acknowledgement by a node, and one at another position after a repeated append.
@@ -95,7 +97,7 @@ fn a_collection_may_begin_at_woodpeckers_first_message() {
 fn a_changed_schema_applies_from_its_position_in_the_logs() {
     let mut world = World::default();
     world.run(alloc(1));
-    world.run(Command::CreateCollection(create_collection("", "c")));
+    world.run(Command::CreateCollection(CreateCollection { shards: 2, ..create_collection("", "c") }));
     enable(&mut world);
     world.run(alter("c", &[("k", "v")], &[]));
     let (task, before) = (world.told(MessageType::AlterCollection), world.row("c").updated_ts);
