@@ -16,7 +16,8 @@ from processes import PATIENCE_SECONDS
 @cache
 def pool() -> Any:
     folder = CHECKOUT / "proto"
-    files = [file.relative_to(folder) for file in [*folder.glob("milvus/*.proto"), folder / "roost/sim.proto"]]
+    patterns = ("milvus/*.proto", "roost/sim.proto", "etcd/rpc.proto")
+    files = [file.relative_to(folder) for pattern in patterns for file in folder.glob(pattern)]
     with tempfile.TemporaryDirectory() as scratch:
         compiled = Path(scratch) / "descriptors"
         protoc = [sys.executable, "-m", "grpc_tools.protoc", "-I.", "--include_imports", f"-o{compiled}"]

@@ -22,6 +22,7 @@ from outage import Outage
 from processes import eventually
 from protocol import ask
 from rows import Collection
+from session import Session
 
 # Smaller segments get no index.
 ROWS = 2000
@@ -43,6 +44,7 @@ class Bench:
 
     def start(self, etcd: str, mixcoords: int, entries: list[str]) -> str:
         """Starts the nodes, and waits until each entry serves. A second mixcoord stands by. Returns the version."""
+        self._etcd_port = int(etcd.rpartition(":")[2])
         start_mixcoord = partial(self._start_mixcoord, etcd, standby=mixcoords > 1)
         # It may wait for a streaming node before it reports that it is healthy.
         if mixcoords:
@@ -83,7 +85,9 @@ class Bench:
             collection.live(ROWS, shards=2)
 
             def fail() -> None:
-                process = victim if isinstance(victim, int) else self._busiest(victim).pid
+                process, port = self._find(victim)
+                if port:
+                    Session(self._etcd_port, port).wait_until_between_renewals()
                 os.kill(process, signal.SIGSTOP if hangs else signal.SIGKILL)
 
             return Outage(collection, ROWS).measure(fail)
@@ -100,6 +104,13 @@ class Bench:
         # The numbers from 50 on are no node's.
         self._mixcoords.append(Node(milvus, self._deployment.home, "mixcoord", 50 + number, etcd))
         self._stack.callback(self._mixcoords[-1].kill)
+
+    def _find(self, victim: int | str) -> tuple[int, int | None]:
+        """Returns its process, and the port in its session. Roost's leader has no session that must end."""
+        if isinstance(victim, int):
+            return victim, MIXCOORD_PORT if self._mixcoords else None
+        node = self._busiest(victim)
+        return node.pid, node.query_port if victim == "querynode" else node.port
 
     def _busiest(self, role: str) -> Node:
         def holdings(node: Node) -> int:
