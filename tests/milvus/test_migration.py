@@ -19,6 +19,7 @@ from deployment import ROLES, Milvus
 from life import WAITING
 from moving import Moving
 from processes import eventually
+from pymilvus import DataType, MilvusClient
 from tenants import SHOP, Tenants, insert_logs, segments
 from traffic import FAILURES
 
@@ -236,3 +237,51 @@ def test_the_old_coordinator_was_killed_at_work(cluster: Moving, tenants: Tenant
     live_under_roost(cluster, tenants)
     move_back(cluster, tenants)
     live_under_mixcoord(cluster, tenants, set())
+
+
+def change_without_nodes(cluster: Moving) -> None:
+    """Leaves five collections, each with one message that no log has."""
+    root = cluster.client()
+    for name in ("dropped", "parted", "unparted", "widened"):
+        root.create_collection(name, schema=table.schema(), num_shards=2, **WAITING)
+        root.create_partition(name, "old", **WAITING)
+        root.insert(name, [table.row(0)], partition_name="old", **WAITING)
+        root.flush(name, **WAITING)
+    cluster.stop()
+    eventually("the sessions end", lambda: not cluster.ctl("node", "list")["nodes"])
+    root.create_collection("created", schema=table.schema(), num_shards=2, **WAITING)
+    root.drop_collection("dropped", **WAITING)
+    root.create_partition("parted", "new", **WAITING)
+    root.drop_partition("unparted", "old", **WAITING)
+    root.add_collection_field("widened", "added", DataType.INT64, nullable=True, **WAITING)
+
+
+def rows_after_one_more(root: MilvusClient, name: str, partition: str = "", **fields: object) -> int:
+    # It waits for the lock of an unfinished broadcast.
+    root.create_partition(name, "later", **WAITING)
+    root.insert(name, [table.row(1) | fields], partition_name=partition, **WAITING)
+    root.flush(name, **WAITING)
+    return int(root.get_collection_stats(name, **WAITING)["row_count"])
+
+
+def test_milvus_delivers_the_messages_that_roost_still_owed(cluster: Moving) -> None:
+    cluster.stop()
+    eventually("the sessions end", lambda: not moving.sessions())
+    assert_moved(cluster.ctl(*IMPORT))
+    cluster.start_under_roost()
+    change_without_nodes(cluster)
+    cluster.etcd.kill()
+    cluster.start_etcd("new")
+    assert_moved(cluster.ctl(*EXPORT))
+    assert len(moving.keys("streamingcoord-meta/broadcast-task/")) == 5
+    cluster.roost.command("down")
+    cluster.start_under_mixcoord()
+
+    root = cluster.client()
+    root.create_collection("dropped", schema=table.schema(), **WAITING)
+    assert rows_after_one_more(root, "dropped") == 1
+    assert rows_after_one_more(root, "created") == 1
+    assert rows_after_one_more(root, "parted", "new") == 2
+    assert rows_after_one_more(root, "unparted") == 1
+    assert rows_after_one_more(root, "widened", added=1) == 2
+    assert all(node.running for node in (cluster.mixcoord, *cluster.nodes))

@@ -2,8 +2,9 @@
 
 import itertools
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from typing import TypeVar
 
 import grpc
 import table
@@ -15,6 +16,8 @@ from table import NAME
 BATCH = 10
 CALL_SECONDS = 30
 FAILURES = (MilvusException, grpc.RpcError)
+
+Answer = TypeVar("Answer")
 
 
 class Traffic:
@@ -64,17 +67,21 @@ class Traffic:
                 self.flushes += 1
 
 
-def keys_once_served(client: MilvusClient) -> set[int]:
+def once_served(read: Callable[[], Answer]) -> Answer:
     """Returns the first answer. An error is allowed while a node is replaced, but no incomplete answer."""
-    answers: list[dict[int, int]] = []
+    answers: list[Answer] = []
 
     def is_served() -> bool:
         with suppress(*FAILURES):
-            answers.append(table.versions(client))
+            answers.append(read())
         return bool(answers)
 
     eventually("the collection is served", is_served)
-    return set(answers[0])
+    return answers[0]
+
+
+def keys_once_served(client: MilvusClient) -> set[int]:
+    return set(once_served(lambda: table.versions(client)))
 
 
 def assert_nothing_is_lost(client: MilvusClient, traffic: Traffic) -> None:
