@@ -161,6 +161,11 @@ class Deployment:
     def having(self, role: str) -> list[Node]:
         return [node for node in self.nodes if node.role == role]
 
+    def consumed(self, event: str, subject: str = "") -> int:
+        """Counts how often the streaming nodes have logged such a change of their recovery state."""
+        lines = [line for node in self.having("streamingnode") for line in node.log.read_text().splitlines()]
+        return sum(f'["{event}"]' in line and subject in line for line in lines)
+
     def client(self, token: str = ROOT) -> MilvusClient:
         return MilvusClient(self.uri, token=token, timeout=PATIENCE_SECONDS)
 

@@ -257,7 +257,7 @@ def change_without_nodes(cluster: Moving) -> None:
 
 
 def rows_after_one_more(root: MilvusClient, name: str, partition: str = "", **fields: object) -> int:
-    # It waits for the lock of an unfinished broadcast.
+    # Creating a partition waits until the collection's pending broadcast has ended.
     root.create_partition(name, "later", **WAITING)
     root.insert(name, [table.row(1) | fields], partition_name=partition, **WAITING)
     root.flush(name, **WAITING)
@@ -284,4 +284,6 @@ def test_milvus_delivers_the_messages_that_roost_still_owed(cluster: Moving) -> 
     assert rows_after_one_more(root, "parted", "new") == 2
     assert rows_after_one_more(root, "unparted") == 1
     assert rows_after_one_more(root, "widened", added=1) == 2
+    eventually("both shards drop the collection", lambda: cluster.consumed("drop collection") >= 2)
+    eventually("both shards drop the partition", lambda: cluster.consumed("drop partition") >= 2)
     assert all(node.running for node in (cluster.mixcoord, *cluster.nodes))

@@ -1,9 +1,10 @@
-"""Partitions and collections are dropped or emptied. Restarted streaming nodes must not bring their rows back."""
+"""Partitions and collections are dropped or emptied. Restarted streaming nodes must recover from that."""
 
 import pytest
 import table
 from deployment import UnderRoost
 from life import WAITING
+from processes import eventually
 from pymilvus import MilvusClient
 from table import NAME
 from traffic import once_served
@@ -32,6 +33,8 @@ def assert_only_new_rows_stay(cluster: UnderRoost, client: MilvusClient) -> None
         node.kill()
     for node in nodes:
         node.start()
+    for node in nodes:
+        node.wait_until_ready()
     assert once_served(lambda: table.count(client)) == 7
     client.flush(NAME, **WAITING)
     assert client.get_collection_stats(NAME, **WAITING)["row_count"] == 7
@@ -49,7 +52,9 @@ def test_a_collection_is_truncated(cluster: UnderRoost, filled: MilvusClient) ->
 
 
 def test_a_collection_is_dropped_and_created_again(cluster: UnderRoost, filled: MilvusClient) -> None:
+    dropped = f"collectionID={table.collection_id(filled)}"
     filled.drop_collection(NAME, **WAITING)
+    eventually("both shards have the drop", lambda: cluster.consumed("drop collection", dropped) >= 2)
     table.create(filled, shards=2)
     table.load(filled)
     assert_only_new_rows_stay(cluster, filled)

@@ -26,7 +26,7 @@ class Session:
         self._lease = leases.pop()
 
     def wait_until_between_renewals(self) -> None:
-        """Returns halfway from one renewal to the next, which is the mean of a random moment."""
+        """Returns halfway from one renewal to the next, when the session has its average time left."""
         seen = []
 
         def is_renewed() -> bool:
