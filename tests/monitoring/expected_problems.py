@@ -139,7 +139,13 @@ def the_dead_node_is_remembered(cluster: WatchedCluster) -> None:
 def a_new_leader_knows_it_too(cluster: WatchedCluster) -> None:
     cluster.ctl("leader", "transfer")
     elected_ms = time.time() * 1000
-    wait_for(lambda: cluster.ctl("problems")["checked_ms"] > elected_ms, "the new leader checks nothing")
+
+    def has_checked() -> bool:
+        answer = cluster.ctl("problems")
+        # Without a leader's report, the time is that of the node's own checks.
+        return bool(answer["complete"] and answer["checked_ms"] > elected_ms)
+
+    wait_for(has_checked, "the new leader checks nothing")
 
 
 def no_key_is_shown(cluster: WatchedCluster) -> None:
@@ -151,7 +157,7 @@ def no_key_is_shown(cluster: WatchedCluster) -> None:
 
 def the_full_node_knows_it_too(cluster: WatchedCluster) -> None:
     only_problem(cluster, "disk_full", node=FULL_NODE)
-    assert cluster.ctl("problems", node=FULL_NODE)["complete"]
+    wait_for(lambda: cluster.ctl("problems", node=FULL_NODE)["complete"], "the full node lacks the leader's report")
 
 
 PARTICULARS: dict[str, Callable[[WatchedCluster], None]] = {
