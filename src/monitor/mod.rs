@@ -3,7 +3,8 @@
 //! - `events`: reads the journal that `state` writes; `tables`: checks that the tables agree with each other;
 //! - `health`, `workers`, `collections`, `unfenced`: the leader's checks; `finding`: what they find;
 //! - `problems`: causes and remedies; `watch`: keeps them up to date; `onsets`: when each began;
-//! - `metrics`: the same for Prometheus; `diagnostics`: a member's metrics and log.
+//! - `reports`: the leader's latest results, on every node;
+//! - `metrics`: problems and checks for Prometheus; `diagnostics`: a member's metrics and log.
 
 mod collections;
 mod diagnostics;
@@ -13,6 +14,7 @@ mod health;
 mod metrics;
 mod onsets;
 mod problems;
+mod reports;
 mod tables;
 mod unfenced;
 mod watch;

@@ -53,11 +53,4 @@ mod tests {
         onsets.date(&mut [], 500, false);
         assert_eq!(dated(&mut onsets, "refused", 0, 600), 600);
     }
-
-    #[test]
-    fn a_new_leader_continues_with_the_times_of_the_old_one() {
-        let mut onsets = Onsets::default();
-        onsets.adopt(&[Problem { kind: "k".into(), since_ms: 5, ..Problem::default() }], false);
-        assert_eq!(dated(&mut onsets, "", 0, 100), 5);
-    }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use roost_core::admin::{MemberFinding, member_findings};
 use roost_core::cluster::call::Call;
@@ -23,6 +24,7 @@ use super::finding::{Finding, State, now_ms};
 use super::health::{Inspection, Survey, of_members};
 use super::onsets::Onsets;
 use super::problems::{self, Members, Scene};
+use super::reports::Reports;
 use super::workers::Roster;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -38,8 +40,10 @@ const SURVEY_AGE_MAX: Pace<Duration> = Pace { watched: Duration::from_secs(5), i
 const ROUND_WAIT: Duration = Duration::from_secs(10);
 const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
 const REPORT_WAIT: Duration = Duration::from_secs(1);
-/// A report outlasts an election, or a slow round.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(20);
+/// A new leader asks the members only once, so it waits longer.
+const HANDOVER_WAIT: Duration = Duration::from_secs(3);
+/// A new leader's reports are partial for this long: it finds a used quota only after workers have told their load.
+const SETTLING: Duration = Duration::from_secs(10);
 /// A node that has just started needs one round.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 const PROBLEMS_MAX: usize = 50;
@@ -66,10 +70,7 @@ pub(super) struct Watch {
     pub picture: watch::Sender<Option<Arc<Picture>>>,
     pub roster: Mutex<Roster>,
     asked: Mutex<Option<Instant>>,
-    /// The latest report of this node or of another leader, and when it came.
-    report: Mutex<Option<(Instant, LeaderReport)>>,
-    /// Those of the leader's problems. Followers copy them, so that they outlast an election.
-    onsets: Mutex<Onsets>,
+    reports: Mutex<Reports>,
 }
 
 impl Watch {
@@ -90,18 +91,18 @@ impl Watch {
     }
 
     fn recent_report(&self) -> Option<LeaderReport> {
-        self.report.lock().clone().filter(|(at, _)| at.elapsed() < REPORT_AGE_MAX).map(|(_, report)| report)
+        self.reports.lock().recent(Instant::now()).cloned()
     }
 
     /// Rounds that keep failing are a problem. Else the last report would expire, and all would seem well.
-    fn note_failure(&self, error: &CallError, since_ms: u64, checked_ms: u64) {
+    fn note_failure(&self, error: &CallError, term: u64, since_ms: u64, checked_ms: u64) {
         tracing::debug!(%error, "could not check the cluster");
         if Duration::from_millis(checked_ms.saturating_sub(since_ms)) < FAILURE_PATIENCE {
             return;
         }
         let problems = vec![problems::unchecked_cluster(&error.to_string(), since_ms)];
-        let report = LeaderReport { checked_ms, problems, checks: Vec::new(), partial: true };
-        *self.report.lock() = Some((Instant::now(), report));
+        let report = LeaderReport { checked_ms, problems, checks: Vec::new(), partial: true, term };
+        self.reports.lock().write(report, Instant::now());
     }
 
     fn is_recent(&self, survey: &Survey) -> bool {
@@ -131,18 +132,25 @@ impl Monitor {
         if is_watched {
             *self.watch.asked.lock() = Some(Instant::now());
         }
-        self.watch.recent_report().filter(|_| self.leads()).unwrap_or_default()
+        self.watch.recent_report().unwrap_or_default()
     }
 
-    fn leads(&self) -> bool {
-        self.replica.leadership().borrow().is_self
+    fn term_as_leader(&self) -> Option<u64> {
+        let leadership = *self.replica.leadership().borrow();
+        leadership.is_self.then_some(leadership.term)
+    }
+
+    fn leads_with_quorum(&self, term: u64) -> bool {
+        self.term_as_leader() == Some(term) && !self.readiness.without_quorum()
     }
 
     /// Runs until it is cancelled.
     pub(super) async fn watch_members(&self) {
         let (mut contacts_ms, mut onsets) = (BTreeMap::new(), Onsets::default());
         loop {
-            let (cluster, ()) = tokio::join!(self.admin.cluster(), self.fetch_report());
+            let leader = self.replica.leadership().borrow().leader;
+            let (cluster, ()) =
+                tokio::join!(self.admin.cluster(), self.fetch_reports(Vec::from_iter(leader), REPORT_WAIT));
             // A node that cannot read its disk stops.
             if let Ok(cluster) = cluster {
                 note_contacts(&mut contacts_ms, &cluster);
@@ -185,36 +193,40 @@ impl Monitor {
         Picture { problems, checks, is_leaderless, is_complete, checked_ms }
     }
 
-    /// A leader of an older version has no report.
-    async fn fetch_report(&self) {
-        let leader = self.replica.leadership().borrow().leader.filter(|id| *id != self.replica.node_id());
-        let Some(Ok(mut client)) = leader.map(|id| self.client_of(id)) else { return };
+    async fn fetch_reports(&self, mut nodes: Vec<u64>, wait: Duration) {
+        nodes.retain(|node| *node != self.replica.node_id());
+        let answers = join_all(nodes.into_iter().map(|node| self.report_of(node, wait))).await;
+        self.watch.reports.lock().receive(answers.into_iter().flatten().collect(), Instant::now());
+    }
+
+    async fn report_of(&self, node: u64, wait: Duration) -> Option<LeaderReport> {
+        let mut client = self.client_of(node).ok()?;
         let request = ReadLeaderReportRequest { watched: self.watch.is_watched() };
-        let Ok(Ok(answer)) = timeout(REPORT_WAIT, client.read_leader_report(request)).await else { return };
-        let report = answer.into_inner();
-        let mut latest = self.watch.report.lock();
-        // A new leader passes on the report of the old one at first, which must not become younger by that.
-        if report.checked_ms != 0 && latest.as_ref().is_none_or(|(_, known)| known.checked_ms != report.checked_ms) {
-            self.watch.onsets.lock().adopt(&report.problems, report.partial);
-            *latest = Some((Instant::now(), report));
-        }
+        let answer = timeout(wait, client.read_leader_report(request)).await.ok()?;
+        Some(answer.ok()?.into_inner()).filter(|report| report.checked_ms != 0)
     }
 
     /// Runs until it is cancelled.
     pub(super) async fn watch_as_leader(&self) {
-        let (mut survey, mut failing_since) = (None, None);
         loop {
-            if !self.leads() {
-                (survey, failing_since) = (None, None);
-                self.watch.roster.lock().answered_ms.clear();
-                sleep(TICK).await;
-                continue;
+            match self.term_as_leader() {
+                Some(term) => self.watch_term(term).await,
+                None => sleep(TICK).await,
             }
+            self.watch.roster.lock().answered_ms.clear();
+        }
+    }
+
+    async fn watch_term(&self, term: u64) {
+        // Another member may already show a problem that this node has not fetched.
+        self.fetch_reports(self.replica.members().iter().map(|member| member.id).collect(), HANDOVER_WAIT).await;
+        let (began, mut survey, mut failing_since) = (Instant::now(), None, None);
+        while self.term_as_leader() == Some(term) {
             survey.take_if(|survey| !self.watch.is_recent(survey));
-            let ended = self.round(&mut survey).await;
+            let ended = self.round(term, began.elapsed() < SETTLING, &mut survey).await;
             match &ended {
-                Err(error) if self.leads() && !self.readiness.without_quorum() => {
-                    self.watch.note_failure(error, *failing_since.get_or_insert_with(now_ms), now_ms());
+                Err(error) if self.leads_with_quorum(term) => {
+                    self.watch.note_failure(error, term, *failing_since.get_or_insert_with(now_ms), now_ms());
                 }
                 _ => failing_since = None,
             }
@@ -224,14 +236,14 @@ impl Monitor {
     }
 
     /// Writes a new report. Returns the number of workers.
-    async fn round(&self, survey: &mut Option<Survey>) -> Result<usize, CallError> {
+    async fn round(&self, term: u64, is_settling: bool, survey: &mut Option<Survey>) -> Result<usize, CallError> {
         let (deadline, checked_ms) = (Instant::now() + ROUND_WAIT, now_ms());
         let call = Call { request: None, principal: String::new(), source: "monitor".to_owned(), deadline };
         let inspecting = timeout(ROUND_WAIT * 2, self.inspect(&call, Listed::Examples, survey));
         let cut_off = |why: &str| Rejection::Internal { detail: why.to_owned() };
         let Inspection { main, nodes, workers, .. } = inspecting.await.map_err(|_| cut_off("it took too long"))??;
         // Checks fail when the term ends, which is no problem of the cluster.
-        if !self.leads() || self.readiness.without_quorum() {
+        if !self.leads_with_quorum(term) {
             return Err(cut_off("this node no longer leads").into());
         }
         let findings: Vec<Finding> = main.iter().chain(&nodes).flat_map(|part| part.findings.clone()).collect();
@@ -243,11 +255,11 @@ impl Monitor {
         };
         let (storage, is_out_of_space) = (&config.object_storage, self.replica.disk_full());
         let scene = Scene { view: &view, workers: &workers, roster: &roster, storage, is_out_of_space };
-        let mut problems = scene.problems(&findings);
-        let partial = findings.iter().any(|one| matches!(one, Finding::Unchecked | Finding::Failed { .. }));
-        self.watch.onsets.lock().date(&mut problems, checked_ms, partial);
+        let problems = scene.problems(&findings);
+        let is_unchecked = |one: &Finding| matches!(one, Finding::Unchecked | Finding::Failed { .. });
+        let partial = is_settling || findings.iter().any(is_unchecked);
         let checks = main.into_iter().map(|part| Check { message: String::new(), ..part.check }).collect();
-        *self.watch.report.lock() = Some((Instant::now(), LeaderReport { checked_ms, problems, checks, partial }));
+        self.watch.reports.lock().write(LeaderReport { checked_ms, problems, checks, partial, term }, Instant::now());
         Ok(workers.len())
     }
 }
@@ -268,9 +280,9 @@ mod tests {
     #[test]
     fn rounds_that_keep_failing_are_a_problem() {
         let (watch, error) = (Watch::default(), Rejection::Internal { detail: "a row is damaged".into() }.into());
-        watch.note_failure(&error, 1000, 5000);
+        watch.note_failure(&error, 1, 1000, 5000);
         assert_eq!(watch.recent_report(), None);
-        watch.note_failure(&error, 1000, 11_000);
+        watch.note_failure(&error, 1, 1000, 11_000);
         let problem = watch.recent_report().unwrap().problems.remove(0);
         assert_eq!((problem.kind.as_str(), problem.since_ms), ("check_failed", 1000));
         assert!(problem.cause.contains("row is damaged"), "{problem:?}");

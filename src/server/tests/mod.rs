@@ -17,6 +17,7 @@ mod locks;
 mod management;
 mod migration;
 mod names;
+mod problems;
 mod proxies;
 mod quota;
 mod replication;

@@ -1,0 +1,51 @@
+//! The times of problems when the leader changes.
+
+use roost_core::pb::monitor::monitor_client::MonitorClient;
+use roost_core::pb::monitor::{LeaderReport, ReadLeaderReportRequest};
+
+use super::*;
+
+/// Waits for a report of this term that shows, or lacks, the denial. Returns the denial's time.
+async fn denied_since(node: &Running, term: u64, is_denied: bool) -> Option<u64> {
+    let mut monitor = MonitorClient::new(dial(&node.internal).await);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let answer = monitor.read_leader_report(ReadLeaderReportRequest { watched: true }).await;
+        let report: LeaderReport = answer.unwrap().into_inner();
+        let denial = report.problems.iter().find(|problem| problem.kind == "requests_denied");
+        if report.term == term && denial.is_some() == is_denied {
+            return denial.map(|problem| problem.since_ms);
+        }
+        assert!(Instant::now() < deadline, "{report:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn deny(nodes: &[Running]) {
+    reconfigure(nodes, |config| {
+        config.quota.enabled = Some(true);
+        config.quota.force_deny_ddl = true;
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_problem_keeps_its_time_under_a_leader_that_had_not_heard_of_it() {
+    let nodes = cluster().await;
+    // A node that knows no leader fetches no report.
+    nodes[1].replica.follow(1, None);
+    deny(&nodes);
+    let before = denied_since(&nodes[0], 1, true).await;
+    elect(&nodes, 2, 2);
+    assert_eq!(denied_since(&nodes[1], 2, true).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_problem_keeps_its_time_if_a_new_leader_misses_it_at_first() {
+    let nodes = cluster().await;
+    deny(&nodes[..1]);
+    let before = denied_since(&nodes[0], 1, true).await;
+    elect(&nodes, 2, 2);
+    denied_since(&nodes[1], 2, false).await;
+    deny(&nodes);
+    assert_eq!(denied_since(&nodes[1], 2, true).await, before);
+}
