@@ -285,7 +285,7 @@ pub struct Roost;
 impl Machine for Roost {
     type Event = Event;
 
-    const APPLY_VERSION: u32 = 10;
+    const APPLY_VERSION: u32 = 11;
     const BATCHES_SINCE: u32 = 3;
 
     fn apply(
