@@ -22,7 +22,7 @@ pub fn check(found: &[(&str, Vec<u8>)], golden: &[(&str, &str)]) {
     assert!(same, "stored bytes changed; now:\n{lines}");
 }
 
-fn commands() -> Vec<(&'static str, Command)> {
+pub fn commands() -> Vec<(&'static str, Command)> {
     let database = CreateDatabase {
         name: "a".into(),
         properties: vec![("k".into(), "v".into())],

@@ -25,6 +25,7 @@ mod numbers;
 mod operator;
 mod partition;
 mod pchannel;
+mod released_logs;
 mod row_layout;
 mod segment;
 mod serving;

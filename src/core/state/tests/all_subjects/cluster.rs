@@ -17,17 +17,19 @@ use crate::state::tests::keyspace::support::{delete_command, delete_op, put_comm
 use crate::state::tests::worker::{ROOT, found, milvus_session, registration, session_key};
 use crate::state::*;
 
-/// Gives all pchannels to a streaming node.
-pub fn set_up(world: &mut World) {
-    world.run(found(ROOT));
-    let (node, _, _) = world.register(registration("first", WorkerRole::StreamingNode));
+/// Gives all pchannels to a streaming node. `run` returns `None` if its apply version has no workers.
+pub fn set_up(mut run: impl FnMut(Command) -> Option<Reply>) {
+    run(found(ROOT));
+    let register = WorkerCommand::Register(registration("first", WorkerRole::StreamingNode));
+    let Some(registered) = run(Command::Worker(register)) else { return };
+    let Reply::Worker(WorkerReply::Registered { server_id: node, .. }) = registered else { panic!("{registered:?}") };
     let names: Vec<String> = (0..3).map(pchannel_name).collect();
     let orders = names.iter().map(|name| AssignOrder { name: name.clone(), term: 1, node }).collect();
     let taken = names.iter().map(|name| (name.clone(), 2)).collect();
     for command in
         [PChannelCommand::Add { names }, PChannelCommand::Assign { orders }, PChannelCommand::AssignDone { taken }]
     {
-        world.run(Command::PChannel(command));
+        run(Command::PChannel(command));
     }
 }
 

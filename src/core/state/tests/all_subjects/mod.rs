@@ -6,6 +6,7 @@ mod cluster;
 mod collection_snapshots;
 mod data;
 mod dice;
+mod recording;
 mod resources_and_commits;
 mod schemas;
 
@@ -47,7 +48,7 @@ const SUBJECTS: [((Subject, u32), u32); 19] = [
 fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
     SCALED_TO.set(Some(2 + u8::from(seed % 2 == 1)));
     let (mut world, mut random) = (World { apply_version, ..World::default() }, dice::seeded(seed));
-    cluster::set_up(&mut world);
+    cluster::set_up(|command| Some(world.run(command)));
     let (mut effective, mut facts) = (BTreeSet::new(), world.facts());
     let ((mut subject, mut turn), mut now_ms, mut request) = (SUBJECTS[0].0, START_MS, request(0));
     // The others are new in version 10.

@@ -54,7 +54,7 @@ fn imports(dice: &mut Dice<'_>) -> Option<Command> {
 fn run(seed: u64) -> BTreeSet<&'static str> {
     SCALED_TO.set(Some(3));
     let (mut world, mut random) = (World::default(), dice::seeded(seed));
-    cluster::set_up(&mut world);
+    cluster::set_up(|command| Some(world.run(command)));
     let old = worker::all(&world.tables).unwrap()[0].id;
     world.run(Command::Worker(WorkerCommand::Leave { id: old }));
     register_node_of_3(&mut world);

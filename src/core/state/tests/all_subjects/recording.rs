@@ -1,0 +1,113 @@
+//! Records the logs of `released_logs`. Run it with the released logic, before the next apply version gets its first
+//! change.
+
+use std::collections::BTreeSet;
+
+use super::dice::{self, Dice};
+use super::{SUBJECTS, Subject, cluster};
+use crate::state::testing::*;
+use crate::state::tests::golden;
+use crate::state::tests::released_logs::{EntryEffect, RecordedEntry, file_of, state_hash};
+use crate::state::*;
+
+/// How many damaged copies of each command are tried.
+const DAMAGED_COPIES: usize = 30;
+
+struct LogRecorder {
+    world: World,
+    log: Vec<RecordedEntry>,
+    now_ms: u64,
+    request: RequestId,
+    /// The wordings that the log has, without their names and numbers.
+    wordings: BTreeSet<String>,
+}
+
+impl LogRecorder {
+    /// Returns `None` if the version does not know the command.
+    fn effect(&self, command: Command) -> Option<EntryEffect> {
+        let is_known = command.min_apply_version() <= self.world.apply_version;
+        let entry = Entry { source: String::new(), ..entry(self.now_ms, Some(self.request), command) };
+        is_known.then(|| EntryEffect::of(&self.world, entry.encode().unwrap()))
+    }
+
+    fn keep(&mut self, effect: EntryEffect) {
+        self.log.push(effect.commit(&mut self.world));
+        self.request.sequence += 1;
+    }
+
+    fn run(&mut self, command: Command) -> Option<Reply> {
+        let effect = self.effect(command)?;
+        let reply = effect.reply.clone();
+        self.keep(effect);
+        Some(reply)
+    }
+
+    /// Keeps the command only if it is rejected with words that the log lacks.
+    fn try_for_wording(&mut self, command: Command) {
+        let Some(effect) = self.effect(command).filter(|effect| !effect.meets_broken_invariant) else { return };
+        let Reply::Rejected(rejection) = &effect.reply else { return };
+        let reason = rejection.reason();
+        let is_word = |word: &&str| word.len() > 2 && word.bytes().all(|letter| letter.is_ascii_lowercase());
+        let words: String = reason.split([' ', ':', '[']).filter(is_word).collect();
+        if self.wordings.insert(format!("{words} {}", reason.is_ascii())) {
+            self.keep(effect);
+        }
+    }
+}
+
+/// Changes one number or one text of a command. Returns `None` if no command results.
+fn damaged(dice: &mut Dice<'_>, command: &Command) -> Option<Command> {
+    let mut bytes = codec::encode(command).unwrap();
+    let place = dice.below(u32::try_from(bytes.len()).unwrap()) as usize;
+    if dice.one_in(2) {
+        bytes[place] = dice.pick(&[0, 1, 2, 3, 7, 100, 250])?;
+    } else {
+        // The quoting of these letters follows the compiler's tables of Unicode.
+        let text = dice.name(&["", " a", "a b", "$", "é\u{301}\u{200b}\"\n語", &"N".repeat(300)]);
+        let end = bytes.len().min(place + 1 + usize::from(bytes[place]));
+        bytes.splice(place..end, codec::encode(&text).unwrap().into_iter().skip(1));
+    }
+    codec::decode(&bytes).ok()
+}
+
+/// The commands that only have examples.
+fn example(dice: &mut Dice<'_>) -> Option<Command> {
+    Some(dice.pick(&golden::commands())?.1)
+}
+
+fn record(apply_version: u32, steps: u64) -> LogRecorder {
+    let world = World { apply_version, ..World::default() };
+    let mut recorder =
+        LogRecorder { world, log: Vec::new(), now_ms: START_MS, request: request(0), wordings: BTreeSet::new() };
+    cluster::set_up(|command| recorder.run(command));
+    let mut random = dice::seeded(apply_version.into());
+    let subjects = [&SUBJECTS[..], &[((example as Subject, 5), 2)]].concat();
+    let (mut subject, mut turn) = SUBJECTS[0].0;
+    for step in 0..steps {
+        let mut dice = Dice::new(&mut random, &recorder.world, TS + (step << LOGICAL_BITS));
+        if dice.one_in(turn) {
+            (subject, turn) = dice.weighted(&subjects);
+        }
+        let Some(command) = subject(&mut dice) else { continue };
+        let copies: Vec<Command> = (0..DAMAGED_COPIES).filter_map(|_| damaged(&mut dice, &command)).collect();
+        let last = RequestId { sequence: recorder.request.sequence.saturating_sub(1), ..recorder.request };
+        recorder.now_ms += if dice.one_in(100) { 25 * 3_600_000 } else { 1000 };
+        recorder.request = dice.request_after(last);
+        copies.into_iter().for_each(|copy| recorder.try_for_wording(copy));
+        recorder.run(command);
+    }
+    recorder
+}
+
+#[test]
+#[ignore = "writes the log of the apply version in ROOST_RECORD_VERSION"]
+fn record_a_released_log() {
+    let Ok(version) = std::env::var("ROOST_RECORD_VERSION") else { return };
+    let version: u32 = version.parse().unwrap();
+    assert!(!file_of(version).exists(), "a released log never changes");
+    // No release ended at an earlier version, but a cluster can be held there.
+    let recorder = record(version, if version < 8 { 400 } else { 4000 });
+    std::fs::write(file_of(version), codec::encode(&recorder.log).unwrap()).unwrap();
+    println!("{} entries, {} wordings", recorder.log.len(), recorder.wordings.len());
+    println!("add to RELEASED: ({version}, \"{}\"),", state_hash(&recorder.world));
+}

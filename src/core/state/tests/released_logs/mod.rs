@@ -1,0 +1,111 @@
+//! Logs of random commands, rejected ones included, as each released apply version executed them. The entries are kept
+//! as bytes, so that no later change of the tests' commands or of the random numbers changes them.
+
+use std::path::{Path, PathBuf};
+
+use roost_raft::apply::StateHash;
+use roost_raft::kv::{Rows, Txn};
+use roost_raft::machine::{ApplyContext, Machine};
+use serde::{Deserialize, Serialize};
+
+use crate::state::testing::World;
+use crate::state::{Entry, Reply, Roost, codec};
+
+/// The state hash at the end of each version's log. A line never changes.
+const RELEASED: [(u32, &str); 10] = [
+    (1, "76192fbc463c543cc3dc7fea966c47672085ddde53a5154da1f5bf27fc71c6f1"),
+    (2, "5935f06f2be4d8cd7bae20d131aa4edcbe3bbb00d88e3c4266a3cefe0afcb9e3"),
+    (3, "94b43c47b28ab0e1173def91bcde59453d93d87c9a4db4f9eec393d0958655c8"),
+    (4, "f2f81cea252cd8736e31354cdf2370600b017566470ba23af246092bf6cce06b"),
+    (5, "36d872d97ec9cc3aae3f7eea3528f7a165b98dc5d0bdb3ee3a8f9013f1bedb1b"),
+    (6, "fb101f0ec9e61b889c130cd7e6fe586004a79945702daebe2d9f82b11f8946af"),
+    (7, "4628f7b9aa417c55eb688afea0d8f75a09abb019210254c471fec6588ee6f5a3"),
+    (8, "8c28391aea5e30f9cae46e05fe2b34b8df468bb490eefaf3dd67f7c40cb478c9"),
+    (9, "b59be1e9a86ad067bcf80e1f582018dffd71541a4e10886638cbc1267d8119f7"),
+    (10, "9f89896d94357ee5d46e7ad52a893c7396727068c202c6ebb397a87aa2d90014"),
+];
+
+#[derive(Serialize, Deserialize)]
+pub struct RecordedEntry {
+    entry: Vec<u8>,
+    /// Names the first entry that differs, even if its rows are deleted before the log ends.
+    digest: [u8; 4],
+}
+
+/// What an entry does to a world.
+pub struct EntryEffect {
+    pub reply: Reply,
+    pub meets_broken_invariant: bool,
+    recorded: RecordedEntry,
+    rows: Rows,
+}
+
+impl EntryEffect {
+    /// Executes the entry, and leaves the world as it is.
+    pub fn of(world: &World, entry: Vec<u8>) -> Self {
+        let context = ApplyContext { index: world.index + 1, term: 1, leader: 1, apply_version: world.apply_version };
+        let mut txn = Txn::new(&world.tables);
+        let reply = Roost.apply(&context, &entry, &mut txn, &mut Vec::new()).unwrap();
+        let meets_broken_invariant = txn.is_doubted();
+        // These bytes decide how many commands of a shared entry are executed.
+        let counted = txn.bytes() + reply.len();
+        let rows = txn.into_rows();
+        let recorded = RecordedEntry { entry, digest: digest(counted, rows.clone()) };
+        EntryEffect { reply: Reply::decode(&reply).unwrap(), meets_broken_invariant, recorded, rows }
+    }
+
+    pub fn commit(self, world: &mut World) -> RecordedEntry {
+        world.index += 1;
+        world.tables.commit(self.rows);
+        self.recorded
+    }
+}
+
+fn digest(counted: usize, rows: Rows) -> [u8; 4] {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&codec::encode(&counted).unwrap());
+    for (space, key, value) in rows.into_ops() {
+        hasher.update(&codec::encode(&(space.0, key, value)).unwrap());
+    }
+    *hasher.finalize().as_bytes().first_chunk().unwrap()
+}
+
+pub fn state_hash(world: &World) -> StateHash {
+    let mut hash = StateHash::default();
+    world.every_row().iter().for_each(|(space, key, value)| hash.add(*space, key, value));
+    hash
+}
+
+pub fn file_of(apply_version: u32) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("state/tests/released_logs/{apply_version}.log"))
+}
+
+fn replayed(apply_version: u32) -> World {
+    let log: Vec<RecordedEntry> = codec::decode(&std::fs::read(file_of(apply_version)).unwrap()).unwrap();
+    let mut world = World { apply_version, ..World::default() };
+    for RecordedEntry { entry, digest } in log {
+        let effect = EntryEffect::of(&world, entry);
+        assert!(
+            effect.recorded.digest == digest,
+            "version {apply_version} is released, but its entry {} has another result now:\n{}\n{:?}",
+            world.index + 1,
+            Entry::decode(&effect.recorded.entry).unwrap(),
+            effect.reply,
+        );
+        effect.commit(&mut world);
+    }
+    world
+}
+
+#[test]
+fn each_released_log_leads_to_its_hash() {
+    for (apply_version, hash) in RELEASED {
+        assert_eq!(state_hash(&replayed(apply_version)).to_string(), hash, "version {apply_version}");
+    }
+}
+
+#[test]
+fn every_version_before_the_newest_has_a_log() {
+    let recorded = RELEASED.map(|(apply_version, _)| apply_version);
+    assert!((1..Roost::APPLY_VERSION).all(|version| recorded.contains(&version)), "see all_subjects/recording.rs");
+}
