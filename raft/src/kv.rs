@@ -27,7 +27,7 @@ impl Space {
     pub const KEYS: Space = Space(4);
     /// Replicated, not hashed: the key space's history in the order of its revisions.
     pub const REVISIONS: Space = Space(5);
-    /// Replicated, not hashed: the key space's history in the order of its keys.
+    /// Replicated, not hashed: the key space's history in the order of its keys, and texts that may differ by node.
     pub const VERSIONS: Space = Space(6);
 
     /// Every space, in the order of its number.
@@ -179,6 +179,13 @@ impl<'a> Txn<'a> {
 
     pub fn put(&mut self, space: Space, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
         self.set(space, key.into(), Some(value.into()));
+    }
+
+    /// Puts a value that may differ between nodes, into a space outside the state hash. [`Txn::bytes`] leaves it out.
+    pub fn put_uncounted(&mut self, space: Space, key: Vec<u8>, value: Vec<u8>) {
+        let length = value.len();
+        self.set(space, key, Some(value));
+        self.bytes -= length;
     }
 
     pub fn delete(&mut self, space: Space, key: impl Into<Vec<u8>>) {

@@ -40,6 +40,12 @@ pub trait Machine: Send + Sync + 'static {
         events: &mut Vec<Self::Event>,
     ) -> io::Result<Vec<u8>>;
 
+    /// Returns what a reply adds to the size of a shared entry, which decides how many of its commands are executed.
+    /// It must be the same on every node, also if their replies differ.
+    fn counted_bytes(&self, _apply_version: u32, reply: &[u8]) -> usize {
+        reply.len()
+    }
+
     /// Returns whether executing the command may take much longer than receiving it. Must not execute it.
     fn is_long(&self, _command: &[u8]) -> bool {
         false

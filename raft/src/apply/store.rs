@@ -276,7 +276,7 @@ fn execute<M: Machine>(
                 }
                 let reply = shared.machine.apply(&context, &command, txn, events).map_err(unreadable)?;
                 txn.release_savepoints();
-                reply_bytes += reply.len();
+                reply_bytes += shared.machine.counted_bytes(context.apply_version, &reply);
                 replies.push(reply);
             }
             Ok(Outcome::Replies(replies))

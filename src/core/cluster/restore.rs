@@ -27,8 +27,8 @@ use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
 use crate::state::id::RESTORE_MARGIN;
-use crate::state::tables::{CLOCK, ID_COUNTER, REPLIES, REPLY_PAGES, RETIRED, SESSIONS};
-use crate::state::{View, backup, garbage, journal, keyspace, pchannel, quarantine, worker};
+use crate::state::tables::{CLOCK, ID_COUNTER, RETIRED, SESSIONS};
+use crate::state::{View, backup, clear_replies, garbage, journal, keyspace, pchannel, quarantine, worker};
 
 /// Number of revisions of the key space to skip, for the same reason.
 const REVISION_MARGIN: i64 = 1_000_000_000;
@@ -78,8 +78,7 @@ fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
 /// Deletes the sessions and their replies, and resets the clock's record of their clean-up.
 fn end_sessions(txn: &mut Txn<'_>) -> io::Result<()> {
     SESSIONS.clear(txn)?;
-    REPLIES.clear(txn)?;
-    REPLY_PAGES.clear(txn)?;
+    clear_replies(txn)?;
     RETIRED.clear(txn)?;
     // Without this row, no entry was ever applied, and the first entry has yet to initialize the cluster.
     if let Some(clock) = CLOCK.get(txn, &())? {
@@ -93,6 +92,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::state::tables::{REPLIES, REPLY_PAGES};
     use prost::Message;
     use roost_raft::Host;
     use roost_raft::apply::StateHash;
@@ -105,6 +105,7 @@ mod tests {
     use crate::pb::etcd::api::{PutRequest, RangeRequest};
     use crate::pb::store::WorkerRole;
     use crate::state::keyspace::{KeyspaceCommand, KeyspaceError, QueryError};
+    use crate::state::testing::{World, create_database};
     use crate::state::worker::RegisterWorker;
     use crate::state::{AllocId, Command, Entry, Reply, RequestId, Roost, WorkerCommand, WorkerReply};
 
@@ -133,7 +134,10 @@ mod tests {
         for (index, (boot, sequence)) in [(9000, 0), (9000, 1), (9001, 0)].into_iter().enumerate() {
             apply(&mut tables, 1 + index as u64, boot, sequence);
         }
-        tables
+        let mut world = World { tables, ..World::default() };
+        let request = RequestId { node: 2, ..RequestId::default() };
+        world.run_at(5000, Some(request), create_database("rejected!"));
+        world.tables
     }
 
     fn apply(tables: &mut MemTables, index: u64, boot: u64, sequence: u64) -> Reply {
@@ -168,6 +172,7 @@ mod tests {
         assert!(SESSIONS.page(&tables, &(), None, 9).unwrap().is_empty());
         assert!(REPLIES.page(&tables, &(), None, 9).unwrap().is_empty());
         assert!(REPLY_PAGES.page(&tables, &(), None, 9).unwrap().is_empty());
+        assert_eq!(tables.len(Space::VERSIONS), 0, "no wording is left");
         assert!(RETIRED.page(&tables, &(), None, 9).unwrap().is_empty());
         assert_eq!(CLOCK.get(&tables, &()).unwrap(), Some(Clock { now_ms: 5000, ..Clock::default() }));
         let reply = apply(&mut tables, 100, 8000, 0);

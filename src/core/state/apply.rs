@@ -7,7 +7,7 @@ use roost_raft::machine::ApplyContext;
 
 use super::command::Command;
 use super::context::CommandContext;
-use super::dedup::{self, Admission, Open};
+use super::dedup::{self, Admission, KeptReply, Open};
 use super::entry::Entry;
 use super::event::Event;
 use super::invariant::{self, Guard};
@@ -28,7 +28,7 @@ pub(super) fn entry(
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
 ) -> io::Result<Vec<u8>> {
-    let guard = &mut Guard { txn, events, index: context.index };
+    let guard = &mut Guard { txn, events, index: context.index, apply_version: context.apply_version };
     let admit = |guard: &mut Guard<'_, '_>| entry.request.map(|request| dedup::admit(guard.txn, request)).transpose();
     let open = match guard.run(DEDUPLICATION, admit)? {
         Ok(None) => None,
@@ -87,10 +87,10 @@ fn answer(
         })?;
     }
     if let Some(open) = open {
-        match reply.for_copies(&bytes) {
-            None => open.close(guard.txn, &mut clock, context.apply_version, &bytes)?,
-            Some(shorter) => open.close(guard.txn, &mut clock, context.apply_version, &encoded(&shorter)?)?,
-        }
+        let shorter = reply.for_copies(&bytes).as_ref().map(encoded).transpose()?;
+        let code = if let Reply::Rejected(rejection) = &reply { Some(rejection.code()) } else { None };
+        let kept = KeptReply { encoded: shorter.as_ref().unwrap_or(&bytes), code };
+        open.close(guard.txn, &mut clock, context.apply_version, &kept)?;
     }
     Ok((bytes, clock))
 }

@@ -2,7 +2,7 @@
 //! the stored reply or is rejected as expired, however late it is. It is never executed again.
 //!
 //! Most replies are short, and those of neighbouring sequences share a row. Separate rows would be a third of the rows
-//! that a small command writes.
+//! that a small command writes. A rejection has its own row, which holds only its code (wording.rs).
 //!
 //! A node's row is never deleted, because only this row shows which requests are too old. Node ids are few and never
 //! reused. Replies are deleted once the node has acknowledged them, has restarted, or has been idle for an hour.
@@ -15,8 +15,8 @@ use roost_raft::mutation;
 use super::entry::RequestId;
 use super::limits::{FORGET_BATCH, FORGET_STEP, MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REQUEST_WINDOW, scaled};
 use super::reply::Reply;
-use super::reply_gc;
 use super::tables::{REPLIES, REPLY_PAGES, SESSIONS};
+use super::{reply_gc, wording};
 use crate::pb::store;
 
 /// The first apply version in which short replies share rows.
@@ -39,6 +39,13 @@ pub(super) struct Open {
     row: store::Session,
     /// The session of the node's previous boot.
     left: Option<store::Session>,
+}
+
+/// A reply as it is kept for copies of its request.
+pub(super) struct KeptReply<'r> {
+    pub encoded: &'r [u8],
+    /// The code, if the reply is a rejection.
+    pub code: Option<i32>,
 }
 
 /// Decides whether to execute a request. Writes nothing.
@@ -83,19 +90,34 @@ pub(super) fn stored(
     let place = sequence % REPLIES_PER_PAGE;
     match page.replies.into_iter().find(|paged| u64::from(paged.place) == place) {
         Some(paged) => Ok(Some(paged.reply)),
-        None => Ok(REPLIES.get(read, &(node, boot, sequence))?.map(|stored| stored.reply)),
+        None => unpaged(read, &(node, boot, sequence)),
     }
+}
+
+fn unpaged(read: &dyn Read, key: &(u64, u64, u64)) -> io::Result<Option<Vec<u8>>> {
+    let Some(row) = REPLIES.get(read, key)? else { return Ok(None) };
+    if row.code == 0 {
+        return Ok(Some(row.reply));
+    }
+    let key = REPLIES.key(key);
+    wording::get(read, &key)?.ok_or_else(|| REPLIES.corrupt(&key, "its wording is missing")).map(Some)
 }
 
 fn store(
     txn: &mut Txn<'_>,
     RequestId { node, boot, sequence, .. }: RequestId,
     apply_version: u32,
-    reply: &[u8],
+    kept: &KeptReply<'_>,
 ) -> io::Result<()> {
-    let reply = reply.to_vec();
+    let key = (node, boot, sequence);
+    let reply = kept.encoded.to_vec();
+    if let Some(code) = kept.code.filter(|_| apply_version >= wording::SINCE) {
+        REPLIES.put(txn, &key, &store::StoredReply { reply: Vec::new(), code });
+        wording::put(txn, &REPLIES.key(&key), reply);
+        return Ok(());
+    }
     if apply_version < PAGES_SINCE || reply.len() > MAX_PAGED_REPLY_BYTES {
-        REPLIES.put(txn, &(node, boot, sequence), &store::StoredReply { reply });
+        REPLIES.put(txn, &key, &store::StoredReply { reply, code: 0 });
         return Ok(());
     }
     // The remainder is below the page's length.
@@ -111,7 +133,7 @@ impl Open {
         txn: &mut Txn<'_>,
         clock: &mut store::Clock,
         apply_version: u32,
-        reply: &[u8],
+        reply: &KeptReply<'_>,
     ) -> io::Result<()> {
         let RequestId { node, boot, sequence, .. } = self.request;
         let Open { mut row, left, .. } = self;
@@ -129,6 +151,19 @@ impl Open {
     }
 }
 
+/// Deletes all replies. Only for restores, because the work of an apply must be bounded.
+pub fn clear_replies(txn: &mut Txn<'_>) -> io::Result<()> {
+    let mut keys = Vec::new();
+    REPLIES.for_each(txn, &(), |key, _| keys.push(key))?;
+    keys.iter().try_for_each(|key| delete_unpaged(txn, key))?;
+    REPLY_PAGES.clear(txn)
+}
+
+fn delete_unpaged(txn: &mut Txn<'_>, key: &(u64, u64, u64)) -> io::Result<()> {
+    REPLIES.delete(txn, key);
+    wording::delete(txn, &REPLIES.key(key))
+}
+
 /// Deletes a bounded number of stored replies in `from..to` and returns where to continue. A page is deleted with its
 /// last sequence.
 pub(super) fn delete_replies(txn: &mut Txn<'_>, node: u64, boot: u64, from: u64, to: u64) -> io::Result<u64> {
@@ -136,7 +171,7 @@ pub(super) fn delete_replies(txn: &mut Txn<'_>, node: u64, boot: u64, from: u64,
     let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), scaled(FORGET_STEP))?;
     pages.iter().for_each(|key| REPLY_PAGES.delete(txn, key));
     let doomed = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), scaled(FORGET_STEP))?;
-    doomed.iter().for_each(|key| REPLIES.delete(txn, key));
+    doomed.iter().try_for_each(|key| delete_unpaged(txn, key))?;
     let next_page = match pages.last() {
         Some(&(_, _, last)) if pages.len() == scaled(FORGET_STEP) => {
             last.saturating_add(1).saturating_mul(REPLIES_PER_PAGE)

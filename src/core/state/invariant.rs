@@ -3,8 +3,8 @@
 //!
 //! The transaction knows whether the storage has failed. Only that stops a node, whatever error a command returns.
 //!
-//! Alarms and rejections are part of the state hash. They contain no text of a library or of a panic, because that may
-//! differ between binaries. Such texts are only logged.
+//! Before apply version 11 the texts of alarms and rejections are part of the state hash. So they contain no text of a
+//! library or of a panic, which may differ between binaries. Such texts are only logged.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,6 +17,7 @@ use super::context::{CommandContext, Outcome};
 use super::event::Event;
 use super::reply::Reply;
 use super::tables::BROKEN_INVARIANTS;
+use super::wording;
 use crate::error::Rejection;
 use crate::pb::store;
 
@@ -55,6 +56,7 @@ pub(super) struct Guard<'s, 't> {
     pub txn: &'s mut Txn<'t>,
     pub events: &'s mut Vec<Event>,
     pub index: u64,
+    pub apply_version: u32,
 }
 
 impl<'t> Guard<'_, 't> {
@@ -92,16 +94,21 @@ impl<'t> Guard<'_, 't> {
         // A row that does not decode is replaced.
         let known = BROKEN_INVARIANTS.get(self.txn, &name).ok().flatten();
         self.txn.check_storage()?;
-        let mut row = known.unwrap_or_else(|| store::BrokenInvariant {
-            first_index: self.index,
-            invariant: invariant.to_owned(),
-            ..Default::default()
-        });
+        let mut row = known.unwrap_or_else(|| self.first_alarm(&name, invariant));
         row.last_index = self.index;
         row.count = row.count.saturating_add(1);
         BROKEN_INVARIANTS.put(self.txn, &name, &row);
         self.txn.doubt();
         Ok(row.count)
+    }
+
+    fn first_alarm(&mut self, name: &String, invariant: &str) -> store::BrokenInvariant {
+        let row = store::BrokenInvariant { first_index: self.index, ..Default::default() };
+        if self.apply_version < wording::SINCE {
+            return store::BrokenInvariant { invariant: invariant.to_owned(), ..row };
+        }
+        wording::put(self.txn, &BROKEN_INVARIANTS.key(name), invariant);
+        row
     }
 }
 
@@ -116,7 +123,11 @@ pub fn has_rejected(reply: &Reply) -> bool {
 
 /// Returns the raised alarms with the names of their commands.
 pub fn alarms(read: &dyn Read) -> io::Result<Vec<(String, store::BrokenInvariant)>> {
-    BROKEN_INVARIANTS.page(read, &(), None, usize::MAX)
+    let mut alarms = BROKEN_INVARIANTS.page(read, &(), None, usize::MAX)?;
+    for (name, alarm) in &mut alarms {
+        wording::fill_in(read, &BROKEN_INVARIANTS.key(name), &mut alarm.invariant)?;
+    }
+    Ok(alarms)
 }
 
 /// Clears the alarm of a command. It is raised again when such a command next meets a broken invariant.
@@ -128,6 +139,7 @@ pub struct Disarm {
 impl Disarm {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         BROKEN_INVARIANTS.delete(ctx.txn, &self.command);
+        wording::delete(ctx.txn, &BROKEN_INVARIANTS.key(&self.command))?;
         Ok(Reply::Disarmed)
     }
 }

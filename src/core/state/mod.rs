@@ -7,8 +7,9 @@
 //! A command that meets a broken invariant is rejected and raises an alarm (invariant.rs). [`check`] states which
 //! rows must agree.
 //!
-//! Stored replies are part of the state hash. A change of a command's result, even of the text of a rejection,
-//! therefore needs a new apply version. The `*_SINCE` constants keep the old results for old entries.
+//! Stored replies are part of the state hash. A change of a command's result, or of the code of a rejection, therefore
+//! needs a new apply version. The `*_SINCE` constants keep the old results for old entries. Before version 11 that
+//! holds for the wording of a rejection too (wording.rs).
 //!
 //! # Tables
 //! All tables are in `Space::STATE`. A key is the tag followed by its parts. Integers are fixed-width and big-endian;
@@ -152,6 +153,7 @@
 //! | `KEYS`      | the user's                             | `KeyRow`                                             |
 //! | `REVISIONS` | main, sub revision i64 big-endian      | `mvccpb.KeyValue`; only the key for a deletion       |
 //! | `VERSIONS`  | escaped key, main, sub revision        | empty; one byte for a deletion                       |
+//! | `VERSIONS`  | two zeros, the key of a table's row    | the wording of that row's rejection                  |
 //!
 //! Counts (totals, database use, channel use, `Collection.partitions` and `.aliases`, `Clock.retired`) change in the
 //! same transaction as the rows they count. A missing count row means zero. The very first apply writes the default
@@ -220,6 +222,7 @@ mod totals;
 mod tso;
 pub mod vector;
 mod view;
+mod wording;
 pub mod worker;
 
 use std::io;
@@ -244,6 +247,7 @@ pub use command::{
     CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,
 };
 pub use database::max_collections;
+pub(crate) use dedup::clear_replies;
 pub use entry::{Entry, RequestId};
 pub use event::Event;
 pub use file_resource::FileResourceCommand;
@@ -299,6 +303,10 @@ impl Machine for Roost {
         let unknown =
             |error| io::Error::new(io::ErrorKind::InvalidData, format!("log entry {}: {error}", context.index));
         apply::entry(context, &Entry::decode(command).map_err(unknown)?, txn, events)
+    }
+
+    fn counted_bytes(&self, apply_version: u32, reply: &[u8]) -> usize {
+        if apply_version >= wording::SINCE && Reply::is_rejection(reply) { wording::COUNTED_BYTES } else { reply.len() }
     }
 
     fn is_long(&self, command: &[u8]) -> bool {

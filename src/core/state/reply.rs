@@ -122,6 +122,11 @@ impl Reply {
         codec::decode(bytes)
     }
 
+    /// Whether an encoded reply is a rejection, which is the first variant.
+    pub(super) fn is_rejection(encoded: &[u8]) -> bool {
+        encoded.starts_with(&[codec::VERSION, 0])
+    }
+
     /// Returns a shorter reply for copies of the request if `encoded` is too long to be kept.
     pub(super) fn for_copies(&self, encoded: &[u8]) -> Option<Reply> {
         match self {

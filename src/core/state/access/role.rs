@@ -103,7 +103,7 @@ pub(super) fn changed(ctx: &mut CommandContext<'_, '_>, name: &str) {
     }
 }
 
-/// Quotes the text like Go. Replies are state, so the result must not depend on the compiler's version of Unicode.
+/// Quotes the text like Go. Older apply versions hash it, so it must not follow the compiler's Unicode.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {

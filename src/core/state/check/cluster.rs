@@ -9,6 +9,7 @@ use crate::state::backup::{BACKUP_BOOK, BACKUPS};
 use crate::state::keyspace;
 use crate::state::operator;
 use crate::state::tables::*;
+use crate::state::wording;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     checker.count(&ID_COUNTER);
@@ -30,7 +31,11 @@ pub(super) fn check(checker: &mut Checker<'_>) {
 
 fn replies(checker: &mut Checker<'_>) {
     checker.count(&SESSIONS);
-    checker.each(&REPLIES, |row, (node, _, _), _| row.needs(&SESSIONS, node));
+    checker.each(&REPLIES, |row, key, reply| {
+        let is_worded = wording::get(row.read, &REPLIES.key(key))?.is_some();
+        row.require(is_worded == (reply.code != 0), "it has a code without a wording, or a wording without a code");
+        row.needs(&SESSIONS, &key.0)
+    });
     checker.each(&REPLY_PAGES, |row, (node, _, _), _| row.needs(&SESSIONS, node));
     let retired = checker.each(&RETIRED, |row, (node, _), _| row.needs(&SESSIONS, node));
     checker.only(&CLOCK, |row, clock| {
@@ -80,6 +85,10 @@ fn keys(checker: &mut Checker<'_>) {
         Ok(())
     });
     checker.each_of(Space::VERSIONS, |row, key, _| {
+        if let Some(worded) = wording::row_of(Space::VERSIONS, key) {
+            row.require(row.read.get(Space::STATE, worded)?.is_some(), "it is the wording of a missing row");
+            return Ok(());
+        }
         let revision = key.last_chunk::<16>().map_or(&[][..], |revision| revision);
         // The sweeper deletes the revision of a dead version first.
         let is_sound = row.read.get(Space::REVISIONS, revision)?.is_some() || keyspace::is_superseded(row.read, key)?;

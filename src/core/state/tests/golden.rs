@@ -303,7 +303,7 @@ fn rows() {
         ("tso bound", store::TsoBound { bound_ms: TS_MS }.encode_to_vec()),
         ("totals", store::Totals { databases: 1, collections: 2, general_capacity: 3 }.encode_to_vec()),
         ("session", session.encode_to_vec()),
-        ("reply", store::StoredReply { reply: vec![1, 1] }.encode_to_vec()),
+        ("reply", store::StoredReply { reply: vec![1, 1], code: 0 }.encode_to_vec()),
         ("retired", store::RetiredReplies { next_sequence: 4, end_sequence: 9 }.encode_to_vec()),
         ("reference", store::Reference { id: 100 }.encode_to_vec()),
         ("present", store::Present {}.encode_to_vec()),

@@ -91,7 +91,7 @@ fn a_broken_step_around_the_command_does_not_reject_all_commands() {
 fn an_overflow_or_any_error_is_a_rejection() {
     let tables = MemTables::default();
     let (mut txn, mut events) = (Txn::new(&tables), Vec::new());
-    let mut guard = Guard { txn: &mut txn, events: &mut events, index: 5 };
+    let mut guard = Guard { txn: &mut txn, events: &mut events, index: 5, apply_version: 9 };
     let overflowed = guard.run("a", |guard| {
         assert!(catches_panics());
         guard.txn.put(Space::KEYS, "k", "v");
@@ -123,7 +123,7 @@ fn a_failure_of_the_disk_stops_the_node_even_if_a_command_ignores_it() {
     let entry = entry(START_MS, None, alloc(1)).encode().unwrap();
     let error = Roost.apply(&CONTEXT, &entry, &mut Txn::new(&FailingDisk), &mut Vec::new()).unwrap_err();
     assert_eq!(error.to_string(), "bad sector");
-    let mut guard = Guard { txn: &mut Txn::new(&FailingDisk), events: &mut Vec::new(), index: 5 };
+    let mut guard = Guard { txn: &mut Txn::new(&FailingDisk), events: &mut Vec::new(), index: 5, apply_version: 9 };
     assert!(guard.run("a", |guard| Ok(DATABASES.page(guard.txn, &(), None, 1).is_ok())).is_err());
     assert!(check::run(&FailingDisk, &|| false).is_err());
 }

@@ -32,4 +32,5 @@ mod serving;
 mod session;
 mod settings;
 mod view;
+mod wording;
 mod worker;

@@ -10,7 +10,7 @@ use crate::pb::store::{self, DroppedState};
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::limits::Limits;
 use crate::state::reply::Reply;
-use crate::state::{channel, name};
+use crate::state::{channel, name, wording};
 
 /// Begins to bring a dropped collection back. One with few segments exists at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,7 @@ impl UndropCollection {
         row.new_name.clone_from(&self.name);
         row.returned_ts = self.ts;
         row.failure.clear();
+        wording::delete(ctx.txn, &DROPPED.key(&id))?;
 
         let trial = ctx.txn.mark();
         publish::claim(ctx, &row, &collection, &self.limits)?;

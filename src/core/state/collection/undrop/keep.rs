@@ -20,7 +20,7 @@ pub(in crate::state) fn keep_collection(
         return Ok(());
     }
     if let Some(mut returned) = DROPPED.get(ctx.txn, &collection.id)? {
-        remove(ctx.txn, &mut returned);
+        remove(ctx.txn, &mut returned)?;
     }
     let mut row = store::DroppedCollection {
         id: collection.id,

@@ -13,10 +13,13 @@ mod step;
 mod tests;
 mod view;
 
+use std::io;
+
 use roost_raft::kv::Txn;
 
 use crate::pb::store::{self, DroppedState};
 use crate::state::table::Table;
+use crate::state::wording;
 
 pub use begin::UndropCollection;
 pub(in crate::state) use keep::{
@@ -60,9 +63,10 @@ fn unschedule(txn: &mut Txn<'_>, row: &mut store::DroppedCollection) {
     }
 }
 
-fn remove(txn: &mut Txn<'_>, row: &mut store::DroppedCollection) {
+fn remove(txn: &mut Txn<'_>, row: &mut store::DroppedCollection) -> io::Result<()> {
     unschedule(txn, row);
     DROPPED.delete(txn, &row.id);
+    wording::delete(txn, &DROPPED.key(&row.id))
 }
 
 impl store::DroppedCollection {

@@ -9,13 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use super::keep::rows_of;
 use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, enter, publish, remove, unschedule};
+use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::limits::{ERASED_ROWS, Limits, MAX_INDEXES, scaled};
 use crate::state::reply::Reply;
 use crate::state::table::Table;
 use crate::state::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
-use crate::state::{segment, task};
+use crate::state::{segment, task, wording};
 
 /// The next step of a dropped collection, whatever its state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +63,7 @@ fn forget(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()
     let indexes_left = delete_some(txn, &KEPT_INDEXES, row.id)?;
     if !segments_left && !partitions_left && !indexes_left {
         DEFINITIONS.delete(txn, &row.id);
-        remove(txn, &mut row);
+        remove(txn, &mut row)?;
     }
     Ok(())
 }
@@ -104,12 +105,22 @@ pub(super) fn bring_back(
         // Another command has taken the name or the room since the first step.
         Err(Refusal::Rejected(rejection)) => {
             ctx.txn.rollback(before);
-            row.failure = rejection.to_string();
+            record_failure(ctx, &mut row, &rejection);
             enter(ctx.txn, &mut row, DroppedState::Leaving);
             Ok(())
         }
         Err(other) => Err(other),
     }
+}
+
+/// The row itself holds only the code. [`super::UndropView`] fills the wording in.
+fn record_failure(ctx: &mut CommandContext<'_, '_>, row: &mut store::DroppedCollection, why: &Rejection) {
+    if ctx.apply_version < wording::SINCE {
+        row.failure = why.to_string();
+        return;
+    }
+    row.failure = why.code().to_string();
+    wording::put(ctx.txn, &DROPPED.key(&row.id), why.to_string());
 }
 
 fn revive(
@@ -153,7 +164,7 @@ fn queue_task(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollectio
     }
     match page.len() == scaled(ERASED_ROWS) {
         true => DROPPED.put(ctx.txn, &row.id, &row),
-        false => remove(ctx.txn, &mut row),
+        false => remove(ctx.txn, &mut row)?,
     }
     Ok(())
 }

@@ -303,6 +303,7 @@ fn a_large_collection_returns_in_steps_or_not_at_all() {
     let row = UndropView::new(&shelf.world.tables).get(shelf.old.id).unwrap().unwrap();
     assert_eq!((row.state(), row.segments, row.rows), (DroppedState::Kept, count, 2000 * count));
     assert!(row.failure.contains("choose a new name"), "{row:?}");
+    assert_eq!(super::DROPPED.get(&shelf.world.tables, &row.id).unwrap().unwrap().failure, "1100", "as it is hashed");
     assert_eq!((shelf.collection(), shelf.rows(), shelf.world.count(0xdd)), (None, 0, 0));
 
     shelf.undrop("tomes");

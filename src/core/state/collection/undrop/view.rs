@@ -7,10 +7,10 @@ use roost_raft::kv::Read;
 use super::{AT_ONCE, DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_SEGMENTS};
 use crate::pb::common::IndexState;
 use crate::pb::store;
-use crate::state::clock;
 use crate::state::import::ImportView;
 use crate::state::tables::{COLLECTION_LINES, SUBJECT_BROADCASTS};
 use crate::state::task::TaskView;
+use crate::state::{clock, wording};
 
 /// Queries over what drops remember.
 #[derive(Clone, Copy)]
@@ -24,7 +24,14 @@ impl<'a> UndropView<'a> {
     }
 
     pub fn get(&self, collection_id: i64) -> io::Result<Option<store::DroppedCollection>> {
-        DROPPED.get(self.read, &collection_id)
+        DROPPED.get(self.read, &collection_id)?.map(|row| self.worded(row)).transpose()
+    }
+
+    fn worded(&self, mut row: store::DroppedCollection) -> io::Result<store::DroppedCollection> {
+        if !row.failure.is_empty() {
+            wording::fill_in(self.read, &DROPPED.key(&row.id), &mut row.failure)?;
+        }
+        Ok(row)
     }
 
     pub fn definition(&self, collection_id: i64) -> io::Result<Option<store::Collection>> {
@@ -33,7 +40,7 @@ impl<'a> UndropView<'a> {
 
     /// Returns up to `limit` collections in any state, after the id `after`.
     pub fn page(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::DroppedCollection>> {
-        Ok(DROPPED.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, row)| row).collect())
+        DROPPED.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, row)| self.worded(row)).collect()
     }
 
     /// Returns the collections in any state that were dropped under this name.
@@ -44,7 +51,7 @@ impl<'a> UndropView<'a> {
                 found.push(row);
             }
         })?;
-        Ok(found)
+        found.into_iter().map(|row| self.worded(row)).collect()
     }
 
     /// Returns up to `limit` collections that need the leader's next step.

@@ -9,7 +9,7 @@ use roost_raft::machine::{ApplyContext, Machine};
 use serde::{Deserialize, Serialize};
 
 use crate::state::testing::World;
-use crate::state::{Entry, Reply, Roost, codec};
+use crate::state::{Entry, Reply, Roost, codec, wording};
 
 /// The state hash at the end of each version's log. A line never changes.
 const RELEASED: [(u32, &str); 10] = [
@@ -48,7 +48,7 @@ impl EntryEffect {
         let reply = Roost.apply(&context, &entry, &mut txn, &mut Vec::new()).unwrap();
         let meets_broken_invariant = txn.is_doubted();
         // These bytes decide how many commands of a shared entry are executed.
-        let counted = txn.bytes() + reply.len();
+        let counted = txn.bytes() + Roost.counted_bytes(world.apply_version, &reply);
         let rows = txn.into_rows();
         let recorded = RecordedEntry { entry, digest: digest(counted, rows.clone()) };
         EntryEffect { reply: Reply::decode(&reply).unwrap(), meets_broken_invariant, recorded, rows }
@@ -64,7 +64,7 @@ impl EntryEffect {
 fn digest(counted: usize, rows: Rows) -> [u8; 4] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&codec::encode(&counted).unwrap());
-    for (space, key, value) in rows.into_ops() {
+    for (space, key, value) in rows.into_ops().filter(|(space, key, _)| wording::row_of(*space, key).is_none()) {
         hasher.update(&codec::encode(&(space.0, key, value)).unwrap());
     }
     *hasher.finalize().as_bytes().first_chunk().unwrap()
