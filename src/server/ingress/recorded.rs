@@ -14,7 +14,7 @@ use roost_core::trace::Timeline;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::audit::{Secrets, is_rest_audited, printable};
+use super::audit::{Secrets, is_rest_audited};
 use super::dispatch::{Ingress, Side, grpc_code};
 use super::methods::Method;
 use super::reply_status::{Form, StatusReader};
@@ -107,7 +107,7 @@ impl Recorded {
             let may_quote = self.is_audited && matches!(verdict.outcome, Outcome::Refused | Outcome::Error);
             verdict.reason = match self.secrets.clone() {
                 None if may_quote => HIDDEN.to_owned(),
-                secrets => printable(&secrets.unwrap_or_default().scrub(&verdict.reason), REASON_BYTES_MAX),
+                secrets => secrets.unwrap_or_default().scrub(&verdict.reason, REASON_BYTES_MAX),
             };
         }
         self.record.set_verdict(verdict);

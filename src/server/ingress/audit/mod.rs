@@ -33,10 +33,11 @@ use tonic::{Code, Status};
 use super::methods::Method;
 use arguments::Types;
 use outcome::{Outcome, Pending};
+use secrets::printable;
 
 pub(super) use outcome::observed;
 pub(super) use scope::is_rest_audited;
-pub(super) use secrets::{Secrets, printable};
+pub(super) use secrets::Secrets;
 
 const NAME_BYTES_MAX: usize = 256;
 const REASON_BYTES_MAX: usize = 1024;
@@ -169,7 +170,7 @@ impl Entry {
     }
 
     fn write(&self, outcome: &Outcome) {
-        let reason = printable(&self.secrets.scrub(&outcome.reason), REASON_BYTES_MAX);
+        let reason = self.secrets.scrub(&outcome.reason, REASON_BYTES_MAX);
         let proof = match self.proof {
             Proof::None => "none",
             Proof::Password => "password",

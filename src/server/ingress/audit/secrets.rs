@@ -1,5 +1,7 @@
 //! Makes callers' values fit for the log: without secrets, short, and on one line.
 
+use std::collections::BTreeSet;
+
 use roost_core::config::milvus_keys;
 use serde_json::Value;
 
@@ -9,11 +11,13 @@ const SECRET_WORDS: [&str; 10] =
     ["password", "passwd", "secret", "token", "credential", "hash", "signature", "authorization", "accesskey", "ezk"];
 /// A shorter secret is not looked for in other texts, where it would match ordinary words.
 const REPEATED_BYTES_MIN: usize = 4;
+/// Each secret costs one pass through a text. A text that would cost more is hidden as a whole.
+const SEARCHED_BYTES_MAX: usize = 1 << 20;
 
 /// Removes the secrets of one call, and remembers them: the call's error may repeat one.
 #[derive(Clone, Default)]
 pub struct Secrets {
-    found: Vec<String>,
+    found: BTreeSet<String>,
 }
 
 impl Secrets {
@@ -45,13 +49,36 @@ impl Secrets {
         if let Value::String(text) = std::mem::replace(value, HIDDEN.into())
             && text.len() >= REPEATED_BYTES_MIN
         {
-            self.found.push(text);
+            self.found.insert(text);
         }
     }
 
-    /// Returns `text` without the secrets that were hidden.
-    pub fn scrub(&self, text: &str) -> String {
-        without_logins(&self.found.iter().fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN)))
+    /// Returns the first `bytes` of the text, printable, and without the secrets that were hidden.
+    pub fn scrub(&self, text: &str, bytes: usize) -> String {
+        if self.found.len().saturating_mul(text.len()) > SEARCHED_BYTES_MAX {
+            return HIDDEN.to_owned();
+        }
+        printable(&without_logins(&self.replaced(text)), bytes)
+    }
+
+    /// Searches only the original text. The caller chooses the secrets, so they may be parts of [`HIDDEN`].
+    fn replaced(&self, text: &str) -> String {
+        let mut is_hidden = vec![false; text.len()];
+        for (start, secret) in self.found.iter().flat_map(|secret| text.match_indices(secret.as_str())) {
+            is_hidden.iter_mut().skip(start).take(secret.len()).for_each(|byte| *byte = true);
+        }
+        let mut shown = String::new();
+        let mut was_hidden = false;
+        for (place, letter) in text.char_indices() {
+            let hides = is_hidden.get(place) == Some(&true);
+            match (hides, was_hidden) {
+                (false, _) => shown.push(letter),
+                (true, false) => shown.push_str(HIDDEN),
+                (true, true) => {}
+            }
+            was_hidden = hides;
+        }
+        shown
     }
 }
 
@@ -88,4 +115,40 @@ pub fn printable(text: &str, bytes: usize) -> String {
     let kept = (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default();
     let end = if kept.len() < text.len() { "..." } else { "" };
     kept.chars().map(|one| if is_steering(one) { '?' } else { one }).chain(end.chars()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn knowing(secrets: impl IntoIterator<Item = String>) -> Secrets {
+        Secrets { found: secrets.into_iter().collect() }
+    }
+
+    #[test]
+    fn secrets_that_overlap_are_hidden_together() {
+        let secrets = knowing(["abcd", "abcdef", "efgé"].map(String::from));
+        assert_eq!(secrets.scrub("x abcdefgé, abcd", 100), "x (secret), (secret)");
+    }
+
+    #[test]
+    fn a_text_that_takes_too_long_to_search_is_hidden() {
+        let secrets = knowing((1000..2000).map(|number| number.to_string()));
+        assert_eq!(secrets.scrub(&"a".repeat(2000), 100), HIDDEN);
+    }
+
+    proptest! {
+        #[test]
+        fn a_text_grows_by_a_small_factor_at_most(
+            secrets in prop::collection::vec("\\(sec|ret\\)|secr|[ab]{4}", 0..60),
+            text in "[ab ]{0,200}",
+        ) {
+            let secrets = knowing(secrets);
+            let shown = secrets.scrub(&text, usize::MAX);
+            prop_assert!(shown.len() <= 2 * text.len());
+            prop_assert!(!secrets.found.iter().any(|secret| !HIDDEN.contains(secret) && shown.contains(secret)));
+        }
+    }
 }

@@ -176,6 +176,18 @@ fn options_and_errors_show_no_secret() {
     }
 }
 
+/// Each of these secrets is a part of what replaces the other.
+#[test]
+fn what_replaces_a_secret_is_not_searched_for_secrets() {
+    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/AlterCollection"));
+    let values = std::iter::once("permission").chain(["(sec", "ret)"].into_iter().cycle().take(20));
+    let properties = values.map(|value| KeyValuePair { key: "token".into(), value: value.into() }).collect();
+    let request = AlterCollectionRequest { properties, ..Default::default() }.encode_to_vec();
+    let refusal = fixture.methods.get(&path).unwrap().refuse(&Rejection::invalid("no permission"));
+    let log = fixture.log(&path, "alice", &request, Some(refusal));
+    assert!(log.contains(r#"reason="no (secret): invalid parameter""#), "{log}");
+}
+
 #[test]
 fn a_caller_can_neither_forge_nor_hide_anything() {
     let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/OperatePrivilegeGroup"));
