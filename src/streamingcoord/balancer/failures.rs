@@ -102,7 +102,8 @@ impl Failures {
     pub fn next_due(&self, now: Instant) -> Option<Instant> {
         let waiting = self.waiting.values().map(|failed| failed.until);
         let nodes = self.nodes.values().map(|failed| failed.until);
-        waiting.chain(nodes).filter(|until| *until > now).min()
+        let refused = self.refused.values().map(|failed| failed.until);
+        waiting.chain(nodes).chain(refused).filter(|until| *until > now).min()
     }
 
     /// Deletes dead nodes and old failures.

@@ -7,9 +7,11 @@
 //!   `control_loop/settings`: changes of the settings;
 //! - `snapshot`: the policy's input; `planning`: turns its plan into orders; `report`: plans for operators;
 //! - `channel_collections`: the collections of each channel; `previous_owners`; `health`: the state of the nodes;
+//! - `arrivals`: nodes that start together;
 //! - `operation`: one assignment on the nodes; `failures`: recent failures;
 //! - `interceptor`: hooks before and after an assignment; `metrics`.
 
+mod arrivals;
 mod channel_collections;
 mod control_loop;
 mod exits;

@@ -34,14 +34,19 @@ pub fn examined(
     if plan.moves.len() < planned {
         plan.notes.push(format!("{} channels wait before they are assigned again", planned - plan.moves.len()));
     }
-    avoid_refused(&mut plan, &picture, failures, now);
     let by_name: BTreeMap<&str, &ChannelView> =
         picture.view.channels.iter().map(|channel| (channel.name.as_str(), channel)).collect();
     let draining: BTreeSet<i64> = picture.view.nodes.iter().filter(|node| node.draining).map(|node| node.id).collect();
+    let is_for_balance = |one: &Move| {
+        let pinned = by_name.get(one.channel.as_str()).is_some_and(|channel| channel.pinned == Some(one.to));
+        one.from.is_some_and(|from| !draining.contains(&from)) && !pinned
+    };
+    // At a third node such a channel would be interrupted for nothing, again with each plan.
+    plan.moves.retain(|one| !is_for_balance(one) || failures.refused(&one.channel, one.to, now).is_none());
+    avoid_refused(&mut plan, &picture, failures, now);
     let mut vetoes = BTreeMap::new();
-    for Move { channel, from, to, reason } in &plan.moves {
-        let pinned = by_name.get(channel.as_str()).is_some_and(|channel| channel.pinned == Some(*to));
-        let for_balance = from.is_some_and(|from| !draining.contains(&from)) && !pinned;
+    for one @ Move { channel, from, to, reason } in &plan.moves {
+        let for_balance = is_for_balance(one);
         let intended = Intended { channel: channel.clone(), from: *from, to: *to, reason: reason.clone(), for_balance };
         if let Err(veto) = interceptors.before(&intended, dry) {
             if !dry {

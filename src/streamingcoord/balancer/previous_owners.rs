@@ -1,7 +1,7 @@
 //! The previous owners of each channel, in the leader's memory. They are read once for each term, because a plan needs
 //! those of all channels.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use roost_core::pb::store;
@@ -34,6 +34,12 @@ impl PreviousOwners {
             }
         }
         Ok(())
+    }
+
+    /// Returns how many nodes were the last to have a channel, whether they live or not.
+    pub fn latest_count(&self) -> usize {
+        let latest = self.by_channel.values().filter_map(|had| had.nodes.first());
+        latest.map(|node| node.server_id).collect::<BTreeSet<_>>().len()
     }
 
     /// Returns the live nodes that had the channel, the latest first. A restarted node has a new id but keeps the cache

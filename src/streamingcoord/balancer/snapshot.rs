@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use roost_core::cluster::loads::Loads;
 use roost_core::config;
 use roost_core::pb::store::{self, PChannelState, WorkerRole};
 use roost_core::state::{DEFAULT_GROUP, View, group_label};
 
+use super::arrivals::NodeArrivals;
 use super::channel_collections::ChannelCollections;
 use super::failures::Failures;
 use super::previous_owners::PreviousOwners;
@@ -48,6 +49,8 @@ pub struct ClusterSnapshot {
     pub no_rebalance: Option<String>,
     /// Explains why channels stay where they are.
     pub notes: Vec<String>,
+    /// How long the channels still wait for nodes that start together.
+    pub wait_for_nodes: Option<Duration>,
 }
 
 /// Returns the live streaming nodes by id.
@@ -75,9 +78,8 @@ impl ClusterSnapshot {
         });
         let terms = rows.iter().map(|row| (row.name.clone(), row.term)).collect();
         let nodes = nodes.collect();
-        let notes = notes(&rows, known);
         let at = workers.values().map(|worker| (worker.address.as_str(), worker.id)).collect();
-        let channels = rows.into_iter().map(|row| channel(row, &workers, &at, known)).collect();
+        let channels = rows.iter().map(|row| channel(row, &workers, &at, known)).collect();
         let settings = Settings {
             tolerance: known.config.balancer_rebalance_threshold,
             max_step: known.config.balancer_max_step,
@@ -85,8 +87,11 @@ impl ClusterSnapshot {
             preferred_labels: known.config.balancer_preferred_labels.clone(),
             weights: known.config.balancer_weights,
         };
-        let view = ClusterView { nodes, channels, now_ms: known.now_ms };
-        Ok(ClusterSnapshot { view, settings, terms, suspicions, no_rebalance, notes })
+        let mut view = ClusterView { nodes, channels, now_ms: known.now_ms };
+        let arrivals = NodeArrivals::new(&view, |id| workers.get(&id).map_or(0, |worker| worker.registered_ms));
+        let notes = mark_movable(&mut view.channels, &rows, &arrivals, known);
+        let wait_for_nodes = arrivals.wait(known.former.latest_count()).filter(|_| !known.force);
+        Ok(ClusterSnapshot { view, settings, terms, suspicions, no_rebalance, notes, wait_for_nodes })
     }
 }
 
@@ -113,10 +118,26 @@ fn is_recent(row: &store::PChannel, known: &Known<'_>) -> bool {
     !known.force && since_ms < known.config.balancer_min_interval_ms
 }
 
-fn notes(rows: &[store::PChannel], known: &Known<'_>) -> Vec<String> {
-    let assigned = || rows.iter().filter(|row| row.state() == PChannelState::Assigned);
-    let recent = assigned().filter(|row| is_recent(row, known)).count();
-    let lagging = assigned().filter(|row| known.lagging.contains(&row.name)).count();
+/// Marks the channels that may be moved for balance. Returns why the others stay.
+fn mark_movable(
+    channels: &mut [ChannelView],
+    rows: &[store::PChannel],
+    arrivals: &NodeArrivals,
+    known: &Known<'_>,
+) -> Vec<String> {
+    let mut recent = 0;
+    let mut lagging = 0;
+    for (channel, row) in channels.iter_mut().zip(rows).filter(|(_, row)| row.state() == PChannelState::Assigned) {
+        let must_stay = is_recent(row, known) && !arrivals.is_owed(channel);
+        let lags = known.lagging.contains(&row.name);
+        channel.movable = !must_stay && !lags;
+        recent += usize::from(must_stay);
+        lagging += usize::from(lags);
+    }
+    notes(recent, lagging, known)
+}
+
+fn notes(recent: usize, lagging: usize, known: &Known<'_>) -> Vec<String> {
     let (interval_ms, lag_ms) = (known.config.balancer_min_interval_ms, known.config.balancer_max_recovery_lag_ms);
     let mut notes = Vec::new();
     if recent > 0 {
@@ -129,7 +150,7 @@ fn notes(rows: &[store::PChannel], known: &Known<'_>) -> Vec<String> {
 }
 
 fn channel(
-    row: store::PChannel,
+    row: &store::PChannel,
     workers: &BTreeMap<i64, store::Worker>,
     at: &BTreeMap<&str, i64>,
     known: &Known<'_>,
@@ -143,14 +164,13 @@ fn channel(
         }
         _ => None,
     };
-    let movable =
-        row.state() == PChannelState::Assigned && !is_recent(&row, known) && !known.lagging.contains(&row.name);
     // A pin is ignored while its node rejects the channel. Otherwise the channel would move back and forth forever.
     let takes =
         |node: &i64| workers.contains_key(node) && known.failures.refused(&row.name, *node, known.now).is_none();
     let pinned = Some(row.pinned).filter(takes);
     let former = known.former.of(&row.name, workers, at);
-    ChannelView { collections: known.collections.of(&row.name), name: row.name, owner, former, movable, pinned }
+    let collections = known.collections.of(&row.name);
+    ChannelView { name: row.name.clone(), collections, owner, former, movable: false, pinned }
 }
 
 /// Returns the nodes that do not answer. If no other node could take channels, none is suspected, as one may answer

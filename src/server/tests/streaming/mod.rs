@@ -1,6 +1,7 @@
 //! Streaming nodes of a cluster of three whole servers: real manager services that share one log for each channel.
 
 mod management;
+mod starts;
 mod triggers;
 mod unfenced;
 
@@ -458,7 +459,7 @@ async fn operators_see_plans_and_set_the_policy() {
     let site = Site::start(roost_core::config::Streaming { balancer_min_interval_ms: 600_000, ..eager() }).await;
     site.join(951).await;
     site.settled(&[951]).await;
-    site.join(952).await;
+    site.join_as_old(952).await;
     let mut operator = site.operator().await;
     let plan = async |operator: &mut StreamingClient<_>, force| {
         operator.plan(PlanRequest { force }).await.unwrap().into_inner()

@@ -97,7 +97,7 @@ async fn time_triggers_a_plan_that_moves_channels_past_their_minimum_stay() {
     let site = Site::start(settings).await;
     site.join(1031).await;
     site.settled(&[1031]).await;
-    site.join(1032).await;
+    site.join_as_old(1032).await;
     let plan = async || site.operator().await.plan(PlanRequest::default()).await.unwrap().into_inner();
     let mut seen = plan().await;
     while seen.nodes.len() < 2 {

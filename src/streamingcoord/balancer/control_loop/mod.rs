@@ -196,6 +196,10 @@ impl<'b> LeaderState<'b> {
         }
         let (started, now) = (Instant::now(), Instant::now());
         let picture = self.picture(force, now)?;
+        if let Some(wait) = picture.wait_for_nodes.filter(|_| execute) {
+            self.retry_at = Some(now + wait);
+            return Ok(None);
+        }
         let policy = self.policy.clone();
         let planning = tokio::task::spawn_blocking(move || (policy.plan(&picture.view, &picture.settings), picture));
         let (plan, picture) = planning.await.map_err(|error| io::Error::other(error.to_string()))?;

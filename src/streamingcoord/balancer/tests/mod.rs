@@ -238,3 +238,15 @@ fn rejecting_nodes_are_avoided_and_vetoes_hold() {
     assert_eq!(counts, [(1, 1), (1, 1), (0, 1)], "what is vetoed stays");
     assert_eq!(shown.moves[0].veto, "veto: not today");
 }
+
+#[test]
+fn a_channel_stays_while_the_better_node_rejects_it() {
+    let mut cluster = Cluster::new();
+    cluster.failures.not_taken("a", 3, cluster.now, "no");
+    cluster.failures.taken("a", cluster.now);
+    let plan = Plan { moves: vec![to_of("a", Some(1), 3)], ..Plan::default() };
+    let interceptors = Interceptors::default();
+    let planned = examined("test", plan, cluster.picture(), &cluster.failures, &interceptors, cluster.now, false);
+    assert_eq!(planned.plan.moves, []);
+    assert_eq!(cluster.failures.next_due(cluster.now), Some(cluster.now + limits::NODE_AVOIDED_MIN));
+}
