@@ -11,7 +11,7 @@ import uuid
 import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS, NODES, RECONNECT_SECONDS, LocalCluster
-from pymilvus import MilvusClient, MilvusException, connections, utility
+from pymilvus import DataType, MilvusClient, MilvusException, connections, utility
 
 ROWS = 300
 UNAVAILABLE, QUOTA_EXCEEDED, UNIMPLEMENTED = 2, 9, 10
@@ -113,6 +113,19 @@ def test_what_the_simulated_proxy_lacks_is_refused(served, books, ask):
         ask(served.client(2), books)
     assert error.value.code == UNIMPLEMENTED
     assert served.client(2).query(books, output_fields=["count(*)"], **STRONG)[0]["count(*)"] == ROWS
+
+
+def test_a_client_goes_on_inserting_after_a_field_is_added(served):
+    """It names the schema that it knows, and fetches the new one after the proxy's old code SchemaMismatch."""
+    name = f"c{uuid.uuid4().hex[:12]}"
+    client = served.client(1)
+    client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
+    wait_for_proxy(client, name)
+    row = {"title": "book", "embedding": [1] * 8}
+    client.insert(name, [{"id": 1, **row}], timeout=CALL_SECONDS)
+    client.add_collection_field(name, "year", DataType.INT64, nullable=True, timeout=CALL_SECONDS)
+    assert client.insert(name, [{"id": 2, **row}], timeout=CALL_SECONDS)["insert_count"] == 1
+    client.drop_collection(name, timeout=CALL_SECONDS)
 
 
 def test_a_sound_cluster_is_healthy(served, books):

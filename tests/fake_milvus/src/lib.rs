@@ -34,6 +34,7 @@ mod limits;
 mod manifest;
 mod message;
 mod node;
+mod old_code;
 mod orders;
 mod parts;
 mod proxy;

@@ -17,7 +17,9 @@ pub use delegator::Delegator;
 pub use segments::Segments;
 
 use roost_core::error::ok_status;
-use roost_core::pb::common::{ErrorCode, Status};
+use roost_core::pb::common::Status;
+
+use crate::old_code::old_code;
 
 /// The delegators and segments of one node. They are lost when it restarts.
 #[derive(Default)]
@@ -73,9 +75,7 @@ fn now_ns() -> i64 {
 pub fn status(outcome: Result<(), Refusal>) -> Status {
     match outcome {
         Ok(()) => ok_status(),
-        Err(Refusal(code, reason)) => {
-            Status { code, error_code: ErrorCode::UnexpectedError.into(), reason, ..Status::default() }
-        }
+        Err(Refusal(code, reason)) => Status { code, error_code: old_code(code).into(), reason, ..Status::default() },
     }
 }
 
