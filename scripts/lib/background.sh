@@ -1,22 +1,22 @@
-# Runs functions beside the script's own work, and shows their output in one piece afterwards. Needs say.sh.
+# Runs parts beside the script's own work, and shows their output in one piece afterwards. Needs say.sh and parts.sh.
+# The script must call background_stop when it exits.
 # shellcheck shell=bash
 
 background_jobs=() background_logs=()
 
 # background_start FUNCTION...: runs these one after the other, in the background.
 background_start() {
-    local log part
+    local log name
     log=$(mktemp)
     note "in the background: $*; the output follows, and is in $log meanwhile"
-    # With job control they get a process group of their own, and do not inherit an ignored SIGINT.
+    # With job control they get a process group of their own, and bash does not make them ignore SIGINT.
     set -m
-    (for part in "$@"; do "$part"; done) </dev/null >"$log" 2>&1 &
+    (for name in "$@"; do part "$name"; done) </dev/null >"$log" 2>&1 &
     set +m
     background_jobs+=("$!") background_logs+=("$log")
-    trap background_stop EXIT
 }
 
-# Waits for all of them. Fails if one has failed.
+# Waits for all of them. Fails if one was killed; a failed part is only recorded.
 background_wait() {
     local number status=0
     for number in "${!background_jobs[@]}"; do
@@ -28,10 +28,9 @@ background_wait() {
     return "$status"
 }
 
-# Interrupts them as Ctrl-C would, so that tests remove their clusters.
+# Interrupts them as Ctrl-C would, so that tests remove their clusters. Shows what they have printed.
 background_stop() {
     local job
     for job in "${background_jobs[@]}"; do kill -INT -- "-$job" 2>/dev/null || true; done
-    for job in "${background_jobs[@]}"; do wait "$job" 2>/dev/null || true; done
-    rm -f "${background_logs[@]}"
+    background_wait || true
 }

@@ -39,6 +39,7 @@ mod snapshot;
 mod storage_flags;
 mod streaming;
 mod support;
+mod test_script;
 mod tidy;
 mod tls;
 mod tso;

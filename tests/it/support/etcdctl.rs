@@ -78,10 +78,10 @@ impl Following {
         line.unwrap().expect("etcdctl is still running")
     }
 
-    /// Interrupts etcdctl like Ctrl-C.
+    /// Asks etcdctl to end. Not by SIGINT: a test that runs as a background job ignores it, and so would etcdctl.
     pub async fn interrupt(mut self) {
         let pid = self.child.id().expect("etcdctl is running").to_string();
-        assert!(Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());
+        assert!(Command::new("kill").args(["-TERM", &pid]).status().await.unwrap().success());
         tokio::time::timeout(PATIENCE, self.child.wait()).await.expect("etcdctl exits").unwrap();
     }
 }

@@ -1,0 +1,77 @@
+//! The control flow of `scripts/test`, with stand-ins for its parts.
+
+use std::fs;
+use std::process::Command;
+
+use crate::manual::page::root;
+
+const PARTS: [&str; 9] =
+    ["setup_parts", "build_tests", "chaos", "clients", "lint", "rust", "packages", "monitoring", "released_clusters"];
+/// The line of the script at which all functions are defined.
+const AFTER_FUNCTIONS: &str = "\ncd \"$CHECKOUT\"\n";
+
+struct ScriptRun {
+    code: Option<i32>,
+    printed: String,
+}
+
+impl ScriptRun {
+    /// Starts the script as a background job of a shell. Each part succeeds, unless `functions` defines it anew.
+    fn with(functions: &str, arguments: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(root().join("scripts/lib"), folder.path().join("lib")).unwrap();
+        let names = PARTS.iter().chain(&["setup_tools", "setup_rocksdb"]);
+        let stand_ins: String = names.map(|name| format!("\n{name}() {{ echo ran {name}; }}")).collect();
+        let text = fs::read_to_string(root().join("scripts/test")).unwrap();
+        let (before, after) = text.split_once(AFTER_FUNCTIONS).unwrap();
+        let script = folder.path().join("test");
+        fs::write(&script, format!("{before}{stand_ins}\n{functions}\n{after}")).unwrap();
+        let mut shell = Command::new("bash");
+        shell.args(["-c", r#"bash "$@" 2>&1 & wait "$!""#, "shell"]).arg(script).args(arguments);
+        let output = shell.env_remove("BUILD_AS_TESTED").output().unwrap();
+        ScriptRun { code: output.status.code(), printed: String::from_utf8(output.stdout).unwrap() }
+    }
+
+    /// Returns the parts with this result in the last table, sorted.
+    fn parts(&self, result: &str) -> Vec<&str> {
+        let (_, table) = self.printed.split_once("==> Results\n").expect(&self.printed);
+        let lines = table.lines().filter(|line| line.contains(result));
+        let mut names: Vec<&str> = lines.filter_map(|line| line.split_whitespace().next()).collect();
+        names.sort_unstable();
+        names
+    }
+}
+
+#[test]
+fn a_background_job_passes_and_its_parts_can_be_interrupted() {
+    let run = ScriptRun::with("rust() { if sh -c 'kill -INT $$'; then false; fi; } 2>/dev/null", &[]);
+    assert_eq!(run.code, Some(0), "{}", run.printed);
+    assert_eq!(run.parts("passed").len(), PARTS.len(), "{}", run.printed);
+}
+
+#[test]
+fn a_part_ends_at_its_first_failure_and_all_others_run() {
+    for failing in PARTS {
+        let run = ScriptRun::with(&format!("{failing}() {{ echo ran {failing}; false; echo went on; }}"), &[]);
+        assert_eq!(run.code, Some(1), "{}", run.printed);
+        assert_eq!(run.parts("FAILED"), [failing]);
+        assert!(PARTS.iter().all(|part| run.printed.contains(&format!("ran {part}\n"))), "{}", run.printed);
+        assert!(!run.printed.contains("went on"), "{}", run.printed);
+    }
+}
+
+#[test]
+fn named_parts_run_after_a_failure_too() {
+    let run = ScriptRun::with("lint() { die no; }", &["lint", "clients"]);
+    assert_eq!(run.code, Some(1), "{}", run.printed);
+    assert_eq!(run.parts("FAILED"), ["lint"]);
+    assert_eq!(run.parts("passed"), ["clients", "released_clusters"]);
+}
+
+#[test]
+fn an_interrupt_starts_no_further_part() {
+    let run = ScriptRun::with("lint() { kill -INT $$; false; }", &["lint", "chaos"]);
+    assert_eq!(run.code, Some(130), "{}", run.printed);
+    assert_eq!(run.parts("DID NOT END"), ["lint"]);
+    assert!(!run.printed.contains("ran chaos"), "{}", run.printed);
+}
