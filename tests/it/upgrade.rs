@@ -111,7 +111,7 @@ async fn workers_appear_when_the_last_node_is_upgraded_and_nothing_is_lost() {
 }
 
 /// The latest apply version of the previous release.
-const BEFORE: u64 = 9;
+const BEFORE: u64 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_can_be_downgraded_while_one_node_holds_the_version() {

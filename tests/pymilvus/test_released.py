@@ -16,7 +16,7 @@ from pymilvus import MilvusClient
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
 RELEASED = Path(__file__).resolve().parents[1] / "released"
-MADE_IN = ("/tmp/rel", "/var/lib/roost")  # where the recorded nodes had their files
+MADE_IN = ("/tmp/rel", "/var/lib/roost", "/var/tmp/roost")  # where the recorded nodes had their files
 LISTS = ("alias", "collection", "db", "quota", "role", "user")
 
 
@@ -87,6 +87,18 @@ def test_segments_groups_and_limits(released):
         assert segments(cluster.uri(2), name) == expected[f"segments of {name}"]
     for what, command in [("grants of role2", "grant list --role role2"), ("limit of user1", "user limit user1")]:
         assert json.loads(cluster.command("ctl", "-o", "json", *command.split())) == expected[what]
+
+
+def test_returned_collection_snapshot_operator_and_setting(released):
+    """They are new in 0.3.0."""
+    cluster, expected = released
+    if "snapshots" not in expected:
+        pytest.skip("not in this version")
+    assert cluster.client(3).get_collection_stats("newer")["row_count"] == expected["rows of newer"]
+    for what, command in [("snapshots", "collection-snapshot list"), ("operators", "operator list")]:
+        assert json.loads(cluster.command("ctl", "-o", "json", *command.split())) == expected[what]
+    shown = json.loads(cluster.command("ctl", "-o", "json", "config", "show", "query.load_timeout_ms"))
+    assert [setting["origin"] for setting in shown["settings"]] == ["cluster"]
 
 
 def is_database(value: Any) -> bool:
