@@ -1,5 +1,5 @@
-//! The cache entries of proxies that a change of the catalogue or of access control makes stale. Proxies do not cache
-//! missing objects, so new collections and databases need no invalidation.
+//! The cache entries of proxies that a change of the catalogue or of access control makes stale. A proxy keeps a
+//! collection's description and its shard leaders apart, and a notice about one of them may leave the other.
 
 use std::io;
 
@@ -8,10 +8,21 @@ use crate::pb::common::MsgType;
 use crate::state::access::AccessEvent;
 use crate::state::{Event, View};
 
+/// With this type a proxy also discards a description that it has requested before, and the shard leaders of the name.
+/// With `AlterCollection`, one of 2.6 would cache such a description until the next change.
+const WITH_LATE_REPLIES: MsgType = MsgType::RenameCollection;
+
 /// Returns what the event makes stale. `view` includes the event and perhaps later ones.
 pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidation>> {
     let things = match event {
-        Event::DatabaseDropped { name, .. } => vec![of_database(MsgType::DropDatabase, name)],
+        // A late reply may have brought back the entry of a dropped one with this name.
+        Event::DatabaseCreated { name, .. } | Event::DatabaseDropped { name, .. } => {
+            vec![of_database(MsgType::DropDatabase, name)]
+        }
+        Event::CollectionCreated { database_id, collection_id, name }
+        | Event::CollectionRenamed { old_database_id: database_id, old_name: name, collection_id, .. } => {
+            collection(view, WITH_LATE_REPLIES, *database_id, *collection_id, name)?
+        }
         Event::DatabaseAltered { name, .. } => vec![of_database(MsgType::AlterDatabase, name)],
         // Only the notice of a drop makes a proxy forget the vchannels of an id, and it may have missed the first one.
         Event::CollectionDropped { database_id, collection_id, name }
@@ -20,10 +31,8 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         }
         Event::CollectionAltered { database_id, collection_id, name }
         | Event::CollectionTruncated { database_id, collection_id, name } => {
-            collection(view, MsgType::AlterCollection, *database_id, *collection_id, name)?
-        }
-        Event::CollectionRenamed { old_database_id, old_name, collection_id, .. } => {
-            collection(view, MsgType::RenameCollection, *old_database_id, *collection_id, old_name)?
+            let notice = |why| collection(view, why, *database_id, *collection_id, name);
+            [notice(MsgType::AlterCollection)?, notice(WITH_LATE_REPLIES)?].concat()
         }
         Event::AliasSet { database_id, collection_id, name } => {
             collection(view, MsgType::AlterAlias, *database_id, *collection_id, name)?
@@ -37,16 +46,12 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         Event::PartitionDropped { collection_id, name, .. } => {
             partition(view, MsgType::DropPartition, *collection_id, name)?
         }
-        Event::LoadChanged { collection_id } => vec![of_load(MsgType::LoadCollection, *collection_id)],
-        Event::LoadEnded { collection_id } => vec![of_load(MsgType::ReleaseCollection, *collection_id)],
+        Event::LoadChanged { collection_id } => of_load(MsgType::LoadCollection, *collection_id),
+        Event::LoadEnded { collection_id } => of_load(MsgType::ReleaseCollection, *collection_id),
         Event::ServingChanged { collection_id: 0 } => Vec::new(),
         Event::ServingChanged { collection_id } => vec![Invalidation::Leaders(*collection_id)],
-        Event::Access(AccessEvent::User { name }) => vec![Invalidation::User(name.clone()), Invalidation::Policy],
-        Event::Access(AccessEvent::Role { .. } | AccessEvent::Groups) => vec![Invalidation::Policy],
-        Event::Access(AccessEvent::Everything) => vec![Invalidation::Everything],
-        Event::DatabaseCreated { .. }
-        | Event::CollectionCreated { .. }
-        | Event::IndexCreated { .. }
+        Event::Access(event) => of_access(event),
+        Event::IndexCreated { .. }
         | Event::IndexAltered { .. }
         | Event::IndexDropped { .. }
         | Event::TsoExtended { .. }
@@ -71,6 +76,14 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::GarbageChanged => Vec::new(),
     };
     Ok(things)
+}
+
+fn of_access(event: &AccessEvent) -> Vec<Invalidation> {
+    match event {
+        AccessEvent::User { name } => vec![Invalidation::User(name.clone()), Invalidation::Policy],
+        AccessEvent::Role { .. } | AccessEvent::Groups => vec![Invalidation::Policy],
+        AccessEvent::Everything => vec![Invalidation::Everything],
+    }
 }
 
 fn collection(view: &View<'_>, why: MsgType, database_id: i64, id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
@@ -134,15 +147,11 @@ pub fn of_database(why: MsgType, name: &str) -> Invalidation {
     })
 }
 
-fn of_load(why: MsgType, collection_id: i64) -> Invalidation {
+/// A proxy of 2.6 keeps the shard leaders after the first notice, and would go on calling released delegators.
+fn of_load(why: MsgType, collection_id: i64) -> Vec<Invalidation> {
     let nothing = String::new;
-    Invalidation::Meta(StaleMeta {
-        why,
-        database: nothing(),
-        collection: nothing(),
-        collection_id,
-        partition: nothing(),
-    })
+    let meta = StaleMeta { why, database: nothing(), collection: nothing(), collection_id, partition: nothing() };
+    vec![Invalidation::Meta(meta), Invalidation::Leaders(collection_id)]
 }
 
 /// Returns nothing for a dropped collection, which has an event of its own.

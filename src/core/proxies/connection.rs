@@ -300,11 +300,17 @@ fn expanded(
     let view = leader.view()?;
     let mut databases: BTreeSet<String> = shared.departed.databases().into_iter().collect();
     let mut users: BTreeSet<String> = shared.departed.users().into_iter().collect();
-    databases.extend(view.databases(None, usize::MAX)?.into_iter().map(|row| row.name));
+    let mut collections = Vec::new();
+    for database in view.databases(None, usize::MAX)? {
+        // With a dropped database, a proxy of 2.6 evicts the shard leaders of its collections. One of 3.0 keeps them by
+        // id, also those of a collection whose release it has missed.
+        if is_3 {
+            collections.extend(view.collection_ids(database.id, None, usize::MAX)?);
+        }
+        databases.insert(database.name);
+    }
     users.extend(view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name));
-    // With a dropped database, a proxy of 2.6 evicts the locations of its collections. One of 3.0 keeps them by id.
-    let loads = if is_3 { view.loads(None, usize::MAX)? } else { Vec::new() };
-    let leaders = loads.chunks(LEADERS_AT_ONCE).map(|loads| loads.iter().map(|load| load.collection_id).collect());
+    let leaders = collections.chunks(LEADERS_AT_ONCE).map(<[i64]>::to_vec);
     let databases = databases.iter().map(|name| of_database(MsgType::DropDatabase, name));
     let caches = databases.chain(leaders.map(Invalidation::ManyLeaders));
     Ok(caches.chain(users.into_iter().map(Invalidation::User)).chain([Invalidation::Policy]).collect())

@@ -56,6 +56,7 @@ pub struct Node {
     life: watch::Sender<Option<Arc<Channels>>>,
     /// What it holds for readers in this life, and its tasks.
     held: Mutex<(Arc<Reads>, Arc<Tasks>)>,
+    pub caches: Arc<proxy::ProxyCaches>,
     leave: Notify,
     violations: Mutex<Vec<String>>,
     /// The folder for copies of what its connections receive.
@@ -83,6 +84,7 @@ impl Node {
             metrics,
             life,
             held,
+            caches: Arc::default(),
             leave,
             violations,
             recording: None,
@@ -376,5 +378,6 @@ impl Node {
         }
         let (reads, _) = std::mem::take(&mut *self.held.lock());
         reads.end();
+        self.caches.clear();
     }
 }

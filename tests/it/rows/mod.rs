@@ -4,6 +4,7 @@
 //! - `life`: the cluster with its collection; `leader`: calls that outlast elections; `operator`: roostctl;
 //! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
 //! - `flush`: flushes by clients of Roost's own port; `announced`: what proxies see of changes;
+//! - `caches`: what proxies forget after changes;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
@@ -14,6 +15,7 @@
 
 mod announced;
 mod backup;
+mod caches;
 mod files;
 mod flush;
 mod garbage;

@@ -10,6 +10,7 @@ use roost_core::cluster::replica::Replica;
 use roost_core::pb::etcd::api::lease_client::LeaseClient;
 use roost_core::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use roost_core::pb::internal::{GetQuotaMetricsRequest, RateType};
+use roost_core::pb::milvus::ReleaseCollectionRequest;
 use roost_core::pb::proxy::proxy_server::{Proxy, ProxyServer};
 use roost_core::pb::proxy::*;
 use roost_core::proxies::ProxyLine;
@@ -243,6 +244,34 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_hang() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn creations_alterations_and_releases_reach_a_proxy_before_their_answers() {
+    let nodes = without_quotas().await;
+    let (told, address) = serving().await;
+    register(&nodes[0], 16, &address).await;
+    told.hears("policy 7").await;
+    let mut client = nodes[0].milvus().await;
+    done(client.create_database(CreateDatabaseRequest { db_name: "shelf".into(), ..Default::default() })).await;
+    assert_eq!(told.count("DropDatabase shelf. -"), 1);
+    done(client.create_collection(new_collection("c"))).await;
+    assert_eq!(told.count("RenameCollection default.c id"), 1);
+    let properties = vec![KeyValuePair { key: "collection.ttl.seconds".into(), value: "60".into() }];
+    let alter = AlterCollectionRequest { collection_name: "c".into(), properties, ..Default::default() };
+    done(client.alter_collection(alter)).await;
+    assert_eq!(told.count("AlterCollection default.c id"), 1);
+    assert_eq!(told.count("RenameCollection default.c id"), 2, "only this one discards a late description");
+
+    let id = client.describe_collection(describe("c")).await.unwrap().into_inner().collection_id;
+    let leaders = format!("leaders [{id}]");
+    done(client.create_index(super::client_calls::create_index("c", "vector", "", &[]))).await;
+    done(client.load_collection(super::client_calls::load("c"))).await;
+    told.hears(&leaders).await;
+    told.forget();
+    let release = ReleaseCollectionRequest { collection_name: "c".into(), ..Default::default() };
+    done(client.release_collection(release)).await;
+    assert_eq!((told.count("ReleaseCollection . id"), told.count(&leaders)), (1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_coordinator_invalidates_caches_through_any_node() {
     let nodes = without_quotas().await;
     let (told, address) = serving().await;
@@ -322,7 +351,7 @@ async fn the_next_leader_invalidates_everything_including_dropped_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_of_3_0_forgets_the_shard_leaders_of_all_loaded_collections() {
+async fn a_proxy_of_3_0_forgets_the_shard_leaders_of_all_collections() {
     let nodes = without_quotas().await;
     let mut client = nodes[0].milvus().await;
     let mut ids = Vec::new();
@@ -332,6 +361,9 @@ async fn a_proxy_of_3_0_forgets_the_shard_leaders_of_all_loaded_collections() {
         done(client.load_collection(super::client_calls::load(name))).await;
         ids.push(client.describe_collection(describe(name)).await.unwrap().into_inner().collection_id);
     }
+    // An earlier leader may have failed before it told the proxy of this.
+    let release = ReleaseCollectionRequest { collection_name: "second".into(), ..Default::default() };
+    done(client.release_collection(release)).await;
     let (told, address) = serving().await;
     LeaseClient::new(dial(&nodes[0].client).await).lease_grant(LeaseGrantRequest { id: 31, ttl: 600 }).await.unwrap();
     put(&nodes[0], "proxy-31", &session("proxy", 31, &address).replace("2.6.18", "3.0.0"), 31).await;

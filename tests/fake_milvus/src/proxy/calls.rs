@@ -45,7 +45,7 @@ fn parsed(text: &str, templates: &[Vec<u8>]) -> Result<Filter, Status> {
 impl Proxy {
     /// Describes a collection. The database of the call takes precedence over that of the connection.
     pub(super) async fn collection(&self, own: &str, connected: &str, name: &str) -> Result<Collection, Status> {
-        Collection::describe(&self.world, if own.is_empty() { connected } else { own }, name).await
+        Collection::describe(&self.world, &self.caches, if own.is_empty() { connected } else { own }, name).await
     }
 
     /// Serves Insert, and with `replacing` Upsert.
@@ -63,7 +63,7 @@ impl Proxy {
         if sent.num_rows == 0 {
             return Err(invalid("num_rows should be greater than 0"));
         }
-        let partition_id = collection.partition(&sent.partition_name).await?;
+        let partition_id = collection.partition(&sent.partition_name)?;
         self.rates.admit(RateType::DmlInsert, &collection, partition_id, sent.encoded_len())?;
         let numbers = self.world.ids(sent.num_rows).await.map_err(failed)?;
         let complete = complete(&collection, sent, &numbers)?;
@@ -120,10 +120,10 @@ impl Proxy {
     /// Returns the rows that pass a filter. `names` are the partitions to read; empty means all.
     async fn filtered(&self, collection: &Collection, filter: &Filter, names: &[String]) -> Result<Vec<Row>, Status> {
         let predicate = Predicate::of(collection, filter)?;
-        let partitions = collection.partitions(names).await?;
+        let partitions = collection.partitions(names)?;
         let (since, mut found) = (Instant::now(), Vec::new());
         let mut rows = loop {
-            match self.rows(collection.id, &partitions).await {
+            match self.rows(collection, &partitions).await {
                 // Like a real proxy, it asks again while channels and segments move.
                 Err(refusal) if is_temporary(&refusal) && since.elapsed() < PROXY_WAIT => {
                     tokio::time::sleep(limits::DRAIN_LOOK).await;

@@ -1,9 +1,10 @@
-//! Reads the metadata of a collection from the coordinator. A real proxy caches it; the simulated one reads it for each
-//! call.
+//! The metadata of a collection, from the proxy's cache or else from the coordinator.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
+use super::caches::{GivenName, ProxyCaches};
 use super::search::invalid;
 use crate::columns::parameter;
 use crate::coordinator::{Said, ask, said};
@@ -15,14 +16,30 @@ use roost_core::pb::index::DescribeIndexRequest;
 use roost_core::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
 use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::state::DEFAULT_DATABASE;
 
 /// The partition of new rows if the client names none.
 const DEFAULT_PARTITION: &str = "_default";
 /// Fields of Milvus itself have lower ids.
 const USER_FIELDS_FROM: i64 = 100;
 
-/// What a proxy must know of a collection to serve a call.
+/// The collection that a call names.
 pub struct Collection {
+    pub given: GivenName,
+    description: Arc<Description>,
+    world: Arc<World>,
+}
+
+impl Deref for Collection {
+    type Target = Description;
+
+    fn deref(&self) -> &Description {
+        &self.description
+    }
+}
+
+/// What a proxy must know of a collection to serve a call.
+pub struct Description {
     pub id: i64,
     pub database_id: i64,
     pub name: String,
@@ -31,7 +48,9 @@ pub struct Collection {
     pub channels: Vec<String>,
     /// The time of the last change of the schema.
     pub changed: u64,
-    world: Arc<World>,
+    /// When the coordinator got the request for it.
+    pub requested: u64,
+    partitions: BTreeMap<String, i64>,
 }
 
 /// Returns the status as an error if it is a refusal.
@@ -52,9 +71,9 @@ pub fn unserved(what: &str) -> Status {
     Rejection::Unimplemented { detail: format!("the simulated proxy does not serve {what}") }.to_status()
 }
 
-impl Collection {
-    pub async fn describe(world: &Arc<World>, database: &str, name: &str) -> Result<Self, Status> {
-        let (db_name, collection_name) = (database.to_owned(), name.to_owned());
+impl Description {
+    async fn read(world: &World, name: &GivenName) -> Result<Self, Status> {
+        let (db_name, collection_name) = name.clone();
         let request = DescribeCollectionRequest { db_name, collection_name, ..DescribeCollectionRequest::default() };
         let answer = ask!(world.coordinator, RootCoordClient, describe_collection, request).await.map_err(failed)?;
         accepted(answer.status.as_ref())?;
@@ -67,7 +86,10 @@ impl Collection {
         if primary.data_type() != DataType::Int64 {
             return Err(unserved("collections whose primary key is no INT64"));
         }
-        Ok(Collection {
+        let request = ShowPartitionsRequest { collection_id: answer.collection_id, ..ShowPartitionsRequest::default() };
+        let shown = ask!(world.coordinator, RootCoordClient, show_partitions, request).await.map_err(failed)?;
+        accepted(shown.status.as_ref())?;
+        Ok(Description {
             id: answer.collection_id,
             database_id: answer.db_id,
             name: answer.collection_name,
@@ -75,8 +97,30 @@ impl Collection {
             primary,
             channels: answer.virtual_channel_names,
             changed: answer.update_timestamp,
-            world: world.clone(),
+            requested: answer.request_time,
+            partitions: shown.partition_names.into_iter().zip(shown.partition_i_ds).collect(),
         })
+    }
+}
+
+impl Collection {
+    pub async fn describe(
+        world: &Arc<World>,
+        caches: &ProxyCaches,
+        database: &str,
+        name: &str,
+    ) -> Result<Self, Status> {
+        let database = if database.is_empty() { DEFAULT_DATABASE } else { database };
+        let given = (database.to_owned(), name.to_owned());
+        let description = match caches.description(&given) {
+            Some(description) => description,
+            None => {
+                let description = Arc::new(Description::read(world, &given).await?);
+                caches.keep_description(&given, &description);
+                description
+            }
+        };
+        Ok(Collection { given, description, world: world.clone() })
     }
 
     pub fn field(&self, name: &str) -> Option<&FieldSchema> {
@@ -84,28 +128,18 @@ impl Collection {
     }
 
     /// Returns the ids of partitions to read.
-    pub async fn partitions(&self, names: &[String]) -> Result<Vec<i64>, Status> {
+    pub fn partitions(&self, names: &[String]) -> Result<Vec<i64>, Status> {
         let missing = |name: &String| invalid(format!("partition name {name} not found"));
-        let ids = if names.is_empty() { Vec::new() } else { self.partition_ids(names).await? };
-        names.iter().zip(ids).map(|(name, id)| id.ok_or_else(|| missing(name))).collect()
+        names.iter().map(|name| self.partitions.get(name).copied().ok_or_else(|| missing(name))).collect()
     }
 
     /// Returns the id of the partition for new rows.
-    pub async fn partition(&self, name: &str) -> Result<i64, Status> {
+    pub fn partition(&self, name: &str) -> Result<i64, Status> {
         if self.schema.fields.iter().any(|field| field.is_partition_key) {
             return Err(unserved("collections with a partition key"));
         }
         let partition = if name.is_empty() { DEFAULT_PARTITION } else { name }.to_owned();
-        let ids = self.partition_ids(std::slice::from_ref(&partition)).await?;
-        ids.first().copied().flatten().ok_or_else(|| Rejection::PartitionNotFound { partition }.to_status())
-    }
-
-    async fn partition_ids(&self, names: &[String]) -> Result<Vec<Option<i64>>, Status> {
-        let request = ShowPartitionsRequest { collection_id: self.id, ..ShowPartitionsRequest::default() };
-        let answer = ask!(self.world.coordinator, RootCoordClient, show_partitions, request).await.map_err(failed)?;
-        accepted(answer.status.as_ref())?;
-        let ids: BTreeMap<String, i64> = answer.partition_names.into_iter().zip(answer.partition_i_ds).collect();
-        Ok(names.iter().map(|name| ids.get(name).copied()).collect())
+        self.partitions.get(&partition).copied().ok_or_else(|| Rejection::PartitionNotFound { partition }.to_status())
     }
 
     /// Returns the metric of a vector field's index.

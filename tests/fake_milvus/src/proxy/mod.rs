@@ -2,11 +2,13 @@
 //! the coordinator returns. Tests use it through the control API with rows that are only keys. Milvus' clients use it
 //! like a real proxy.
 
+mod caches;
 mod calls;
 mod collection;
 mod filter;
 mod fusion;
 mod insert;
+mod leaders;
 mod output;
 mod passed;
 mod predicate;
@@ -24,21 +26,18 @@ use tonic::Status;
 use super::channels::Open;
 use super::coordinator::{Said, ask, said};
 use super::message::own;
-use super::reads::status;
+use super::node::Node;
 use super::shards::{NewRows, Owner};
-use super::store::Row;
 use super::wal::Refused;
 use super::world::World;
 use crate::limits;
-use roost_core::error::Rejection;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::messages::{ManualFlushMessageHeader, MessageType};
-use roost_core::pb::query::GetShardLeadersRequest;
-use roost_core::pb::query::query_coord_client::QueryCoordClient;
 use roost_core::pb::sim::{Rows, WriteRequest};
-use roost_core::pb::{common, data, streaming};
+use roost_core::pb::{data, streaming};
 use std::time::Duration;
 
+pub use caches::ProxyCaches;
 pub use server::routes;
 
 /// How long a proxy tries.
@@ -47,13 +46,16 @@ const PROXY_WAIT: Duration = Duration::from_secs(30);
 /// Writes, flushes and reads rows on behalf of clients.
 pub struct Proxy {
     pub world: Arc<World>,
+    /// The node whose calls it serves; `None` for the control API, which has no caches.
+    node: Option<Arc<Node>>,
     rates: Arc<rates::Rates>,
+    caches: Arc<ProxyCaches>,
 }
 
 impl Proxy {
     /// Returns a proxy that has not been sent any limits.
     pub fn new(world: Arc<World>) -> Self {
-        Proxy { world, rates: Arc::default() }
+        Proxy { world, node: None, rates: Arc::default(), caches: Arc::default() }
     }
 
     /// Returns the collection's channels that the logs know.
@@ -76,7 +78,7 @@ impl Proxy {
     async fn owner(&self, vchannel: &str) -> Result<Arc<Open>, Status> {
         let since = Instant::now();
         loop {
-            let served = |node: &Arc<super::node::Node>| {
+            let served = |node: &Arc<Node>| {
                 let channels = node.channels().filter(|_| node.is_running())?;
                 let info = channels.served().into_iter().find(|info| super::message::is_on(vchannel, &info.name))?;
                 channels.get(&info).ok()
@@ -177,46 +179,6 @@ impl Proxy {
             }
             tokio::time::sleep(limits::DRAIN_LOOK).await;
         }
-    }
-
-    /// All keys of a loaded collection, one for each row that a search finds.
-    pub async fn keys(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
-        let rows = self.rows(collection_id, &[]).await.map_err(|refusal| Status::unavailable(refusal.reason))?;
-        let mut keys: Vec<i64> = rows.iter().map(|row| row.key).collect();
-        keys.sort_unstable();
-        Ok(keys)
-    }
-
-    /// Returns the rows of these partitions. An empty list stands for all loaded partitions.
-    async fn rows(&self, collection_id: i64, partitions: &[i64]) -> Result<Vec<Row>, common::Status> {
-        let request = GetShardLeadersRequest {
-            collection_id,
-            with_unserviceable_shards: true,
-            ..GetShardLeadersRequest::default()
-        };
-        let answer = ask!(self.world.coordinator, QueryCoordClient, get_shard_leaders, request).await;
-        let answer = answer.map_err(collection::failed)?;
-        collection::accepted(answer.status.as_ref())?;
-        let unavailable = |detail: String| Rejection::Unavailable { detail }.to_status();
-        if answer.shards.is_empty() {
-            return Err(unavailable("no shards".to_owned()));
-        }
-        let mut rows = Vec::new();
-        for shard in &answer.shards {
-            if shard.node_ids.len() != shard.node_addrs.len() || shard.node_ids.len() != shard.serviceable.len() {
-                let detail = "a proxy ends at lists of different lengths".to_owned();
-                return Err(Rejection::Internal { detail }.to_status());
-            }
-            let leaders = shard.node_ids.iter().zip(&shard.serviceable).filter(|(_, serviceable)| **serviceable);
-            let delegator = |(id, _): (&i64, &bool)| {
-                self.world.node(*id).and_then(|node| node.reads().delegator(&shard.channel_name))
-            };
-            let found = leaders.filter_map(delegator).next();
-            let found =
-                found.ok_or_else(|| unavailable(format!("{} has no serviceable leader", shard.channel_name)))?;
-            rows.extend(found.rows(partitions).await.map_err(|refusal| status(Err(refusal)))?);
-        }
-        Ok(rows)
     }
 }
 

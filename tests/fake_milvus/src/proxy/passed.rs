@@ -33,7 +33,7 @@ impl Proxy {
         let database = if asked.db_name.is_empty() { database } else { &asked.db_name };
         let collection_id = match asked.collection_name.as_str() {
             "" => 0,
-            name => Collection::describe(&self.world, database, name).await?.id,
+            name => Collection::describe(&self.world, &self.caches, database, name).await?.id,
         };
         let request = ListImportsRequestInternal { collection_id, ..Default::default() };
         let jobs = ask!(self.world.coordinator, DataCoordClient, list_imports, request).await.map_err(failed)?;
@@ -46,14 +46,14 @@ impl Proxy {
     /// Starts an import of Milvus' older API. All its files together are one file of the newer one.
     pub(super) async fn import(&self, database: &str, sent: &ImportFiles) -> Result<ImportStarted, Status> {
         let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
-        let partition_id = collection.partition(&sent.partition_name).await?;
+        let partition_id = collection.partition(&sent.partition_name)?;
         self.rates.admit(RateType::DmlBulkLoad, &collection, partition_id, sent.encoded_len())?;
         let request = ImportRequestInternal {
             collection_id: collection.id,
-            collection_name: collection.name,
+            collection_name: collection.name.clone(),
             partition_i_ds: vec![partition_id],
-            channel_names: collection.channels,
-            schema: Some(collection.schema),
+            channel_names: collection.channels.clone(),
+            schema: Some(collection.schema.clone()),
             files: vec![ImportFile { id: 0, paths: sent.files.clone() }],
             options: sent.options.clone(),
             ..Default::default()

@@ -40,7 +40,7 @@ struct Server {
 
 /// The services of a simulated proxy.
 pub fn routes(node: &Arc<Node>) -> Routes {
-    let proxy = Proxy::new(node.world.clone());
+    let proxy = Proxy { node: Some(node.clone()), caches: node.caches.clone(), ..Proxy::new(node.world.clone()) };
     let told = Told::new(node.clone(), proxy.rates.clone());
     let server = Server { node: node.clone(), proxy };
     let clients = MilvusServiceServer::new(server).max_decoding_message_size(REQUEST_BYTES_MAX);

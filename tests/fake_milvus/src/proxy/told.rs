@@ -1,5 +1,5 @@
-//! Serves the coordinator's calls to proxies, which invalidate caches and set rates. The simulated proxy has no
-//! caches, so it only confirms their invalidation.
+//! Serves the coordinator's calls to proxies, which invalidate caches and set rates. The simulated proxy checks
+//! neither passwords nor grants, so it only confirms their invalidation.
 
 use std::sync::Arc;
 
@@ -47,6 +47,24 @@ macro_rules! heard {
                 self.hears(request.metadata()).await
             } )*
 
+            async fn invalidate_collection_meta_cache(
+                &self,
+                request: Request<InvalidateCollMetaCacheRequest>,
+            ) -> Answer<common::Status> {
+                let heard = self.hears(request.metadata()).await?;
+                self.node.caches.evict(request.get_ref(), self.node.is_3());
+                Ok(heard)
+            }
+
+            async fn invalidate_shard_leader_cache(
+                &self,
+                request: Request<InvalidateShardLeaderCacheRequest>,
+            ) -> Answer<common::Status> {
+                let heard = self.hears(request.metadata()).await?;
+                self.node.caches.evict_leaders(&request.get_ref().collection_i_ds);
+                Ok(heard)
+            }
+
             async fn set_rates(&self, request: Request<SetRatesRequest>) -> Answer<common::Status> {
                 let heard = self.hears(request.metadata()).await?;
                 self.rates.set(request.into_inner().root_limiter.unwrap_or_default());
@@ -61,8 +79,6 @@ macro_rules! heard {
 }
 
 heard! {
-    invalidate_collection_meta_cache(InvalidateCollMetaCacheRequest);
-    invalidate_shard_leader_cache(InvalidateShardLeaderCacheRequest);
     invalidate_credential_cache(InvalidateCredCacheRequest);
     refresh_policy_info_cache(RefreshPolicyInfoCacheRequest);
 }

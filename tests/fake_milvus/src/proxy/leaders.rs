@@ -1,0 +1,77 @@
+//! Reads rows from the shard leaders of a collection.
+
+use std::sync::Arc;
+
+use tonic::Status;
+
+use super::Proxy;
+use super::collection::{Collection, accepted, failed};
+use crate::coordinator::ask;
+use crate::reads::status;
+use crate::store::Row;
+use roost_core::error::Rejection;
+use roost_core::pb::common;
+use roost_core::pb::query::query_coord_client::QueryCoordClient;
+use roost_core::pb::query::{GetShardLeadersRequest, ShardLeadersList};
+
+impl Proxy {
+    /// All keys of a loaded collection, one for each row that a search finds.
+    pub async fn keys(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
+        let rows = async { self.read(&self.ask_leaders(collection_id).await?, &[]).await };
+        let rows = rows.await.map_err(|refusal| Status::unavailable(refusal.reason))?;
+        let mut keys: Vec<i64> = rows.iter().map(|row| row.key).collect();
+        keys.sort_unstable();
+        Ok(keys)
+    }
+
+    /// Returns the rows of these partitions. An empty list stands for all loaded partitions.
+    pub(super) async fn rows(&self, collection: &Collection, partitions: &[i64]) -> Result<Vec<Row>, common::Status> {
+        let is_3 = self.node.as_ref().is_some_and(|node| node.is_3());
+        let failure = match self.caches.leaders(&collection.given, collection.id, is_3) {
+            Some(shards) => match self.read(&shards, partitions).await {
+                Ok(rows) => return Ok(rows),
+                Err(failure) => Some(failure),
+            },
+            None => None,
+        };
+        // If a real proxy gets no new leaders, it keeps the old ones, and tries these again.
+        let shards = self.ask_leaders(collection.id).await.map_err(|refusal| failure.unwrap_or(refusal))?;
+        self.caches.keep_leaders(&collection.given, collection.id, is_3, shards.clone());
+        self.read(&shards, partitions).await
+    }
+
+    async fn ask_leaders(&self, collection_id: i64) -> Result<Arc<[ShardLeadersList]>, common::Status> {
+        let request = GetShardLeadersRequest {
+            collection_id,
+            with_unserviceable_shards: true,
+            ..GetShardLeadersRequest::default()
+        };
+        let answer =
+            ask!(self.world.coordinator, QueryCoordClient, get_shard_leaders, request).await.map_err(failed)?;
+        accepted(answer.status.as_ref())?;
+        Ok(answer.shards.into())
+    }
+
+    async fn read(&self, shards: &[ShardLeadersList], partitions: &[i64]) -> Result<Vec<Row>, common::Status> {
+        let unavailable = |detail: String| Rejection::Unavailable { detail }.to_status();
+        if shards.is_empty() {
+            return Err(unavailable("no shards".to_owned()));
+        }
+        let mut rows = Vec::new();
+        for shard in shards {
+            if shard.node_ids.len() != shard.node_addrs.len() || shard.node_ids.len() != shard.serviceable.len() {
+                let detail = "a proxy ends at lists of different lengths".to_owned();
+                return Err(Rejection::Internal { detail }.to_status());
+            }
+            let leaders = shard.node_ids.iter().zip(&shard.serviceable).filter(|(_, serviceable)| **serviceable);
+            let delegator = |(id, _): (&i64, &bool)| {
+                self.world.node(*id).and_then(|node| node.reads().delegator(&shard.channel_name))
+            };
+            let found = leaders.filter_map(delegator).next();
+            let found =
+                found.ok_or_else(|| unavailable(format!("{} has no serviceable leader", shard.channel_name)))?;
+            rows.extend(found.rows(partitions).await.map_err(|refusal| status(Err(refusal)))?);
+        }
+        Ok(rows)
+    }
+}

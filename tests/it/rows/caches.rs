@@ -1,0 +1,114 @@
+//! A proxy with warm caches: the test uses an object, takes it away, and uses it again.
+
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use roost::pb::common::Status;
+use roost::pb::milvus::{
+    AlterAliasRequest, CreateAliasRequest, DropAliasRequest, ReleasePartitionsRequest, RenameCollectionRequest,
+};
+use tonic::Request;
+use tonic::client::Grpc;
+use tonic_prost::ProstCodec;
+
+use super::leader::ask;
+use super::life::{Life, NAME};
+use super::operator::SESSION_S;
+use crate::support::client::{channel, new_collection};
+use crate::support::config::Settings;
+use crate::support::soon;
+
+const NOT_FOUND: i32 = 100;
+const NOT_LOADED: i32 = 101;
+const PARTITION_NOT_LOADED: i32 = 201;
+const INVALID: i32 = 1100;
+/// A proxy with stale shard leaders tries them for longer than this.
+const AT_ONCE: Duration = Duration::from_secs(10);
+
+/// The fields of Milvus' QueryRequest that a count needs. Roost forwards it unread, and so does not declare them.
+#[derive(Clone, PartialEq, Message)]
+struct Count {
+    #[prost(string, tag = "3")]
+    collection_name: String,
+    #[prost(string, repeated, tag = "5")]
+    output_fields: Vec<String>,
+    #[prost(string, repeated, tag = "6")]
+    partition_names: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Counted {
+    #[prost(message, optional, tag = "1")]
+    status: Option<Status>,
+}
+
+/// Returns the code of a count at the proxy, which must come at once.
+async fn count(proxy: &str, collection: &str, partitions: &[&str]) -> i32 {
+    let request = Count {
+        collection_name: collection.into(),
+        output_fields: vec!["count(*)".into()],
+        partition_names: partitions.iter().map(ToString::to_string).collect(),
+    };
+    let mut client = Grpc::new(channel(proxy));
+    client.ready().await.unwrap();
+    let began = Instant::now();
+    let path = "/milvus.proto.milvus.MilvusService/Query".parse().unwrap();
+    let answer: Counted = client.unary(Request::new(request), path, ProstCodec::default()).await.unwrap().into_inner();
+    let status = answer.status.unwrap();
+    assert!(began.elapsed() < AT_ONCE, "{status:?}");
+    status.code
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_forgets_what_is_taken_away_before_that_is_answered() {
+    let mut life = Life::begin_with_flags(Settings::new(), SESSION_S, None, &["--proxies=1".to_owned()]).await;
+    let proxy = &soon("the proxy is registered", async || {
+        let nodes = life.sim.nodes().await.ok()?;
+        nodes.into_iter().find(|node| node.role == "proxy" && node.server_id != 0).map(|node| node.address)
+    })
+    .await;
+    life.index().await;
+    life.load().await;
+    assert_eq!(count(proxy, NAME, &[]).await, 0);
+    life.release().await;
+    assert_eq!(count(proxy, NAME, &[]).await, NOT_LOADED);
+    life.load().await;
+    assert_eq!(count(proxy, NAME, &["part"]).await, INVALID);
+
+    life.partition("part").await;
+    assert_eq!(count(proxy, NAME, &["part"]).await, 0);
+    let release = |partition: &str| ReleasePartitionsRequest {
+        collection_name: NAME.into(),
+        partition_names: vec![partition.into()],
+        ..Default::default()
+    };
+    ask!(life, milvus.release_partitions(release("part")));
+    assert_eq!(count(proxy, NAME, &["part"]).await, PARTITION_NOT_LOADED);
+    life.drop_partition("part").await;
+    assert_eq!(count(proxy, NAME, &["part"]).await, INVALID);
+
+    let alias = CreateAliasRequest { alias: "alias".into(), collection_name: NAME.into(), ..Default::default() };
+    ask!(life, milvus.create_alias(alias));
+    assert_eq!(count(proxy, "alias", &[]).await, 0);
+    ask!(life, milvus.create_collection(new_collection("other").into_inner()));
+    let alias = AlterAliasRequest { alias: "alias".into(), collection_name: "other".into(), ..Default::default() };
+    ask!(life, milvus.alter_alias(alias));
+    assert_eq!(count(proxy, "alias", &[]).await, NOT_LOADED);
+    ask!(life, milvus.drop_alias(DropAliasRequest { alias: "alias".into(), ..Default::default() }));
+    assert_eq!(count(proxy, "alias", &[]).await, NOT_FOUND);
+
+    assert_eq!(count(proxy, NAME, &[]).await, 0);
+    ask!(life, milvus.release_partitions(release("_default")));
+    assert_eq!(count(proxy, NAME, &[]).await, NOT_LOADED, "the last partition releases the collection");
+    life.load().await;
+    assert_eq!(count(proxy, NAME, &[]).await, 0);
+    let rename = RenameCollectionRequest { old_name: NAME.into(), new_name: "new".into(), ..Default::default() };
+    ask!(life, milvus.rename_collection(rename));
+    assert_eq!(count(proxy, NAME, &[]).await, NOT_FOUND);
+    assert_eq!(count(proxy, "new", &[]).await, 0);
+    life.client().remove("new").await.unwrap();
+    assert_eq!(count(proxy, "new", &[]).await, NOT_FOUND);
+    ask!(life, milvus.create_collection(new_collection("new").into_inner()));
+    assert_eq!(count(proxy, "new", &[]).await, NOT_LOADED);
+    life.end().await;
+}
