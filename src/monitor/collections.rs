@@ -1,7 +1,7 @@
 //! Checks the loaded collections, by the results of their last plans.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
@@ -13,6 +13,8 @@ use super::finding::{Checked, CollectionFault, Finding, Outcome, State, overall}
 
 /// So many collections are named for each fault.
 const EXAMPLES: usize = 3;
+/// New segments are usually searched within seconds.
+const LAG_MAX: Duration = Duration::from_secs(60);
 
 type Known = BTreeMap<i64, CollectionHealth>;
 
@@ -54,6 +56,7 @@ fn fault(health: &CollectionHealth) -> Option<CollectionFault> {
     match health.answering {
         _ if !health.is_loaded => Some(CollectionFault::Loading),
         0 => Some(CollectionFault::Unserved),
+        _ if health.lag > LAG_MAX => Some(CollectionFault::Stale),
         all if all == health.replicas && health.failure.is_none() => None,
         _ => Some(CollectionFault::Weakened),
     }
@@ -63,7 +66,7 @@ fn state(health: &CollectionHealth) -> State {
     match fault(health) {
         None => State::Healthy,
         Some(CollectionFault::Unserved) => State::Unhealthy,
-        Some(CollectionFault::Weakened | CollectionFault::Loading) => State::Degraded,
+        Some(CollectionFault::Stale | CollectionFault::Weakened | CollectionFault::Loading) => State::Degraded,
     }
 }
 
@@ -79,6 +82,7 @@ fn findings(known: &Known, loads: &BTreeMap<i64, Load>) -> Vec<Finding> {
     let example = |id: &i64| {
         let (load, health) = (loads.get(id)?.clone(), known.get(id)?);
         let error = health.failure.clone().unwrap_or_else(|| load.error.clone());
+        let error = with_lag(health, error);
         Some(Load { answering: u32::try_from(health.answering).ok(), error, ..load })
     };
     let finding = |(fault, ids): (CollectionFault, Vec<i64>)| {
@@ -88,9 +92,19 @@ fn findings(known: &Known, loads: &BTreeMap<i64, Load>) -> Vec<Finding> {
     by_fault(known).into_iter().map(finding).collect()
 }
 
+/// Puts the age of what searches miss before an error, which may be empty.
+fn with_lag(health: &CollectionHealth, error: String) -> String {
+    if fault(health) != Some(CollectionFault::Stale) {
+        return error;
+    }
+    let separator = if error.is_empty() { "" } else { "; " };
+    format!("the searched segments have been outdated for {} s{separator}{error}", health.lag.as_secs())
+}
+
 fn of_collection(load: &Load, health: &CollectionHealth) -> Checked {
     let CollectionHealth { replicas, answering, failure, .. } = health;
-    let why = failure.as_ref().map(|failure| format!("; {failure}")).unwrap_or_default();
+    let why = with_lag(health, failure.clone().unwrap_or_default());
+    let why = if why.is_empty() { why } else { format!("; {why}") };
     let message = match health.is_loaded {
         true => format!("{answering} of {replicas} replicas answer{why}"),
         false => format!("it is being loaded, {}%{why}", load.percent),
@@ -101,4 +115,28 @@ fn of_collection(load: &Load, health: &CollectionHealth) -> Checked {
         checked.check.time_ms = health.time_ms;
     }
     checked
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn searches_that_miss_segments_for_long_are_a_fault_with_their_age() {
+        let health = |seconds| CollectionHealth {
+            is_loaded: true,
+            replicas: 1,
+            answering: 1,
+            lag: Duration::from_secs(seconds),
+            ..CollectionHealth::default()
+        };
+        let known = Known::from([(1, health(5)), (2, health(75))]);
+        let loads = BTreeMap::from([(1, Load::default()), (2, Load::default())]);
+        let [Finding::Collections { fault: CollectionFault::Stale, count: 1, examples }] =
+            &findings(&known, &loads)[..]
+        else {
+            panic!("one collection is stale");
+        };
+        assert_eq!(examples[0].error, "the searched segments have been outdated for 75 s");
+    }
 }

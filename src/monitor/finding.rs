@@ -96,6 +96,8 @@ pub(super) enum WorkerFault {
 pub(super) enum CollectionFault {
     /// No replica answers.
     Unserved,
+    /// Searches have missed a change of the segments for long.
+    Stale,
     /// Some replica does not answer, or a load fails.
     Weakened,
     Loading,

@@ -3,7 +3,7 @@
 //! - `load`, `release`, `partition`: validate load requests and commit them; `fields`, `room`: their checks;
 //! - `cluster_replicas`: makes loaded collections follow the settings of replicas;
 //! - `progress`, `shown`, `replicas`, `leaders`: read requests about loaded collections;
-//! - `switch`: waits for the delegators; `transit`: nodes that still serve a replica of another group;
+//! - `switch`, `released`: wait for the query nodes; `transit`: nodes that still serve a replica of another group;
 //! - `groups`: resource groups; `nodes`: the operators' calls about query nodes;
 //! - `analyzer`: calls that a query node answers; `balance`: requests to move segments and vchannels;
 //! - `operator`: the API for `roostctl`; `pages`: Milvus' web pages;
@@ -29,6 +29,7 @@ mod pages;
 mod partition;
 mod progress;
 mod release;
+mod released;
 mod replicas;
 mod room;
 mod service;
@@ -60,6 +61,7 @@ use roost_core::pb::query::query_coord_server::QueryCoordServer;
 use roost_core::pb::serving::serving_server::ServingServer;
 use roost_core::pb::store;
 use roost_core::process::series::RequestCounts;
+use roost_core::proxies::ProxyStatuses;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
 use roost_core::services::Services;
@@ -72,6 +74,7 @@ pub struct QueryCoord {
     metastore: Metastore,
     serving: Arc<ServingTask>,
     operations: Arc<Operations>,
+    proxies: Arc<ProxyStatuses>,
     load_requests: RequestCounts,
 }
 
@@ -86,7 +89,7 @@ impl QueryCoord {
             load_requests.register(registry, "milvus_querycoord_load_req_count", "Requests to load");
         });
         let (metastore, operations) = (services.metastore.clone(), services.operations.clone());
-        QueryCoord { metastore, serving, operations, load_requests }
+        QueryCoord { metastore, serving, operations, proxies: services.proxies.clone(), load_requests }
     }
 
     /// Returns the segments that query nodes have loaded or will load. Their files must not be deleted. Must run on the

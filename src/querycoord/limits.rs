@@ -18,5 +18,5 @@ pub const SERVING_RETRY_MAX: Duration = Duration::from_secs(10);
 pub const SERVING_ROUND: Duration = Duration::from_secs(60);
 /// Minimum interval between updates of checkpoints, which change all the time. Readers need them to remove old deletes.
 pub const SERVING_POSITIONS_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum time that ReleasePartitions waits for nodes, and a new partition for delegators (Milvus: 30 seconds).
+/// Maximum time that a release waits without progress, and a new partition for delegators (Milvus: 30 seconds).
 pub const SERVING_CHANGE_WAIT: Duration = Duration::from_secs(30);

@@ -1,11 +1,12 @@
 //! The operators' calls about query nodes, and the health of all loaded collections.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::pb::common;
 use roost_core::pb::milvus::{CheckHealthRequest, CheckHealthResponse};
 use roost_core::pb::query::{
@@ -17,8 +18,10 @@ use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, Reply, WorkerCommand, WorkerReply};
 
+use super::release::until;
 use super::serving::live;
 use super::{Progress, QueryCoord};
+use crate::limits;
 
 /// Maximum number of reasons in one answer.
 const REASONS_MAX: usize = 100;
@@ -50,15 +53,23 @@ impl QueryCoord {
         Ok(ListQueryNodeResponse { status: Some(common::Status::default()), node_infos })
     }
 
-    /// Returns the vchannels and sealed segments that a node reports.
-    fn distribution_of(&self, node: i64) -> (BTreeSet<String>, BTreeSet<i64>) {
+    /// Returns the vchannels and sealed segments that a node reports. It waits for the first report, because scripts
+    /// stop a node that has none.
+    async fn distribution_of(&self, call: &Call, node: i64) -> Result<(BTreeSet<String>, BTreeSet<i64>), CallError> {
+        let until = until(call, Some(limits::QUERY_NODE_CALL_WAIT));
+        while self.serving.ask(move |state| state.is_unheard(node)).await? {
+            if Instant::now() > until {
+                return Err(Rejection::Unavailable { detail: format!("node {node} has not reported its data") }.into());
+            }
+            tokio::time::sleep(limits::DISTRIBUTION_INTERVAL_AWAITED).await;
+        }
         let (mut channels, mut segments) = (BTreeSet::new(), BTreeSet::new());
         let board = &self.serving.board;
         for distribution in board.collections().into_iter().map(|id| board.of(id)) {
             channels.extend(distribution.channels_on(node));
             segments.extend(distribution.segments_on(node));
         }
-        (channels, segments)
+        Ok((channels, segments))
     }
 
     pub(super) async fn node_distribution(
@@ -66,7 +77,7 @@ impl QueryCoord {
         asked: &CallContext<GetQueryNodeDistributionRequest>,
     ) -> Result<GetQueryNodeDistributionResponse, CallError> {
         let id = self.live_node(asked, asked.message.node_id).await?.id;
-        let (channels, segments) = self.distribution_of(id);
+        let (channels, segments) = self.distribution_of(&asked.call, id).await?;
         Ok(GetQueryNodeDistributionResponse {
             status: Some(common::Status::default()),
             id,
@@ -83,8 +94,8 @@ impl QueryCoord {
         let (source, target) = (asked.message.source_node_id, asked.message.target_node_id);
         self.live_node(asked, source).await?;
         self.live_node(asked, target).await?;
-        let ((channels, segments), (has_channels, has_segments)) =
-            (self.distribution_of(source), self.distribution_of(target));
+        let (channels, segments) = self.distribution_of(&asked.call, source).await?;
+        let (has_channels, has_segments) = self.distribution_of(&asked.call, target).await?;
         if let Some(channel) = channels.difference(&has_channels).next() {
             return Err(Rejection::ChannelLack { channel: channel.clone() }.into());
         }

@@ -107,8 +107,8 @@ impl QueryCoord {
         let view = self.metastore.view(&asked.call).await?;
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
         let progress = self.percent(&view, row.id, partition_names)?;
-        let (status, refresh_progress) = (Some(common::Status::default()), self.refresh_percent(row.id));
-        Ok(GetLoadingProgressResponse { status, progress, refresh_progress })
+        let refresh_progress = Progress::read(&view, row.id)?.map_or(ALL, |progress| self.refresh_percent(&progress));
+        Ok(GetLoadingProgressResponse { status: Some(common::Status::default()), progress, refresh_progress })
     }
 
     /// Fails if the collection does not exist. With `reading`, which names the operation, it also fails if the

@@ -1,5 +1,4 @@
-//! Releases collections and partitions. It waits until query nodes have released their data. Releasing unloaded data
-//! succeeds.
+//! Releases collections and partitions. Releasing unloaded data succeeds. `released` waits for the effect.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,6 @@ use roost_core::state::{Command, LoadCommand, LoadReply, ReleaseCollection, Rele
 
 use super::QueryCoord;
 use super::progress::partition_ids;
-use crate::limits;
 
 /// The part of a call's time that is reserved for its answer. The release continues in the background.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
@@ -49,9 +47,7 @@ impl QueryCoord {
         let board = &self.serving.board;
         board.set_trouble(collection_id, None);
         board.set_abandoned(collection_id, None);
-        let is_over = || board.of(collection_id).is_empty() && board.is_settled(collection_id);
-        board.wait(until(call, None), is_over).await;
-        Ok(())
+        self.wait_for_release(call, collection_id, Vec::new()).await
     }
 
     /// Releases partitions. Must run on the leader. Releasing the last partition releases the collection.
@@ -95,16 +91,7 @@ impl QueryCoord {
         let command = ReleasePartitions { collection_id, partitions: partitions.clone(), ts };
         let done = reply!(Reply::Load(LoadReply::Released { .. }) => ());
         self.metastore.propose(call, Command::Load(LoadCommand::ReleasePartitions(command)), done).await?;
-        let board = &self.serving.board;
-        let is_over = || {
-            let read = self.metastore.now().and_then(|view| {
-                let served = view.serving(collection_id)?.partitions;
-                Ok(partitions.iter().any(|id| served.binary_search(id).is_ok()))
-            });
-            !read.unwrap_or(false) && board.is_settled(collection_id)
-        };
-        board.wait(until(call, Some(limits::SERVING_CHANGE_WAIT)), is_over).await;
-        Ok(())
+        self.wait_for_release(call, collection_id, partitions).await
     }
 }
 

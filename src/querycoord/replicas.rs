@@ -114,6 +114,7 @@ impl QueryCoord {
         collection: i64,
         named: &[i64],
     ) -> Result<Vec<query::SegmentInfo>, CallError> {
+        self.wait_for_first_round(&asked.call).await?;
         let board = &self.serving.board;
         let wanted = if named.is_empty() { board.searched(collection) } else { named.iter().copied().collect() };
         let distribution = board.of(collection);

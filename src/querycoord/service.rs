@@ -103,7 +103,7 @@ impl query::query_coord_server::QueryCoord for QueryCoord {
         describe_resource_group(query::DescribeResourceGroupRequest) -> query::DescribeResourceGroupResponse =
             |this, asked| this.describe_group_by_id(asked);
         list_loaded_segments(query::ListLoadedSegmentsRequest) -> query::ListLoadedSegmentsResponse =
-            |this, _| this.list_loaded_segments();
+            |this, asked| this.list_loaded_segments(&asked.call);
         list_checkers(query::ListCheckersRequest) -> query::ListCheckersResponse = |this, _| this.checkers();
         activate_checker(query::ActivateCheckerRequest) -> common::Status = |_, _| no_checkers();
         deactivate_checker(query::DeactivateCheckerRequest) -> common::Status = |_, _| no_checkers();

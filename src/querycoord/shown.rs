@@ -1,5 +1,6 @@
 //! The load state of collections and partitions, for proxies and other coordinators, by id.
 
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::limits;
@@ -10,6 +11,7 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::schema::LongArray;
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::View;
 
 use super::{Progress, QueryCoord};
 
@@ -47,12 +49,14 @@ impl QueryCoord {
         list.collection_i_ds.push(id);
         list.in_memory_percentages.push(progress.collection());
         list.query_service_available.push(true);
-        list.refresh_progress.push(self.refresh_percent(id));
+        list.refresh_progress.push(self.refresh_percent(progress));
         list.load_fields.push(LongArray { data: progress.fields().to_vec() });
     }
 
-    pub(super) fn refresh_percent(&self, id: i64) -> i64 {
-        if self.serving.board.is_refreshed(id) { ALL } else { 0 }
+    /// Only what query nodes search can be refreshed.
+    pub(super) fn refresh_percent(&self, progress: &Progress) -> i64 {
+        let is_searched = progress.reached.as_ref().is_some_and(|reached| reached.target_version != 0);
+        if !is_searched || self.serving.board.is_refreshed(progress.load.collection_id) { ALL } else { 0 }
     }
 
     pub(super) fn not_loaded(&self, id: i64) -> Rejection {
@@ -72,10 +76,12 @@ impl QueryCoord {
     ) -> Result<ShowPartitionsResponse, CallError> {
         let ShowPartitionsRequest { collection_id, partition_i_ds: named, .. } = &asked.message;
         let mut list = ShowPartitionsResponse { status: Some(common::Status::default()), ..Default::default() };
-        for (id, percent) in self.partitions(asked, *collection_id, named).await? {
+        let view = self.metastore.view(&asked.call).await?;
+        let refreshed = Progress::read(&view, *collection_id)?.map_or(ALL, |progress| self.refresh_percent(&progress));
+        for (id, percent) in self.partitions(&view, *collection_id, named)? {
             list.partition_i_ds.push(id);
             list.in_memory_percentages.push(percent);
-            list.refresh_progress.push(self.refresh_percent(*collection_id));
+            list.refresh_progress.push(refreshed);
         }
         Ok(list)
     }
@@ -89,7 +95,7 @@ impl QueryCoord {
             let state = if percent < ALL { PartitionState::PartialInMemory } else { PartitionState::InMemory };
             PartitionStates { partition_id, state: state.into(), in_memory_percentage: percent }
         };
-        let partitions = self.partitions(asked, *collection_id, named).await?;
+        let partitions = self.partitions(&self.metastore.view(&asked.call).await?, *collection_id, named)?;
         if partitions.is_empty() {
             return Err(self.not_loaded(*collection_id).into());
         }
@@ -97,14 +103,8 @@ impl QueryCoord {
         Ok(GetPartitionStatesResponse { status: Some(common::Status::default()), partition_descriptions })
     }
 
-    async fn partitions<T>(
-        &self,
-        asked: &CallContext<T>,
-        collection: i64,
-        named: &[i64],
-    ) -> Result<Vec<(i64, i64)>, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let progress = Progress::read(&view, collection)?;
+    fn partitions(&self, view: &View<'_>, collection: i64, named: &[i64]) -> Result<Vec<(i64, i64)>, CallError> {
+        let progress = Progress::read(view, collection)?;
         if named.is_empty() {
             let Some(progress) = progress else { return Ok(Vec::new()) };
             let all = view.partitions(collection)?.into_iter().map(|partition| partition.id);
@@ -118,7 +118,8 @@ impl QueryCoord {
     }
 
     /// Returns the segments whose files must not be deleted.
-    pub(super) async fn list_loaded_segments(&self) -> Result<ListLoadedSegmentsResponse, CallError> {
+    pub(super) async fn list_loaded_segments(&self, call: &Call) -> Result<ListLoadedSegmentsResponse, CallError> {
+        self.wait_for_first_round(call).await?;
         let segment_i_ds = self.loaded_segments().into_iter().collect();
         Ok(ListLoadedSegmentsResponse { status: Some(common::Status::default()), segment_i_ds })
     }

@@ -58,6 +58,7 @@ kinds! {
     NO_DATA_NODE = "no_data_node",
     WORKER_MEMORY = "worker_memory",
     REQUESTS_DENIED = "requests_denied",
+    COLLECTION_STALE = "collection_stale",
     COLLECTION_DEGRADED = "collection_degraded",
     INDEX_FAILING = "index_failing",
     TASKS_FAILING = "tasks_failing",

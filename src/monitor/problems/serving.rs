@@ -8,8 +8,8 @@ use roost_datacoord::RestoreFinding;
 
 use super::draft::{Draft, degraded, ended, full_name, listed, sentence, unhealthy};
 use super::{
-    CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_UNSERVED, NO_DATA_NODE, Scene, WORKER_DOWN,
-    WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
+    CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, NO_DATA_NODE,
+    Scene, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
 };
 use crate::monitor::finding::{CollectionFault, Finding, WorkerFault};
 
@@ -103,6 +103,10 @@ impl Scene<'_> {
         let why = if first.error.is_empty() { ".".to_owned() } else { format!(": {}", ended(&first.error)) };
         let draft = match fault {
             CollectionFault::Unserved => self.unserved(&which, &format!("No replica of {name} answers{why}"), all),
+            CollectionFault::Stale => degraded(COLLECTION_STALE, COLLECTIONS)
+                .title(format!("Searches of {which} use old segments, so they may miss imported rows"))
+                .cause(format!("A delegator of {name} has not switched to the new ones{why}"))
+                .remedy("Wait while large segments load. Otherwise start more query nodes, or give them more memory."),
             CollectionFault::Weakened => degraded(COLLECTION_DEGRADED, COLLECTIONS)
                 .title(format!("Searches of {which} work, but a replica is missing or a load fails"))
                 .cause(format!("{} of {} replicas of {name} answer{why}", first.answering(), first.replicas))

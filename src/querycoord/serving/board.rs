@@ -39,8 +39,10 @@ struct ServingSnapshot {
     refreshes: BTreeMap<i64, i64>,
     /// Collections whose users have asked for a low priority. As in Milvus, the next leader does not know that.
     unhurried: BTreeSet<i64>,
-    /// The newest targets.
+    /// The targets that the nodes work towards.
     targets: BTreeMap<i64, Arc<Target>>,
+    /// The version of the oldest target after which no partition was released.
+    narrowed: BTreeMap<i64, i64>,
     /// For each vchannel the last target that a delegator has searched.
     searched: BTreeMap<i64, BTreeMap<Arc<str>, Arc<Target>>>,
     /// The nodes that each replica's searches use, as pairs of replica and node.
@@ -122,12 +124,16 @@ impl ServingStatus {
         let mut picture = self.picture.lock();
         let Some(target) = target else {
             picture.targets.remove(&collection);
+            picture.narrowed.remove(&collection);
             picture.searched.remove(&collection);
             picture.refreshes.remove(&collection);
             picture.workers.remove(&collection);
             return;
         };
-        picture.targets.insert(collection, target);
+        let old = picture.targets.insert(collection, target.clone());
+        if old.is_none_or(|old| old.partitions.iter().any(|id| !target.has_partition(*id))) {
+            picture.narrowed.insert(collection, target.version);
+        }
         picture.follow(collection);
     }
 
@@ -154,7 +160,20 @@ impl ServingStatus {
         newest.channels.keys().filter_map(channel).flat_map(|channel| channel.sealed.keys().copied()).collect()
     }
 
-    /// Returns the collection's newest target.
+    /// Returns the number of delegators that may still search one of these released partitions.
+    pub fn searching(&self, collection: i64, released: &[i64]) -> usize {
+        let picture = self.picture.lock();
+        let (Some(target), Some(distribution)) =
+            (picture.targets.get(&collection), picture.distribution.get(&collection))
+        else {
+            return 0;
+        };
+        let is_outdated = released.iter().any(|id| target.has_partition(*id));
+        let narrowed = picture.narrowed.get(&collection).copied().filter(|_| !is_outdated).unwrap_or(i64::MAX);
+        distribution.delegators.iter().filter(|one| one.shard.serviceable && one.shard.target < narrowed).count()
+    }
+
+    /// Returns the target that the collection's nodes work towards.
     pub fn target(&self, collection: i64) -> Option<Arc<Target>> {
         self.picture.lock().targets.get(&collection).cloned()
     }
@@ -171,9 +190,10 @@ impl ServingStatus {
         picture.follow(collection);
     }
 
-    /// Whether the last refresh of the collection is complete.
+    /// Whether the last refresh of the collection is complete. A leader without a target does not know yet.
     pub fn is_refreshed(&self, collection: i64) -> bool {
-        !self.picture.lock().refreshes.contains_key(&collection)
+        let picture = self.picture.lock();
+        picture.targets.contains_key(&collection) && !picture.refreshes.contains_key(&collection)
     }
 
     pub fn set_priority(&self, collection: i64, priority: LoadPriority) {

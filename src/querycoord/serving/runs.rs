@@ -93,6 +93,23 @@ impl Runs {
         of(&self.open, collection).any(|(key, run)| !run.order.is_upkeep() || is_spare(key))
     }
 
+    /// Whether open orders bring the delegators closer to searching this target. Those that have failed before may
+    /// never end, and a delegator that is still to start needs the newest target.
+    pub fn advance_to(&self, collection: i64, target: &Target) -> bool {
+        let mut advance = false;
+        for (key, run) in of(&self.open, collection) {
+            let is_needed = match &run.order {
+                Order::Watch { .. } if matches!(run.stage, Stage::Waiting(_)) => return false,
+                Order::Load { purpose: Purpose::Drain | Purpose::Balance, .. } => false,
+                Order::Load { segment, .. } | Order::Route { segment, .. } => !advance && target.has(*segment),
+                Order::Sync { .. } => true,
+                _ => false,
+            };
+            advance |= is_needed && !self.failed.contains_key(&(collection, key.clone()));
+        }
+        advance
+    }
+
     /// Whether an order other than upkeep waits for its next attempt.
     pub fn is_retrying(&self, collection: i64) -> bool {
         of(&self.failed, collection).any(|(_, failure)| !failure.is_upkeep && failure.retry_at > Instant::now())

@@ -153,6 +153,10 @@ impl Target {
         self.channels.values().any(|channel| channel.sealed.contains_key(&segment))
     }
 
+    pub fn has_partition(&self, id: i64) -> bool {
+        self.partitions.binary_search(&id).is_ok()
+    }
+
     /// Returns the dropped indexes that a node can remove from a copy. The engine refuses that for vectors.
     pub fn removable(&self, parts: &Parts) -> impl Iterator<Item = LoadedIndex> {
         let is_dropped = |index: &LoadedIndex| !self.indexes.contains(&index.id);

@@ -26,6 +26,9 @@ pub(super) use replicas::change_replicas;
 pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, usual_fields};
 pub(super) use settings::{configure, follow, preload};
 
+/// The first apply version in which a load that adds replicas is complete only when they answer.
+const AWAITED_REPLICAS_SINCE: u32 = 11;
+
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoadCommand {
@@ -240,7 +243,9 @@ fn load(
     row.updated_ts = row.updated_ts.max(way.ts);
     LOADS.put(ctx.txn, &collection.id, &row);
     let added = row.held(collection.partitions).saturating_sub(old.map_or(0, |old| old.held(collection.partitions)));
-    serving::wait_for(ctx.txn, collection.id, added)?;
+    let is_new = |replica: &store::Replica| old.is_some_and(|old| !old.replicas.contains(replica));
+    let adds_replicas = ctx.apply_version >= AWAITED_REPLICAS_SINCE && row.replicas.iter().any(is_new);
+    serving::wait_for(ctx.txn, collection.id, added.max(adds_replicas.into()))?;
     ctx.events.push(Event::LoadChanged { collection_id: collection.id });
     Ok(LoadReply::Loaded { changed: true })
 }

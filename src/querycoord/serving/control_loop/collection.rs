@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::store;
-use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, ServingCommand, View, Waiting};
+use roost_core::state::View;
 
 use super::super::layout::Share;
 use super::super::node_data::Ids;
@@ -15,8 +15,10 @@ use super::super::plan::{Pins, Plan, PlanInput, plan};
 use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
 use super::super::target::{Change, Target};
 use super::facts::Facts;
+use super::pursuit::TargetPursuit;
+use super::record::waiting;
 use super::restarts::Suspicions;
-use super::{CollectionHealth, Ended, LeaderState};
+use super::{CollectionHealth, LeaderState};
 use crate::limits;
 
 /// A collection's target is read again only after this many times the duration of the last read, or after the maximum.
@@ -29,6 +31,7 @@ pub(super) struct Known {
     pub facts: Option<Arc<Facts>>,
     pub target: Option<Arc<Target>>,
     stale: bool,
+    pursuit: TargetPursuit,
     /// The load for which the target was read.
     load: store::Load,
     /// When the target was read, and how long the next read must wait.
@@ -54,6 +57,7 @@ impl Known {
             facts,
             target,
             stale: true,
+            pursuit: TargetPursuit::default(),
             load,
             read_at: now,
             rest,
@@ -80,6 +84,10 @@ impl LeaderState<'_> {
             return Ok(());
         };
         let (replica_nodes, mut made) = self.plan(&facts, &target, self.policy, self.balance_waits.is_none());
+        // A new delegator reads the files of growing segments and of deletes, which an older target may have lost.
+        if made.orders.iter().any(|order| matches!(order, Order::Watch { .. })) && self.give_way(id) {
+            return Ok(());
+        }
         self.hold_back_restarts(id, &mut made);
         let recorded = self.record(&facts, &target, &replica_nodes, &made);
         self.count(id, made.shares());
@@ -95,13 +103,16 @@ impl LeaderState<'_> {
         if made.lost_route {
             self.reissue_target(id, &target);
         }
+        self.pursue(id, &target, &made, recorded);
         let failure = made.stuck.clone().or_else(|| self.runs.failure(id));
         let time_ms = task.clock.wall_ms();
         self.recoveries.observe(id, |node| made.does_without(node), failure.as_ref(), time_ms);
         let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
         let (is_loaded, replicas, answering) =
             (facts.recorded.target_version != 0, replica_nodes.len(), made.answering);
-        known.health = CollectionHealth { is_loaded, replicas, answering, failure, time_ms, took: began.elapsed() };
+        let lag = known.pursuit.lag();
+        let took = began.elapsed();
+        known.health = CollectionHealth { is_loaded, replicas, answering, failure, lag, time_ms, took };
         known.pins.take_if(|(_, until)| *until < began);
         let settled = made.settled && !known.stale && !recorded && !self.runs.holds_up(id, &target);
         task.board.set_settled(id, settled);
@@ -110,6 +121,29 @@ impl LeaderState<'_> {
         }
         let able = replica_nodes.iter().any(|nodes| !nodes.workers.is_empty() && !nodes.streamers.is_empty());
         self.give_up_stalled(id, &facts, &target, &made, able)
+    }
+
+    /// Keeps the target while its orders advance, and until its record is committed. The plan that finds it searched
+    /// has released what it replaces.
+    fn pursue(&mut self, id: i64, target: &Target, made: &Plan, is_recording: bool) {
+        let is_advancing = (is_recording && made.ready) || self.runs.advance_to(id, target);
+        if self.known.get_mut(&id).is_some_and(|known| known.pursuit.follow(is_advancing, !made.lags)) {
+            self.renew_at_once(id);
+        }
+    }
+
+    /// Takes a postponed target with the next check. Returns whether there is one.
+    pub(super) fn give_way(&mut self, id: i64) -> bool {
+        let has_next = self.known.get_mut(&id).is_some_and(|known| known.pursuit.give_way());
+        if has_next {
+            self.renew_at_once(id);
+        }
+        has_next
+    }
+
+    fn renew_at_once(&mut self, id: i64) {
+        self.renew(id);
+        self.known.get_mut(&id).into_iter().for_each(|known| known.rest = Duration::ZERO);
     }
 
     /// Tells operators which nodes each replica uses.
@@ -125,8 +159,12 @@ impl LeaderState<'_> {
 
     /// Returns a live delegator of an earlier term that has not reported to this leader.
     pub fn unheard_delegator(&self, id: i64) -> Option<i64> {
-        let is_unheard = |node: &i64| self.views.get(node).is_some_and(|view| view.unknown);
-        self.known.get(&id)?.inherited.iter().copied().find(is_unheard)
+        self.known.get(&id)?.inherited.iter().copied().find(|node| self.is_unheard(*node))
+    }
+
+    /// Whether a live node has not reported to this leader, so that it may have anything.
+    pub fn is_unheard(&self, node: i64) -> bool {
+        self.views.get(&node).is_some_and(|view| view.unknown)
     }
 
     /// Returns what a plan waits for that no order can bring about.
@@ -150,8 +188,8 @@ impl LeaderState<'_> {
 
     /// Reads the target at once. Returns its version, or `None` if no node is to search the collection yet.
     pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
-        self.renew(id);
-        self.known.get_mut(&id).into_iter().for_each(|known| known.rest = Duration::ZERO);
+        self.give_way(id);
+        self.renew_at_once(id);
         Ok(self.inputs(id)?.map(|(_, target)| target.version))
     }
 
@@ -230,17 +268,29 @@ impl LeaderState<'_> {
             return Ok(old);
         }
         let Some(mut new) = facts.target(view, old.as_deref(), &self.task.board.of(id))? else { return Ok(old) };
+        known.stale = false;
+        known.read_at = Instant::now();
+        known.rest = (began.elapsed() * READ_REST).min(READ_REST_MAX);
+        if known.load == facts.load && old.as_ref().is_some_and(|old| known.pursuit.postpones(old, &new)) {
+            return Ok(old);
+        }
+        let is_inherited = old.is_none() && facts.recorded.target_version != 0;
         let kept = old.filter(|old| match old.change_to(&new) {
             Change::Nothing => true,
             Change::Positions => old.made.elapsed() < limits::SERVING_POSITIONS_INTERVAL,
             Change::Segments => false,
         });
+        known.pursuit.take_newest(kept.is_none());
         (new.version, new.made) = kept.map_or((version, new.made), |old| (old.version, old.made));
         if known.load != facts.load {
             known.moved_at = began;
         }
-        (known.target, known.stale, known.load) = (Some(Arc::new(new)), false, facts.load.clone());
-        (known.read_at, known.rest) = (Instant::now(), (began.elapsed() * READ_REST).min(READ_REST_MAX));
+        known.target = Some(Arc::new(new));
+        known.load = facts.load.clone();
+        // A caller may still wait for a refresh that an earlier leader has begun.
+        if is_inherited {
+            self.task.board.refresh(id, version);
+        }
         self.task.board.set_target(id, known.target.clone());
         Ok(known.target.clone())
     }
@@ -294,66 +344,4 @@ impl LeaderState<'_> {
         }
         known.shares = shares;
     }
-
-    /// Proposes a command under the leader's term, unless the collection has one in flight.
-    pub(super) fn propose(&mut self, collection: i64, command: Command) {
-        if !self.proposing.insert(collection) {
-            return;
-        }
-        let leader = self.leader.clone();
-        self.calls.spawn(async move {
-            if let Err(error) = leader.propose(command).await {
-                tracing::debug!(collection, %error, "could not record the serving state; retrying");
-                tokio::time::sleep(super::SERVING_AGAIN).await;
-            }
-            Ended::Proposed { collection }
-        });
-    }
-
-    /// Commits the data that proxies and the next leader need. Returns whether anything has changed.
-    fn record(&mut self, facts: &Facts, target: &Target, replica_nodes: &[ReplicaNodes], made: &Plan) -> bool {
-        let (id, recorded) = (facts.load.collection_id, &facts.recorded);
-        let names: Vec<String> = target.channels.keys().cloned().collect();
-        let is_new = (&names, &target.partitions) != (&recorded.channels, &recorded.partitions);
-        let reached = made.ready && is_new;
-        let is_read = reached || recorded.target_version != 0;
-        let served: Vec<ServedReplica> = replica_nodes
-            .iter()
-            .zip(&made.delegators)
-            .map(|(nodes, delegators)| nodes.served(if is_read { delegators.clone() } else { Vec::new() }))
-            .collect();
-        let replicas = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
-        let read = if reached { &target.partitions } else { &recorded.partitions };
-        let waits = waiting(target, read);
-        let waiting = Waiting { partitions: waits, percent: made.percent };
-        let progress = waiting.partitions != recorded.waiting || (waits > 0 && waiting.percent > recorded.percent);
-        if !(reached || replicas || progress) {
-            return false;
-        }
-        if self.proposing.contains(&id) {
-            return true;
-        }
-        let command = RecordServing {
-            collection_id: id,
-            load_ts: facts.load.updated_ts,
-            target: reached.then(|| ServedTarget {
-                version: target.version,
-                channels: names,
-                partitions: target.partitions.clone(),
-            }),
-            waiting: progress.then_some(waiting),
-            replicas: replicas.then_some(served),
-        };
-        if reached {
-            tracing::info!(collection = id, version = target.version, "query nodes serve the target");
-        }
-        self.propose(id, Command::Serving(ServingCommand::Record(command)));
-        true
-    }
-}
-
-/// Returns the number of the target's partitions that are not among the searched ones.
-fn waiting(target: &Target, searched: &[i64]) -> u32 {
-    let missing = target.partitions.iter().filter(|partition| searched.binary_search(partition).is_err());
-    u32::try_from(missing.count()).unwrap_or(u32::MAX)
 }

@@ -2,6 +2,7 @@
 //! orders.
 //!
 //! - `agenda`: what to check next; `collection`: one check; `facts`: its input from the tables; `orders`: its output;
+//! - `pursuit`: when a newer target is taken; `record`: what a check commits;
 //! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers;
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment.
 
@@ -11,6 +12,8 @@ mod facts;
 mod nodes;
 mod operator;
 mod orders;
+mod pursuit;
+mod record;
 mod restarts;
 mod stalled;
 

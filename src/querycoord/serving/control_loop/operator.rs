@@ -31,6 +31,8 @@ pub struct CollectionHealth {
     /// The least number of replicas that answer searches of a vchannel.
     pub answering: usize,
     pub failure: Option<String>,
+    /// The age of the oldest change of its segments that some searches miss.
+    pub lag: Duration,
     pub time_ms: u64,
     pub took: Duration,
 }

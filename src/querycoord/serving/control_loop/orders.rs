@@ -166,6 +166,8 @@ impl LeaderState<'_> {
         let (Some(call), Some(channel)) = (call, self.nodes.get(&order.callee()).and_then(|node| node.channel.clone()))
         else {
             self.runs.cancel(&key);
+            // A target that has been kept may name a segment that no longer exists.
+            self.give_way(collection);
             return self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
         tracing::debug!(collection, %order, "sending an order to a query node");

@@ -84,7 +84,13 @@ impl<'s> Planner<'s> {
                         delegator: *node,
                     });
                 }
-            } else if (is_complete || mutation::active("sync-before-load")) && !shard.catching_up {
+                continue;
+            }
+            if shard.serviceable {
+                self.plan.lags = true;
+                self.plan.lagging_workers.extend(shard.routes.values());
+            }
+            if (is_complete || mutation::active("sync-before-load")) && self.may_switch && !shard.catching_up {
                 self.order(Order::Sync { channel: lane.name.into(), node: *node, replica });
             }
         }

@@ -13,7 +13,7 @@ mod release;
 mod segments;
 mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use litemap::LiteMap;
@@ -106,6 +106,9 @@ pub struct Plan {
     pub restarts: Vec<Restart>,
     /// Whether every vchannel is searched according to the target.
     pub ready: bool,
+    /// Whether a delegator answers searches from an older target, and the workers to which such delegators have routes.
+    pub lags: bool,
+    pub lagging_workers: BTreeSet<i64>,
     /// Whether every replica has the complete target and no other data, before any move for balance.
     pub settled: bool,
     /// Whether an order was left out because its node has too many.
@@ -140,6 +143,7 @@ impl Plan {
     /// Whether every replica answers searches without this node.
     pub fn does_without(&self, node: i64) -> bool {
         self.answering == self.layouts.len()
+            && !self.lagging_workers.contains(&node)
             && self.delegators.iter().flatten().all(|(_, delegator, _)| *delegator != node)
             && self.layouts.iter().flat_map(|layout| &layout.placements).all(|one| one.route != Some(node))
     }
@@ -174,6 +178,8 @@ struct Planner<'s> {
     answering: Vec<usize>,
     /// The required steps for data that was not searchable before.
     wanted: usize,
+    /// False while the record names a partition that the target lacks. A load of it would count as complete at once.
+    may_switch: bool,
 }
 
 pub fn plan(scene: &PlanInput<'_>) -> Plan {
@@ -186,7 +192,9 @@ pub fn plan(scene: &PlanInput<'_>) -> Plan {
 /// Plans with data that all belongs to the present load.
 fn plan_own(scene: &PlanInput<'_>) -> Plan {
     let (used, answering) = (vec![false; scene.distribution.copies.len()], vec![0; scene.target.channels.len()]);
-    let mut planner = Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0 };
+    let may_switch = scene.recorded.partitions.iter().all(|id| scene.target.has_partition(*id));
+    let mut planner =
+        Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0, may_switch };
     let mut replicas = Vec::with_capacity(scene.replica_nodes.len());
     for nodes in scene.replica_nodes {
         let mut layout = planner.layout(nodes);
@@ -244,11 +252,11 @@ impl Planner<'_> {
             replica_nodes.iter().filter(|nodes| self.readers.contains_key(&(nodes.replica, name.as_str()))).count()
         };
         let fewest = target.channels.keys().map(read).min().unwrap_or(0);
-        // A first load, also of new partitions, needs every replica: proxies use any. Later, one replica is enough.
+        // A first load, also of partitions or replicas, needs every delegator: proxies use any. Later, one is enough.
         let grows = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
-        let enough = if recorded.target_version == 0 || grows { able.max(1) } else { 1 };
+        let is_loading = recorded.target_version == 0 || recorded.waiting > 0 || grows;
         let plan = &mut self.plan;
-        plan.ready = fewest >= enough;
+        plan.ready = if is_loading { fewest >= able.max(1) && !plan.lags } else { fewest >= 1 };
         plan.answering = self.answering.iter().copied().min().unwrap_or(0);
         let is_quiet = plan.orders.is_empty() && !plan.deferred && self.readers.values().all(|reader| reader.alone);
         plan.settled = fewest.min(plan.answering) == replica_nodes.len() && is_quiet;

@@ -86,7 +86,13 @@ impl Bench {
         let extender = WindowExtender::new(oracle.clone(), clocks);
         let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, config);
         let operations = Operations::new(replica.clone(), Arc::new(Peers::new(None)), ROOT.into());
-        let querycoord = QueryCoord { metastore, serving: task, operations, load_requests: Default::default() };
+        let querycoord = QueryCoord {
+            metastore,
+            serving: task,
+            operations,
+            proxies: Arc::default(),
+            load_requests: Default::default(),
+        };
         let mut tasks: Vec<Arc<dyn LeaderTask>> = querycoord.leader_tasks();
         tasks.push(Arc::new(extender));
         let leading = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), tasks));

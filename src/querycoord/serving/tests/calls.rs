@@ -42,7 +42,7 @@ impl Bench {
     }
 
     /// Waits until the nodes are in their group, as a client's load requires.
-    async fn placed(&self) {
+    pub async fn placed(&self) {
         until("placed", || self.view(|view| view.resource_groups().unwrap()[DEFAULT_GROUP].nodes.len() == 2)).await;
     }
 
@@ -50,7 +50,7 @@ impl Bench {
         self.querycoord.serving.board.obstacle(self.collection.id).unwrap_or_default()
     }
 
-    async fn progress(&self, partitions: &[&str]) -> Result<(i64, i64), String> {
+    pub async fn progress(&self, partitions: &[&str]) -> Result<(i64, i64), String> {
         let partition_names = partitions.iter().map(ToString::to_string).collect();
         let request = GetLoadingProgressRequest { collection_name: NAME.into(), partition_names, ..Default::default() };
         let answer = self.querycoord.loading_progress(&ask(request)).await.map_err(|error| error.to_string())?;
@@ -117,7 +117,8 @@ async fn a_refresh_and_the_list_of_segments_follow_the_delegator() {
     assert_eq!(bench.progress(&[]).await, Ok((100, 0)));
     assert_eq!(bench.shown_segments().await, [1001], "its successor is not searched yet");
     drop(held);
-    until("refreshed", || bench.querycoord.refresh_percent(bench.collection.id) == 100).await;
+    until("refreshed", || bench.querycoord.serving.board.is_refreshed(bench.collection.id)).await;
+    assert_eq!(bench.progress(&[]).await, Ok((100, 100)));
     assert_eq!(bench.search(), Some(7));
     assert_eq!(bench.shown_segments().await, [1002]);
 }

@@ -12,6 +12,7 @@ mod over_sockets;
 mod policies;
 mod progress;
 mod settings;
+mod steady;
 mod upkeep;
 
 use litemap::LiteMap;
@@ -204,6 +205,22 @@ fn a_silent_worker_is_replaced_but_keeps_its_data_until_it_answers() {
     assert_eq!(world.step(|_| true), [""; 0]);
     world.happen(Deed::Hang(1));
     assert_eq!(world.step(|_| true), ["release 101 on 2"]);
+}
+
+#[test]
+fn a_draining_worker_is_needed_while_an_older_target_uses_it() {
+    let mut world = World::new(1, 1, 1);
+    for deed in [Deed::Insert, Deed::Flush, Deed::Insert, Deed::Flush] {
+        world.happen(deed);
+    }
+    world.settle();
+    for deed in [Deed::AddWorker, Deed::Compact, Deed::Drain(1)] {
+        world.happen(deed);
+    }
+    world.step(|_| false);
+    assert!(!world.last.does_without(2), "searches still read the inputs of the merge there");
+    world.settle();
+    assert!(world.last.does_without(2));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::calls::{ask, call};
 
 impl Bench {
     /// Begins a term in which a node does not report.
-    async fn lead_without(&mut self, node: i64) {
+    pub async fn lead_without(&mut self, node: i64) {
         self.nodes.hung.lock().insert(node);
         let old = self.querycoord.serving.ask(|state| state.term()).await.unwrap();
         self.lead_anew();

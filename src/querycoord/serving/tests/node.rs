@@ -34,6 +34,8 @@ pub struct Nodes {
     pub hung: Mutex<BTreeSet<i64>>,
     /// Workers whose next report is as old as if they had not loaded their segments yet.
     pub stale: Mutex<BTreeSet<i64>>,
+    /// Segments whose loads do not end while they are listed.
+    pub slow: Mutex<BTreeSet<i64>>,
     /// Segments whose loads fail.
     pub broken: Mutex<BTreeSet<i64>>,
     /// For each switch, the timestamp before which the delegator may forget deletes.
@@ -286,6 +288,9 @@ impl QueryNode for Node {
         drop(self.nodes.loads.lock().await);
         let info = &request.infos[0];
         self.nodes.load_requests.lock().push(request.clone());
+        while self.nodes.slow.lock().contains(&info.segment_id) {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
         if self.nodes.broken.lock().contains(&info.segment_id) {
             return Ok(Response::new(refused(2000, "the file is damaged")));
         }
