@@ -98,11 +98,14 @@ fn indexes(view: &View<'_>, collection: i64) -> Rows {
     Ok(view.indexes(collection)?.into_iter().map(shown).collect())
 }
 
-/// Returns the first tasks that have not ended.
+/// Returns the first tasks of one kind that have not ended. Any number of others may come before them.
 fn tasks(view: &View<'_>, shown: fn(store::Task) -> Option<Value>) -> Rows {
     let mut rows = Vec::new();
-    for (_, id) in view.tasks().queue(None, ROWS_MAX)? {
+    for (_, id) in view.tasks().queue(None, usize::MAX)? {
         rows.extend(view.tasks().task(id)?.and_then(shown));
+        if rows.len() == ROWS_MAX {
+            break;
+        }
     }
     Ok(rows)
 }
@@ -143,7 +146,7 @@ fn build(task: store::Task) -> Option<Value> {
 
 fn imports(view: &View<'_>) -> Rows {
     let mut rows = Vec::new();
-    for job in view.imports().jobs(None, ROWS_MAX)? {
+    for job in view.imports().jobs(None, usize::MAX)? {
         for task in view.imports().tasks(job.id)? {
             let state = match task.node {
                 _ if task.done => "Completed",

@@ -15,7 +15,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::task::{OrderCompaction, QUEUED_MERGES_SINCE};
+use roost_core::state::task::{OrderCompaction, QUEUED_DELETES_SINCE, QUEUED_MERGES_SINCE};
 use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 
 use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};
@@ -72,7 +72,8 @@ impl DataCoord {
             return Ok(ManualCompactionResponse { status, compaction_id, compaction_plan_count: 0 });
         }
         self.go_on(call, collection_id, ManualRequest { below: compaction_id, ..wanted }).await?;
-        let plans = self.recorded(call, compaction_id).await?.map_or(0, |row| row.plans.len());
+        let plans =
+            self.metastore.view(call).await?.tasks().compaction(compaction_id)?.map_or(0, |row| row.plans.len());
         let compaction_plan_count = i32::try_from(plans).unwrap_or(i32::MAX);
         Ok(ManualCompactionResponse { status, compaction_id, compaction_plan_count })
     }
@@ -95,7 +96,10 @@ impl DataCoord {
             }
             tokio::time::sleep(HELD_INTERVAL).await;
         };
-        let Some(orders) = portions(orders).into_iter().next() else { return Ok(NOTHING) };
+        let orders = portions(orders).into_iter().next().unwrap_or_default();
+        if orders.is_empty() && !self.metastore.now()?.tasks().has_earlier_compaction(collection_id, i64::MAX)? {
+            return Ok(NOTHING);
+        }
         let command = Command::Task(TaskCommand::BeginCompaction { collection_id, orders });
         self.metastore.propose(call, command, reply!(Reply::Task(TaskReply::Begun { id, .. }) => id)).await
     }
@@ -140,20 +144,14 @@ impl DataCoord {
             {
                 return Ok(Next::Running(id));
             }
-            let wanted =
-                ManualRequest { queues_merges: view.apply_version()? >= QUEUED_MERGES_SINCE, ..wanted.clone() };
+            let version = view.apply_version()?;
+            let wanted = ManualRequest {
+                queues_merges: version >= QUEUED_MERGES_SINCE,
+                queues_deletes: version >= QUEUED_DELETES_SINCE,
+                ..wanted.clone()
+            };
             let known = read::collection(view, collection_id, &settings, Rebuild::default())?;
             Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted, &settings)).transpose()?.unwrap_or_default()))
-        };
-        self.metastore.list(call, read).await
-    }
-
-    /// Returns the record of a user's compaction.
-    async fn recorded(&self, call: &Call, id: i64) -> Result<Option<store::Compaction>, CallError> {
-        let read = move |view: &View<'_>| {
-            let Some(mut compaction) = view.tasks().compaction(id)? else { return Ok(None) };
-            compaction.plans.iter_mut().try_for_each(|plan| follow_sorts(view, plan))?;
-            Ok(Some(compaction))
         };
         self.metastore.list(call, read).await
     }
@@ -163,14 +161,16 @@ impl DataCoord {
         &self,
         asked: &CallContext<GetCompactionStateRequest>,
     ) -> Result<GetCompactionStateResponse, CallError> {
-        let plans = self.recorded(&asked.call, asked.message.compaction_id).await?.map(|row| row.plans);
-        let plans = plans.unwrap_or_default();
+        let id = asked.message.compaction_id;
+        let read =
+            move |view: &View<'_>| Ok(view.tasks().compaction(id)?.map(|row| followed(view, row)).transpose()?);
+        let FollowedRequest { row, is_running } = self.metastore.list(&asked.call, read).await?.unwrap_or_default();
         let count = |state: CompactionPlanState| {
-            i64::try_from(plans.iter().filter(|plan| plan.state() == state).count()).unwrap_or(i64::MAX)
+            i64::try_from(row.plans.iter().filter(|plan| plan.state() == state).count()).unwrap_or(i64::MAX)
         };
         Ok(GetCompactionStateResponse {
             status: Some(common::Status::default()),
-            state: state(&plans).into(),
+            state: state(is_running).into(),
             executing_plan_no: count(CompactionPlanState::Executing),
             timeout_plan_no: count(CompactionPlanState::Timeout),
             completed_plan_no: count(CompactionPlanState::Completed),
@@ -210,9 +210,21 @@ pub(super) fn follow_sorts(view: &View<'_>, plan: &mut store::CompactionPlan) ->
     Ok(())
 }
 
-fn state(plans: &[store::CompactionPlan]) -> CompactionState {
-    match plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing) {
-        true => CompactionState::Executing,
-        false => CompactionState::Completed,
-    }
+/// A user's compaction with all that it waits for.
+#[derive(Default)]
+pub(crate) struct FollowedRequest {
+    pub row: store::Compaction,
+    pub is_running: bool,
+}
+
+/// Every answer about the end of a user's compaction comes from here.
+pub(crate) fn followed(view: &View<'_>, mut row: store::Compaction) -> io::Result<FollowedRequest> {
+    row.plans.iter_mut().try_for_each(|plan| follow_sorts(view, plan))?;
+    let is_running = row.plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing)
+        || view.tasks().has_earlier_compaction(row.collection_id, row.id)?;
+    Ok(FollowedRequest { row, is_running })
+}
+
+pub(super) fn state(is_running: bool) -> CompactionState {
+    if is_running { CompactionState::Executing } else { CompactionState::Completed }
 }

@@ -4,13 +4,13 @@ use std::io;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::common::{CompactionState, CompactionTaskState, CompactionType, SegmentLevel};
+use roost_core::pb::common::{CompactionTaskState, CompactionType, SegmentLevel};
 use roost_core::pb::milvus::{CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse};
 use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 
-use super::calls::{NOTHING, follow_sorts};
+use super::calls::{NOTHING, follow_sorts, followed, state};
 use crate::DataCoord;
 
 impl DataCoord {
@@ -26,16 +26,21 @@ impl DataCoord {
             name => self.collection(asked, db_name, name).await?.id,
         };
         let compaction_id = *compaction_id;
-        let read = move |view: &View<'_>| match collection_id {
-            0 => Ok(of_requests(view, Vec::from_iter(view.tasks().compaction(compaction_id)?))?),
-            id => of_collection(view, id, compaction_id),
+        let read = move |view: &View<'_>| {
+            let request = view.tasks().compaction(compaction_id)?;
+            let is_running =
+                request.clone().map(|row| followed(view, row)).transpose()?.is_some_and(|one| one.is_running);
+            let infos = match collection_id {
+                0 => of_requests(view, Vec::from_iter(request))?,
+                id => of_collection(view, id, compaction_id)?,
+            };
+            Ok((infos, is_running))
         };
-        let merge_infos = self.metastore.list(&asked.call, read).await?;
+        let (merge_infos, is_running) = self.metastore.list(&asked.call, read).await?;
         let is_open = |info: &CompactionMergeInfo| {
             matches!(info.state(), CompactionTaskState::Executing | CompactionTaskState::Pipelining)
         };
-        let state =
-            if merge_infos.iter().any(is_open) { CompactionState::Executing } else { CompactionState::Completed };
+        let state = state(is_running || merge_infos.iter().any(is_open));
         Ok(GetCompactionPlansResponse { status: Some(ok_status()), state: state.into(), merge_infos })
     }
 }

@@ -26,6 +26,7 @@ use roost_core::pb::store::TaskKind;
 use roost_core::state::task::OrderCompaction;
 
 use crate::shared::Shared;
+pub(crate) use calls::{FollowedRequest, followed};
 use changes::Changes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;

@@ -16,7 +16,6 @@ use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_core::state::broadcast::{ResourceKey, Submit, message};
-use roost_core::state::segment::collection_of;
 
 use super::in_base_36;
 use crate::DataCoord;
@@ -93,7 +92,7 @@ impl DataCoord {
         let (all_ts, by_pchannel) = (request.flush_all_ts, request.flush_all_tss.clone());
         let read = move |view: &View<'_>| {
             let own = if by_pchannel.is_empty() { flush_until(view, all_ts)? } else { BTreeMap::new() };
-            for (vchannel, position) in view.segments().checkpoints()? {
+            for (vchannel, saved_ts) in saved_until(view)? {
                 if by_pchannel.is_empty() && all_ts == 0 {
                     return Err(Rejection::missing("FlushAllTss or FlushAllTs is required").into());
                 }
@@ -107,9 +106,7 @@ impl DataCoord {
                     let detail = format!("FlushAllTs not found for pchannel {pchannel}");
                     return Err(Rejection::invalid(detail).into());
                 };
-                // Nodes no longer save the vchannels of a collection that is being dropped.
-                let id = collection_of(&vchannel).unwrap_or_default();
-                if position.timestamp < wanted && view.collection_by_id(id)?.is_some() {
+                if saved_ts < wanted {
                     return Ok(false);
                 }
             }
@@ -119,6 +116,24 @@ impl DataCoord {
         let status = Some(common::Status::default());
         Ok(GetFlushAllStateResponse { status, flushed, ..GetFlushAllStateResponse::default() })
     }
+}
+
+/// Returns the vchannels of all collections, each with the time before which all its rows are in files. One without a
+/// checkpoint may have rows from its creation on.
+fn saved_until(view: &View<'_>) -> io::Result<Vec<(String, u64)>> {
+    let mut found = Vec::new();
+    for database in view.databases(None, usize::MAX)? {
+        for id in view.collection_ids(database.id, None, usize::MAX)? {
+            // Nodes no longer save the vchannels of a collection that is being dropped.
+            let Some(row) = view.collection_by_id(id)? else { continue };
+            for vchannel in row.vchannels {
+                let saved_ts =
+                    view.segments().checkpoint(&vchannel)?.map_or(row.created_ts, |position| position.timestamp);
+                found.push((vchannel, saved_ts));
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the timestamps of a flush by pchannel, or none if it is unknown. pymilvus sends only the greatest of them. A

@@ -17,7 +17,7 @@ use roost_core::state::import::{ImportView, SubmitImport};
 use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, worker};
 
 use super::folders::Folders;
-use super::{backup, options, progress};
+use super::{backup, deletes, options, progress};
 use crate::DataCoord;
 
 impl DataCoord {
@@ -30,6 +30,9 @@ impl DataCoord {
         // Without a node of 3.0 the option is unknown, as it always was.
         let is_known = has_two_phases && worker::knows_3(self.metastore.view(&asked.call).await?.as_ref())?;
         options::check(&request.options, &self.storage.bucket, is_known)?;
+        let collection_id = request.collection_id;
+        let given = request.options.clone();
+        self.metastore.list(&asked.call, move |view| deletes::check(view, collection_id, &given)).await?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
             let is_upgraded = self.metastore.now()?.has_old_defaults()?;
@@ -37,7 +40,7 @@ impl DataCoord {
             files = backup::segments(&self.storage, &folders, &files).await?;
         }
         let submit = SubmitImport {
-            collection_id: request.collection_id,
+            collection_id,
             partitions: request.partition_i_ds.clone(),
             schema: schema.encode_to_vec(),
             files,

@@ -3,7 +3,7 @@
 //!
 //! - `calls`: the calls of proxies and clients; `options`: the options of a request; `progress`: what users see of a
 //!   job; `space`: the size of segments, and disk quotas;
-//! - `commit`: the calls about the second phase of a job;
+//! - `commit`: the calls about the second phase of a job; `deletes`: the imports that it excludes;
 //! - `backup`: finds the segments of a backup; `folders`: where it may be;
 //! - `jobs`: the leader's task; `drive`: executes one job; `task`: executes one task of a job on data nodes;
 //! - `order`: the requests to a node, as Milvus' own coordinator sends them; `answer`: interprets its answers.
@@ -12,6 +12,7 @@ mod answer;
 mod backup;
 mod calls;
 mod commit;
+mod deletes;
 mod drive;
 mod folders;
 mod jobs;

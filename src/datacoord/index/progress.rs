@@ -11,16 +11,14 @@ use roost_core::state::View;
 
 /// Maximum number of failed segments that an answer names.
 const REASONS_MAX: usize = 16;
-/// The number of a collection's failures that are searched for one of a sort.
-const FAILURES_READ: usize = 100;
 /// The `last_expire_ts` of imported segments and of their sorted successors.
 const IMPORTED_TS: u64 = u64::MAX;
 
 /// How a client's call counts the results of merges that lack the index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Counting {
-    /// Their indexed inputs count instead. Merges that began after this timestamp do not change the state, so that a
-    /// wait for the index ends. 0: the creation of the index.
+    /// Their inputs count instead. Merges that began after this timestamp do not change the state, so that a wait for
+    /// the index ends, and not before all rows have had it. 0: the creation of the index.
     Until(u64),
     /// They count like all other segments.
     Now,
@@ -119,12 +117,38 @@ fn is_older(row: &store::Segment, ts: u64) -> bool {
     if row.last_expire_ts == IMPORTED_TS { !row.importing } else { row.last_expire_ts <= ts }
 }
 
+/// The segments of a vchannel by id, in any state.
+type Known<'s> = HashMap<i64, &'s store::Segment>;
+
+/// Whether a segment without the index has rows from before this time that never had it, not even in its inputs.
+fn has_older_rows(
+    view: &View<'_>,
+    index: &store::Index,
+    known: &Known<'_>,
+    row: &store::Segment,
+    ts: u64,
+) -> io::Result<bool> {
+    let mut open = vec![row];
+    let mut seen = BTreeSet::new();
+    while let Some(row) = open.pop() {
+        if is_older(row, ts) {
+            return Ok(true);
+        }
+        for input in row.compaction_from.iter().filter(|id| seen.insert(**id)).filter_map(|id| known.get(id)) {
+            if view.tasks().index(input.id, index.id)?.is_none_or(|built| built.state() != IndexState::Finished) {
+                open.push(input);
+            }
+        }
+    }
+    Ok(false)
+}
+
 /// Returns why a build of the index, or else a sort that precedes it, is tried again. Empty if none is.
 fn retried(view: &View<'_>, index: &store::Index) -> io::Result<String> {
     if let Some(failure) = view.tasks().failures_of_index(index.collection_id, index.id, 1)?.pop() {
         return Ok(format!("{}: its build {failure};", failure.segment_id));
     }
-    let others = view.tasks().failures_of_index(index.collection_id, 0, FAILURES_READ)?;
+    let others = view.tasks().failures_of_index(index.collection_id, 0, usize::MAX)?;
     let sort = others.iter().find(|failure| failure.kind() == TaskKind::Sort);
     Ok(sort.map(|failure| format!("{}: its sort {failure};", failure.segment_id)).unwrap_or_default())
 }
@@ -149,6 +173,7 @@ impl Lacking {
         counting: Counting,
         segments: &[store::Segment],
     ) -> io::Result<()> {
+        let known: Known<'_> = segments.iter().map(|row| (row.id, row)).collect();
         let mut inputs = Vec::new();
         for row in segments.iter().filter(|row| is_indexable(row)) {
             let built = view.tasks().index(row.id, index.id)?;
@@ -157,8 +182,8 @@ impl Lacking {
             }
             let counts = match counting {
                 Counting::Now => built.is_some() || is_older(row, index.created_ts),
-                Counting::Until(0) => is_older(row, index.created_ts),
-                Counting::Until(ts) => is_older(row, ts),
+                Counting::Until(0) => has_older_rows(view, index, &known, row, index.created_ts)?,
+                Counting::Until(ts) => has_older_rows(view, index, &known, row, ts)?,
             };
             if counts {
                 self.add(built);
@@ -166,7 +191,7 @@ impl Lacking {
             inputs.extend(&row.compaction_from);
         }
         if matches!(counting, Counting::Until(_)) {
-            self.add_inputs(view, index, segments, inputs)?;
+            self.add_inputs(view, index, &known, inputs)?;
         }
         Ok(())
     }
@@ -186,10 +211,9 @@ impl Lacking {
         &mut self,
         view: &View<'_>,
         index: &store::Index,
-        segments: &[store::Segment],
+        known: &Known<'_>,
         mut open: Vec<i64>,
     ) -> io::Result<()> {
-        let known: HashMap<i64, &store::Segment> = segments.iter().map(|row| (row.id, row)).collect();
         let mut seen = BTreeSet::new();
         while let Some(id) = open.pop() {
             let Some(input) = known.get(&id).filter(|_| seen.insert(id)) else { continue };

@@ -16,6 +16,7 @@ use roost_raft::kv::Read;
 
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodes};
+use crate::compaction::{FollowedRequest, followed};
 
 pub(super) const WAITING: &str = "waiting";
 pub(super) const RUNNING: &str = "running";
@@ -44,7 +45,10 @@ pub(super) fn list(read: &dyn Read, asked: &ListCompactionsRequest) -> Result<Li
             let from = after.map_or(i64::MIN, |(_, id)| id.saturating_add(1));
             Ok(COMPACTIONS.keys(read, &from, &i64::MAX, most)?.into_iter().map(|id| (0, id)).collect())
         };
-        let show = |(_, id): Cursor| Ok(view.tasks().compaction(id)?.map(|row| request(&row)).filter(is_meant));
+        let show = |(_, id): Cursor| {
+            let found = view.tasks().compaction(id)?.map(|row| followed(&view, row)).transpose()?;
+            Ok(found.as_ref().map(request).filter(is_meant))
+        };
         page::read(&filter, keys, show)?
     } else {
         let vchannels = match collection {
@@ -66,17 +70,18 @@ pub(super) fn list(read: &dyn Read, asked: &ListCompactionsRequest) -> Result<Li
 pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionResponse, CallError> {
     let view = View::new(read);
     if let Some(row) = view.tasks().compaction(id)? {
+        let found = followed(&view, row)?;
         let part = |plan: &store::CompactionPlan| {
             let queued = view.tasks().task(plan.task_id)?;
             let part = queued.map_or_else(
-                || Compaction { id: plan.task_id, kind: String::new(), ..request(&row) },
+                || Compaction { id: plan.task_id, kind: String::new(), ..request(&found) },
                 |task| line(&task),
             );
             let state = if plan.state() == CompactionPlanState::Executing { part.state.clone() } else { state(plan) };
             Ok(Compaction { state, sources: plan.sources.clone(), targets: plan.targets.clone(), ..part })
         };
-        let parts = row.plans.iter().map(part).collect::<io::Result<_>>()?;
-        return Ok(DescribeCompactionResponse { compaction: Some(request(&row)), parts, waits_for: String::new() });
+        let parts = found.row.plans.iter().map(part).collect::<io::Result<_>>()?;
+        return Ok(DescribeCompactionResponse { compaction: Some(request(&found)), parts, waits_for: String::new() });
     }
     let missing = || Rejection::invalid(format!("there is no compaction {id}, or no more"));
     let task = view.tasks().task(id)?.filter(is_compaction).ok_or_else(missing)?;
@@ -135,10 +140,10 @@ fn line(task: &store::Task) -> Compaction {
 }
 
 /// Returns a request as one compaction of all its segments.
-fn request(row: &store::Compaction) -> Compaction {
+fn request(FollowedRequest { row, is_running }: &FollowedRequest) -> Compaction {
     let has = |state: CompactionPlanState| row.plans.iter().any(|plan| plan.state() == state);
     let state = match () {
-        () if has(CompactionPlanState::Executing) => RUNNING,
+        () if *is_running => RUNNING,
         () if has(CompactionPlanState::Failed) || has(CompactionPlanState::Timeout) => FAILED,
         () => COMPLETED,
     };

@@ -2,6 +2,7 @@
 //! Sizes, times and positions were recorded there.
 
 mod answers;
+mod completion;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -41,7 +41,7 @@ pub use failure::FailAttempt;
 pub(super) use failure::{segment_dropped, shortened};
 pub(super) use needs::follow;
 pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
-pub use order::{OrderCompaction, QUEUED_MERGES_SINCE};
+pub use order::{OrderCompaction, QUEUED_DELETES_SINCE, QUEUED_MERGES_SINCE};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 pub use queue::{ASSIGNED, SORTS, is_compaction, place_of};
 pub(super) use revive::{end_tasks, revive_indexes};

@@ -23,6 +23,8 @@ const INPUTS_AT_ONCE: usize = 4096;
 const NOTHING: i64 = -1;
 /// The first apply version in which a user's merge is queued behind deletes.
 pub const QUEUED_MERGES_SINCE: u32 = 10;
+/// The first one in which a user's deletes are queued behind merges, and a request lasts until earlier compactions end.
+pub const QUEUED_DELETES_SINCE: u32 = 11;
 
 /// A compaction of segments of one vchannel that the leader plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +62,7 @@ pub(super) fn compact(ctx: &mut CommandContext<'_, '_>, orders: &[OrderCompactio
     Ok(TaskReply::Ordered { tasks })
 }
 
-/// Queues the compactions of a user's request and records it. Without any fitting compaction there is no record.
+/// Queues the compactions of a user's request and records it. There is no record if it has nothing to wait for.
 pub(super) fn begin(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
@@ -78,7 +80,8 @@ pub(super) fn begin(
         plans.extend(task.as_ref().map(record::plan));
         tasks.push(task.map_or(0, |task| task.id));
     }
-    if plans.is_empty() {
+    let follows = ctx.apply_version >= QUEUED_DELETES_SINCE && exclude::has_earlier(ctx.txn, collection_id, id)?;
+    if plans.is_empty() && !follows {
         return Ok(TaskReply::Begun { id: NOTHING, tasks });
     }
     record::begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans })?;
@@ -124,7 +127,7 @@ fn queue_one(
 
 fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction, request: i64) -> Result<bool, Refusal> {
     let is_l0 = order.kind() == TaskKind::L0Compaction;
-    let may_wait = request != 0 && !is_l0 && ctx.apply_version >= QUEUED_MERGES_SINCE;
+    let may_wait = request != 0 && ctx.apply_version >= if is_l0 { QUEUED_DELETES_SINCE } else { QUEUED_MERGES_SINCE };
     let is_repeated = order.inputs.iter().collect::<BTreeSet<_>>().len() < order.inputs.len();
     let created = |row: store::Collection| row.state() == CollectionState::Created;
     if order.inputs.is_empty()

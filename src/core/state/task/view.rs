@@ -120,6 +120,12 @@ impl<'a> TaskView<'a> {
         exclude::of_channel(self.read, vchannel)
     }
 
+    /// Whether a compaction of the collection that was ordered before this id has not ended. A user's request leaves
+    /// its segments to it, and so lasts as long.
+    pub fn has_earlier_compaction(&self, collection_id: i64, id: i64) -> io::Result<bool> {
+        exclude::has_earlier(self.read, collection_id, id)
+    }
+
     /// Returns a compaction that a user requested.
     pub fn compaction(&self, id: i64) -> io::Result<Option<store::Compaction>> {
         COMPACTIONS.get(self.read, &id)

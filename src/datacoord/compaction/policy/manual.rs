@@ -30,6 +30,8 @@ pub(in crate::compaction) struct ManualRequest {
     pub room: Room,
     /// Whether the log queues a merge behind deletes. During an upgrade it still discards the merge.
     pub queues_merges: bool,
+    /// The same for deletes behind merges.
+    pub queues_deletes: bool,
 }
 
 /// What the nodes can take.
@@ -55,7 +57,7 @@ pub(in crate::compaction) enum Effect {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::compaction) struct Chosen {
     pub orders: Vec<OrderCompaction>,
-    /// Others must wait until running compactions of the same partition have ended.
+    /// The request would do more after the running compactions of a partition have ended.
     pub waits: bool,
 }
 
@@ -75,6 +77,7 @@ impl ManualRequest {
             below: i64::MAX,
             room: Room { bytes: u64::MAX, nodes: 1 },
             queues_merges: true,
+            queues_deletes: true,
         }
     }
 
@@ -109,7 +112,7 @@ pub(in crate::compaction) fn chosen(
             let target = shared_by_nodes(collection, &group, target, wanted.room.nodes);
             let orders = of_group(collection, channel, &group, wanted.effect, target, settings);
             let is_held = match wanted.effect {
-                Effect::Deletes => is_merging(channel, group.partition_id),
+                Effect::Deletes => !wanted.queues_deletes && is_merging(channel, group.partition_id),
                 _ => !wanted.queues_merges && is_deleting(channel, group.partition_id),
             };
             if is_held {
@@ -117,6 +120,8 @@ pub(in crate::compaction) fn chosen(
             } else {
                 chosen.orders.extend(orders);
             }
+            // The results of other merges would stay apart from those of this request.
+            chosen.waits |= matches!(wanted.effect, Effect::Merge(_) | Effect::Cluster) && group.merging > 0;
         }
     }
     check_all(collection, wanted)?;

@@ -17,7 +17,7 @@ use roost_core::state::{AddField, CollectionChange, CreateIndex, FieldLimits, In
 use super::*;
 
 /// Returns a request with a new id, as a call that writes to the log has it.
-fn stamped<T>(message: T) -> Request<T> {
+pub(super) fn stamped<T>(message: T) -> Request<T> {
     static SEQUENCE: AtomicU64 = AtomicU64::new(1);
     let id = RequestId { node: 9, boot: 1, sequence: SEQUENCE.fetch_add(1, Ordering::Relaxed), acked_below: 0 };
     let mut request = Request::new(message);
@@ -26,12 +26,12 @@ fn stamped<T>(message: T) -> Request<T> {
 }
 
 impl Cluster {
-    async fn propose(&self, command: Command) {
+    pub(super) async fn propose(&self, command: Command) {
         self.proposer.propose_internal(1, command).await.unwrap();
     }
 
     /// Returns a cluster with two indexed segments of 6000 rows.
-    async fn indexed() -> Self {
+    pub(super) async fn indexed() -> Self {
         let cluster = Cluster::new().await;
         let index = CreateIndex { ts: 1, ..index_of(cluster.collection.id, 101, "v") };
         cluster.propose(Command::Index(IndexCommand::Create(index))).await;
@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     /// Finishes the oldest task as a data node would. All segments that it makes have 12,000 rows.
-    async fn finish_next(&self) -> store::Task {
+    pub(super) async fn finish_next(&self) -> store::Task {
         let next = || self.replica.view().unwrap().tasks().tasks(0, 1).unwrap().remove(0);
         let assign = AssignTask { id: next().id, node: 3, node_revision: 9, logs: 10 };
         self.propose(Command::Task(TaskCommand::Assign(assign))).await;
@@ -68,13 +68,13 @@ impl Cluster {
         task
     }
 
-    async fn compact(&self, major_compaction: bool) -> i64 {
+    pub(super) async fn compact(&self, major_compaction: bool) -> i64 {
         let request =
             ManualCompactionRequest { collection_id: self.collection.id, major_compaction, ..Default::default() };
         self.service().manual_compaction(stamped(request)).await.unwrap().into_inner().compaction_id
     }
 
-    async fn described(&self, timestamp: u64) -> (IndexState, i64, i64) {
+    pub(super) async fn described(&self, timestamp: u64) -> (IndexState, i64, i64) {
         let request = DescribeIndexRequest { collection_id: self.collection.id, timestamp, ..Default::default() };
         outline(&self.service().describe_index(asked(request)).await.unwrap().into_inner().index_infos[0])
     }

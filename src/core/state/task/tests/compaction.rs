@@ -112,8 +112,12 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
     assert!(id > 0 && tasks[0] > 0 && tasks[1] == 0, "{id} {tasks:?}");
     assert_eq!(world.plan_state(id, 0), CompactionPlanState::Executing);
     assert!(world.view().tasks().is_compacting(5001).unwrap());
-    // Both segments are busy now.
+    // Both segments are busy now. A further request follows their merge, which older versions do not record.
+    let TaskReply::Begun { id: later, tasks: unfit } = world.task_command(begin.clone()) else { panic!("not begun") };
+    assert!(later > id && unfit == [0, 0], "{later} {unfit:?}");
+    let latest = std::mem::replace(&mut world.apply_version, 10);
     assert_eq!(world.task_command(begin), TaskReply::Begun { id: -1, tasks: vec![0, 0] });
+    world.apply_version = latest;
 
     assert_eq!(world.assign_task(tasks[0]), TaskReply::Assigned { attempt: 1 });
     let task = world.known_task(tasks[0]);

@@ -87,8 +87,13 @@ fn a_request_waits_for_what_excludes_it() {
     let rewrite = chosen(&all, &upgrading).unwrap();
     assert_eq!((rewrite.orders.len(), rewrite.waits), (3, true), "the log would discard the merge");
     all.channels[0].groups[1].merging = 1;
-    let deletes = ask(&all, ManualCompactionRequest { l0_compaction: true, ..Default::default() }).unwrap();
-    assert_eq!(deletes, Chosen { orders: vec![], waits: true });
+    let deletes = ManualRequest::of(&ManualCompactionRequest { l0_compaction: true, ..Default::default() });
+    let queued = chosen(&all, &deletes).unwrap();
+    assert_eq!((queued.orders.len(), queued.waits), (1, false), "deletes wait in the queue too");
+    let upgrading = ManualRequest { queues_deletes: false, ..deletes };
+    assert_eq!(chosen(&all, &upgrading).unwrap(), Chosen { orders: vec![], waits: true });
+    let to_size = ManualCompactionRequest { target_size: 4096, ..Default::default() };
+    assert!(ask(&all, to_size).unwrap().waits, "it is to take the result of the running merge");
     // Nothing else in this partition needs a compaction.
     let of_other = ManualCompactionRequest { l0_compaction: true, partition_id: 7, ..Default::default() };
     assert_eq!(ask(&all, of_other).unwrap(), Chosen::default());
