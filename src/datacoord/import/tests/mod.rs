@@ -2,6 +2,7 @@
 
 mod answers;
 mod attempts;
+mod deletes;
 mod requests;
 mod space;
 

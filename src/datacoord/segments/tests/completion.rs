@@ -117,16 +117,6 @@ async fn deletes_are_not_imported_beside_rows_with_the_time_of_a_commit() {
         status.reason.contains("auto_commit=false")
     };
     assert!(!is_refused().await);
-    for (stage, refuses) in [(store::ImportStage::Uncommitted, true), (store::ImportStage::Failed, false)] {
-        let collection_id = cluster.collection.id;
-        let job =
-            store::ImportJob { id: 7, collection_id, has_two_phases: true, stage: stage.into(), ..Default::default() };
-        cluster.replica.write(|txn| {
-            tables::IMPORT_JOBS.put(txn, &job.id, &job);
-            Vec::new()
-        });
-        assert_eq!(is_refused().await, refuses, "{stage:?}");
-    }
     cluster.write(5000, 10, |segment| segment.commit_ts = 9);
     assert!(is_refused().await);
 }
