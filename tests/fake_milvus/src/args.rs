@@ -108,13 +108,24 @@ pub struct Knobs {
     /// A streaming node of 3.0 starts its segments in the storage format V3
     #[arg(long)]
     pub storage_v3: bool,
+    /// Appends are neither answered nor acknowledged
+    #[arg(long)]
+    pub mute: bool,
 }
 
 impl From<Knobs> for sim::Knobs {
     fn from(knobs: Knobs) -> Self {
-        let Knobs { isolate: isolated, slow: slow_ms, reject, lag: lag_ms, load: load_percent, full_disk, storage_v3 } =
-            knobs;
-        sim::Knobs { isolated, slow_ms, reject, lag_ms, load_percent, full_disk, storage_v3 }
+        let Knobs { isolate, slow, reject, lag, load, full_disk, storage_v3, mute } = knobs;
+        sim::Knobs {
+            isolated: isolate,
+            slow_ms: slow,
+            reject,
+            lag_ms: lag,
+            load_percent: load,
+            full_disk,
+            storage_v3,
+            mute,
+        }
     }
 }
 

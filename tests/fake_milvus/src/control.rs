@@ -9,8 +9,8 @@ use super::proxy::Proxy;
 use super::wal::Wals;
 use roost_core::pb::sim::sim_server::Sim;
 use roost_core::pb::sim::{
-    FlushRequest, FlushResponse, NodesRequest, NodesResponse, Power, RowsRequest, RowsResponse, SwitchRequest,
-    SwitchResponse, WalsRequest, WalsResponse, WriteRequest, WriteResponse,
+    FlushRequest, FlushResponse, NodesRequest, NodesResponse, Power, RepeatRequest, RepeatResponse, RowsRequest,
+    RowsResponse, SwitchRequest, SwitchResponse, WalsRequest, WalsResponse, WriteRequest, WriteResponse,
 };
 
 /// Collections that a node may be told to report.
@@ -69,6 +69,11 @@ impl Sim for Control {
     async fn flush(&self, request: Request<FlushRequest>) -> Result<Response<FlushResponse>, Status> {
         let segment_ids = self.proxy.flush(request.get_ref().collection_id).await?;
         Ok(Response::new(FlushResponse { segment_ids }))
+    }
+
+    async fn repeat(&self, request: Request<RepeatRequest>) -> Result<Response<RepeatResponse>, Status> {
+        self.proxy.repeat_broadcast(request.get_ref().collection_id).await?;
+        Ok(Response::new(RepeatResponse {}))
     }
 
     async fn rows(&self, request: Request<RowsRequest>) -> Result<Response<RowsResponse>, Status> {

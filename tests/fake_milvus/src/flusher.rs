@@ -182,6 +182,7 @@ impl Flusher {
     async fn take(&mut self, record: &Record) -> Result<(), Status> {
         let properties = &record.message.properties;
         if message::broadcast(properties).is_some() {
+            self.node.unmuted().await;
             self.node.world.acks.acknowledge(record.message.clone()).await;
         }
         let Some(kind) = message::kind(properties).filter(|_| !message::is_control(properties)) else { return Ok(()) };

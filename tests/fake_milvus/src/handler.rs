@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::appends::PendingAppends;
 use super::channels::Open;
 use super::consume::Consumers;
 use super::message;
@@ -28,9 +29,10 @@ use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingN
 use roost_core::pb::streaming::{
     CloseProducerResponse, ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateConsumerResponse,
     CreateProducerRequest, CreateProducerResponse, GetReplicateCheckpointRequest, GetReplicateCheckpointResponse,
-    GetSalvageCheckpointRequest, GetSalvageCheckpointResponse, PChannelInfo, ProduceMessageResponse,
-    ProduceMessageResponseResult, ProduceRateLimitResponse, ProduceRequest, ProduceResponse, StreamingCode,
-    StreamingError, WalRateLimitState, consume_response, produce_message_response, produce_request, produce_response,
+    GetSalvageCheckpointRequest, GetSalvageCheckpointResponse, PChannelInfo, ProduceMessageRequest,
+    ProduceMessageResponse, ProduceMessageResponseResult, ProduceRateLimitResponse, ProduceRequest, ProduceResponse,
+    StreamingCode, StreamingError, WalRateLimitState, consume_response, produce_message_response, produce_request,
+    produce_response,
 };
 
 /// Metadata with a CreateProducerRequest, or a CreateConsumerRequest, in base64.
@@ -139,35 +141,47 @@ impl Producer {
     async fn run(self, mut requests: Streaming<ProduceRequest>) {
         let producer_server_id = self.open.server_id;
         let create = CreateProducerResponse { producer_server_id, ..CreateProducerResponse::default() };
-        let mut answer = Ok(produce_response::Response::Create(create));
-        loop {
-            let last = answer.is_err() || matches!(answer, Ok(produce_response::Response::Close(_)));
-            let sent = answer.map(|response| ProduceResponse { response: Some(response) });
-            if self.answers.send(sent).await.is_err() || last {
-                return;
-            }
-            if self.node.is_3() {
-                self.tell_rate().await;
-            }
+        self.answer(produce_response::Response::Create(create)).await;
+        let mut pending = PendingAppends::default();
+        let last = loop {
             let request = tokio::select! {
-                () = self.open.closed() => None,
-                request = requests.message() => match request {
-                    Ok(Some(request)) => Some(request),
-                    Ok(None) | Err(_) => return,
-                },
-            };
-            answer = match request.map(|request| request.request) {
-                None => Err(gone(&self.open)),
-                Some(Some(produce_request::Request::Produce(produce))) => {
-                    let (request_id, message) = (produce.request_id, produce.message);
-                    let response = Some(self.append(message).await);
-                    Ok(produce_response::Response::Produce(ProduceMessageResponse { request_id, response }))
+                biased;
+                () = self.open.closed() => break Err(gone(&self.open)),
+                Some(produce) = pending.next() => {
+                    self.finish(produce).await;
+                    continue;
                 }
-                Some(Some(produce_request::Request::Close(_))) => {
-                    Ok(produce_response::Response::Close(CloseProducerResponse {}))
-                }
-                Some(None) => Err(refusal(StreamingCode::InvaildArgument, "an empty request")),
+                request = requests.message() => request,
             };
+            match request.map(|request| request.map(|request| request.request)) {
+                Ok(Some(Some(produce_request::Request::Produce(produce)))) => {
+                    pending.push(produce, self.node.slowness())
+                }
+                Ok(Some(None)) => break Err(refusal(StreamingCode::InvaildArgument, "an empty request")),
+                Ok(_) | Err(_) => break Ok(produce_response::Response::Close(CloseProducerResponse {})),
+            }
+        };
+        // As in Milvus, an append goes on when its client has gone.
+        while let Some(produce) = pending.next().await {
+            self.finish(produce).await;
+        }
+        let _ = self.answers.send(last.map(|response| ProduceResponse { response: Some(response) })).await;
+    }
+
+    async fn finish(&self, produce: ProduceMessageRequest) {
+        self.node.unpaused().await;
+        let response = Some(self.append(produce.message));
+        if !self.node.knobs().mute {
+            let answer = ProduceMessageResponse { request_id: produce.request_id, response };
+            self.answer(produce_response::Response::Produce(answer)).await;
+        }
+    }
+
+    async fn answer(&self, response: produce_response::Response) {
+        // If the client has gone, its requests end too.
+        let _ = self.answers.send(Ok(ProduceResponse { response: Some(response) })).await;
+        if self.node.is_3() {
+            self.tell_rate().await;
         }
     }
 
@@ -179,8 +193,7 @@ impl Producer {
         let _ = self.answers.send(Ok(frame)).await;
     }
 
-    async fn append(&self, message: Option<messages::Message>) -> produce_message_response::Response {
-        self.node.awake().await;
+    fn append(&self, message: Option<messages::Message>) -> produce_message_response::Response {
         let PChannelInfo { name, term, .. } = &self.open.info;
         let strays = |message: &messages::Message| {
             message::vchannel(&message.properties).is_some_and(|vchannel| !message::is_on(vchannel, name))

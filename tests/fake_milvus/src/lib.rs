@@ -13,6 +13,7 @@
 
 mod acks;
 mod analyzer;
+mod appends;
 mod args;
 mod channels;
 mod columns;

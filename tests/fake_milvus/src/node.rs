@@ -216,11 +216,22 @@ impl Node {
 
     /// Waits while it is paused, and for as long as it is slow.
     pub async fn awake(&self) {
-        let _ = self.current.subscribe().wait_for(|current| !current.paused).await;
-        let slow_ms = self.knobs().slow_ms;
-        if slow_ms > 0 {
-            tokio::time::sleep(Duration::from_millis(slow_ms.into())).await;
+        self.unpaused().await;
+        if !self.slowness().is_zero() {
+            tokio::time::sleep(self.slowness()).await;
         }
+    }
+
+    pub async fn unpaused(&self) {
+        let _ = self.current.subscribe().wait_for(|current| !current.paused).await;
+    }
+
+    pub async fn unmuted(&self) {
+        let _ = self.knobs.subscribe().wait_for(|knobs| !knobs.mute).await;
+    }
+
+    pub fn slowness(&self) -> Duration {
+        Duration::from_millis(self.knobs().slow_ms.into())
     }
 
     /// Whether the coordinator can reach it, and it the coordinator.

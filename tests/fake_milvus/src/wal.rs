@@ -239,6 +239,17 @@ impl Wal {
         state.kept.range(start..).take(count).cloned().collect()
     }
 
+    /// Returns the latest broadcast in a vchannel.
+    pub fn latest_broadcast(&self, vchannel: &str) -> Option<Message> {
+        let state = self.state.lock();
+        let is_it = |message: &&ImmutableMessage| {
+            message::vchannel(&message.properties) == Some(vchannel)
+                && message::broadcast(&message.properties).is_some()
+        };
+        let found = state.kept.iter().rev().map(|record| record.message.as_ref()).find(is_it)?;
+        Some(Message { payload: found.payload.clone(), properties: found.properties.clone() })
+    }
+
     /// The offset after the last message, and its changes.
     pub fn end(&self) -> watch::Receiver<u64> {
         self.end.subscribe()

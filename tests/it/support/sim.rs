@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use roost_core::pb::sim::sim_client::SimClient;
 use roost_core::pb::sim::{
-    FlushRequest, Knobs, Metrics, Node, NodesRequest, NodesResponse, Power, RowsRequest, SwitchRequest, WalsRequest,
-    WalsResponse, WriteRequest,
+    FlushRequest, Knobs, Metrics, Node, NodesRequest, NodesResponse, Power, RepeatRequest, RowsRequest, SwitchRequest,
+    WalsRequest, WalsResponse, WriteRequest,
 };
 use tonic::Status;
 use tonic::transport::Channel;
@@ -108,6 +108,13 @@ impl Sim {
         let mut control = self.control();
         let answer = tokio::time::timeout(USER, control.write(request)).await;
         answer.map_err(|_| Status::deadline_exceeded("write"))?.map(drop)
+    }
+
+    /// Appends the latest broadcast of each of the collection's vchannels once more.
+    pub async fn repeat(&self, collection_id: i64) -> Result<(), Status> {
+        let mut control = self.control();
+        let answer = tokio::time::timeout(USER, control.repeat(RepeatRequest { collection_id })).await;
+        answer.map_err(|_| Status::deadline_exceeded("repeat"))?.map(drop)
     }
 
     /// Waits until all written rows are in files. Returns the segments that were sealed.

@@ -147,6 +147,16 @@ impl Proxy {
         Ok(written)
     }
 
+    /// Appends the latest broadcast of each channel once more.
+    pub async fn repeat_broadcast(&self, collection_id: i64) -> Result<(), Status> {
+        for vchannel in self.channels(collection_id)? {
+            let repeat =
+                |open: &Open, by| open.wal.latest_broadcast(&vchannel).map(|copy| open.wal.take(by, copy)).transpose();
+            self.on(&vchannel, repeat).await?;
+        }
+        Ok(())
+    }
+
     /// Seals what grows and waits until the coordinator says that it is flushed.
     pub async fn flush(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
         let mut sealed = Vec::new();
