@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
+use roost_core::error::UNFINISHED;
 use roost_core::error::code::UNAVAILABLE;
 use roost_core::pb::common;
 
@@ -92,10 +93,12 @@ impl Failure {
         })
     }
 
-    /// Converts an error of Milvus' API, whose code 2 means that no leader was available in time.
+    /// Converts an error of Milvus' API, whose code 2 means that no leader was available in time, unless the change is
+    /// committed.
     pub fn from_milvus(node: &str, status: &common::Status) -> Self {
         let text = format!("{node}: {}", one_line(&status.reason));
-        if status.code == UNAVAILABLE { Failure::NoLeader(text) } else { Failure::Failed(text) }
+        let has_no_leader = status.code == UNAVAILABLE && !status.reason.ends_with(UNFINISHED);
+        if has_no_leader { Failure::NoLeader(text) } else { Failure::Failed(text) }
     }
 
     /// Returns the error for a call that took longer than its caller could wait.

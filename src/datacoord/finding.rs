@@ -6,6 +6,7 @@ use roost_core::pb::store::TaskFailure;
 
 use crate::gc::StoreFault;
 use crate::operator::task_name;
+use crate::segments::RejectedSave;
 
 #[derive(Clone, Debug)]
 pub enum Finding {
@@ -18,6 +19,7 @@ pub enum Finding {
         checkpoint_ms: u64,
         lag_ms: u64,
     },
+    SaveRejected(RejectedSave),
     Store(StoreFault),
     /// `objection` says what must change before a release. `is_reviewed`: a dry run has ended since the hold.
     GarbageHeld {
@@ -68,6 +70,7 @@ impl fmt::Display for Finding {
                 let minutes = lag_ms / 60_000;
                 write!(f, "checkpoint lag: {minutes}(min): channel checkpoint exceed max lag[channel={vchannel}]")
             }
+            Self::SaveRejected(save) => save.fmt(f),
             Self::Store(fault) => fault.fmt(f),
             Self::GarbageHeld { reason, objection, is_reviewed } => {
                 f.write_str("garbage collection is held back because ")?;

@@ -69,6 +69,7 @@ pub use operator::task_name;
 use operator::{OperatorService, SnapshotService};
 use restored::QuarantineTask;
 pub use restored::RestoreFinding;
+pub use segments::RejectedSave;
 
 /// The DataCoord service. Cheap to clone.
 #[derive(Clone)]

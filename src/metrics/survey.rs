@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::nodes::proxy::SessionFolder;
-use roost_core::pb::store::{AccessTotals, BroadcastState, PChannelState, WorkerRole};
+use roost_core::pb::store::{AccessTotals, PChannelState, WorkerRole};
 use roost_core::quota::load::NodeLoads;
 use roost_core::services::Services;
 use roost_core::state::segment::is_dropped;
@@ -129,7 +129,7 @@ impl Survey {
                 data_nodes: count(WorkerRole::DataNode),
                 pchannels: view.pchannels()?.len(),
                 unserved: unserved(view, before.as_deref(), now_ms)?,
-                broadcast_ms: oldest_broadcast(view)?,
+                broadcast_ms: view.broadcasts().oldest_pending()?.map(|task| task.created_ms),
                 quotas: milvus::quotas(view, loads)?,
             })
         };
@@ -180,12 +180,6 @@ fn unserved(view: &View<'_>, before: Option<&Basics>, now_ms: u64) -> io::Result
         found.insert(row.name, known.or(stored).unwrap_or(now_ms));
     }
     Ok(found)
-}
-
-fn oldest_broadcast(view: &View<'_>) -> io::Result<Option<u64>> {
-    let first = view.broadcasts().ids(BroadcastState::Pending, None, 1)?.pop();
-    let (Some(id), true) = (first, streams(view)?) else { return Ok(None) };
-    Ok(view.broadcasts().task(id)?.map(|task| task.created_ms))
 }
 
 async fn checkpoints(leader: &Leader) -> Result<Checkpoints, CallError> {

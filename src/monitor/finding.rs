@@ -7,7 +7,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::pb::monitor::Check;
 use roost_core::pb::serving::Load;
 use roost_core::pb::settings::Ignored;
-use roost_core::pb::store::Worker;
+use roost_core::pb::store::{BroadcastTask, Worker};
 use roost_core::quota::Denial;
 use roost_datacoord::RestoreFinding;
 use roost_datacoord::backup::BackupFinding;
@@ -58,6 +58,11 @@ pub(super) enum Finding {
         all: usize,
         opening: usize,
         lost: usize,
+    },
+    /// The oldest of `pending` broadcasts is too old.
+    LateBroadcast {
+        oldest: BroadcastTask,
+        pending: u64,
     },
     LogKinds(String),
     Unfenced(String),

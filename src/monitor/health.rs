@@ -1,5 +1,6 @@
 //! The leader's checks of the coordinators and the cluster, and the answer of `roostctl health`.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use roost_core::admin::{MemberFinding, member_findings};
@@ -8,7 +9,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::nodes::wal_kind;
 use roost_core::pb::admin::ClusterStatusResponse;
 use roost_core::pb::monitor::CheckHealthResponse;
-use roost_core::pb::store::{PChannel, PChannelState, Worker, WorkerRole};
+use roost_core::pb::store::{BroadcastTask, PChannel, PChannelState, Worker, WorkerRole};
 use roost_core::state::{View, migration};
 use tonic::Request;
 
@@ -17,6 +18,8 @@ use super::collections::Listed;
 use super::finding::{Checked, Finding, Outcome, State, timed};
 
 const REPLICATION: &str = "replication between clusters is configured, but Roost replicates no data";
+/// An append takes 0.2 s on an object store, and a broadcast waits for some dozens of others at most.
+const BROADCAST_AGE_MAX_MS: u64 = 10_000;
 
 /// The results of all checks but that of the members.
 #[derive(Default)]
@@ -135,6 +138,9 @@ impl Monitor {
         for wait in super::unfenced::waits(view.as_ref(), &self.root, has_failed)? {
             add(wait.clone(), Finding::Unfenced(wait));
         }
+        if let Some(oldest) = late_broadcast(&view)? {
+            add(oldest.delay(), Finding::LateBroadcast { oldest, pending: view.broadcasts().totals()?.pending });
+        }
         if let Some(left) = self.datacoord.restore_problem()? {
             add(left.to_string(), Finding::Restore(left));
         }
@@ -157,7 +163,8 @@ impl Monitor {
             Some(recent) => recent,
             None => survey.insert(self.survey(call).await?),
         };
-        let found = [channels.clone(), self.datacoord.store_problems().await?, tasks.clone()].concat();
+        let lost = Vec::from_iter(self.datacoord.lost_rows()?);
+        let found = [lost, channels.clone(), self.datacoord.store_problems().await?, tasks.clone()].concat();
         let mut sentences = sentences(&found);
         let mut findings: Vec<Finding> = found.into_iter().map(Finding::Data).collect();
         let has_work = !self.metastore.now()?.tasks().queue(None, 1)?.is_empty();
@@ -167,6 +174,11 @@ impl Monitor {
         }
         Ok(Outcome::unless(&sentences, State::Degraded, "no checkpoint lags", findings))
     }
+}
+
+fn late_broadcast(view: &View<'_>) -> io::Result<Option<BroadcastTask>> {
+    let now_ms = view.clock_ms()?;
+    Ok(view.broadcasts().oldest_pending()?.filter(|task| now_ms.saturating_sub(task.created_ms) > BROADCAST_AGE_MAX_MS))
 }
 
 fn of_cluster(name: &str, outcome: Outcome) -> Checked {

@@ -1,51 +1,32 @@
 //! Keeps a change of a collection from its readers until Milvus' logs have it. Roost commits a change before it
 //! announces it, and a proxy writes rows according to what it has read. A streaming node rejects rows of a partition
-//! that it does not know, and its engine ends the process at a field that it does not know.
+//! that it does not know, and its engine ends the process at a field that it does not know. Rows that precede a
+//! truncation in the log are deleted.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::delivery::{self, Delivery, has_streaming_node};
 use roost_core::error::Rejection;
-use roost_core::limits;
 use roost_core::pb::messages::MessageType;
-use roost_core::pb::store::{BroadcastTask, WorkerRole};
-use roost_core::process::backoff::Backoff;
+use roost_core::pb::store::BroadcastTask;
 use roost_core::state::View;
-use roost_core::state::broadcast::message::is_control_channel;
-use roost_core::trace::{self, Phase};
 
 use crate::catalog::Catalog;
 
-/// An announcement usually takes some milliseconds.
-const LOOK_MIN: Duration = Duration::from_millis(2);
-const LOOK_MAX: Duration = Duration::from_millis(50);
+/// How long a client's description waits.
+const CLIENT_WAIT: Duration = Duration::from_secs(1);
 
 /// Who reads a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
-    /// It never sees an alteration early. It sees a creation early if the logs take too long, or have no node.
+    /// It sees nothing early, except new collections and partitions while no streaming node exists.
     Proxy,
     /// It waits briefly for an alteration, which changes the collection's timestamp once more when the logs have it.
     /// SDKs send that timestamp with their rows, and read it again only once.
     Client,
-}
-
-impl Reader {
-    fn patience(self) -> Duration {
-        match self {
-            Reader::Proxy => Duration::from_secs(20),
-            Reader::Client => Duration::from_secs(1),
-        }
-    }
-}
-
-/// A broadcast that a reader waits for.
-struct Awaited {
-    id: i64,
-    /// Whether the read must fail rather than precede it.
-    is_required: bool,
 }
 
 impl Catalog {
@@ -59,8 +40,10 @@ impl Catalog {
     where
         F: Future<Output = Result<(i64, T), CallError>>,
     {
-        let until = call.deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN).unwrap_or(call.deadline);
-        let until = until.min(Instant::now() + reader.patience());
+        let until = match reader {
+            Reader::Proxy => call.answer_by(),
+            Reader::Client => call.answer_by().min(Instant::now() + CLIENT_WAIT),
+        };
         let (collection_id, found) = read().await?;
         if !self.wait_for_logs(collection_id, reader, until).await? {
             return Ok(found);
@@ -73,49 +56,27 @@ impl Catalog {
 
     /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.
     async fn wait_for_logs(&self, collection_id: i64, reader: Reader, until: Instant) -> Result<bool, CallError> {
-        let mut open = awaited(&self.metastore.now()?, collection_id, reader)?;
-        if open.is_empty() {
-            return Ok(false);
-        }
-        let _phase = trace::enter(Phase::Wal);
-        let mut backoff = Backoff::new(LOOK_MIN, LOOK_MAX);
-        while !open.is_empty() && Instant::now() < until {
-            tokio::time::sleep(backoff.pause()).await;
-            let pending = awaited(&self.metastore.now()?, collection_id, reader)?;
-            open.retain(|broadcast| pending.iter().any(|still| still.id == broadcast.id));
-        }
-        if open.iter().any(|broadcast| broadcast.is_required) {
-            let detail = format!("a change of collection {collection_id} has not reached the streaming nodes yet");
-            return Err(Rejection::Unavailable { detail }.into());
-        }
-        Ok(true)
-    }
-}
-
-fn awaited(view: &View<'_>, collection_id: i64, reader: Reader) -> io::Result<Vec<Awaited>> {
-    let broadcasts = view.broadcasts();
-    // One row is cheaper than a scan, and this is the path of every description.
-    if broadcasts.totals()?.pending == 0 {
-        return Ok(Vec::new());
-    }
-    let mut found = Vec::new();
-    for id in broadcasts.about(collection_id, limits::BROADCASTS_HEARD)? {
-        let Some(task) = broadcasts.task(id)?.filter(goes_to_shards) else { continue };
-        match (MessageType::try_from(task.message_type), reader) {
-            (Ok(MessageType::AlterCollection), _) => found.push(Awaited { id, is_required: reader == Reader::Proxy }),
-            (Ok(MessageType::CreateCollection | MessageType::CreatePartition), Reader::Proxy) => {
-                found.push(Awaited { id, is_required: false });
+        let select = |view: &View<'_>| awaited(view, collection_id, reader);
+        match delivery::wait_for_logs(self.metastore.replica().as_ref(), until, select).await? {
+            Delivery::NothingPending => Ok(false),
+            // The proxy's own call has changed nothing, and it asks again.
+            Delivery::HeldUp(task) if reader == Reader::Proxy => {
+                Err(Rejection::Unavailable { detail: format!("collection {collection_id}: {}", task.delay()) }.into())
             }
-            _ => {}
+            Delivery::HeldUp(_) | Delivery::Complete => Ok(true),
         }
     }
-    if !found.is_empty() && view.workers()?.iter().all(|worker| worker.role() != WorkerRole::StreamingNode) {
-        // Rows that are sent now wait in their proxy, and could overtake the broadcast at the next streaming node.
-        found.retain(|broadcast| broadcast.is_required);
-    }
-    Ok(found)
 }
 
-fn goes_to_shards(task: &BroadcastTask) -> bool {
-    task.channels.iter().any(|channel| !is_control_channel(&channel.vchannel))
+fn awaited(view: &View<'_>, collection_id: i64, reader: Reader) -> io::Result<Vec<BroadcastTask>> {
+    let mut tasks = view.broadcasts().undelivered(collection_id)?;
+    // A proxy describes a collection for most DDL, which must work without streaming nodes.
+    let awaits_creations = !tasks.is_empty() && reader == Reader::Proxy && has_streaming_node(view)?;
+    tasks.retain(|task| match task.kind() {
+        MessageType::AlterCollection => true,
+        MessageType::TruncateCollection => reader == Reader::Proxy,
+        MessageType::CreateCollection | MessageType::CreatePartition => awaits_creations,
+        _ => false,
+    });
+    Ok(tasks)
 }

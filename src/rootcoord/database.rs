@@ -2,6 +2,7 @@
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::change_barrier::Change;
 use roost_core::cluster::lookup::{all_databases, existing};
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
@@ -60,7 +61,7 @@ impl Catalog {
         let command = Command::AlterDatabase(AlterDatabase { name: name.to_owned(), set, delete: delete.to_vec() });
         let altered = self
             .metastore
-            .propose(call, command, reply!(Reply::DatabaseAltered { database_id, .. } => database_id))
+            .commit(call, command, reply!(Reply::DatabaseAltered { database_id, .. } => database_id))
             .await;
         let database_id = altered.map_err(|error| {
             error.map(|refusal| match refusal {
@@ -68,9 +69,13 @@ impl Catalog {
                 other => other,
             })
         })?;
-        if !changes_loads {
-            return Ok(());
+        if changes_loads {
+            self.configure_loads_of(call, database_id).await?;
         }
+        self.metastore.wait_until_usable(call, &Change::Cached).await
+    }
+
+    async fn configure_loads_of(&self, call: &Call, database_id: i64) -> Result<(), CallError> {
         let ids =
             self.metastore.list(call, move |view| Ok(view.collection_ids(database_id, None, usize::MAX)?)).await?;
         match configure_loads(&self.metastore, call, ids, None).await {

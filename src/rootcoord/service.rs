@@ -199,7 +199,8 @@ impl RootCoordService {
             Row::log("CreatePartitionV2"),
             Row::log("DropPartition"),
             Row::here("HasPartition").unaudited(),
-            Row::here("ShowPartitions").unaudited().listing().viewer(),
+            // It waits for the logs, and must not hold the turn of a listing meanwhile.
+            Row::here("ShowPartitions").unaudited().viewer(),
             Row::here("ShowPartitionsInternal").unaudited().listing(),
             Row::log("AddFileResource"),
             Row::log("RemoveFileResource"),

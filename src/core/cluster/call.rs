@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::limits;
 pub use crate::state::RequestId;
+use crate::state::limits::REQUEST_WINDOW;
 
 /// Maximum length of a principal in bytes. A longer user name is read as empty.
 const PRINCIPAL_BYTES_MAX: usize = 256;
@@ -74,6 +75,11 @@ impl Call {
     /// Returns the user of Milvus who calls, if one does.
     pub fn user(&self) -> Option<&str> {
         Some(self.principal.as_str()).filter(|name| !name.is_empty() && self.operator().is_none())
+    }
+
+    /// Returns until when a handler may wait, so that its answer still arrives in time.
+    pub fn answer_by(&self) -> Instant {
+        self.deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN).unwrap_or(self.deadline)
     }
 
     /// Returns the stamp that the ingress attached. A call without one has bypassed every ingress.
@@ -173,6 +179,13 @@ impl Requests {
         let acked_below = open.sequences.first().copied().unwrap_or(sequence);
         let id = RequestId { node: self.node, boot: self.boot, sequence, acked_below };
         OpenRequest { requests: self.clone(), id }
+    }
+}
+
+impl OpenRequest {
+    /// Whether so many calls have followed this one that it must end, or the log would refuse further ones.
+    pub fn holds_back_others(&self) -> bool {
+        self.requests.open.lock().last.saturating_sub(self.id.sequence) > REQUEST_WINDOW / 4
     }
 }
 

@@ -22,6 +22,11 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// The change is committed, but cannot be used yet. `step` must change whenever its work advances.
+    pub fn unfinished(detail: impl Into<String>, step: i64) -> Self {
+        CallError::Committed(Rejection::Unfinished { detail: detail.into(), step })
+    }
+
     /// Changes a business error. Requests to send the call again stay as they are.
     #[must_use]
     pub fn map(self, change: impl FnOnce(Rejection) -> Rejection) -> Self {
@@ -72,7 +77,11 @@ pub fn answer<T>(
     match result {
         Ok(reply) => Ok(Response::new(reply)),
         Err(CallError::Rejected(rejection)) => Ok(retry::refused_before_log(refuse(rejection.to_status()))),
-        Err(CallError::Committed(rejection)) => Ok(Response::new(refuse(rejection.to_status()))),
+        Err(CallError::Committed(rejection)) => {
+            let mut response = Response::new(refuse(rejection.to_status()));
+            retry::mark_unfinished(response.metadata_mut(), &rejection);
+            Ok(response)
+        }
         Err(CallError::Retry(error)) => Err(retry::status(&error)),
     }
 }
@@ -81,7 +90,11 @@ pub fn answer<T>(
 /// gRPC error.
 pub fn grpc<T>(result: Result<T, CallError>) -> Result<Response<T>, Status> {
     result.map(Response::new).map_err(|failure| match failure {
-        CallError::Rejected(rejection) | CallError::Committed(rejection) => rejection.to_tonic(),
+        CallError::Rejected(rejection) | CallError::Committed(rejection) => {
+            let mut status = rejection.to_tonic();
+            retry::mark_unfinished(status.metadata_mut(), &rejection);
+            status
+        }
         CallError::Retry(error) => retry::status(&error),
     })
 }

@@ -1,34 +1,52 @@
 //! Changes of the catalogue that other parts must receive before the caller gets its answer.
 
-use std::time::Instant;
-
+use crate::cluster::call::Call;
+use crate::cluster::call_error::CallError;
 use crate::state::{Command, CreatePartition, DropPartition, Reply};
 
 /// Delays the answer to a change of the catalogue.
 #[tonic::async_trait]
 pub trait ChangeBarrier: Send + Sync {
-    /// Waits until WALs and proxies have an applied change, at most until `deadline`.
-    async fn wait(&self, change: &Change, reply: &Reply, deadline: Instant);
+    /// Waits until an applied change can be used. Fails if that is not so when the call's time ends.
+    async fn wait(&self, call: &Call, change: &Change) -> Result<(), CallError>;
 }
 
-/// A change that WALs and proxies must receive.
+/// What must receive a change.
+#[derive(Clone, Debug)]
 pub enum Change {
-    /// The reply names the collection, if the change is about one.
-    Named,
-    /// A partition of this collection changed.
+    /// The logs of this collection, and the proxies.
+    Collection(i64),
+    /// The same, for a collection of which only the name is known.
     Partition { database: String, collection: String },
+    /// The proxies.
+    Cached,
+    /// Only the control channel. Calls about indexes and loads wait for nodes in their own way.
+    Noticed,
 }
 
 impl Change {
-    /// Returns `None` if the caller need not wait. Calls about indexes and loads wait in their own way.
+    /// Returns the change of a command whose reply does not tell it.
     pub fn by(command: &Command) -> Option<Change> {
         match command {
-            Command::Index(_) | Command::Load(_) => None,
+            Command::Index(_) | Command::Load(_) => Some(Change::Noticed),
             Command::CreatePartition(CreatePartition { database, collection, .. })
             | Command::DropPartition(DropPartition { database, collection, .. }) => {
                 Some(Change::Partition { database: database.clone(), collection: collection.clone() })
             }
-            other => other.is_sent_to_secondaries().then_some(Change::Named),
+            other => other.is_sent_to_secondaries().then_some(Change::Cached),
+        }
+    }
+
+    /// Returns the change that a reply tells of.
+    pub fn answered_by(reply: &Reply) -> Option<Change> {
+        match *reply {
+            Reply::CollectionCreated { collection_id, .. }
+            | Reply::CollectionAltered { collection_id, .. }
+            | Reply::CollectionDropped { collection_id: Some(collection_id) } => {
+                Some(Change::Collection(collection_id))
+            }
+            Reply::AccessChanged => Some(Change::Cached),
+            _ => None,
         }
     }
 }

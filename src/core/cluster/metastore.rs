@@ -63,13 +63,30 @@ impl Metastore {
         command: Command,
         expected: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let change_barrier = self.change_barrier.get();
-        let change = change_barrier.and_then(|_| Change::by(&command));
+        let change = Change::by(&command);
         let reply = self.execute(call, command).await?;
-        if let (Some(change_barrier), Some(change)) = (change_barrier, &change) {
-            change_barrier.wait(change, &reply, call.deadline).await;
+        if let Some(change) = change {
+            self.wait_until_usable(call, &Change::answered_by(&reply).unwrap_or(change)).await?;
         }
         picked(reply, expected)
+    }
+
+    /// Like [`Metastore::propose`], for a change with further steps. [`Metastore::wait_until_usable`] must follow them.
+    pub async fn commit<T>(
+        &self,
+        call: &Call,
+        command: Command,
+        expected: impl FnOnce(Reply) -> Result<T, Reply>,
+    ) -> Result<T, CallError> {
+        picked(self.execute(call, command).await?, expected)
+    }
+
+    /// Waits until logs and proxies have an applied change. Must run on the leader.
+    pub async fn wait_until_usable(&self, call: &Call, change: &Change) -> Result<(), CallError> {
+        match self.change_barrier.get() {
+            Some(barrier) => barrier.wait(call, change).await,
+            None => Ok(()),
+        }
     }
 
     /// Rejects a call before it reaches the log, because of the current state. Must run on the leader. If an earlier
@@ -81,10 +98,11 @@ impl Metastore {
         expected: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
         let answered = self.view(call).await?.answered(call.request)?;
-        match answered {
-            Some(reply) => picked(read_reply(&reply)?, expected),
-            None => Err(why.into()),
+        let reply = read_reply(&answered.ok_or(why)?)?;
+        if let Some(change) = Change::answered_by(&reply) {
+            self.wait_until_usable(call, &change).await?;
         }
+        picked(reply, expected)
     }
 
     /// Executes a command, and retries for a while if some members do not support it yet. That is the case shortly

@@ -5,6 +5,7 @@ pub mod call_error;
 pub mod change_barrier;
 mod channels;
 pub mod data_dir;
+pub mod delivery;
 pub mod keyring;
 pub mod leader;
 pub mod lessor;

@@ -1,5 +1,7 @@
 //! Milvus' error codes that Roost recognises in the answers of other processes.
 
+/// The process starts or stops.
+pub const NOT_READY: i32 = 1;
 /// The service is temporarily unavailable.
 pub const UNAVAILABLE: i32 = 2;
 /// An internal error.

@@ -213,6 +213,8 @@ pub(super) static SNAPSHOT_NOT_FOUND: Kind = Kind::fault(2600, "snapshot not fou
 pub(super) static SNAPSHOT_PINNED: Kind = Kind::fault(2601, "snapshot is pinned").grpc(Code::FailedPrecondition);
 pub(super) static NOT_SUPPORTED: Kind = Kind::fault(3000, "unsupported operation").grpc(Code::Unimplemented);
 
+/// Not retriable, because a proxy would make the change again. For the same reason it is not gRPC's UNAVAILABLE.
+pub(super) static UNFINISHED: Kind = Kind::fault(2, super::UNFINISHED).grpc(Code::FailedPrecondition);
 /// Milvus reports an unknown outcome as a timeout. Clients do not retry it, because the request may have been executed.
 pub(super) static OUTCOME_UNKNOWN: Kind =
     Kind::fault(10001, "deadline exceeded, the outcome is unknown").grpc(Code::DeadlineExceeded);

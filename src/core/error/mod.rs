@@ -201,9 +201,24 @@ pub enum Rejection {
     SnapshotPinned { snapshot: String },
     /// No restore of a snapshot has this id.
     RestoreNotFound { job: i64 },
+    /// The change is committed, but the call's time ended before it could be used. `step` changes whenever the work
+    /// advances, and the ingress then waits on for a caller that has time.
+    Unfinished { detail: String, step: i64 },
 }
 
+/// Ends the reason of [`Rejection::Unfinished`].
+pub const UNFINISHED: &str = "the change is committed, but cannot be used yet";
+
 impl Rejection {
+    /// Returns the step of an unfinished change, in any context.
+    pub fn unfinished_step(&self) -> Option<i64> {
+        match self {
+            Self::Unfinished { step, .. } => Some(*step),
+            Self::Within { cause, .. } => cause.unfinished_step(),
+            _ => None,
+        }
+    }
+
     /// Creates the most frequent rejection.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::ParameterInvalid { detail: detail.into() }

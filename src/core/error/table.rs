@@ -18,6 +18,7 @@ impl Rejection {
             Unimplemented { detail } => kind::UNIMPLEMENTED.detail(detail),
             TimestampRefused { detail } => kind::UNAVAILABLE.detail(format!("no timestamp: {detail}")),
             OutcomeUnknown { detail } => kind::OUTCOME_UNKNOWN.detail(detail),
+            Unfinished { detail, .. } => kind::UNFINISHED.detail(detail),
 
             CollectionNotFound { database, collection } => {
                 kind::COLLECTION_NOT_FOUND.field("database", database).field("collection", collection)

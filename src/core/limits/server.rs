@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-/// Time limit for calls without a deadline. A fail-over takes about a second, so this outlasts several in a row.
+/// Time for a call without a deadline to find a leader and be committed. A fail-over takes about a second, so this
+/// outlasts several in a row.
 pub const CALL_TIME_DEFAULT: Duration = Duration::from_secs(10);
 /// Longer deadlines are reduced to this. An open call keeps its stored reply and those of all later calls in the log.
+/// Only an unfinished change is awaited longer, in rounds of this length.
 pub const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of a request on the client and internal listeners. Schemas are smaller than a megabyte. Milvus' default
 /// for clients is 64 MiB, but that is for vectors, which are not sent here.

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-/// Time that is left to the caller when a change is answered although some logs or proxies do not have it.
+/// Time for the answer of a call that has waited in vain.
 pub const CHANGE_BARRIER_MARGIN: Duration = Duration::from_millis(200);
-/// Latest messages about a collection that a change waits for. The logs contain earlier messages by then.
-pub const BROADCASTS_HEARD: usize = 64;
 
 /// Maximum time for a streaming node to connect and to return its status.
 pub const NODE_STATUS_WAIT: Duration = Duration::from_secs(3);
@@ -20,9 +18,9 @@ pub const PROXY_CALLS_AT_ONCE: usize = 16;
 pub const NODE_COLLECTIONS_MAX: usize = 131_072;
 /// Maximum time for a proxy to connect and to answer. Milvus allows 3 seconds.
 pub const PROXY_CALL_WAIT: Duration = Duration::from_secs(3);
-/// Maximum time that a change of the catalogue waits for proxies to process its invalidations. Changes do not wait for
-/// a proxy that has not answered for this long.
-pub const PROXIES_CONFIRM_WAIT: Duration = Duration::from_secs(3);
+/// Changes do not wait for a proxy that has left an invalidation unconfirmed for this long. It is longer than Milvus'
+/// session of 15 s, so a proxy that hangs is gone by then.
+pub const PROXIES_CONFIRM_WAIT: Duration = Duration::from_secs(20);
 /// Pause after a call to a proxy failed. It doubles from the minimum to the maximum.
 pub const PROXY_RETRY_MIN: Duration = Duration::from_millis(50);
 pub const PROXY_RETRY_MAX: Duration = Duration::from_secs(3);

@@ -13,33 +13,25 @@ use roost_raft::mutation;
 
 use super::publish::put_if_missing;
 use crate::config::{Config, Problem};
-use crate::pb::common::{MessageId, WalName};
+use crate::pb::common::WalName;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::WorkerRole;
 use crate::state::keyspace::{self, KeyspaceCommand};
+use crate::state::pchannel::recovery_checkpoint;
 use crate::state::tables::CHECKPOINTS;
 use crate::state::{Command, View};
 
 /// Number of vchannels' checkpoints that are read to find the kind of log.
 const CHECKPOINTS_READ: usize = 64;
 
-/// The part of a streaming node's `WALCheckpoint` that names its log.
-#[derive(Clone, PartialEq, Message)]
-struct Checkpoint {
-    #[prost(message, optional, tag = "1")]
-    message_id: Option<MessageId>,
-}
-
 fn setting_key(root: &str) -> Vec<u8> {
     format!("{root}/config/mqtype").into_bytes()
 }
 
-/// Returns the kind in the pchannel's recovery state. A node writes it before its first Assign returns, and every later
-/// owner opens this kind, whatever its settings are.
+/// Returns the kind in the pchannel's recovery state. Every later owner opens this kind, whatever its settings are.
 fn recorded(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Option<WalName>> {
-    let key = format!("{root}/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint");
-    let row = keyspace::get(read, key.as_bytes())?;
-    Ok(row.and_then(|row| Checkpoint::decode(row.value.as_slice()).ok()?.message_id).map(|id| id.wal_name()))
+    let checkpoint = recovery_checkpoint(read, root, pchannel)?;
+    Ok(checkpoint.and_then(|checkpoint| checkpoint.message_id).map(|id| id.wal_name()))
 }
 
 /// Whether the log rejects appends of the pchannel's previous owners. Only Woodpecker does. An unknown kind does not

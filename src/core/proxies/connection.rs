@@ -17,6 +17,7 @@ use super::invalidation::{Invalidation, Pending, StaleMeta};
 use super::statuses::ProxyLine;
 use crate::cluster::leader::Leader;
 use crate::cluster::leader::tso::Oracle;
+use crate::error::code;
 use crate::limits;
 use crate::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial};
 use crate::nodes::proxy::Session;
@@ -50,6 +51,8 @@ pub struct ProxyConnection {
     /// The first changes only under the lock of `pending`.
     latest: AtomicU64,
     processed: watch::Sender<u64>,
+    /// Whether the last call showed that the proxy serves no clients, so that no change waits for it.
+    is_down: watch::Sender<bool>,
     /// The latest rates, if they were not sent yet.
     rates: Mutex<Option<Arc<SetRatesRequest>>>,
     wake: Notify,
@@ -73,15 +76,19 @@ pub struct Awaited {
 }
 
 impl Awaited {
-    /// Blocks until the proxy has processed the invalidations or is gone, or until the deadline. Stops waiting earlier
-    /// for a proxy that has not answered for a long time.
-    pub async fn wait_processed(self, deadline: Instant) {
+    /// Blocks until the proxy has processed the invalidations, or serves no clients. Returns its id if the deadline
+    /// comes first. Gives up a proxy that has not answered for a long time.
+    pub async fn wait_processed(self, deadline: Instant) -> Option<i64> {
         let stale_since = self.link.state.lock().stale_since;
-        let end = stale_since.map_or(deadline, |since| deadline.min(since + limits::PROXIES_CONFIRM_WAIT));
+        let given_up = stale_since.unwrap_or_else(Instant::now) + limits::PROXIES_CONFIRM_WAIT;
         let mut processed = self.link.processed.subscribe();
-        let waiting = processed.wait_for(|number| *number >= self.latest);
-        if tokio::time::timeout_at(end.into(), waiting).await.is_err() {
-            tracing::debug!(proxy = self.link.session.id, "answering a change before a proxy has processed it");
+        let mut is_down = self.link.is_down.subscribe();
+        tokio::select! {
+            biased;
+            _ = processed.wait_for(|number| *number >= self.latest) => None,
+            _ = is_down.wait_for(|is_down| *is_down) => None,
+            () = tokio::time::sleep_until(given_up.into()) => None,
+            () = tokio::time::sleep_until(deadline.into()) => Some(self.link.session.id),
         }
     }
 }
@@ -91,10 +98,24 @@ impl Awaited {
 enum Error {
     #[error("{0}")]
     Unreachable(String),
+    /// Nothing listens at its address.
+    #[error("{0}")]
+    Closed(String),
     #[error("the proxy returned error {code}: {reason}")]
     Refused { code: i32, reason: String },
     #[error("{0}")]
     Here(String),
+}
+
+impl Error {
+    fn is_unreachable(&self) -> bool {
+        matches!(self, Error::Unreachable(_) | Error::Closed(_))
+    }
+
+    /// A proxy that starts or stops answers with "not ready".
+    fn shows_no_service(&self) -> bool {
+        matches!(self, Error::Closed(_) | Error::Refused { code: code::NOT_READY, .. })
+    }
 }
 
 type Client = ProxyClient<NodeChannel>;
@@ -112,6 +133,7 @@ impl ProxyConnection {
             pending: Mutex::new(pending),
             latest,
             processed,
+            is_down: watch::Sender::new(false),
             rates,
             wake: Notify::new(),
             state,
@@ -182,10 +204,11 @@ impl ProxyConnection {
         let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
         loop {
             let outcome = match self.send_invalidations(&client, &leader, &shared).await {
-                Err(error @ Error::Unreachable(_)) => Err(error),
+                Err(error) if error.is_unreachable() => Err(error),
                 // A proxy that rejects an invalidation still needs its rates.
                 sent => self.send_rates(&client).await.and(sent),
             };
+            self.is_down.send_replace(outcome.as_ref().is_err_and(Error::shows_no_service));
             let failed = outcome.err().map(|error| error.to_string());
             let before = std::mem::replace(&mut self.state.lock().error, failed.clone());
             let Some(error) = failed else {
@@ -243,7 +266,7 @@ impl ProxyConnection {
             for (thing, outcome) in now.iter().zip(outcomes) {
                 match outcome {
                     Ok(()) => {}
-                    Err(error @ Error::Unreachable(_)) => {
+                    Err(error) if error.is_unreachable() => {
                         unreachable = put_back(std::slice::from_ref(thing), error).err()
                     }
                     Err(error) => refused = put_back(std::slice::from_ref(thing), error),
@@ -352,10 +375,16 @@ async fn send(mut client: Client, thing: &Invalidation, timestamp: u64) -> Resul
     }
 }
 
+fn is_connection_refused(status: &Status) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|it| it.kind() == io::ErrorKind::ConnectionRefused)
+}
+
 async fn answered(call: impl Future<Output = Result<Response<common::Status>, Status>>) -> Result<(), Error> {
     let unreachable = |why: String| Err(Error::Unreachable(why));
     match tokio::time::timeout(limits::PROXY_CALL_WAIT, call).await {
         Err(_) => unreachable(format!("no answer within {:?}", limits::PROXY_CALL_WAIT)),
+        Ok(Err(status)) if is_connection_refused(&status) => Err(Error::Closed(status.to_string())),
         Ok(Err(status)) => match status.code() {
             // An older proxy without this call has no such cache.
             Code::Unimplemented => Ok(()),

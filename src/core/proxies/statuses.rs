@@ -64,20 +64,20 @@ impl ProxyStatuses {
         Ok(())
     }
 
-    /// Blocks until each proxy has processed the invalidations of all changes that were applied before this call, or
-    /// until the deadline.
-    pub async fn wait_processed(&self, deadline: Instant) {
+    /// Blocks until each proxy has processed the invalidations of all changes that were applied before this call.
+    /// Returns the id of one that has not at the deadline.
+    pub async fn wait_processed(&self, deadline: Instant) -> Option<i64> {
         let _phase = trace::enter(Phase::ProxyCaches);
-        if self.links.lock().is_empty() {
-            return;
-        }
-        let Some(questions) = self.questions.lock().clone() else { return };
+        let any = self.links.lock().first()?.session.id;
+        let questions = self.questions.lock().clone()?;
         let (question, answer) = oneshot::channel();
-        if questions.try_send(question).is_err() {
-            return tracing::warn!("too many changes wait for proxies; answering one early");
-        }
-        let Ok(Ok(awaited)) = tokio::time::timeout_at(deadline.into(), answer).await else { return };
-        join_all(awaited.into_iter().map(|awaited| awaited.wait_processed(deadline))).await;
+        let asking = async {
+            questions.send(question).await.ok()?;
+            answer.await.ok()
+        };
+        let Ok(Some(awaited)) = tokio::time::timeout_at(deadline.into(), asking).await else { return Some(any) };
+        let late = join_all(awaited.into_iter().map(|awaited| awaited.wait_processed(deadline))).await;
+        late.into_iter().flatten().next()
     }
 
     /// Called by the task at the start of a term to receive requests.

@@ -122,7 +122,7 @@ impl DataCoord {
             let why = match row {
                 Some(row) if row.is_ready() => return Ok(()),
                 Some(_) if Instant::now() < until => None,
-                Some(_) => Some(Rejection::OutcomeUnknown { detail: "the snapshot is still being taken".to_owned() }),
+                Some(_) => Some(Rejection::Unfinished { detail: "the snapshot is still being taken".into(), step: id }),
                 None => Some(Rejection::invalid("the snapshot was dropped while it was taken")),
             };
             if let Some(why) = why {

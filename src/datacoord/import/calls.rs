@@ -74,8 +74,8 @@ impl DataCoord {
             let changed = async {
                 while !changes.next().await.may_include(|event| *event == Event::ImportsChanged { job: id }) {}
             };
-            if tokio::time::timeout_at(call.deadline.into(), changed).await.is_err() {
-                return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
+            if tokio::time::timeout_at(call.answer_by().into(), changed).await.is_err() {
+                return Err(CallError::unfinished(detail, id));
             }
         }
     }

@@ -17,6 +17,7 @@ mod tests;
 
 use std::io;
 
+pub use rejected::RejectedSave;
 pub(crate) use rejected::RejectedSaves;
 pub use sweep::Sweeper;
 

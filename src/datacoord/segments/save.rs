@@ -79,7 +79,7 @@ impl DataCoord {
             };
             let command = SegmentCommand::Save(Box::new(save(request, change)));
             let answer = self.submit(asked, command).await;
-            match answer.inspect_err(|error| self.rejected_saves.record(request, error))? {
+            match answer.inspect_err(|error| self.record_rejected_save(request, error))? {
                 SegmentReply::Conflict => self.metastore.barrier(&asked.call).await?,
                 reply => return done(&reply),
             }

@@ -13,6 +13,7 @@ use roost_core::client::data::{
 };
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::change_barrier::Change;
 use roost_core::cluster::metastore::reply;
 use roost_core::config::ObjectStorage;
 use roost_core::error::Rejection;
@@ -133,6 +134,9 @@ impl DataCoord {
     async fn returned(&self, call: &Call, id: i64) -> Result<UndropCollectionResponse, CallError> {
         loop {
             let response = outcome(self.metastore.now()?.as_ref(), id)?;
+            if response.done {
+                self.metastore.wait_until_usable(call, &Change::Collection(id)).await?;
+            }
             if response.done || Instant::now() >= before_deadline(call) {
                 return Ok(response);
             }

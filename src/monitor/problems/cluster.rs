@@ -2,14 +2,16 @@
 
 use roost_core::pb::common::ErrorCode;
 use roost_core::pb::settings::Ignored;
+use roost_core::pb::store::BroadcastTask;
 use roost_core::quota::{DISK_QUOTA_USED, Denial, Denied};
 use roost_datacoord::RestoreFinding;
 use roost_datacoord::backup::BackupFinding;
 
 use super::draft::{Draft, degraded, ended, sentence, unhealthy};
 use super::{
-    BACKUP_FAILING, CHANNEL_WAITING, CHECK_FAILED, LEADER_NOT_READY, LEADER_STARTING, LOG_MISMATCH, MIGRATION_OPEN,
-    NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED, REQUESTS_DENIED, RESTORE_UNFINISHED, SETTING_IGNORED,
+    BACKUP_FAILING, BROADCAST_LATE, CHANNEL_WAITING, CHECK_FAILED, LEADER_NOT_READY, LEADER_STARTING, LOG_MISMATCH,
+    MIGRATION_OPEN, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED, REQUESTS_DENIED, RESTORE_UNFINISHED,
+    SETTING_IGNORED,
 };
 
 const LEADER: &str = "leader";
@@ -78,6 +80,16 @@ pub(super) fn denied(denial: Denial, is_out_of_space: bool) -> Option<Draft> {
         .cause(format!("Clients are told: {}", ended(denial.reason())))
         .remedy(remedy);
     Some(draft.command("quota describe").command("config show quota --changed"))
+}
+
+pub(super) fn late_broadcast(oldest: &BroadcastTask, pending: u64) -> Draft {
+    degraded(BROADCAST_LATE, "broadcasts")
+        .title("Changes of the catalogue are slow to reach Milvus' logs, so their callers wait")
+        .cause(format!("{} Pending broadcasts: {pending}.", sentence(&oldest.delay())))
+        .remedy("Read the log of the channel's streaming node: usually it cannot write to its log in time.")
+        .since(Some(oldest.created_ms))
+        .command_with("broadcast show", &[&oldest.id.to_string()])
+        .command("broadcast list")
 }
 
 pub(super) fn log_kinds(disagreement: &str) -> Draft {

@@ -6,13 +6,13 @@ use roost_core::config::StorageKind;
 use roost_core::pb::store::TaskFailure;
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::segment::collection_of;
-use roost_datacoord::{Finding as Data, StoreFault, task_name};
+use roost_datacoord::{Finding as Data, RejectedSave, StoreFault, task_name};
 
 use super::draft::{Draft, degraded, ended, full_name, sentence};
 use super::serving::has_lost_channels;
 use super::{
     CHECKPOINT_LAG, FILE_RESOURCES, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE, OPEN_ACCESS,
-    STORAGE_FORMAT, Scene, TASKS_FAILING,
+    SAVE_REJECTED, STORAGE_FORMAT, Scene, TASKS_FAILING,
 };
 use crate::monitor::finding::Finding;
 
@@ -50,6 +50,7 @@ impl Scene<'_> {
             Data::CheckpointLag { vchannel, checkpoint_ms, lag_ms } => {
                 Some(self.lag(vchannel, *checkpoint_ms, *lag_ms))
             }
+            Data::SaveRejected(save) => self.rejected_save(save),
             Data::StorageV3 { segment, .. } => Some(storage_v3(*segment)),
             Data::ImportFails { job, reason } => Some(failing_import(*job, reason)),
             Data::OpenImportFolders(why) => Some(open_folders(why)),
@@ -171,6 +172,17 @@ impl Scene<'_> {
             .title(format!("The {kind} index {} of collection {name} {how}, so rows stay unindexed", index.name))
             .about(&database, &collection);
         Some(draft.command_about("index explain", &[&index.name]))
+    }
+
+    fn rejected_save(&self, save: &RejectedSave) -> Option<Draft> {
+        let (database, collection) = self.place(save.collection_id)?;
+        let name = full_name(&database, &collection);
+        let draft = degraded(SAVE_REJECTED, &name)
+            .title(format!("Rows of collection {name} could not be saved, and may be lost"))
+            .cause(sentence(&save.to_string()))
+            .remedy("Count the collection's rows, and write the missing ones again. This report ends after an hour.")
+            .since(Some(save.at_ms));
+        Some(draft.about(&database, &collection))
     }
 
     fn lag(&self, vchannel: &str, checkpoint_ms: u64, lag_ms: u64) -> Draft {

@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::limits;
+use roost_core::cluster::metastore::reply;
 use roost_core::pb::messages::MessageType;
 use roost_core::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::{CollectionChange, TruncateCollection, View};
+use roost_core::state::{CollectionChange, Command, Reply, TruncateCollection, View};
 use roost_querycoord::QueryCoord;
 
 use crate::catalog::Catalog;
@@ -41,54 +40,42 @@ impl Catalog {
         let (database, collection) = (asked.database(db_name).to_owned(), collection_name.clone());
         let ts = self.metastore.timestamp(&asked.call).await?;
         let command = TruncateCollection { database, collection, ts };
-        let (database, collection) = (command.database.clone(), command.collection.clone());
-        self.change_collection(&asked.call, CollectionChange::Truncate(command)).await?;
-        self.truncated(&asked.call, &database, &collection).await
+        let truncated = reply!(Reply::CollectionAltered { collection_id, .. } => collection_id);
+        let command = Command::Collection(CollectionChange::Truncate(command));
+        let collection_id = self.metastore.propose(&asked.call, command, truncated).await?;
+        self.truncated(&asked.call, collection_id).await
     }
 
-    /// Blocks until the rows are deleted. Until the logs contain the message, new rows may precede it and be deleted
-    /// too, so the call must not succeed earlier.
-    async fn truncated(&self, call: &Call, database: &str, collection: &str) -> Result<Option<i64>, CallError> {
+    /// Blocks until the rows are deleted. That needs streaming nodes, because the logs say which rows came before.
+    async fn truncated(&self, call: &Call, collection_id: i64) -> Result<Option<i64>, CallError> {
         loop {
             {
                 let view = self.metastore.view(call).await?;
-                let row = match view.database(database)? {
-                    Some(found) => view.collection(found.id, collection)?,
-                    None => None,
-                };
-                let Some(row) = row else { return Ok(None) };
+                let Some(row) = view.collection_by_id(collection_id)? else { return Ok(None) };
                 if !view.streaming()?.ever_enabled {
                     return Ok(None);
                 }
-                if !is_truncating(&view, &row)? {
+                let left = unfinished_shards(&view, &row)?;
+                if left == 0 {
                     return Ok(view.load(row.id)?.map(|_| row.id));
                 }
-            }
-            if call.deadline.saturating_duration_since(Instant::now()) < limits::CHANGE_BARRIER_MARGIN {
-                let detail =
-                    "the rows will go when streaming nodes have heard of it, and so may those written until then";
-                return Err(Rejection::OutcomeUnknown { detail: detail.into() }.into());
+                if Instant::now() >= call.answer_by() {
+                    let detail = "the rows are deleted when the streaming nodes have read the truncation";
+                    return Err(CallError::unfinished(detail, left));
+                }
             }
             tokio::time::sleep(TRUNCATED_LOOK).await;
         }
     }
 }
 
-/// Whether some log does not contain the truncation yet, or some of its rows are not deleted.
-fn is_truncating(view: &View<'_>, row: &store::Collection) -> io::Result<bool> {
-    for id in view.broadcasts().about(row.id, limits::BROADCASTS_HEARD)? {
-        let task = view.broadcasts().task(id)?;
-        let truncates = |task: store::BroadcastTask| {
-            task.is_pending() && task.message_type == i32::from(MessageType::TruncateCollection)
-        };
-        if task.is_some_and(truncates) {
-            return Ok(true);
-        }
-    }
+/// Counts the shards whose log lacks the truncation, or whose rows are not all deleted.
+fn unfinished_shards(view: &View<'_>, row: &store::Collection) -> io::Result<i64> {
+    let undelivered = view.broadcasts().undelivered(row.id)?;
+    let is_pending = undelivered.iter().any(|task| task.kind() == MessageType::TruncateCollection);
+    let mut count = 0;
     for vchannel in &row.vchannels {
-        if view.segments().is_truncating(vchannel)? {
-            return Ok(true);
-        }
+        count += i64::from(is_pending || view.segments().is_truncating(vchannel)?);
     }
-    Ok(false)
+    Ok(count)
 }

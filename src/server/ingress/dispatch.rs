@@ -28,6 +28,7 @@ use super::forward::refuse_stream;
 use super::import_gate::ImportGate;
 use super::leader_hint::LeaderHint;
 use super::methods::{Method, Methods, Route};
+use super::patience::Patience;
 use super::until_shutdown::UntilShutdown;
 use super::{anonymous, etcd, inflate, proxied, rest, unary, unserved};
 use crate::calls::{Record, Recorder};
@@ -103,7 +104,8 @@ pub struct ForClients {
 /// A call in progress: its stamp, and its open request id, which must outlive every attempt.
 pub(super) struct Stamped {
     pub(super) call: Call,
-    _open: Option<OpenRequest>,
+    pub(super) open: Option<OpenRequest>,
+    pub(super) patience: Patience,
 }
 
 impl Ingress {
@@ -228,12 +230,13 @@ impl Ingress {
         S::Future: Send,
     {
         let mut call = self.stamp(&request, method);
+        let patience = Patience::until(call::time_asked(request.headers()).map(answer_deadline));
         let (checks, quota) = (self.checks(side, request.uri().path()), self.quota(side, request.uri().path()));
         let checks = Authenticated::new(checks, &mut request, &mut call, &self.user_denials).await?;
         record.inspect(|record| record.set_user(&call.principal));
         // Only now, because an open request id holds back the cleanup of all later ones.
         let open = (method.route == Route::Log).then(|| self.requests.begin());
-        let stamped = Stamped { call: Call { request: open.as_ref().map(|open| open.id), ..call }, _open: open };
+        let stamped = Stamped { call: Call { request: open.as_ref().map(|open| open.id), ..call }, open, patience };
         self.recognize(side, request.extensions().get());
         let request = self.inflated(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
@@ -302,9 +305,13 @@ impl Ingress {
                 .get()
                 .map_or_else(|| call::principal(request.headers()), Operator::principal),
             source: source.map(|address| address.to_string()).unwrap_or_default(),
-            deadline: Instant::now() + allowed.saturating_sub((allowed / 10).min(ANSWER_MARGIN_MAX)),
+            deadline: answer_deadline(allowed),
         }
     }
+}
+
+fn answer_deadline(allowed: Duration) -> Instant {
+    Instant::now() + allowed.saturating_sub((allowed / 10).min(ANSWER_MARGIN_MAX))
 }
 
 pub(super) fn plain(status: StatusCode) -> Response<Body> {

@@ -25,6 +25,7 @@ mod layer;
 mod leader_hint;
 mod metered;
 mod methods;
+mod patience;
 mod peer_timing;
 mod proxied;
 mod recorded;

@@ -14,6 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
 use roost_core::cluster::call_error::{CallError, answer};
+use roost_core::cluster::replica::{Proposal, Replica};
 use roost_core::cluster::{replica, retry};
 use roost_core::config::Config;
 use roost_core::error::Rejection;
@@ -21,6 +22,8 @@ use roost_core::pb::common;
 use roost_core::pb::milvus::ShowCollectionsResponse;
 use roost_core::rpc::body::{BodyError, counted, keep};
 use roost_core::services::Services;
+use roost_core::state::testing::create_collection;
+use roost_core::state::{Command, Entry};
 use roost_core::testing::SoloReplica;
 use tonic::body::Body;
 use tower::{Layer, Service, ServiceExt};
@@ -35,12 +38,15 @@ const CHECK: &str = "/grpc.health.v1.Health/Check";
 fn ingress() -> Arc<Ingress> {
     let replica = SoloReplica::new();
     replica.lead(1);
-    let services = Services::new(replica, &Config::default(), 1);
+    ingress_of(&Services::new(replica, &Config::default(), 1))
+}
+
+fn ingress_of(services: &Services) -> Arc<Ingress> {
     let (trigger, stop) = roost_core::process::shutdown::channel();
     // No stop is requested while the tests run.
     std::mem::forget(trigger);
     let methods = Methods::known().unwrap();
-    Ingress::new(&services, methods, stop, ForClients::default()).unwrap()
+    Ingress::new(services, methods, stop, ForClients::default()).unwrap()
 }
 
 async fn call<S>(ingress: &Arc<Ingress>, inner: S, path: &str, body: Body) -> Response<Body>
@@ -123,6 +129,47 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
     assert_eq!((status.code, attempts), (0, 3), "the log's answer is known in the end");
     let (status, attempts) = create(vec![lost(), full(), decided()]).await;
     assert_eq!((status.code, attempts), (code(Rejection::DatabaseLimit { limit: 3 }), 3), "so is its refusal");
+}
+
+/// Makes one CreateCollection call without a deadline, whose rounds end at these steps. Then it succeeds.
+async fn create_in_steps(steps: &[i64]) -> common::Status {
+    let script = Arc::new(Mutex::new(VecDeque::from(steps.to_vec())));
+    let inner = tower::service_fn(move |_: Request<Body>| {
+        let outcome = script.lock().pop_front().map_or(Ok(()), |step| Err(CallError::unfinished("slow", step)));
+        std::future::ready(Ok(answered(outcome)))
+    });
+    let request = Request::builder().version(http::Version::HTTP_2).uri(CREATE).body(Body::empty()).unwrap();
+    let layer = IngressLayer { ingress: ingress(), side: Side::Client };
+    status(layer.layer(inner).oneshot(request).await.unwrap()).await
+}
+
+#[tokio::test]
+async fn a_call_without_a_deadline_waits_until_its_work_stands_still() {
+    assert_eq!(create_in_steps(&[1, 2, 3, 4]).await, common::Status::default());
+    let stalled = create_in_steps(&[1, 2, 2]).await;
+    assert_eq!(stalled.reason, "slow: the change is committed, but cannot be used yet");
+    let (late, attempts) = create(vec![Err(CallError::unfinished("slow", 1)), Ok(())]).await;
+    assert_eq!((late, attempts), (stalled, 1), "this caller has no more time");
+}
+
+#[tokio::test]
+async fn a_committed_change_without_an_answer_is_not_unknown() {
+    let replica = SoloReplica::new();
+    replica.lead(1);
+    let services = Services::new(replica.clone(), &Config::default(), 1);
+    let inner = tower::service_fn(move |request: Request<Body>| {
+        let request = request.extensions().get::<roost_core::cluster::call::Call>().unwrap().request;
+        let command = Command::CreateCollection(create_collection("", "c"));
+        let entry = Entry { at_ms: 1, request, principal: String::new(), source: String::new(), command };
+        let command = entry.encode().unwrap().into();
+        let replica = replica.clone();
+        async move {
+            replica.propose(Proposal { command, min_apply_version: 1, urgent: false, term: None }).await.unwrap();
+            std::future::pending::<Result<Response<Body>, Infallible>>().await
+        }
+    });
+    let status = status(call(&ingress_of(&services), inner, CREATE, Body::empty()).await).await;
+    assert!(status.code == 2 && status.reason.ends_with(roost_core::error::UNFINISHED), "{status:?}");
 }
 
 #[tokio::test]

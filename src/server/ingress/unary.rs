@@ -1,5 +1,6 @@
 //! Calls with one request. They are checked, and their body is buffered. So the call can be repeated, under the same
-//! request id, until an answer is known or the time is up.
+//! request id, until an answer is known or the time is up. A change that is committed and unfinished is awaited in
+//! further rounds.
 
 use std::convert::Infallible;
 use std::time::Instant;
@@ -8,6 +9,9 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
+use roost_core::cluster::call::{Call, OpenRequest};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::proposer::read_reply;
 use roost_core::cluster::retry::{self, Attempt};
 use roost_core::error::Rejection;
 use roost_core::limits;
@@ -88,45 +92,89 @@ where
         false => None,
     };
     drop(queued);
-    let mut attempts = Attempts { ingress, method, stamped, worst: Attempt::NotDone, is_retry: false };
-    let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
+    let mut attempts =
+        Attempts { ingress, method, call: stamped.call.clone(), worst: Attempt::NotDone, is_retry: false };
+    let mut patience = stamped.patience;
+    // The last answer that said that the change is committed.
+    let mut unfinished = None;
     loop {
-        let mut leadership = ingress.replica.leadership();
-        leadership.mark_unchanged();
-        let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
-        match tokio::time::timeout_at(deadline.into(), attempts.once(inner.clone(), again)).await {
-            Ok(Some(response)) if method.listing => {
-                let reply = counted(response, &ingress.bytes).await;
-                return reply.unwrap_or_else(|unread| refuse_unread(&method, unread));
-            }
-            Ok(Some(response)) => return response,
-            Ok(None) => {}
-            Err(_) => {
-                // The attempt was interrupted at an unknown point.
-                let writes = matches!(method.route, Route::Log | Route::Once);
-                let worst = if writes { Attempt::Unknown } else { attempts.worst };
-                return method.refuse(&too_late(&method, worst));
-            }
-        }
-        if Instant::now() + backoff.peek() >= deadline {
-            return method.refuse(&too_late(&method, attempts.worst));
-        }
-        let _phase = trace::enter(Phase::LeaderWait);
-        // A change of leader triggers the next attempt at once.
-        let _ = tokio::time::timeout(backoff.pause(), leadership.changed()).await;
+        let (response, step) = match attempts.round(inner.clone(), parts, bytes).await {
+            Some(response) => match retry::unfinished(response.headers()) {
+                Some(step) => (response, Some(step)),
+                None => return response,
+            },
+            None => match (unfinished, attempts.unanswered()) {
+                (Some(response), _) => (response, None),
+                (None, committed @ Rejection::Unfinished { .. }) => (method.refuse(&committed), None),
+                (None, rejection) => return method.refuse(&rejection),
+            },
+        };
+        let must_end = stamped.open.as_ref().is_some_and(OpenRequest::holds_back_others);
+        let Some(deadline) = patience.next_round(step, Instant::now()).filter(|_| !must_end) else { return response };
+        attempts.call.deadline = deadline;
+        // A rejection before the log must not hide the commit.
+        attempts.worst = Attempt::Unknown;
+        unfinished = Some(response);
     }
 }
 
 struct Attempts<'a> {
     ingress: &'a Ingress,
     method: Method,
-    stamped: &'a Stamped,
+    /// Its deadline is that of the present round.
+    call: Call,
     /// The greatest effect that any attempt may have had.
     worst: Attempt,
     is_retry: bool,
 }
 
 impl Attempts<'_> {
+    /// Makes attempts until one is answered. Returns `None` at the deadline.
+    async fn round<S>(&mut self, inner: S, parts: &Parts, bytes: &Bytes) -> Option<Response<Body>>
+    where
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
+        S::Future: Send,
+    {
+        let deadline = self.call.deadline;
+        let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
+        loop {
+            let mut leadership = self.ingress.replica.leadership();
+            leadership.mark_unchanged();
+            let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
+            match tokio::time::timeout_at(deadline.into(), self.once(inner.clone(), again)).await {
+                Ok(Some(response)) if self.method.listing => {
+                    let reply = counted(response, &self.ingress.bytes).await;
+                    return Some(reply.unwrap_or_else(|unread| refuse_unread(&self.method, unread)));
+                }
+                Ok(Some(response)) => return Some(response),
+                Ok(None) => {}
+                Err(_) => {
+                    // The attempt was interrupted at an unknown point.
+                    if matches!(self.method.route, Route::Log | Route::Once) {
+                        self.worst = Attempt::Unknown;
+                    }
+                    return None;
+                }
+            }
+            if Instant::now() + backoff.peek() >= deadline {
+                return None;
+            }
+            let _phase = trace::enter(Phase::LeaderWait);
+            // A change of leader triggers the next attempt at once.
+            let _ = tokio::time::timeout(backoff.pause(), leadership.changed()).await;
+        }
+    }
+
+    /// Returns what is known of a call without an answer. This node's own tables may hold the log's reply.
+    fn unanswered(&self) -> Rejection {
+        let stored = self.ingress.replica.view().and_then(|view| view.answered(self.call.request));
+        match stored.ok().flatten().map(|reply| read_reply(&reply)) {
+            Some(Ok(_)) => Rejection::Unfinished { detail: "no leader has confirmed it in time".into(), step: 0 },
+            Some(Err(CallError::Committed(rejection))) => rejection,
+            Some(Err(_)) | None => too_late(&self.method, self.worst),
+        }
+    }
+
     /// Makes one attempt. Returns `None` if the call must be repeated.
     async fn once<S>(&mut self, inner: S, mut request: Request<Body>) -> Option<Response<Body>>
     where
@@ -138,7 +186,7 @@ impl Attempts<'_> {
         let leader = if is_local { Some(Leader::Here) } else { self.ingress.leader() };
         let response = match leader? {
             Leader::Here => {
-                request.extensions_mut().insert(self.stamped.call.clone());
+                request.extensions_mut().insert(self.call.clone());
                 local(inner, request).await
             }
             Leader::At(address) => self.remote(&address, request).await?,
@@ -157,11 +205,13 @@ impl Attempts<'_> {
     /// Makes one attempt on the leader at `address`. The attempt is abandoned when another leader is elected, because a
     /// dead or isolated leader may never answer.
     async fn remote(&mut self, address: &str, request: Request<Body>) -> Option<Response<Body>> {
-        let (ingress, stamp, streaming) = (self.ingress, &self.stamped.call, self.method.server_streaming);
+        let ingress = self.ingress;
+        let stamp = self.call.clone();
+        let streaming = self.method.server_streaming;
         let _phase = trace::enter(Phase::Forwarding);
         let once = self.method.route == Route::Once;
         let answer = async {
-            let response = ingress.pass_on(address, stamp, request, streaming).await.map_err(|_| ())?;
+            let response = ingress.pass_on(address, &stamp, request, streaming).await.map_err(|_| ())?;
             if streaming { Ok(response) } else { whole(response).await }
         };
         tokio::select! {

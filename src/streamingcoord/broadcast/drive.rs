@@ -27,6 +27,8 @@ use crate::limits;
 
 /// Acknowledgements in one log entry: each has up to 5 KiB.
 const CHECKPOINTS_AT_ONCE: usize = 256;
+/// How often an unanswered append looks whether the node has acknowledged its message.
+const ACKNOWLEDGED_LOOK: Duration = Duration::from_secs(1);
 
 /// Resources that all broadcasts of one leader term share.
 pub(super) struct Shared {
@@ -43,7 +45,7 @@ pub(super) struct Shared {
 
 /// Why a round did not finish the broadcast.
 #[derive(Debug, thiserror::Error)]
-enum Stopped {
+pub(super) enum Stopped {
     #[error(transparent)]
     Append(#[from] producer::Error),
     #[error(transparent)]
@@ -91,20 +93,34 @@ pub(super) async fn drive(shared: Arc<Shared>, id: i64, wake: Arc<Notify>) {
             Err(error) => Stopped::Append(error.into()),
         };
         tracing::debug!(id, why = %stopped, "broadcast not finished yet; retrying");
-        let pause = backoff.pause();
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = wake.notified() => tokio::time::sleep(limits::BROADCAST_RETRY_MIN).await,
-        }
+        pause(&mut backoff, &wake).await;
+    }
+}
+
+/// Waits until the next attempt.
+pub(super) async fn pause(backoff: &mut Backoff, wake: &Notify) {
+    tokio::select! {
+        () = tokio::time::sleep(backoff.pause()) => {}
+        () = wake.notified() => tokio::time::sleep(limits::BROADCAST_RETRY_MIN).await,
     }
 }
 
 impl Shared {
-    fn pending(&self, id: i64) -> std::io::Result<Option<(store::BroadcastTask, store::BroadcastMessage)>> {
+    pub(super) fn pending(&self, id: i64) -> std::io::Result<Option<(store::BroadcastTask, store::BroadcastMessage)>> {
         let view = self.leader.view()?;
         let broadcasts = view.broadcasts();
         let Some(task) = broadcasts.task(id)?.filter(store::BroadcastTask::is_pending) else { return Ok(None) };
         Ok(broadcasts.message(id)?.map(|carried| (task, carried)))
+    }
+
+    /// Returns when nodes have acknowledged the broadcast. If they got only one copy, no answer to it is needed.
+    pub(super) async fn acknowledged(&self, id: i64) {
+        loop {
+            tokio::time::sleep(ACKNOWLEDGED_LOOK).await;
+            if self.pending(id).is_ok_and(|found| found.is_none()) {
+                return;
+            }
+        }
     }
 
     fn is_remembered(&self, id: i64) -> bool {
@@ -125,7 +141,11 @@ impl Shared {
                 self.reach(&open).await?;
                 self.begin(id).await?;
             }
-            self.append(task, carried, &open).await?;
+            tokio::select! {
+                appended = self.append(task, carried, &open) => appended?,
+                // A second copy keeps the turn until it is answered, so that it cannot follow a later message.
+                () = self.acknowledged(id), if task.own && !task.begun => {}
+            }
         }
         // Acknowledgements that arrived after the task was read count too.
         let Some((task, _)) = self.pending(id).map_err(producer::Error::from)? else { return Ok(()) };
@@ -232,7 +252,7 @@ impl Shared {
 
 /// Encodes what is stored of a node's answer. Operators and late callers read it, so message ids that are too long are
 /// left out.
-fn checkpoint(result: &ProduceMessageResponseResult) -> Vec<u8> {
+pub(super) fn checkpoint(result: &ProduceMessageResponseResult) -> Vec<u8> {
     let checkpoint = AckedCheckpoint {
         message_id: result.id.clone(),
         last_confirmed_message_id: result.last_confirmed_id.clone(),

@@ -2,6 +2,7 @@
 //!
 //! - `request`: requests of callers and nodes; `service`: StreamingCoordBroadcastService;
 //! - `resource_locks`: the order of conflicting broadcasts; `task`: the leader's task; `drive`: executes one broadcast;
+//! - `notices`: sends the messages that go only to the control channel;
 //! - `sweep`: deletes old broadcasts; `announcer`: writes the creation of old collections to the logs;
 //! - `producer`: a stream of appends to one node; `producers`: the streams of all pchannels;
 //! - `writer`: how other coordinators write to the logs; `progress`: read by waiting callers; `operate`: the operators'
@@ -16,6 +17,7 @@ mod announcer;
 mod change_barrier;
 mod drive;
 mod metrics;
+mod notices;
 pub mod operate;
 mod producer;
 mod producers;

@@ -1,7 +1,7 @@
 //! A stream of appends to the node that owns a pchannel under a term. Many appends may be in flight; answers are
 //! matched by number. A broken stream is not used again, and the messages in flight may or may not have been appended.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -31,8 +31,11 @@ use std::time::Duration;
 
 use crate::limits;
 
-/// How long a node may take to open a stream or to answer an append.
-const PRODUCE_WAIT: Duration = Duration::from_secs(10);
+/// How long a node may take to open a stream.
+const OPEN_WAIT: Duration = Duration::from_secs(10);
+/// How long a node may leave an append and all earlier ones unanswered. It is longer than Milvus' session of 15 s. So a
+/// node that hangs loses its channel before the message is sent again, and cannot append its copy late.
+const ANSWER_WAIT: Duration = Duration::from_secs(20);
 
 /// The metadata key of an encoded [`CreateProducerRequest`].
 const CREATE_PRODUCER: &str = "create-producer";
@@ -51,6 +54,8 @@ pub(super) struct Owner {
 pub(super) enum Error {
     #[error("no node owns {0}")]
     NoOwner(String),
+    #[error("this node does not lead any more")]
+    Deposed,
     #[error("could not read the tables: {0}")]
     Tables(#[from] std::io::Error),
     /// The node is unreachable, or the stream broke.
@@ -86,7 +91,14 @@ impl Error {
     }
 }
 
-type Waiting = Mutex<Option<HashMap<i64, oneshot::Sender<Result<ProduceMessageResponseResult, StreamingError>>>>>;
+type AppendOutcome = Result<ProduceMessageResponseResult, StreamingError>;
+type Waiting = Mutex<Option<BTreeMap<i64, oneshot::Sender<AppendOutcome>>>>;
+
+/// An append that was sent.
+pub(super) struct SentAppend {
+    number: i64,
+    answer: oneshot::Receiver<AppendOutcome>,
+}
 
 /// An open stream to one owner.
 pub(super) struct Producer {
@@ -97,12 +109,14 @@ pub(super) struct Producer {
     next: Mutex<i64>,
     is_retired: AtomicBool,
     pump: AbortHandle,
+    /// A connection of its own is reset when the stream is dropped.
+    _connection: NodeChannel,
 }
 
 impl Producer {
     /// Opens a stream on a connection to the owner.
     pub(super) async fn open(connection: NodeChannel, owner: Owner) -> Result<Self, Error> {
-        let opening = tokio::time::timeout(PRODUCE_WAIT, Self::create(connection, &owner));
+        let opening = tokio::time::timeout(OPEN_WAIT, Self::create(connection.clone(), &owner));
         let created = opening.await.unwrap_or_else(|_| Err(owner.broken("no answer in time")));
         let created = created.map_err(|error| match error {
             // A restarted node has its predecessor's address, and answers like this until the old session has ended.
@@ -112,9 +126,10 @@ impl Producer {
             other => other,
         });
         let (requests, answers) = created?;
-        let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
+        let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let pump = tokio::spawn(pump(answers, waiting.clone())).abort_handle();
-        Ok(Producer { owner, requests, waiting, next: Mutex::new(0), is_retired: AtomicBool::new(false), pump })
+        let is_retired = AtomicBool::new(false);
+        Ok(Producer { owner, requests, waiting, next: Mutex::new(0), is_retired, pump, _connection: connection })
     }
 
     async fn create(
@@ -139,43 +154,49 @@ impl Producer {
         self.is_retired.load(Ordering::Relaxed) || self.requests.is_closed() || self.waiting.lock().is_none()
     }
 
-    /// Appends a message. Any failure closes the stream, unless the node rejects this message or too many others wait.
-    pub(super) async fn append(&self, message: Message) -> Result<ProduceMessageResponseResult, Error> {
+    /// Sends a message behind all earlier ones.
+    pub(super) async fn send(&self, message: Message) -> Result<SentAppend, Error> {
         let over = || self.owner.broken("the stream is over");
-        let place = tokio::time::timeout(PRODUCE_WAIT, self.requests.reserve());
+        let place = tokio::time::timeout(ANSWER_WAIT, self.requests.reserve());
         let place = place.await.map_err(|_| self.owner.broken("too many appends in flight"))?.map_err(|_| over())?;
         let (sender, answer) = oneshot::channel();
-        let request_id = {
+        let number = {
             let mut next = self.next.lock();
             *next = next.wrapping_add(1);
             *next
         };
-        match self.waiting.lock().as_mut() {
-            Some(waiting) => _ = waiting.insert(request_id, sender),
-            None => return Err(over()),
-        }
-        let produce = ProduceMessageRequest { request_id, message: Some(message) };
+        self.waiting.lock().as_mut().ok_or_else(over)?.insert(number, sender);
+        let produce = ProduceMessageRequest { request_id: number, message: Some(message) };
         place.send(ProduceRequest { request: Some(RequestKind::Produce(produce)) });
-        let outcome = match tokio::time::timeout(PRODUCE_WAIT, answer).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => {
-                self.end();
-                return Err(self.owner.broken("the stream broke"));
-            }
-            Err(_) => {
-                self.end();
-                return Err(self.owner.broken("no answer to an append in time"));
-            }
-        };
-        outcome.map_err(|error| {
-            let (pchannel, address) = (self.owner.pchannel.clone(), self.owner.node.address.clone());
-            Error::Refused { pchannel, address, error }
-        })
+        Ok(SentAppend { number, answer })
     }
 
-    /// Makes later appends use another stream. Those in flight still get their answers.
-    pub(super) fn retire(&self) {
-        self.is_retired.store(true, Ordering::Relaxed);
+    /// Waits for the node's answer. Any failure closes the stream, unless the node rejects this message.
+    pub(super) async fn answer(&self, mut sent: SentAppend) -> Result<ProduceMessageResponseResult, Error> {
+        let why = loop {
+            let ahead = self.unanswered_before(sent.number);
+            match tokio::time::timeout(ANSWER_WAIT, &mut sent.answer).await {
+                Ok(Ok(outcome)) => return outcome.map_err(|error| self.rejected(error)),
+                Ok(Err(_)) => break "the stream broke",
+                Err(_) if self.unanswered_before(sent.number) < ahead => {}
+                Err(_) => break "no answer to an append in time",
+            }
+        };
+        self.end();
+        Err(self.owner.broken(why))
+    }
+
+    fn unanswered_before(&self, number: i64) -> usize {
+        self.waiting.lock().as_ref().map_or(0, |waiting| waiting.range(..number).count())
+    }
+
+    fn rejected(&self, error: StreamingError) -> Error {
+        let refusal = self.owner.refusal(error);
+        if refusal.is_not_owner() {
+            // The next attempt opens a new stream, which shows why the node refused.
+            self.is_retired.store(true, Ordering::Relaxed);
+        }
+        refusal
     }
 
     /// Closes the stream. All waiting callers get an error.
@@ -200,14 +221,12 @@ impl Owner {
         Error::Broken { pchannel, address, reason: reason.to_string() }
     }
 
+    fn refusal(&self, error: StreamingError) -> Error {
+        Error::Refused { pchannel: self.pchannel.clone(), address: self.node.address.clone(), error }
+    }
+
     fn refused(&self, status: &Status) -> Error {
-        match streaming_error(status) {
-            Some(error) => {
-                let (pchannel, address) = (self.pchannel.clone(), self.node.address.clone());
-                Error::Refused { pchannel, address, error }
-            }
-            None => self.broken(status),
-        }
+        streaming_error(status).map_or_else(|| self.broken(status), |error| self.refusal(error))
     }
 }
 

@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_core::cluster::leader::Leader;
+use roost_core::nodes::milvus_channel::{NodeChannel, dial_for_term};
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::messages::Message;
-use roost_core::pb::store::PChannelState;
+use roost_core::pb::store::{PChannelState, StreamingNode};
 use roost_core::pb::streaming::ProduceMessageResponseResult;
 use roost_core::state::broadcast::message::pchannel_of;
 use roost_core::state::{Command, PChannelCommand};
 
 use super::producer::{Error, Owner, Producer};
+use crate::limits;
 
 /// How often an unanswered append looks whether its node still has the channel.
 const OWNER_LOOK: Duration = Duration::from_millis(100);
@@ -40,13 +42,30 @@ impl Slot {
 pub(super) struct Producers {
     leader: Leader,
     nodes: Arc<Nodes>,
+    /// Whether each stream has a connection of its own.
+    is_separate: bool,
     /// By pchannel. Only existing pchannels have an entry, which bounds the map.
     places: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Slot>>>>,
 }
 
 impl Producers {
     pub(super) fn new(leader: Leader, nodes: Arc<Nodes>) -> Self {
-        Producers { leader, nodes, places: Mutex::default() }
+        Producers { leader, nodes, is_separate: false, places: Mutex::default() }
+    }
+
+    /// For messages that must not arrive late. The connection of a stream that was given up is reset, so the kernel
+    /// does not deliver its bytes after a partition has healed.
+    pub(super) fn with_own_connections(leader: Leader, nodes: Arc<Nodes>) -> Self {
+        Producers { is_separate: true, ..Producers::new(leader, nodes) }
+    }
+
+    fn connection(&self, owner: &Owner) -> Result<NodeChannel, Error> {
+        if !self.is_separate {
+            return self.nodes.channel(&owner.node).map_err(|error| owner.broken(error));
+        }
+        let StreamingNode { server_id, address, .. } = &owner.node;
+        let dialed = dial_for_term(self.nodes.cluster(), *server_id, address, limits::NODE_STATUS_WAIT);
+        dialed.map_err(|error| owner.broken(error))
     }
 
     /// Returns the stream to the owner of the vchannel's pchannel.
@@ -62,8 +81,7 @@ impl Producers {
         }
         place.close_before(&owner);
         place.producer = None;
-        let connection = self.nodes.channel(&owner.node).map_err(|error| owner.broken(error))?;
-        match Producer::open(connection, owner.clone()).await {
+        match Producer::open(self.connection(&owner)?, owner.clone()).await {
             Ok(producer) => {
                 let producer = Arc::new(producer);
                 place.producer = Some(producer.clone());
@@ -79,14 +97,17 @@ impl Producers {
         }
     }
 
-    pub(super) async fn append(&self, vchannel: &str, message: Message) -> Result<ProduceMessageResponseResult, Error> {
+    /// Like [`Producers::of`], for an append at once. Nodes obey any caller, so a leader that was paused must not send
+    /// what its successor has long followed with other messages.
+    pub(super) async fn confirmed(&self, vchannel: &str) -> Result<Arc<Producer>, Error> {
         let producer = self.of(vchannel).await?;
-        let outcome = producer.append(message).await;
-        if outcome.as_ref().is_err_and(Error::is_not_owner) {
-            // The next attempt opens a new stream, which shows why the node refused.
-            producer.retire();
-        }
-        outcome
+        self.leader.replica().confirm_leader(self.leader.term()).await.map_err(|_| Error::Deposed)?;
+        Ok(producer)
+    }
+
+    pub(super) async fn append(&self, vchannel: &str, message: Message) -> Result<ProduceMessageResponseResult, Error> {
+        let producer = self.confirmed(vchannel).await?;
+        producer.answer(producer.send(message).await?).await
     }
 
     /// Returns when the vchannel's present owner has lost it, or at once if it has none.

@@ -18,6 +18,8 @@ pub struct BroadcastProgress {
     tasks: Mutex<Tasks>,
     /// Incremented with every change that a caller may wait for.
     changes: watch::Sender<u64>,
+    /// The number of notices that the control channel lacks.
+    notices: watch::Sender<usize>,
 }
 
 #[derive(Default)]
@@ -64,7 +66,7 @@ pub(super) enum Visibility {
 
 impl Default for BroadcastProgress {
     fn default() -> Self {
-        BroadcastProgress { tasks: Mutex::default(), changes: watch::Sender::new(0) }
+        BroadcastProgress { tasks: Mutex::default(), changes: watch::Sender::new(0), notices: watch::Sender::new(0) }
     }
 }
 
@@ -153,11 +155,15 @@ impl BroadcastProgress {
     /// Clears everything when the leader's term ends: the results are not valid in the next one.
     pub(super) fn clear(&self) {
         *self.tasks.lock() = Tasks::default();
+        self.set_queued_notices(0);
     }
 
-    /// Whether this leader has finished its work on the broadcast.
-    pub fn is_over(&self, id: i64) -> bool {
-        self.tasks.lock().by_id.get(&id).is_some_and(|progress| progress.over)
+    pub(super) fn set_queued_notices(&self, count: usize) {
+        self.notices.send_if_modified(|known| std::mem::replace(known, count) != count);
+    }
+
+    pub(super) fn queued_notices(&self) -> watch::Receiver<usize> {
+        self.notices.subscribe()
     }
 
     pub fn changes(&self) -> watch::Receiver<u64> {

@@ -51,7 +51,8 @@ impl Queue {
 impl ResourceLocks {
     /// Adds a pending task. Tasks must be added in the order of their ids.
     pub(super) fn insert(&mut self, row: &store::BroadcastTask) {
-        let keys: Vec<(Name, bool)> = row.keys.iter().map(|key| ((key.domain, key.key.clone()), key.shared)).collect();
+        let keys: Vec<(Name, bool)> =
+            row.locks().iter().map(|key| ((key.domain, key.key.clone()), key.shared)).collect();
         self.tasks.insert(row.id, Task { missing: keys.len(), keys: keys.clone() });
         if keys.is_empty() {
             self.ready.insert(row.id);

@@ -48,7 +48,7 @@ impl BroadcastService {
         let command = Command::Broadcast(BroadcastCommand::Submit(submit));
         let submitted = reply!(Reply::Broadcast(BroadcastReply::Submitted { id }) => id);
         let id = self.metastore.propose(call, command, submitted).await?;
-        let results = self.results(id, channels, call.deadline).await?;
+        let results = self.results(id, channels, call.answer_by()).await?;
         Ok(BroadcastResponse { results, broadcast_id: id.unsigned_abs() })
     }
 
@@ -100,7 +100,7 @@ impl BroadcastService {
                 () = tokio::time::sleep_until(deadline.into()) => {
                     let why = error.map(|error| format!(": {error}")).unwrap_or_default();
                     let detail = format!("broadcast {id} has not reached all of its channels yet{why}");
-                    return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
+                    return Err(CallError::unfinished(detail, id));
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The leader's task: loads pending broadcasts in the order of the log, and executes each one when it has its turn.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -9,18 +9,22 @@ use roost_core::cluster::replica::Change;
 use roost_core::config::LiveConfig;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::store::BroadcastState;
+use roost_core::process::backoff::Backoff;
 use roost_core::state::Event;
+use roost_core::state::limits::MAX_NAMED_BROADCASTS;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use super::drive::{Shared, drive};
 use super::metrics::BroadcastMetrics;
+use super::notices::{self, NoticeRound};
 use super::producers::Producers;
 use super::progress::BroadcastProgress;
 use super::resource_locks::ResourceLocks;
 use crate::limits;
 
 /// Pending broadcasts that the leader holds in memory, the earliest ones: some 500 bytes each, without their messages.
+/// Notices do not count, so that they never hold up other broadcasts.
 const BROADCASTS_IN_MEMORY: usize = 8192;
 /// Broadcasts that open streams and append at the same time. Those that wait for a node's acknowledgement do not count.
 const BROADCASTS_AT_ONCE: usize = 64;
@@ -57,7 +61,8 @@ impl LeaderTask for Broadcaster {
                     Change::Reset => state.reload(),
                 },
                 Some(ended) = state.running.join_next() => match ended {
-                    Ok(id) => state.ended(id),
+                    Ok(Ended::Broadcast(id)) => state.ended(id),
+                    Ok(Ended::Notices(round)) => state.notices_ended(round),
                     // The broadcast's turn is lost. The restarted task reads everything again.
                     Err(error) => {
                         tracing::error!(%error, "broadcast task panicked");
@@ -67,6 +72,13 @@ impl LeaderTask for Broadcaster {
             }
         }
     }
+}
+
+/// Work that is done.
+enum Ended {
+    Broadcast(i64),
+    /// With the first of the queued notices.
+    Notices(NoticeRound),
 }
 
 /// The state of one leader term. Dropping it stops every broadcast in progress.
@@ -83,12 +95,17 @@ struct LeaderState<'t> {
     doubtful: BTreeSet<i64>,
     /// Wakes the broadcasts that are being executed.
     driven: BTreeMap<i64, Arc<Notify>>,
-    running: JoinSet<i64>,
+    /// The ids of all pending notices in order, with those that are being sent.
+    notices: VecDeque<i64>,
+    /// The pauses between failed rounds of notices; `None` while a round has them.
+    notice_backoff: Option<Backoff>,
+    wake_notices: Arc<Notify>,
+    running: JoinSet<Ended>,
 }
 
 impl<'t> LeaderState<'t> {
     fn new(task: &'t Broadcaster, leader: &Leader) -> Self {
-        let producers = Producers::new(leader.clone(), task.nodes.clone());
+        let producers = Producers::with_own_connections(leader.clone(), task.nodes.clone());
         let shared = Arc::new(Shared {
             leader: leader.clone(),
             producers,
@@ -98,8 +115,19 @@ impl<'t> LeaderState<'t> {
             rounds: Semaphore::new(BROADCASTS_AT_ONCE),
             bytes: Semaphore::new(limits::BROADCAST_COPY_BYTES_AT_ONCE),
         });
-        let (turns, driven, doubtful) = (ResourceLocks::default(), BTreeMap::new(), BTreeSet::new());
-        LeaderState { task, shared, turns, last: None, more: true, doubtful, driven, running: JoinSet::new() }
+        LeaderState {
+            task,
+            shared,
+            turns: ResourceLocks::default(),
+            last: None,
+            more: true,
+            doubtful: BTreeSet::new(),
+            driven: BTreeMap::new(),
+            notices: VecDeque::new(),
+            notice_backoff: Some(Backoff::new(limits::BROADCAST_RETRY_MIN, limits::BROADCAST_RETRY_MAX)),
+            wake_notices: Arc::default(),
+            running: JoinSet::new(),
+        }
     }
 
     /// Updates the memory from the replicated state.
@@ -116,30 +144,48 @@ impl<'t> LeaderState<'t> {
                 self.turns.remove(id);
             }
         }
-        let room = BROADCASTS_IN_MEMORY.saturating_sub(self.turns.len());
-        if self.more && room > 0 {
+        while self.more && self.turns.len() < BROADCASTS_IN_MEMORY {
+            let room = BROADCASTS_IN_MEMORY - self.turns.len();
             let ids = broadcasts.ids(BroadcastState::Pending, self.last, room)?;
             self.more = ids.len() == room;
             for id in ids {
-                self.last = Some(id);
-                if let Some(row) = broadcasts.task(id)? {
-                    self.turns.insert(&row);
+                match broadcasts.task(id)? {
+                    Some(row) if row.is_notice => self.notices.push_back(id),
+                    Some(row) => self.turns.insert(&row),
+                    None => {}
                 }
+                self.last = Some(id);
             }
         }
-        self.task.metrics.waiting(self.turns.len().saturating_sub(self.driven.len()));
         Ok(())
     }
 
     fn start(&mut self) {
         for id in self.turns.take_ready() {
-            let (shared, wake) = (self.shared.clone(), Arc::new(Notify::new()));
-            self.driven.insert(id, wake.clone());
+            let shared = self.shared.clone();
+            let wake = self.driven.entry(id).or_default().clone();
             self.running.spawn(async move {
                 drive(shared, id, wake).await;
-                id
+                Ended::Broadcast(id)
             });
         }
+        self.start_notices();
+        self.task.metrics.waiting(self.turns.len().saturating_sub(self.driven.len()) + self.notices.len());
+        self.task.board.set_queued_notices(self.notices.len());
+    }
+
+    fn start_notices(&mut self) {
+        let Some(backoff) = self.notice_backoff.take_if(|_| !self.notices.is_empty()) else { return };
+        let ids: Vec<i64> = self.notices.iter().take(MAX_NAMED_BROADCASTS).copied().collect();
+        let shared = self.shared.clone();
+        let wake = self.wake_notices.clone();
+        self.running.spawn(async move { Ended::Notices(notices::deliver(&shared, &ids, backoff, &wake).await) });
+    }
+
+    fn notices_ended(&mut self, round: NoticeRound) {
+        self.notices.drain(..round.count);
+        round.left.into_iter().rev().for_each(|id| self.notices.push_front(id));
+        self.notice_backoff = Some(round.backoff);
     }
 
     fn ended(&mut self, id: i64) {
@@ -168,7 +214,7 @@ impl<'t> LeaderState<'t> {
 
     fn reassigned(&self) {
         self.shared.producers.recheck();
-        self.driven.values().for_each(|wake| wake.notify_one());
+        self.driven.values().chain([&self.wake_notices]).for_each(|wake| wake.notify_one());
     }
 
     /// Reloads everything after missed changes.

@@ -40,7 +40,7 @@ impl LogWriter {
         let command = Command::Broadcast(BroadcastCommand::Submit(submit));
         let submitted = reply!(Reply::Broadcast(BroadcastReply::Submitted { id }) => id);
         let id = self.service.metastore.propose(call, command, submitted).await?;
-        self.service.results(id, channels, call.deadline).await
+        self.service.results(id, channels, call.answer_by()).await
     }
 
     /// Appends a message to one vchannel, and follows the channel to its next owners until the call's time is up. The

@@ -5,6 +5,7 @@
 //! - `manual`: the examples of its page; `partitions`: those that are created while the collection is loaded;
 //! - `flush`: flushes by clients of Roost's own port; `announced`: what proxies see of changes;
 //! - `caches`: what proxies forget after changes;
+//! - `slow_logs`: changes on logs that are slow, lose answers or get a message twice;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
@@ -27,6 +28,7 @@ mod model;
 mod operator;
 mod partitions;
 mod root_path;
+mod slow_logs;
 mod tasks;
 mod tls;
 mod undrop;

@@ -206,6 +206,10 @@ impl Model {
         let (count, partition_id) = (self.random.random_range(10..600), self.any_partition());
         let keys = self.new_keys(count, partition_id);
         self.life.insert(keys.clone(), partition_id).await;
+        // The latest broadcast is appended again, with rows before and behind it.
+        if count % 2 == 0 {
+            self.life.sim.repeat(self.life.collection_id).await.unwrap();
+        }
         let older = (0..6).map(|_| self.random.random_range(0..keys.start));
         let deletes: Vec<i64> = older.chain([keys.start]).collect();
         self.delete(deletes).await;

@@ -73,6 +73,8 @@ fn table() -> Vec<Row> {
         row(R::TimestampRefused { detail: d() }, 2, "no timestamp: why: service unavailable").passing(),
         row(R::OutcomeUnknown { detail: d() }, 10001, "why: deadline exceeded, the outcome is unknown")
             .grpc(DeadlineExceeded),
+        row(R::Unfinished { detail: d(), step: 7 }, 2, "why: the change is committed, but cannot be used yet")
+            .grpc(tonic::Code::FailedPrecondition),
         row(
             R::CollectionNotFound { database: text("default"), collection: text("x") },
             100,

@@ -91,6 +91,7 @@ const STORED: &[&str] = &[
     "SnapshotNotFound",
     "SnapshotPinned",
     "RestoreNotFound",
+    "Unfinished",
 ];
 
 #[test]

@@ -105,20 +105,20 @@ pub(super) fn normal(keys: &[ResourceKey]) -> Vec<store::ResourceKey> {
 }
 
 pub(super) fn take(txn: &mut Txn<'_>, row: &store::BroadcastTask) {
-    for key in &row.keys {
+    for key in row.locks() {
         BROADCAST_LOCKS.put(txn, &(LockName::from(key), mode(key.shared), row.id), &store::Present {});
     }
 }
 
 pub(super) fn release(txn: &mut Txn<'_>, row: &store::BroadcastTask) {
-    for key in &row.keys {
+    for key in row.locks() {
         BROADCAST_LOCKS.delete(txn, &(LockName::from(key), mode(key.shared), row.id));
     }
 }
 
 /// Returns an earlier unfinished task that conflicts with this pending one.
 pub(super) fn ahead_of(read: &dyn Read, row: &store::BroadcastTask) -> io::Result<Option<i64>> {
-    for key in &row.keys {
+    for key in row.locks() {
         let modes: &[u8] = if key.shared { &[EXCLUSIVE] } else { &[EXCLUSIVE, SHARED] };
         for mode in modes {
             let first = BROADCAST_LOCKS.page(read, &(LockName::from(key), *mode), None, 1)?;

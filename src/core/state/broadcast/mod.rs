@@ -8,7 +8,8 @@
 //! message. A task that has not begun can be cancelled without a trace.
 //!
 //! Changes of the catalogue also create tasks, to notify streaming nodes (outbox.rs). The catalogue stores the
-//! positions that the logs return (arrived.rs).
+//! positions that the logs return (arrived.rs). A *notice* is such a task for the control channel alone. No node acts
+//! on it, so it takes no locks.
 
 mod arrived;
 mod command;
@@ -16,6 +17,7 @@ mod lock;
 pub mod message;
 pub(super) mod outbox;
 mod replicate;
+mod start;
 mod task;
 
 use std::io;
@@ -33,6 +35,7 @@ use super::tables::{
 };
 use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
+use crate::pb::messages::MessageType;
 use crate::pb::store::{self, BroadcastState};
 
 /// Queries over the broadcast tables. The caller chooses the size of pages.
@@ -68,6 +71,10 @@ impl<'a> BroadcastView<'a> {
         Ok(page.into_iter().map(|((_, id), _)| id).collect())
     }
 
+    pub fn oldest_pending(&self) -> io::Result<Option<store::BroadcastTask>> {
+        self.ids(BroadcastState::Pending, None, 1)?.pop().map_or(Ok(None), |id| self.task(id))
+    }
+
     /// Returns up to `limit` tasks in any state by id, after the id `after`.
     pub fn tasks(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::BroadcastTask>> {
         let page = BROADCASTS.page(self.read, &(), after.as_ref(), limit)?;
@@ -78,6 +85,19 @@ impl<'a> BroadcastView<'a> {
     pub fn about(&self, subject_id: i64, limit: usize) -> io::Result<Vec<i64>> {
         let page = SUBJECT_BROADCASTS.page(self.read, &subject_id, None, limit)?;
         Ok(page.into_iter().map(|((_, id), _)| id).collect())
+    }
+
+    /// Returns the pending tasks for the collection's own vchannels, in the order in which they are delivered.
+    pub fn undelivered(&self, collection_id: i64) -> io::Result<Vec<store::BroadcastTask>> {
+        // One row is cheaper than a scan, and this is the path of every description.
+        if self.totals()?.pending == 0 {
+            return Ok(Vec::new());
+        }
+        let mut found = Vec::new();
+        for id in self.about(collection_id, usize::MAX)? {
+            found.extend(self.task(id)?.filter(store::BroadcastTask::goes_to_shards));
+        }
+        Ok(found)
     }
 
     /// Returns the earlier task for which this one waits, or `None` if its turn has come.
@@ -109,5 +129,18 @@ impl store::BroadcastTask {
 
     pub fn is_pending(&self) -> bool {
         self.state() == BroadcastState::Pending
+    }
+
+    pub fn kind(&self) -> MessageType {
+        MessageType::try_from(self.message_type).unwrap_or_default()
+    }
+
+    /// Returns the resources for which the task takes its turn.
+    pub fn locks(&self) -> &[store::ResourceKey] {
+        if self.is_notice { &[] } else { &self.keys }
+    }
+
+    fn goes_to_shards(&self) -> bool {
+        self.channels.iter().any(|channel| !message::is_control_channel(&channel.vchannel))
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use roost_raft::kv::{Read, Txn};
 
 use super::command::{Acked, BroadcastReply, Submit};
-use super::message::pchannel_of;
+use super::message::{is_control_channel, pchannel_of};
 use super::{arrived, lock, replicate};
 use crate::error::Rejection;
 use crate::pb::store::{self, BroadcastState};
@@ -26,6 +26,8 @@ type Answer = Result<BroadcastReply, Refusal>;
 /// The first apply version with three more rules. Callers' vchannels must be on pchannels of this cluster, and fewer of
 /// them may acknowledge one by one. A task that has just ended is not deleted.
 const CHECKED_SINCE: u32 = 7;
+/// The first apply version with notices.
+const NOTICES_SINCE: u32 = 11;
 
 pub(super) fn submit(ctx: &mut CommandContext<'_, '_>, command: &Submit) -> Answer {
     check(command)?;
@@ -117,6 +119,8 @@ pub(super) enum Origin {
         takes_away: bool,
         /// Whether the message announces a new object.
         creates: bool,
+        /// As in `store.BroadcastTask`.
+        is_belated: bool,
     },
     /// A change of Milvus' catalogue before an import. Some logs may have the message already, under this id.
     Adopted {
@@ -129,22 +133,11 @@ pub(super) enum Origin {
 pub(super) fn insert(ctx: &mut CommandContext<'_, '_>, command: &Submit, origin: &Origin) -> Result<i64, Refusal> {
     let (own, subject_id, takes_away, creates) = match *origin {
         Origin::Caller => (false, 0, false, false),
-        Origin::Own { subject_id, takes_away, creates } => (true, subject_id, takes_away, creates),
+        Origin::Own { subject_id, takes_away, creates, .. } => (true, subject_id, takes_away, creates),
         Origin::Adopted { subject_id, .. } => (true, subject_id, true, false),
     };
     let bytes = size(&command.payload, &command.properties) as u64;
-    let mut totals = BROADCAST_TOTALS.get_or_default(ctx.txn, &())?;
-    totals.pending = totals.pending.saturating_add(1);
-    totals.pending_bytes = totals.pending_bytes.saturating_add(bytes);
-    let too_many = totals.pending > MAX_PENDING_BROADCASTS || totals.pending_bytes > MAX_PENDING_BYTES;
-    if too_many && !takes_away {
-        let detail = format!(
-            "{} messages of {} bytes wait for streaming nodes, at most {MAX_PENDING_BROADCASTS} of {MAX_PENDING_BYTES}",
-            totals.pending, totals.pending_bytes
-        );
-        return Err(Rejection::QuotaExceeded { detail }.into());
-    }
-    BROADCAST_TOTALS.put(ctx.txn, &(), &totals);
+    count_pending(ctx, bytes, takes_away)?;
     let id = match *origin {
         Origin::Adopted { id, .. } => id,
         Origin::Caller | Origin::Own { .. } => id::take(ctx, 1)?,
@@ -164,6 +157,8 @@ pub(super) fn insert(ctx: &mut CommandContext<'_, '_>, command: &Submit, origin:
         tombstone_ms: 0,
         own,
         creates,
+        is_notice: ctx.apply_version >= NOTICES_SINCE && is_notice(command, origin),
+        is_belated: matches!(origin, Origin::Own { is_belated: true, .. }),
     };
     let property = |(key, value): &(String, String)| store::Property { key: key.clone(), value: value.clone() };
     let message = store::BroadcastMessage {
@@ -179,6 +174,29 @@ pub(super) fn insert(ctx: &mut CommandContext<'_, '_>, command: &Submit, origin:
     lock::take(ctx.txn, &row);
     ctx.events.push(Event::BroadcastChanged { id });
     Ok(id)
+}
+
+/// Counts a new task, unless the queue is full.
+fn count_pending(ctx: &mut CommandContext<'_, '_>, bytes: u64, takes_away: bool) -> Result<(), Refusal> {
+    let mut totals = BROADCAST_TOTALS.get_or_default(ctx.txn, &())?;
+    totals.pending = totals.pending.saturating_add(1);
+    totals.pending_bytes = totals.pending_bytes.saturating_add(bytes);
+    let too_many = totals.pending > MAX_PENDING_BROADCASTS || totals.pending_bytes > MAX_PENDING_BYTES;
+    if too_many && !takes_away {
+        let detail = format!(
+            "{} messages of {} bytes wait for streaming nodes, at most {MAX_PENDING_BROADCASTS} of {MAX_PENDING_BYTES}",
+            totals.pending, totals.pending_bytes
+        );
+        return Err(Rejection::QuotaExceeded { detail }.into());
+    }
+    BROADCAST_TOTALS.put(ctx.txn, &(), &totals);
+    Ok(())
+}
+
+/// A message without a subject concerns the whole cluster, and nodes act on it in any channel.
+fn is_notice(command: &Submit, origin: &Origin) -> bool {
+    let has_subject = matches!(origin, Origin::Own { subject_id, .. } if *subject_id != 0);
+    has_subject && matches!(command.vchannels.as_slice(), [only] if is_control_channel(only))
 }
 
 pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, ids: &[i64]) -> Answer {

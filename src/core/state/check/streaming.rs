@@ -39,7 +39,7 @@ fn broadcasts(checker: &mut Checker<'_>) {
     };
     checker.index((&BROADCASTS, &SUBJECT_BROADCASTS), subject, |(_, id), _| *id);
     let locks = |id: &i64, task: BroadcastTask| {
-        let held = task.keys.iter().filter(|_| task.is_pending());
+        let held = task.locks().iter().filter(|_| task.is_pending());
         held.map(|key| listed((LockName::from(key), u8::from(key.shared), *id))).collect::<Vec<_>>()
     };
     checker.index((&BROADCASTS, &BROADCAST_LOCKS), locks, |(_, _, id), _| *id);

@@ -46,7 +46,7 @@ impl CreateSnapshot {
         begin_use(ctx, Feature::Snapshots)?;
         self.check(ctx.txn)?;
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        check_settled(ctx.txn, &collection)?;
+        check_settled(ctx.txn, &collection, ctx.apply_version)?;
         let partitions = PARTITIONS.page(ctx.txn, &collection.id, None, collection.partitions as usize)?;
         let partitions: Vec<store::Partition> = partitions.into_iter().map(|(_, partition)| partition).collect();
         let indexes = index::of_collection(ctx.txn, collection.id)?;
@@ -106,13 +106,13 @@ fn may_have_v3(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
 }
 
 /// Rejects a collection whose segments are in the middle of a change that takes several entries.
-fn check_settled(read: &dyn Read, collection: &store::Collection) -> Result<(), Refusal> {
+fn check_settled(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> Result<(), Refusal> {
     let id = collection.id;
     let why = if TAKING.get(read, &id)?.is_some() {
         "another snapshot of it is being taken"
     } else if SnapshotView::new(read).is_restoring(id)? {
         "it is being restored"
-    } else if is_truncating(read, collection)? {
+    } else if is_truncating(read, collection, apply_version)? {
         "it is being truncated"
     } else {
         return Ok(());
@@ -120,14 +120,21 @@ fn check_settled(read: &dyn Read, collection: &store::Collection) -> Result<(), 
     Err(Rejection::Unavailable { detail: format!("no snapshot of collection {id} now: {why}") }.into())
 }
 
-fn is_truncating(read: &dyn Read, collection: &store::Collection) -> io::Result<bool> {
+/// The first apply version in which a truncation may hide behind a full page of broadcasts.
+const FULL_PAGE_SINCE: u32 = 11;
+
+fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> io::Result<bool> {
     for vchannel in &collection.vchannels {
         if TRUNCATIONS.get(read, vchannel)?.is_some() {
             return Ok(true);
         }
     }
     let truncates = |task: store::BroadcastTask| task.message_type == i32::from(MessageType::TruncateCollection);
-    for ((_, id), _) in SUBJECT_BROADCASTS.page(read, &collection.id, None, scaled(MAX_LOOKED_AT_BROADCASTS))? {
+    let page = SUBJECT_BROADCASTS.page(read, &collection.id, None, scaled(MAX_LOOKED_AT_BROADCASTS))?;
+    if page.len() == scaled(MAX_LOOKED_AT_BROADCASTS) && apply_version >= FULL_PAGE_SINCE {
+        return Ok(true);
+    }
+    for ((_, id), _) in page {
         if BROADCASTS.get(read, &id)?.is_some_and(truncates) {
             return Ok(true);
         }

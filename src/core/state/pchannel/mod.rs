@@ -13,10 +13,12 @@ mod assign;
 mod command;
 mod policy;
 mod read;
+mod recovery;
 mod restore;
 
 pub use assign::FIRST_TERM;
 pub(super) use assign::{GENERATION, touch};
 pub use command::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
 pub(super) use read::{all, assigning, count, find, may_be_learned, streaming, terms, version};
+pub use recovery::{RecoveryCheckpoint, recovery_checkpoint};
 pub use restore::skip_terms;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use prost::Message;
-use roost_core::error::Rejection;
+use roost_core::error::{Rejection, UNFINISHED, code};
 use roost_core::pb::common;
 use serde_json::Value;
 use tonic::body::Body;
@@ -35,7 +35,13 @@ impl Outcome {
     fn failed(code: i64, reason: &str) -> Self {
         let unknown = Rejection::OutcomeUnknown { detail: String::new() }.code();
         let is_unknown = [unknown, -(Code::DeadlineExceeded as i32)].map(i64::from).contains(&code);
-        Outcome { name: if is_unknown { "unknown" } else { "refused" }, code, reason: reason.to_owned() }
+        let is_unavailable = [code::UNAVAILABLE, -(Code::FailedPrecondition as i32)].map(i64::from).contains(&code);
+        let name = match () {
+            () if is_unavailable && reason.ends_with(UNFINISHED) => "done",
+            () if is_unknown => "unknown",
+            () => "refused",
+        };
+        Outcome { name, code, reason: reason.to_owned() }
     }
 
     fn of_grpc(status: Option<&Status>) -> Option<Self> {

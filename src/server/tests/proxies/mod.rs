@@ -189,12 +189,12 @@ async fn without_quotas() -> Vec<Running> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invalidations_reach_a_proxy_while_others_are_dead_or_hang() {
+async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
     let nodes = without_quotas().await;
     let mut client = nodes[2].milvus().await;
     done(client.create_collection(new_collection("c"))).await;
-    let (hanging, at) = serving().await;
-    hanging.hangs.store(true, Ordering::Relaxed);
+    let (unready, at) = serving().await;
+    unready.unready.store(true, Ordering::Relaxed);
     register(&nodes[1], 11, &at).await;
     register(&nodes[1], 12, "127.0.0.1:1").await;
     register(&nodes[1], 13, "no address").await;
@@ -237,10 +237,27 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_hang() {
     let lines = proxies(&nodes[0]).await;
     assert!(lines[2].error.is_some() && lines[2].stale > 0, "{lines:?}");
     assert_eq!((lines[3].stale, lines[3].error.as_deref(), lines[3].version.as_str()), (0, None, "2.6.18"));
-    assert_eq!(hanging.lines.lock().len(), 0);
+    assert_eq!(unready.lines.lock().len(), 0);
     // The proxy receives all of them as soon as it answers.
-    hanging.hangs.store(false, Ordering::Relaxed);
-    hanging.hears("DropDatabase default. -").await;
+    unready.unready.store(false, Ordering::Relaxed);
+    unready.hears("DropDatabase default. -").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_waits_for_a_proxy_that_hangs_until_its_session_ends() {
+    let nodes = without_quotas().await;
+    let mut client = nodes[2].milvus().await;
+    done(client.create_collection(new_collection("c"))).await;
+    let (hanging, address) = serving().await;
+    register(&nodes[1], 11, &address).await;
+    hanging.hears("policy 7").await;
+    hanging.hangs.store(true, Ordering::Relaxed);
+    let alias = CreateAliasRequest { alias: "a".into(), collection_name: "c".into(), ..Default::default() };
+    let mut request = Request::new(alias.clone());
+    request.set_timeout(Duration::from_secs(2));
+    let status = client.create_alias(request).await.unwrap().into_inner();
+    assert_eq!(status.reason, "proxy 11 has not confirmed it: the change is committed, but cannot be used yet");
+    tokio::join!(done(client.create_alias(alias)), leave(&nodes[0], 11));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,7 @@
 //! The triggers of the balancer. Each is tested alone, where no other trigger applies.
 
+use roost_core::error::UNFINISHED;
+
 use super::*;
 
 /// Returns the settings of a balancer that is never triggered by time.
@@ -61,18 +63,18 @@ async fn created_and_dropped_collections_trigger_a_plan() {
     site.settled(&[1011]).await;
     let vchannels = async || site.channels().await.iter().map(|channel| channel.vchannels).sum::<u64>();
     assert_eq!((vchannels().await, site.planned_for("vchannels").await), (0, 0));
-    // These nodes accept no messages, so the calls have short deadlines.
+    // These nodes accept no messages, so the calls have short deadlines and end unfinished.
     let mut create = Request::new(new_collection("books"));
     create.set_timeout(Duration::from_secs(1));
     let created = site.nodes[0].milvus().await.create_collection(create).await;
-    assert_eq!(created.unwrap().into_inner().code, 0);
+    assert!(created.unwrap().into_inner().reason.ends_with(UNFINISHED));
     site.planned_more_for("vchannels", 0).await;
     let before = site.planned_for("vchannels").await;
     assert_eq!(vchannels().await, 1);
     let mut drop = Request::new(DropCollectionRequest { collection_name: "books".into(), ..Default::default() });
     drop.set_timeout(Duration::from_secs(1));
     let dropped = site.nodes[0].milvus().await.drop_collection(drop).await;
-    assert_eq!(dropped.unwrap().into_inner().code, 0);
+    assert!(dropped.unwrap().into_inner().reason.ends_with(UNFINISHED));
     site.planned_more_for("vchannels", before).await;
 }
 

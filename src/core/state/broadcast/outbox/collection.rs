@@ -21,7 +21,7 @@ use crate::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropCollec
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
-use crate::state::broadcast::task;
+use crate::state::broadcast::{start, task};
 use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
@@ -81,6 +81,18 @@ pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) 
     let database = database_name(ctx.txn, row.database_id)?;
     let outgoing = creation(ctx.txn, ctx.apply_version, &row, &database)?;
     addressed(ctx, outgoing, control, &database, &row).send(ctx)
+}
+
+/// Announces a collection that is older than the first streaming node.
+pub(super) fn created_earlier(
+    ctx: &mut CommandContext<'_, '_>,
+    control: &str,
+    row: &store::Collection,
+) -> Result<(), Refusal> {
+    let database = database_name(ctx.txn, row.database_id)?;
+    let outgoing = creation(ctx.txn, ctx.apply_version, row, &database)?;
+    let is_belated = ctx.apply_version >= start::EARLY_SINCE;
+    Outgoing { is_belated, ..addressed(ctx, outgoing, control, &database, row) }.send(ctx)
 }
 
 pub(in crate::state::broadcast) fn present_creation(

@@ -93,7 +93,7 @@ pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, ids: &[i64], is_all: bo
         let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { continue };
         let is_there = row.state == i32::from(store::CollectionState::Created);
         if is_there && row.start_positions.len() < row.vchannels.len() && !is_announced(ctx, id)? {
-            collection::created(ctx, &control, id)?;
+            collection::created_earlier(ctx, &control, &row)?;
             count += 1;
         }
     }
@@ -153,6 +153,7 @@ struct Outgoing {
     subject_id: i64,
     takes_away: bool,
     creates: bool,
+    is_belated: bool,
     ack_sync_up: bool,
 }
 
@@ -167,15 +168,16 @@ impl Outgoing {
             subject_id: 0,
             takes_away: false,
             creates: false,
+            is_belated: false,
             ack_sync_up: false,
         }
     }
 
     fn send(self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
-        let Outgoing { kind, properties, payload, vchannels, keys, subject_id, takes_away, creates, ack_sync_up } =
-            self;
+        let Outgoing { subject_id, takes_away, creates, is_belated, .. } = self;
+        let Outgoing { kind, properties, payload, vchannels, keys, ack_sync_up, .. } = self;
         let submit = Submit { message_type: kind.into(), payload, properties, vchannels, keys, ack_sync_up };
-        task::insert(ctx, &submit, &Origin::Own { subject_id, takes_away, creates })?;
+        task::insert(ctx, &submit, &Origin::Own { subject_id, takes_away, creates, is_belated })?;
         Ok(())
     }
 }

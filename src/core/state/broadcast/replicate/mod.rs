@@ -239,7 +239,7 @@ fn announce(
         keys: vec![ResourceKey::cluster(false)],
         ack_sync_up: header.force_promote && ctx.apply_version >= FORCED_SINCE,
     };
-    task::insert(ctx, &submit, &Origin::Own { subject_id: 0, takes_away: false, creates: false })?;
+    task::insert(ctx, &submit, &Origin::Own { subject_id: 0, takes_away: false, creates: false, is_belated: false })?;
     Ok(())
 }
 

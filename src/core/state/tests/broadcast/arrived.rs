@@ -5,9 +5,12 @@ use prost::Message;
 use super::outbox::enable;
 use super::*;
 use crate::pb::common::MessageId;
+use crate::pb::etcd::api::PutRequest;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
+use crate::state::keyspace::KeyspaceCommand;
+use crate::state::pchannel::RecoveryCheckpoint;
 use crate::state::segment::{Position, SaveCheckpoints, SegmentCommand};
 use crate::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
 
@@ -129,4 +132,46 @@ fn collections_older_than_the_first_node_are_announced_once() {
     world.came(task.id, all);
     assert_eq!(world.broadcast(announce(true)), BroadcastReply::Announced { count: 0 }, "it has come");
     assert!(world.view().streaming().unwrap().announced);
+}
+
+#[test]
+fn a_collection_that_a_node_knew_before_its_creation_begins_before_all_rows() {
+    let created_tick = u64::MAX / 2;
+    for (apply_version, has_recovery_state, start) in [(10, true, 35_i64), (11, true, 15), (11, false, 0)] {
+        let mut world = World { apply_version, ..World::default() };
+        world.run(alloc(1));
+        world.run(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") }));
+        enable(&mut world);
+        let row = world.row("c");
+        if has_recovery_state {
+            let key = format!("by-dev/meta/streamingnode-meta/wal/{}/consume-checkpoint", row.pchannels[0]).into();
+            let message_id = Some(MessageId { id: "f".into(), wal_name: 1 });
+            let value = RecoveryCheckpoint { message_id, time_tick: 7 }.encode_to_vec();
+            let put = PutRequest { key, value, ..PutRequest::default() };
+            world.run(Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec())));
+        }
+        world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+        world.broadcast(BroadcastCommand::Announce { ids: vec![row.id], is_all: true });
+        let task = world.told(MessageType::CreateCollection);
+        world.came(task.id, vec![(row.vchannels[0].clone(), checkpoint("z", created_tick))]);
+        let saved = CHECKPOINTS.get(&world.tables, &row.vchannels[0]).unwrap().unwrap().position.unwrap();
+        assert_eq!(saved.msg_id, start.to_le_bytes(), "apply version {apply_version}");
+        assert_eq!(saved.timestamp < created_tick, apply_version == 11);
+        assert_eq!(world.row("c").start_positions, [saved]);
+    }
+}
+
+#[test]
+fn a_notice_holds_up_no_change_of_its_collection() {
+    for (apply_version, waits) in [(10, true), (11, false)] {
+        let mut world = World { apply_version, ..World::default() };
+        world.run(alloc(1));
+        world.run(Command::CreateCollection(create_collection("", "c")));
+        enable(&mut world);
+        world.run(create_alias("", "a", "c"));
+        world.run(alter("c", &[("k", "v")], &[]));
+        let view = world.view();
+        let [alteration] = &view.broadcasts().undelivered(world.row("c").id).unwrap()[..] else { panic!() };
+        assert_eq!(view.broadcasts().waits_for(alteration).unwrap().is_some(), waits);
+    }
 }

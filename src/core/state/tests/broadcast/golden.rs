@@ -79,6 +79,8 @@ fn keys_and_rows() {
         tombstone_ms: TS_MS + 1,
         own: true,
         creates: false,
+        is_notice: false,
+        is_belated: false,
     };
     let creation = store::BroadcastTask { creates: true, subject_id: -2, ..task.clone() };
     let property = store::Property { key: "k".into(), value: "v".into() };
@@ -104,6 +106,8 @@ fn keys_and_rows() {
         ("creation", creation.encode_to_vec()),
         ("a named subject's key", tables::SUBJECT_BROADCASTS.key(&(-2, 258))),
         ("replication that changes", coming.encode_to_vec()),
+        ("notice", store::BroadcastTask { is_notice: true, ..Default::default() }.encode_to_vec()),
+        ("belated creation", store::BroadcastTask { is_belated: true, ..Default::default() }.encode_to_vec()),
     ];
     check(&found, ROWS);
 }
@@ -157,4 +161,6 @@ const ROWS: &[(&str, &str)] = &[
     ),
     ("a named subject's key", "c47ffffffffffffffe8000000000000102"),
     ("replication that changes", "0a010110011802220908ac021201011a0176"),
+    ("notice", "7001"),
+    ("belated creation", "7801"),
 ];

@@ -207,7 +207,7 @@ enum Do {
         collection: String,
         act: u8,
     },
-    /// Begins this many of the tasks whose turn has come, the latest first.
+    /// Begins this many of the tasks whose turn has come.
     Begin(usize),
     /// Acknowledges this many of the begun tasks.
     Finish(usize),
@@ -316,7 +316,14 @@ impl Pair {
             let tasks = view.tasks(None, usize::MAX).unwrap().into_iter();
             let may = tasks.filter(|row| row.is_pending() && !row.begun && view.waits_for(row).unwrap().is_none());
             let mut may: Vec<_> = may.collect();
-            may.reverse();
+            // From version 11 on, only its id orders a notice among the messages of other channels.
+            if self.world.apply_version < 11 {
+                may.reverse();
+            } else {
+                let all = view.tasks(None, usize::MAX).unwrap();
+                let blocked = all.iter().find(|row| row.is_pending() && !row.begun && !may.contains(row));
+                may.retain(|row| blocked.is_none_or(|blocked| row.id < blocked.id));
+            }
             may.into_iter().take(count).map(|row| (view.message(row.id).unwrap().unwrap(), row)).collect()
         };
         for (carried, row) in &may {
@@ -342,8 +349,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_copy_has_what_this_cluster_has(steps in vec(ctx(), 1..300)) {
-        let mut world = World::default();
+    fn a_copy_has_what_this_cluster_has(steps in vec(ctx(), 1..300), apply_version in 10..=11_u32) {
+        let mut world = World { apply_version, ..World::default() };
         world.access(root());
         enable(&mut world);
         let mut pair = Pair { world, copy: Mirror::default() };

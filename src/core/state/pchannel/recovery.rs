@@ -1,0 +1,25 @@
+//! The recovery state that streaming nodes keep for each pchannel in the etcd key space.
+
+use std::io;
+
+use prost::Message;
+use roost_raft::kv::Read;
+
+use crate::pb::common::MessageId;
+use crate::state::keyspace;
+
+/// The part of a node's `WALCheckpoint` that says up to where it has read the log.
+#[derive(Clone, PartialEq, Message)]
+pub struct RecoveryCheckpoint {
+    #[prost(message, optional, tag = "1")]
+    pub message_id: Option<MessageId>,
+    #[prost(uint64, tag = "2")]
+    pub time_tick: u64,
+}
+
+/// A node writes it before its first Assign returns. `root` is Milvus' root path.
+pub fn recovery_checkpoint(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Option<RecoveryCheckpoint>> {
+    let key = format!("{root}/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint");
+    let row = keyspace::get(read, key.as_bytes())?;
+    Ok(row.and_then(|row| RecoveryCheckpoint::decode(row.value.as_slice()).ok()))
+}
