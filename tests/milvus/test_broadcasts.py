@@ -1,0 +1,73 @@
+"""An acknowledged change can be used at once and costs no row, behind many others and without streaming nodes."""
+
+import json
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import table
+from deployment import UnderRoost
+from life import WAITING
+from processes import eventually
+from pymilvus import DataType, MilvusClient, MilvusException
+from table import NAME
+from traffic import once_served
+
+pytestmark = pytest.mark.real_nodes
+
+ALIASES = [f"alias_{number}" for number in range(200)]
+# One by one, the aliases take 40 s on Woodpecker.
+USABLE_SECONDS = 10
+
+
+def broadcasts(cluster: UnderRoost) -> Any:
+    return json.loads(cluster.roost.command("ctl", "-o", "json", "broadcast", "list"))["broadcasts"]
+
+
+def test_changes_behind_many_aliases(cluster: UnderRoost, client: MilvusClient) -> None:
+    table.create(client)
+    table.load(client)
+    table.insert(client, range(100))
+    for alias in ALIASES:
+        client.create_alias(NAME, alias, **WAITING)
+    began = time.monotonic()
+    client.truncate_collection(NAME, **WAITING)
+    table.insert(client, range(1000, 1025))
+    client.add_collection_field(NAME, "added", DataType.INT64, nullable=True, **WAITING)
+    table.insert(client, range(1025, 1050), added=7)
+    seconds = time.monotonic() - began
+    eventually("all broadcasts are delivered", lambda: not broadcasts(cluster))
+    table.flush_and_sort(client)
+    counts = table.count(client), table.count(client, "added == 7")
+    for alias in ALIASES:
+        client.drop_alias(alias, **WAITING)
+    assert counts == (50, 25)
+    assert seconds < USABLE_SECONDS
+
+
+def test_a_creation_loses_its_answer_and_all_streaming_nodes(cluster: UnderRoost, client: MilvusClient) -> None:
+    nodes = cluster.having("streamingnode")
+    with ThreadPoolExecutor() as threads:
+        # On Woodpecker, the message then waits in the store's socket.
+        os.kill(cluster.store.pid, signal.SIGSTOP)
+        try:
+            creating = threads.submit(table.create, client)
+            eventually("the creation is sent", lambda: creating.done() or any(it["begun"] for it in broadcasts(cluster)))
+            for node in nodes:
+                node.kill()
+        finally:
+            os.kill(cluster.store.pid, signal.SIGCONT)
+        creating.result()
+        inserting = threads.submit(table.insert, client, range(150))
+        for node in nodes:
+            node.start()
+        # Rows that overtake the only copy are refused.
+        if isinstance(inserting.exception(), MilvusException):
+            table.insert(client, range(150))
+    table.load(client)
+    assert once_served(lambda: table.count(client)) == 150
+    client.flush(NAME, **WAITING)
+    assert client.get_collection_stats(NAME, **WAITING)["row_count"] == 150
