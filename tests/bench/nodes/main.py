@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 import grpc
+from changes import time_changes
 from deployment import Deployment, Milvus, Node, forwards
 from outage import Outage
 from processes import eventually
@@ -71,6 +72,10 @@ class Bench:
     def live(self, entry: str, name: str) -> dict[str, float]:
         with connect(entry) as channel:
             return Collection(channel, name).live(ROWS)
+
+    def change(self, entry: str, clients: int, count: int) -> float:
+        with connect(entry) as channel:
+            return time_changes(channel, clients, count)
 
     def load(self, entry: str, count: int) -> None:
         """Leaves so many loaded collections, each with a flushed segment."""

@@ -3,6 +3,7 @@
 pymilvus repeats failed calls, which can store a row twice. It also polls at intervals that are longer than most steps.
 """
 
+import base64
 import struct
 import time
 from collections.abc import Callable
@@ -16,6 +17,8 @@ from pymilvus.grpc_gen import schema_pb2 as schema
 from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 
 DIMENSIONS = 8
+# A proxy needs a user for a grant, also without authorization.
+AS_ROOT = [("authorization", base64.b64encode(b"root:Milvus").decode())]
 
 
 class Refused(Exception):
@@ -31,6 +34,15 @@ def pairs(**values: object) -> list[Any]:
 
 def vector(key: int) -> list[float]:
     return [float(key)] * DIMENSIONS
+
+
+def columns(keys: range) -> list[Any]:
+    ids = schema.FieldData(field_name="id", type=schema.Int64)
+    ids.scalars.long_data.data.extend(keys)
+    vectors = schema.FieldData(field_name="vector", type=schema.FloatVector)
+    vectors.vectors.dim = DIMENSIONS
+    vectors.vectors.float_vector.data.extend(value for key in keys for value in vector(key))
+    return [ids, vectors]
 
 
 class Collection:
@@ -58,12 +70,7 @@ class Collection:
         return seconds
 
     def insert(self, keys: range) -> None:
-        ids = schema.FieldData(field_name="id", type=schema.Int64)
-        ids.scalars.long_data.data.extend(keys)
-        vectors = schema.FieldData(field_name="vector", type=schema.FloatVector)
-        vectors.vectors.dim = DIMENSIONS
-        vectors.vectors.float_vector.data.extend(value for key in keys for value in vector(key))
-        self._call("Insert", fields_data=[ids, vectors], num_rows=len(keys))
+        self._call("Insert", fields_data=columns(keys), num_rows=len(keys))
 
     def count(self) -> int:
         """Counts rows with the same key separately."""
@@ -120,7 +127,7 @@ class Collection:
         return self._send(method, getattr(milvus, f"{method}Request")(collection_name=self._name, **fields))
 
     def _send(self, method: str, request: Any) -> Any:
-        reply = getattr(self._stub, method)(request, timeout=self.call_seconds)
+        reply = getattr(self._stub, method)(request, timeout=self.call_seconds, metadata=AS_ROOT)
         status = getattr(reply, "status", reply)
         if status.code or status.error_code:
             raise Refused(f"{method} of {self._name}: {status.reason}")

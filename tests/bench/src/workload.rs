@@ -1,6 +1,7 @@
 //! The workloads. Each measures one side at a time, on servers that it starts and stops.
 
 mod catalogue;
+mod changes;
 mod check_perf;
 mod collections;
 mod create_collection;
@@ -74,6 +75,8 @@ pub enum Workload {
     RootCoord,
     /// SaveBinlogPaths from 64 clients. Needs --milvus.
     Saves,
+    /// Fields, indexes, partitions, aliases and grants from 16 clients and from one. Needs --milvus.
+    Changes,
     /// A small collection from its creation to its first search. Needs --milvus.
     Life,
     /// The coordinators start again with 10,000 collections. Needs --milvus.
@@ -103,7 +106,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 29] = [
+    pub const ALL: [Workload; 30] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -121,6 +124,7 @@ impl Workload {
         Workload::CreateCollection,
         Workload::RootCoord,
         Workload::Saves,
+        Workload::Changes,
         Workload::Life,
         Workload::Recovery,
         Workload::Footprint,
@@ -154,6 +158,7 @@ impl Workload {
         matches!(
             self,
             Workload::Saves
+                | Workload::Changes
                 | Workload::Life
                 | Workload::Recovery
                 | Workload::Footprint
@@ -194,6 +199,7 @@ impl Workload {
             Workload::CreateCollection => create_collection::run(lab, side).await,
             Workload::RootCoord => root_coord::run(lab, side).await,
             Workload::Saves => saves::run(lab, side).await,
+            Workload::Changes => changes::run(lab, side).await,
             Workload::Life => life::run(lab, side).await,
             Workload::Recovery => recovery::run(lab, side).await,
             Workload::Footprint => footprint::run(lab, side).await,
