@@ -8,7 +8,6 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::cluster::replica;
-use roost_core::error::Rejection;
 use roost_core::pb::query::SyncNewCreatedPartitionRequest;
 use roost_core::pb::store::WorkerRole;
 use roost_core::rpc::handler::CallContext;
@@ -47,13 +46,12 @@ impl QueryCoord {
         let is_missed =
             || -> Result<bool, CallError> { Ok(searches_miss(&self.metastore.now()?, collection, partition)?) };
         let is_over = || !self.serving.leads() || !is_missed().unwrap_or(false);
-        let last = call.deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN).unwrap_or(call.deadline);
-        self.serving.board.wait(last.min(Instant::now() + limits::SERVING_CHANGE_WAIT), is_over).await;
+        self.serving.board.wait(call.answer_by().min(Instant::now() + limits::SERVING_CHANGE_WAIT), is_over).await;
         if !is_missed()? {
             Ok(())
         } else if self.serving.leads() {
             let detail = format!("partition {partition} exists, but cannot be searched yet");
-            Err(CallError::Committed(Rejection::Unavailable { detail }))
+            Err(CallError::unfinished(detail, partition))
         } else {
             // Not `NotLeader`, which would tell the caller that nothing was done.
             Err(CallError::Retry(replica::Error::Unknown("another node leads now".into())))

@@ -7,7 +7,6 @@ use std::io;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::replica;
-use roost_core::error::Rejection;
 use roost_core::state::View;
 
 use super::QueryCoord;
@@ -61,28 +60,27 @@ impl QueryCoord {
         collection: i64,
         partitions: Vec<i64>,
     ) -> Result<(), CallError> {
-        self.proxies.wait_processed(until(call, Some(limits::PROXIES_CONFIRM_WAIT))).await;
+        if let Some(proxy) = self.proxies.wait_processed(call.answer_by()).await {
+            return Err(CallError::unfinished(format!("proxy {proxy} has not confirmed the release"), proxy));
+        }
         if !self.metastore.now()?.streaming()?.ever_enabled {
             return Ok(());
         }
         match self.unreleased(call, collection, partitions).await {
             Ok(None) => Ok(()),
-            Ok(Some(why)) => {
-                let detail = format!("the release is recorded and continues, but {why}");
-                Err(CallError::Committed(Rejection::Unavailable { detail }))
-            }
+            Ok(Some((why, step))) => Err(CallError::unfinished(format!("the release continues, but {why}"), step)),
             // Not `NotLeader`, which would tell the caller that nothing was done.
             Err(failure) => Err(CallError::Retry(replica::Error::Unknown(failure.to_string()))),
         }
     }
 
-    /// Waits while the release advances. Returns what keeps it from its end.
+    /// Waits while the release advances. Returns what keeps it from its end, and how much is left.
     async fn unreleased(
         &self,
         call: &Call,
         collection: i64,
         partitions: Vec<i64>,
-    ) -> Result<Option<String>, CallError> {
+    ) -> Result<Option<(String, i64)>, CallError> {
         let term = self.serving.ask(|state| state.term()).await?;
         self.wait_for_first_round(call).await?;
         let board = self.serving.board.clone();
@@ -95,7 +93,8 @@ impl QueryCoord {
             let has_advanced = || !count().is_ok_and(|now| now >= left);
             if !board.wait(until(call, Some(limits::SERVING_CHANGE_WAIT)), has_advanced).await {
                 let why = board.obstacle(collection).map(|why| format!(": {why}")).unwrap_or_default();
-                return Ok(Some(format!("query nodes still have {left} of its segments and channels{why}")));
+                let why = format!("query nodes still have {left} of its segments and channels{why}");
+                return Ok(Some((why, i64::try_from(left).unwrap_or(i64::MAX))));
             }
             left = count()?;
         }
@@ -104,6 +103,6 @@ impl QueryCoord {
         if now != term {
             return Err(replica::Error::NotLeader.into());
         }
-        Ok(unheard.map(|node| format!("node {node} has not reported what it searches")))
+        Ok(unheard.map(|node| (format!("node {node} has not reported what it searches"), 0)))
     }
 }

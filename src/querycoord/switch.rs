@@ -25,7 +25,7 @@ impl QueryCoord {
     /// the change.
     pub async fn wait_for_truncation(&self, call: &Call, collection: i64) -> Result<(), CallError> {
         self.switch_all(call, collection).await.map_err(|failure| match failure {
-            CallError::Rejected(_) => failure,
+            CallError::Rejected(_) | CallError::Committed(Rejection::Unfinished { .. }) => failure,
             // Not `NotLeader`, which would tell the caller that nothing was done.
             other => CallError::Retry(replica::Error::Unknown(other.to_string())),
         })
@@ -36,7 +36,7 @@ impl QueryCoord {
         let Some(version) = self.new_target(call, collection).await? else { return Ok(()) };
         if let Some(node) = self.wait_for_delegators(call, collection, version).await? {
             let detail = format!("the rows are deleted, but searches may find them until node {node} has heard of it");
-            return Err(Rejection::OutcomeUnknown { detail }.into());
+            return Err(CallError::unfinished(detail, node));
         }
         // The end of a term clears the reports too.
         if self.serving.ask(|state| state.term()).await? != term {

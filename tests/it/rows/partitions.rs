@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use roost::error::UNFINISHED;
 use roost::pb::milvus::{CreatePartitionRequest, LoadPartitionsRequest};
 use roost::pb::query::SyncNewCreatedPartitionRequest;
 use roost::pb::sim::Power;
@@ -16,7 +17,6 @@ use crate::support::soon;
 
 /// The deadline of a call that cannot succeed.
 const DEADLINE: Duration = Duration::from_secs(2);
-const NOT_YET: &str = "exists, but cannot be searched yet";
 
 fn creation(name: &str) -> CreatePartitionRequest {
     CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() }
@@ -40,7 +40,7 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
     // Only an election is a reason to repeat the call.
     let create = async |mut leader: Leader| {
         let status = answered(leader.milvus.create_partition(creation("by_a_client"))).await?;
-        assert!(!status.reason.contains(NOT_YET), "the call must wait for the delegators: {status:?}");
+        assert!(!status.reason.ends_with(UNFINISHED), "the call must wait for the delegators: {status:?}");
         accepted(Some(status))
     };
     life.leader.insist(&mut life.cluster, "create_partition", create).await;
@@ -63,7 +63,7 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
         request.set_timeout(DEADLINE);
         let status = answered(client.milvus.clone().create_partition(request)).await.ok()?;
         assert!(accepted(Some(status.clone())).is_err(), "no delegator knows the partition");
-        status.reason.contains(NOT_YET).then_some(())
+        status.reason.ends_with(UNFINISHED).then_some(())
     })
     .await;
     streaming_nodes(&life, Power::Running).await;

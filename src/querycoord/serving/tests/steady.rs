@@ -96,7 +96,7 @@ async fn a_partition_is_not_loaded_while_a_delegator_may_lack_it() {
     let held = bench.nodes.syncs.lock().await;
     bench.asked();
     let refusal = bench.querycoord.release_partitions_by_id(&briefly(bench.release_of_part())).await.unwrap_err();
-    assert!(refusal.to_string().contains("the release is recorded and continues"), "{refusal}");
+    assert!(refusal.to_string().contains("the release continues"), "{refusal}");
     until("the switch is sent", || bench.nodes.asked.lock().iter().any(|call| call == "1 sync")).await;
     bench.nodes.slow.lock().insert(1003);
     bench.flush(1003, 1);
