@@ -31,6 +31,9 @@ export ROOST_SDKS=${ROOST_SDKS:-$CACHE/roost-sdks}
 # Python for the tests of the packages.
 # shellcheck disable=SC2034 # used by setup.sh
 DEPLOY_VENV=$CACHE/roost-deploy-venv
+# Python for Milvus' own tests, and their journal and logs.
+# shellcheck disable=SC2034 # used by suite.sh
+SUITE_VENV=$CACHE/roost-suite-venv SUITE_RESULTS=$CACHE/roost-suite
 # cargo-deny, Helm and the like for scripts/test, and MinIO and Kafka for scripts/test --milvus.
 export ROOST_SERVERS=${ROOST_SERVERS:-$CACHE/roost-servers}
 

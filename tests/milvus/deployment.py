@@ -126,6 +126,7 @@ class Deployment:
         self.uri = PROXY_URI
         self._roles = roles
         self._stack = stack
+        self._served: list[Process] = []
         self.store = servers.minio(home / "minio")
         self.serve(self.store)
         # Milvus' nodes create the bucket that a user's configuration names.
@@ -139,7 +140,12 @@ class Deployment:
 
     def serve(self, process: Process) -> None:
         self._stack.callback(process.kill)
+        self._served.append(process)
         process.wait_until_ready()
+
+    def processes(self) -> list[Process]:
+        """Returns all that were started, except those of Roost."""
+        return [*self._served, *self.nodes]
 
     def start_nodes(self, etcd: str) -> None:
         for number, role in enumerate(self._roles):
@@ -225,10 +231,12 @@ def forwards(uri: str) -> bool:
 
 
 @contextmanager
-def under_roost(milvus: Milvus, home: Path, roles: tuple[str, ...] = ROLES, **settings: str) -> Iterator[UnderRoost]:
+def under_roost(
+    milvus: Milvus, home: Path, roles: tuple[str, ...] = ROLES, captured: bool = True, /, **settings: str
+) -> Iterator[UnderRoost]:
     """`settings` are environment variables of Roost's nodes."""
     with ExitStack() as stack:
-        deployment = UnderRoost(milvus, home, stack, roles)
+        deployment = UnderRoost(milvus, home, stack, roles, captured)
         deployment.start_roost(settings)
         deployment.start_nodes(deployment.endpoints())
         deployment.wait_for_proxy()
@@ -236,14 +244,16 @@ def under_roost(milvus: Milvus, home: Path, roles: tuple[str, ...] = ROLES, **se
 
 
 @contextmanager
-def under_mixcoord(milvus: Milvus, home: Path) -> Iterator[Deployment]:
+def under_mixcoord(
+    milvus: Milvus, home: Path, roles: tuple[str, ...] = ROLES, captured: bool = True
+) -> Iterator[Deployment]:
     with ExitStack() as stack:
-        deployment = Deployment(milvus, home, stack, ROLES)
+        deployment = Deployment(milvus, home, stack, roles, captured)
         deployment.serve(servers.etcd(home / "etcd"))
         # It may wait for a streaming node before it reports that it is healthy.
-        mixcoord = Node(deployment.milvus, home, "mixcoord", len(ROLES), servers.ETCD)
+        mixcoord = Node(deployment.milvus, home, "mixcoord", len(roles), servers.ETCD)
         stack.callback(mixcoord.kill)
         deployment.start_nodes(servers.ETCD)
-        mixcoord.wait_until_ready()
+        deployment.serve(mixcoord)
         eventually("the proxy serves", partial(forwards, PROXY_URI))
         yield deployment

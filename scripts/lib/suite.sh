@@ -1,0 +1,23 @@
+# scripts/test --milvus PROGRAM --suite DIR: Milvus' own end-to-end tests. Needs say.sh, places.sh, setup.sh and
+# workers.sh.
+# shellcheck shell=bash
+
+# suite_choose PROGRAM DIR [OPTION...]: sets SUITE_ARGUMENTS. Paths are resolved now, in the user's directory.
+suite_choose() {
+    [[ -f ${2:-}/conftest.py ]] || usage_error "--suite takes the folder tests/python_client of Milvus' sources"
+    workers_find "$1"
+    SUITE_FROM=$PWD
+    SUITE_ARGUMENTS=(--program="$WORKER_PROGRAM" --configs="$(realpath -- "$WORKER_CONFIGS")"
+        --libraries="$WORKER_LIBRARIES" --python="$SUITE_VENV/bin/python" --suite="$(realpath -- "$2")"
+        --results="$SUITE_RESULTS" "${@:3}")
+}
+
+suite_run() {
+    setup_recording
+    setup_minio
+    setup_program ip iproute2
+    setup_environment "$SUITE_VENV" "$CHECKOUT/tests/milvus/suite/requirements.txt" "the packages of Milvus' suite"
+    step "Milvus' suite on real nodes of $WORKER_PROGRAM"
+    "$CHECKOUT/scripts/lib/isolated" env -C "$SUITE_FROM" -u ROOST_HOME -u ROOST_PORT_OFFSET \
+        PYTHONPATH="$CHECKOUT/tests/milvus:$CHECKOUT/tests/pymilvus" "$PYTHON" -BP -m suite "${SUITE_ARGUMENTS[@]}"
+}
