@@ -204,7 +204,7 @@ INDEXES = [
     ("range", 1100, {"index_type": "HNSW", "params": {"M": 1}}, "param 'M' (1) should be in range [2, 2048]"),
     ("number", 1100, {"index_type": "IVF_FLAT", "params": {"nlist": "many"}}, "invalid integer value, key: 'nlist'"),
     ("auto", 1100, {"params": {"nlist": 8}}, "only metric type can be passed when use AutoIndex"),
-    ("kind", 1100, {"index_type": "BIN_FLAT"}, "index BIN_FLAT do not support data type: FloatVector"),
+    ("kind", 1100, {"index_type": "BIN_FLAT"}, "FloatVector can't build with this index BIN_FLAT"),
     ("scalar", 1100, {"field": "title", "index_type": "STL_SORT", "index_name": "1st"}, "Invalid index name: 1st."),
     ("on text", 1100, {"field": "title", "index_type": "HNSW"}, "index HNSW only supports vector data type"),
     ("bitmap", 1100, {"field": "id", "index_type": "BITMAP"}, "create bitmap index on primary key not supported"),

@@ -5,7 +5,7 @@ other. `recorded/exceptions.json` lists the answers that differ on purpose, each
 
 `recorded/generated.jsonl.xz` has the same form. Its calls combine random values and faults. They were answered by
 Milvus' Go code without its C++ engine. Calls are left out if the engine decides them, if two runs disagreed, or if
-`docs/milvus.md` lists their difference.
+`docs/milvus.md` lists their difference. `recorded/engine.jsonl.xz` has those of the engine: see `index_requests.py`.
 """
 
 import json
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from google.protobuf import json_format
+from google.protobuf import json_format, message_factory
 from google.protobuf.message import Message
 from local_cluster import LocalCluster
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc, schema_pb2
@@ -30,6 +30,8 @@ NESTED = {"CreateCollection": schema_pb2.CollectionSchema, "AddCollectionField":
 ROOT = (("authorization", "cm9vdDpNaWx2dXM="),)
 # Fields that no client compares.
 IGNORED = {"extra_info", "detail"}
+# The function and line of a C++ exception, which each compiler words differently.
+PLACE_IN_ENGINE = re.compile(r"^Error in .* at \w+\.cc:\d+: ")
 
 
 def recorded(name: str) -> list[dict[str, Any]]:
@@ -40,7 +42,7 @@ def recorded(name: str) -> list[dict[str, Any]]:
 def request(call: str, fields: dict[str, Any]) -> Message:
     fields = dict(fields)
     schema = fields.pop("schema", None) if call in NESTED else None
-    message = json_format.ParseDict(fields, getattr(milvus_pb2, METHODS[call].input_type.name)())
+    message = json_format.ParseDict(fields, message_factory.GetMessageClass(METHODS[call].input_type)())
     if schema is not None:
         message.schema = json_format.ParseDict(schema, NESTED[call]()).SerializeToString()
     return message
@@ -57,7 +59,7 @@ def comparable(value: object, key: str = "") -> Any:
         pairs = bool(items) and all(isinstance(item, dict) and "key" in item for item in items)
         return sorted(items, key=lambda pair: pair["key"]) if pairs else items
     if isinstance(value, str):
-        return re.sub(r"\d{13,}|(?<=[=,])\d{3,}(?=[\],])", "<n>", value)
+        return re.sub(r"\d{13,}|(?<=[=,])\d{3,}(?=[\],])", "<n>", PLACE_IN_ENGINE.sub("", value))
     return "<n>" if isinstance(value, int | float) and abs(value) >= 1e12 else value
 
 
@@ -83,9 +85,9 @@ def simulated(home: Path, version: str) -> Iterator[milvus_pb2_grpc.MilvusServic
         cluster.command("down", "--wipe")
 
 
-def test_every_call_is_answered_as_by_milvus(tmp_path):
+def test_every_call_is_answered_as_by_milvus(tmp_path: Path) -> None:
     with simulated(tmp_path, "2.6.20") as milvus:
-        replay(milvus, recorded("answers") + recorded("generated"), "exceptions.json")
+        replay(milvus, recorded("answers") + recorded("generated") + recorded("engine"), "exceptions.json")
 
 
 def replay(milvus: milvus_pb2_grpc.MilvusServiceStub, cases: list[dict[str, Any]], listed: str) -> None:

@@ -9,8 +9,10 @@ use roost_core::pb::schema::DataType::{
 };
 
 use super::params::Map;
-use super::rules::Rule::{Below, Fraction, Fractions, Integer, Integers, Metrics, Other, Required, Switches, Word};
-use super::rules::{Rule, number};
+use super::rules::Rule::{
+    Below, Fraction, Fractions, Integer, Integers, Long, Metrics, Other, Required, Switches, Word,
+};
+use super::rules::{self, Rule, number};
 use super::{metric_types, newer};
 
 /// The index type that leaves all other choices to the server.
@@ -20,7 +22,7 @@ pub(crate) const AUTO: &str = "AUTOINDEX";
 pub(crate) struct Kind {
     pub(crate) name: &'static str,
     takes: &'static [DataType],
-    /// Besides [`ALL`]. Conditions between parameters come after their ranges.
+    /// Besides [`ALL`].
     rules: &'static [&'static [Rule]],
     pub(crate) mmap: bool,
 }
@@ -36,6 +38,7 @@ const SPARSE: &[DataType] = &[SparseFloatVector];
 const ON_GPU: &[DataType] = &[FloatVector, Float16Vector, Int8Vector];
 
 const ALL: &[Rule] = &[
+    Long("dim"),
     Integers(&["k", "range_search_k", "trace_flags", "mh_lsh_band"]),
     Fractions(&["vec_field_size_gb", "radius", "range_filter", "range_search_level"]),
     Fractions(&["iterator_refine_ratio", "retrieval_ann_ratio"]),
@@ -87,6 +90,7 @@ const DISK: &[Rule] = &[
     Integers(&["disk_pq_dims", "beamwidth", "min_k", "max_k"]),
     Fractions(&["filter_threshold", "num_build_thread_ratio"]),
     Switches(&["accelerate_build"]),
+    Other(plain_ratios),
 ];
 const AISAQ: &[Rule] = &[
     Integer("max_degree", 1, 512),
@@ -170,15 +174,31 @@ const KINDS: [Kind; 23] = [
     kind("GPU_CAGRA", &[FloatVector, Float16Vector, Int8Vector, BinaryVector], &[GPU_CAGRA]),
 ];
 
+/// Types that the library uses itself, and other spellings. Milvus knows them, and builds them for no kind of vectors.
+const INTERNAL: [Kind; 12] = [
+    mapped("BINFLAT", &[], &[]),
+    mapped("IVFBIN", &[], &[]),
+    mapped("IVFFLAT", &[], &[]),
+    kind("IVFFLATCC", &[], &[]),
+    mapped("IVFPQ", &[], &[]),
+    mapped("IVFSQ", &[], &[]),
+    mapped("IVF_SQ", &[], &[]),
+    mapped("IVFRABITQ", &[], &[]),
+    kind("SCANN_DVR", &[], &[]),
+    mapped("HNSWLIB_DEPRECATED", &[], &[]),
+    mapped("SPARSE_INVERTED_INDEX_CC", &[], &[]),
+    mapped("SPARSE_WAND_CC", &[], &[]),
+];
+
 /// Returns the vector index type with this name, of any build of Milvus.
 pub(crate) fn named(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().chain(&newer::KINDS).find(|kind| kind.name == name)
+    KINDS.iter().chain(&INTERNAL).chain(&newer::KINDS).find(|kind| kind.name == name)
 }
 
 /// Returns the vector index type with this name, if the nodes' version and build of Milvus have it.
 pub(crate) fn available(name: &str, settings: &Index, is_3: bool) -> Option<&'static Kind> {
     let is_built = (settings.gpu || !name.starts_with("GPU_")) && (settings.svs || !name.starts_with("SVS_"));
-    named(name).filter(|_| is_built && (is_3 || KINDS.iter().any(|kind| kind.name == name)))
+    named(name).filter(|_| is_built && (is_3 || newer::KINDS.iter().all(|kind| kind.name != name)))
 }
 
 impl Kind {
@@ -208,11 +228,10 @@ impl Kind {
 
     /// Checks the parameters for vectors of `dim` dimensions; sparse vectors have none.
     pub(crate) fn check(&self, params: &Map, dim: Option<i32>, is_3: bool) -> Result<(), Rejection> {
-        ALL.iter().chain(self.rules.iter().copied().flatten()).try_for_each(|rule| rule.check(params, dim))?;
-        if self.takes == SPARSE {
-            check_sparse_algorithm(params, is_3)?;
-        }
-        newer::rules(self.name).filter(|_| is_3).try_for_each(|rule| rule.check(params, dim))
+        let own = self.rules.iter().copied().flatten();
+        let all: Vec<&Rule> = ALL.iter().chain(own).chain(newer::rules(self.name).filter(|_| is_3)).collect();
+        rules::check(&all, params, dim)?;
+        if self.takes == SPARSE { check_sparse_algorithm(params, is_3) } else { Ok(()) }
     }
 }
 
@@ -256,6 +275,14 @@ fn aisaq_sizes(params: &Map, dim: Option<i32>) -> Option<String> {
     }
     let fits = (0..=dim.unwrap_or(i32::MAX)).contains(&number(params, "disk_pq_dims", 0));
     (!fits).then(|| "disk_pq_dims must be from 0 to the dimension of a vector (dim)".to_owned())
+}
+
+/// Data nodes read these in Go, which allows nothing around the number.
+fn plain_ratios(params: &Map, _: Option<i32>) -> Option<String> {
+    let keys = ["pq_code_budget_gb_ratio", "search_cache_budget_gb_ratio", "num_build_thread_ratio"];
+    let mut given = keys.iter().filter_map(|key| params.get_key_value(*key));
+    let (key, value) = given.find(|(_, value)| !value.parse().is_ok_and(f32::is_finite))?;
+    Some(format!("invalid float value, key: '{key}', value: '{value}'"))
 }
 
 fn whole_bytes(params: &Map, _: Option<i32>) -> Option<String> {

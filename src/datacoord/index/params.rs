@@ -189,19 +189,17 @@ fn vector(settings: &Index, asked: &mut Map, field: &FieldSchema, of_bm25: bool,
     if kind.is_none() && !scalar::is_known(&index_type) {
         return Err(Rejection::invalid(format!("invalid index type: {index_type}")));
     }
-    let dim = dimension(field, data_type, asked)?;
-    let Some(kind) = kind else { return scalar::check(&index_type, field, asked, is_3) };
     // With a metric between vectors, each vector of a list counts as a row of its own.
     let element = DataType::try_from(field.element_type).unwrap_or_default();
     let (rows, of_lists) = match data_type {
         DataType::ArrayOfVector => (element, metric_types::compares_lists(metric)),
         single => (single, false),
     };
-    if !kind.takes(rows, of_lists) {
-        let name = if of_lists { data_type } else { rows }.as_str_name();
-        return Err(Rejection::invalid(format!("index {index_type} do not support data type: {name}")));
-    }
-    kind.check(asked, dim, is_3)?;
+    let Some(kind) = kind.filter(|kind| kind.takes(rows, of_lists)) else {
+        let name = data_type.as_str_name();
+        return Err(Rejection::invalid(format!("data type {name} can't build with this index {index_type}")));
+    };
+    kind.check(asked, dimension(field, data_type, asked)?, is_3)?;
     if of_lists { metric_types::check_lists(rows, metric) } else { Ok(()) }
 }
 

@@ -79,18 +79,18 @@ fn bad_requests_get_milvus_texts() {
             vec![("index_type", "BIN_IVF_FLAT"), ("metric_type", "SUBSTRUCTURE")],
             plain("metric type SUBSTRUCTURE not found or not supported, supported: [HAMMING JACCARD]"),
         ),
-        ("float", l2("BIN_FLAT"), plain("index BIN_FLAT do not support data type: FloatVector")),
-        ("float", l2("INVERTED"), plain("INVERTED are not supported on FloatVector field")),
-        ("int8", l2("IVF_FLAT"), plain("index IVF_FLAT do not support data type: Int8Vector")),
+        ("float", l2("BIN_FLAT"), plain("data type FloatVector can't build with this index BIN_FLAT")),
+        ("float", l2("INVERTED"), plain("data type FloatVector can't build with this index INVERTED")),
+        ("int8", l2("IVF_FLAT"), plain("data type Int8Vector can't build with this index IVF_FLAT")),
         (
             "lists",
             vec![("index_type", "SCANN"), ("metric_type", "MAX_SIM")],
-            plain("index SCANN do not support data type: ArrayOfVector"),
+            plain("data type ArrayOfVector can't build with this index SCANN"),
         ),
         (
             "lists",
             vec![("index_type", "BIN_FLAT"), ("metric_type", "L2")],
-            plain("index BIN_FLAT do not support data type: FloatVector"),
+            plain("data type ArrayOfVector can't build with this index BIN_FLAT"),
         ),
         (
             "lists",
@@ -141,7 +141,7 @@ fn bad_requests_get_milvus_texts() {
         (
             "sparse",
             vec![("index_type", "SPARSE_WAND"), ("metric_type", "IP"), ("drop_ratio_build", "1")],
-            range("'drop_ratio_build' (1.000000) should be in range [0.000000, 1.000000)"),
+            range("'drop_ratio_build' (1.0) should be in range [0.000000, 1.000000)"),
         ),
         (
             "sparse",
