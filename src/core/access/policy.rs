@@ -10,10 +10,14 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use super::built_in::{BuiltInGroup, legacy_group};
 use super::condition::Condition;
 use super::privilege::{Privilege, PrivilegeSet};
+use super::public_grants;
 use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PrivilegeLevel};
 
 /// Users with more roles get a merged table; with fewer, the roles are checked one by one.
 const ROLES_ASKED_ONE_BY_ONE: usize = 8;
+
+static OF_COLLECTIONS: LazyLock<PrivilegeSet> =
+    LazyLock::new(|| PrivilegeSet::of_level(PrivilegeLevel::Collection).union(PrivilegeSet::SIGHT));
 
 /// The members of custom groups, and of the built-in ones that differ from Milvus 2.6's, by the API's name.
 pub type Groups = BTreeMap<String, Vec<String>>;
@@ -115,10 +119,17 @@ impl UserPolicy {
     /// Whether any of the user's roles has any privilege on a collection, even under a condition. As in Milvus, a
     /// custom group counts whatever its members are.
     pub fn touches(&self, database: &str, collection: &str, groups: &Groups) -> bool {
-        static OF_COLLECTIONS: LazyLock<PrivilegeSet> =
-            LazyLock::new(|| PrivilegeSet::of_level(PrivilegeLevel::Collection).union(PrivilegeSet::SIGHT));
-        let of_collections = *OF_COLLECTIONS;
-        self.asked_of(groups, |permissions| permissions.touch(of_collections, database, collection))
+        self.asked_of(groups, |permissions| permissions.touch(*OF_COLLECTIONS, database, collection))
+    }
+
+    /// Whether the user's roles touch the collection, or `public` was given more on it than it begins with. Clients
+    /// describe a collection before they use it, so a grant without this would be of no use.
+    pub fn may_describe(&self, public: &RolePolicy, database: &str, collection: &str, groups: &Groups) -> bool {
+        static GIVEN: LazyLock<PrivilegeSet> = LazyLock::new(|| {
+            let from_start = public_grants().into_iter().filter_map(|grant| Privilege::stored(&grant.key.privilege));
+            from_start.fold(*OF_COLLECTIONS, PrivilegeSet::without)
+        });
+        self.touches(database, collection, groups) || public.permissions.touch(*GIVEN, database, collection)
     }
 
     /// Whether any of the user's roles has a grant in the database.

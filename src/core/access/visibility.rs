@@ -1,5 +1,5 @@
 //! Filters databases and collections by the caller's grants. As in Milvus, a user without any privilege on a collection
-//! does not see it in listings and cannot describe it.
+//! does not see it in listings. Nor can the user describe it, which a proxy of Milvus allows from its cache.
 
 use std::sync::Arc;
 
@@ -64,10 +64,16 @@ impl Visibility {
         keep_lines(list, &seen);
     }
 
-    /// Returns an error if the collection is hidden.
+    /// Returns an error if the caller may not describe the collection.
     pub fn check(&self, described: &DescribeCollectionResponse) -> Result<(), Rejection> {
         let name = &described.collection_name;
-        match self.shows(&described.db_name, name) {
+        let may_describe = match self {
+            Visibility::Everything => true,
+            Visibility::Of(policy, user) => {
+                user.may_describe(policy.public(), &described.db_name, name, policy.groups())
+            }
+        };
+        match may_describe {
             true => Ok(()),
             false => {
                 let detail = format!("not allowed to access collection, collection name: {name}");

@@ -14,6 +14,7 @@ use roost_core::state::limits::MAX_PRIVILEGE_GROUPS;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::narrowed::UserRoles;
 use super::{StoredRole, StoredUser, path, scope};
 use crate::keys::Entry;
 use crate::{Meta, Records, Report, Result};
@@ -33,9 +34,9 @@ pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Re
     let mut importer = Importer { meta, records, report };
     let users = importer.users()?;
     let roles = importer.roles()?;
-    importer.memberships(&users, &roles)?;
+    let users = importer.memberships(users, &roles)?;
     let groups = importer.groups()?;
-    importer.grants(&roles, &groups)
+    importer.grants(&users, &roles, &groups)
 }
 
 impl Importer<'_> {
@@ -87,19 +88,21 @@ impl Importer<'_> {
         Ok(names)
     }
 
-    fn memberships(&mut self, users: &BTreeSet<String>, roles: &BTreeSet<String>) -> Result<()> {
+    fn memberships(&mut self, users: BTreeSet<String>, roles: &BTreeSet<String>) -> Result<UserRoles> {
+        let mut users: UserRoles = users.into_iter().map(|user| (user, BTreeSet::new())).collect();
         for entry in self.meta.scan(path::MEMBERSHIPS) {
             let entry = entry?;
             let Some([user, role]) = self.parts(&entry) else { continue };
             let title = format!("role {role} of user {user}");
-            if users.contains(user) && roles.contains(role) {
+            if let Some(own) = users.get_mut(user).filter(|_| roles.contains(role)) {
+                own.insert(role.to_owned());
                 self.add(&title, Kind::Membership(Membership { user: user.to_owned(), role: role.to_owned() }))?;
                 self.report.count("roles of users");
             } else {
                 self.report.changed.add(format!("{title} is left out, because one of them does not exist"));
             }
         }
-        Ok(())
+        Ok(users)
     }
 
     fn groups(&mut self) -> Result<Groups> {

@@ -12,6 +12,7 @@ use roost_core::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel, ROOT}
 use roost_core::state::limits::MAX_GRANTS;
 
 use super::import::Importer;
+use super::narrowed::{self, UserRoles};
 use super::scope::{self, PartlyGlobal};
 use super::{GROUP_PREFIX, path};
 use crate::Result;
@@ -23,7 +24,7 @@ const SHORT_ID: usize = 16;
 type Privileges = BTreeMap<String, Vec<(String, String)>>;
 
 impl Importer<'_> {
-    pub(super) fn grants(&mut self, roles: &BTreeSet<String>, groups: &Groups) -> Result<()> {
+    pub(super) fn grants(&mut self, users: &UserRoles, roles: &BTreeSet<String>, groups: &Groups) -> Result<()> {
         let mut grantors = BTreeMap::new();
         for (stored, grantor) in self.stored_grants()? {
             let key =
@@ -42,6 +43,7 @@ impl Importer<'_> {
         if grantors.len() as u64 > MAX_GRANTS {
             self.report.refusals.add(format!("revoke all but {MAX_GRANTS} of the {} grants", grantors.len()));
         }
+        self.report.changed.add_first(narrowed::lines(users, grantors.keys(), groups).into_iter());
         let mut partly_global = PartlyGlobal::default();
         for (key, grantor) in grantors {
             partly_global.note(&key, groups);

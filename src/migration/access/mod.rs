@@ -6,6 +6,7 @@ mod export;
 mod export_grants;
 mod import;
 mod import_grants;
+mod narrowed;
 pub(crate) mod path;
 mod scope;
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! What a grant covers, where Milvus and Roost differ.
 
-use roost_core::access::policy::{Groups, entries};
+use roost_core::access::policy::Groups;
 use roost_core::access::privilege::Privilege;
 use roost_core::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel};
+
+use super::narrowed::is_partly_global;
 
 /// Whether requests that need the privilege name no object.
 pub(super) fn has_no_object(privilege: Privilege) -> bool {
@@ -32,10 +34,7 @@ pub(super) struct PartlyGlobal {
 impl PartlyGlobal {
     /// Counts one of Roost's grants, if it is of this kind.
     pub(super) fn note(&mut self, key: &GrantKey, groups: &Groups) {
-        let is_partly_global = entries(key, groups).iter().any(|entry| {
-            entry.object_type == ObjectType::Global && entry.object != ANY && entry.privileges.iter().next().is_some()
-        });
-        if is_partly_global {
+        if is_partly_global(key, groups) {
             self.first.get_or_insert_with(|| key.clone());
             self.count += 1;
         }

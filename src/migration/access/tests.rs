@@ -226,6 +226,35 @@ fn imported_grants_allow_what_they_did() {
 }
 
 #[test]
+fn the_report_names_the_users_who_may_do_less() {
+    let mut keys = recorded();
+    keys.retain(|key, _| {
+        [path::USERS, path::MEMBERSHIPS].iter().all(|prefix| !String::from_utf8_lossy(key).contains(prefix))
+    });
+    let stored =
+        recorded().into_iter().find(|(key, _)| key.ends_with(format!("{}root", path::USERS).as_bytes())).unwrap().1;
+    for user in ["root", "boss", "nobody", "searcher", "local", "keeper"] {
+        put(&mut keys, &format!("{}{user}", path::USERS), stored.clone());
+    }
+    for (user, role) in [("boss", "admin"), ("searcher", "r0"), ("local", "r1"), ("keeper", "r2")] {
+        put(&mut keys, &format!("{}{user}/{role}", path::MEMBERSHIPS), Vec::new());
+    }
+    put_grant(&mut keys, "r0 Collection * * PrivilegeSearch");
+    put_grant(&mut keys, "r1 Collection shop * PrivilegeSearch");
+    put_grant(&mut keys, "r2 Global shop c PrivilegeGroupCollectionAdmin");
+    let named = |keys: &KeyMap, rule: &str| {
+        let line =
+            report(keys).changed.lines.into_iter().find(|line| line.contains("these users") && line.contains(rule));
+        line.map(|line| line.rsplit(": ").next().unwrap().to_owned()).unwrap_or_default()
+    };
+    assert_eq!(named(&keys, "describe"), "keeper, local, nobody");
+    assert_eq!(named(&keys, "CreateAlias"), "keeper");
+    assert_eq!(named(&keys, "any database"), "keeper, local");
+    put_grant(&mut keys, "public Collection * * PrivilegeQuery");
+    assert_eq!(named(&keys, "describe"), "");
+}
+
+#[test]
 fn exported_grants_allow_what_they_did() {
     let (mut start, _) = imported(&recorded());
     create_group(&mut start, "Admin", &["Search"]);

@@ -1,0 +1,77 @@
+"""Who gets through at Roost's client port, compared with a real Milvus. `docs/milvus.md` lists the same differences."""
+
+import json
+import lzma
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import access_matrix
+import grpc
+import pytest
+from access_matrix import ALLOWED, Caller
+from local_cluster import LocalCluster
+from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
+from test_recorded_answers import RECORDED
+
+WITHOUT_A_GRANT_ON_BOOKS = ("nothing", "other_collection", "database", "other_database", "cluster")
+ON_ANOTHER_COLLECTION = ("other_collection", "may_DescribeAlias", "may_DropAlias")
+
+
+@dataclass(frozen=True)
+class Difference:
+    user: str
+    call: str
+    milvus: str
+    roost: str
+    when_connected: str  # Roost's outcome with the same grants, and a connection to the request's database
+
+    def reason(self) -> str | None:
+        inside = self.user.removesuffix("_outside")
+        is_denied = "permission deny" in self.roost
+        if self.call.endswith("DescribeCollection") and inside in WITHOUT_A_GRANT_ON_BOOKS:
+            return "describing" if self.roost.startswith("not allowed to access collection") else None
+        if self.call.endswith("Alias") and self.user in ON_ANOTHER_COLLECTION and is_denied:
+            return "aliases"
+        if self.call == "DropDatabase" and is_denied and "permission deny" in self.milvus:
+            return "the dropped database"
+        if self.user != inside and self.roost.replace(self.user, inside) == self.when_connected:
+            return "the request's database"
+        return None
+
+
+@pytest.fixture(scope="module")
+def stub(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusServiceStub]:
+    cluster = LocalCluster(tmp_path_factory.mktemp("access"), ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
+    try:
+        cluster.command("up")
+        cluster.wait_for_apply_version()
+        with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
+            yield MilvusServiceStub(channel)
+    finally:
+        cluster.command("down", "--wipe")
+
+
+def test_each_user_may_make_the_calls_that_milvus_allows(stub):
+    milvus = json.loads(lzma.decompress((RECORDED / "access.json.xz").read_bytes()))
+    roost = access_matrix.outcomes(stub)
+    differences = [
+        Difference(user, call, outcome, roost[user][call], roost[user.removesuffix("_outside")][call])
+        for user, outcomes in milvus.items()
+        for call, outcome in outcomes.items()
+        if outcome != roost[user][call]
+    ]
+    assert [difference for difference in differences if not difference.reason()] == []
+    reasons = {difference.reason() for difference in differences}
+    assert reasons == {"describing", "aliases", "the dropped database", "the request's database"}
+
+
+def test_a_grant_to_public_lets_everybody_describe_the_collection(stub):
+    root = Caller(stub, database="default")
+    access_matrix.furnish(root)
+    grant = {"grantor": {"privilege": {"name": "Search"}}, "db_name": "default", "collection_name": "books"}
+    root.do("OperatePrivilegeV2", role={"name": "public"}, **grant)
+    with access_matrix.new_user(root, "visitor", []) as token:
+        visitor = Caller(stub, token, "default")
+        assert visitor.outcome("DescribeCollection", {"collection_name": "books"}) == ALLOWED
+        assert visitor.outcome("DescribeCollection", {"collection_name": "maps"}).startswith("not allowed")
+    root.do("OperatePrivilegeV2", role={"name": "public"}, type="Revoke", **grant)
