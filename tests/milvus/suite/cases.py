@@ -34,9 +34,7 @@ class Function:
         """Returns what it needs from outside."""
         if any("endpoint" in fixture for fixture in self.fixtures) or FOREIGN_ENDPOINT.search(self.source):
             return "a server of models"
-        if KUBERNETES.search(self.source):
-            return "Kubernetes"
-        return "a GPU" if "GPU" in self.tags else None
+        return "Kubernetes" if KUBERNETES.search(self.source) else None
 
     def cases(self) -> list["Case"]:
         many = "MultiQueryNodes" in self.tags
