@@ -55,7 +55,7 @@ def test_a_creation_loses_its_answer_and_all_streaming_nodes(cluster: UnderRoost
         os.kill(cluster.store.pid, signal.SIGSTOP)
         try:
             creating = threads.submit(table.create, client)
-            eventually("the creation is sent", lambda: creating.done() or any(it["begun"] for it in broadcasts(cluster)))
+            eventually("it is sent", lambda: creating.done() or any(it["begun"] for it in broadcasts(cluster)))
             for node in nodes:
                 node.kill()
         finally:

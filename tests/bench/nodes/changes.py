@@ -51,7 +51,8 @@ class ChangingCollection(Collection):
         self._fields.append(name)
 
     def _add_index(self, name: str) -> None:
-        self._call("CreateIndex", field_name=self._fields[-1], index_name=name, extra_params=pairs(index_type="INVERTED"))
+        parameters = pairs(index_type="INVERTED")
+        self._call("CreateIndex", field_name=self._fields[-1], index_name=name, extra_params=parameters)
 
     def _add_partition(self, name: str) -> None:
         self._call("CreatePartition", partition_name=name)
