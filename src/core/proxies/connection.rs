@@ -9,32 +9,26 @@ use std::time::Instant;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tonic::{Code, Request, Response, Status};
+use tonic::Request;
 
+use super::calls::{Client, Error, answered, send};
 use super::changes::of_database;
 use super::dropped_names::DroppedNames;
-use super::invalidation::{Invalidation, Pending, StaleMeta};
+use super::invalidation::{Invalidation, Pending};
 use super::statuses::ProxyLine;
 use crate::cluster::leader::Leader;
 use crate::cluster::leader::tso::Oracle;
-use crate::error::code;
 use crate::limits;
-use crate::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial};
+use crate::nodes::milvus_channel::{MilvusCluster, dial};
 use crate::nodes::proxy::Session;
-use crate::pb::common::{self, MsgBase, MsgType};
+use crate::pb::common::MsgType;
 use crate::pb::proxy::proxy_client::ProxyClient;
-use crate::pb::proxy::{
-    InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest, Limiter,
-    LimiterNode, RefreshPolicyInfoCacheRequest, SetRatesRequest,
-};
+use crate::pb::proxy::{Limiter, LimiterNode, SetRatesRequest};
 use crate::process::backoff::Backoff;
 use crate::state::worker::is_3;
 
 /// Maximum number of collections in one invalidation of shard leaders.
 const LEADERS_AT_ONCE: usize = 4096;
-
-/// Milvus' code for reading all grants again.
-const CACHE_REFRESH: i32 = 7;
 
 /// The resources that all connections use.
 pub struct Shared {
@@ -92,33 +86,6 @@ impl Awaited {
         }
     }
 }
-
-/// The reason why a request to the proxy failed.
-#[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error("{0}")]
-    Unreachable(String),
-    /// Nothing listens at its address.
-    #[error("{0}")]
-    Closed(String),
-    #[error("the proxy returned error {code}: {reason}")]
-    Refused { code: i32, reason: String },
-    #[error("{0}")]
-    Here(String),
-}
-
-impl Error {
-    fn is_unreachable(&self) -> bool {
-        matches!(self, Error::Unreachable(_) | Error::Closed(_))
-    }
-
-    /// A proxy that starts or stops answers with "not ready".
-    fn shows_no_service(&self) -> bool {
-        matches!(self, Error::Closed(_) | Error::Refused { code: code::NOT_READY, .. })
-    }
-}
-
-type Client = ProxyClient<NodeChannel>;
 
 impl ProxyConnection {
     /// Creates the connection. The cache of a new proxy is unknown, so everything in it is invalidated.
@@ -337,65 +304,4 @@ fn expanded(
     let databases = databases.iter().map(|name| of_database(MsgType::DropDatabase, name));
     let caches = databases.chain(leaders.map(Invalidation::ManyLeaders));
     Ok(caches.chain(users.into_iter().map(Invalidation::User)).chain([Invalidation::Policy]).collect())
-}
-
-async fn send(mut client: Client, thing: &Invalidation, timestamp: u64) -> Result<(), Error> {
-    let base = |why: MsgType| Some(MsgBase { msg_type: why.into(), timestamp, ..MsgBase::default() });
-    match thing {
-        Invalidation::Meta(StaleMeta { why, database, collection, collection_id, partition }) => {
-            let request = InvalidateCollMetaCacheRequest {
-                base: base(*why),
-                db_name: database.clone(),
-                collection_name: collection.clone(),
-                collection_id: *collection_id,
-                partition_name: partition.clone(),
-            };
-            answered(client.invalidate_collection_meta_cache(request)).await
-        }
-        // Milvus sends this request without a base.
-        Invalidation::Leaders(id) => {
-            let request = InvalidateShardLeaderCacheRequest { base: None, collection_i_ds: vec![*id] };
-            answered(client.invalidate_shard_leader_cache(request)).await
-        }
-        Invalidation::ManyLeaders(ids) => {
-            let request = InvalidateShardLeaderCacheRequest { base: None, collection_i_ds: ids.clone() };
-            answered(client.invalidate_shard_leader_cache(request)).await
-        }
-        Invalidation::User(name) => {
-            let request = InvalidateCredCacheRequest { base: base(MsgType::Undefined), username: name.clone() };
-            answered(client.invalidate_credential_cache(request)).await
-        }
-        Invalidation::Policy => {
-            let (base, op_key) = (base(MsgType::Undefined), String::new());
-            let request = RefreshPolicyInfoCacheRequest { base, op_type: CACHE_REFRESH, op_key };
-            answered(client.refresh_policy_info_cache(request)).await
-        }
-        // Was expanded before.
-        Invalidation::Everything => Ok(()),
-    }
-}
-
-fn is_connection_refused(status: &Status) -> bool {
-    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-    causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|it| it.kind() == io::ErrorKind::ConnectionRefused)
-}
-
-async fn answered(call: impl Future<Output = Result<Response<common::Status>, Status>>) -> Result<(), Error> {
-    let unreachable = |why: String| Err(Error::Unreachable(why));
-    match tokio::time::timeout(limits::PROXY_CALL_WAIT, call).await {
-        Err(_) => unreachable(format!("no answer within {:?}", limits::PROXY_CALL_WAIT)),
-        Ok(Err(status)) if is_connection_refused(&status) => Err(Error::Closed(status.to_string())),
-        Ok(Err(status)) => match status.code() {
-            // An older proxy without this call has no such cache.
-            Code::Unimplemented => Ok(()),
-            Code::Unavailable | Code::Cancelled | Code::Unknown | Code::DeadlineExceeded => {
-                unreachable(status.to_string())
-            }
-            code => Err(Error::Refused { code: code as i32, reason: status.message().to_owned() }),
-        },
-        Ok(Ok(answer)) => match answer.into_inner() {
-            common::Status { code: 0, .. } => Ok(()),
-            common::Status { code, reason, .. } => Err(Error::Refused { code, reason }),
-        },
-    }
 }

@@ -10,6 +10,7 @@
 //! session lives, and if there are too many, its whole cache is invalidated. The same happens when a proxy registers
 //! and when the leader changes, because a new leader does not know what the previous one delivered.
 
+mod calls;
 mod changes;
 mod connection;
 mod dropped_names;
