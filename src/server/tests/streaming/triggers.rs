@@ -63,7 +63,7 @@ async fn created_and_dropped_collections_trigger_a_plan() {
     site.settled(&[1011]).await;
     let vchannels = async || site.channels().await.iter().map(|channel| channel.vchannels).sum::<u64>();
     assert_eq!((vchannels().await, site.planned_for("vchannels").await), (0, 0));
-    // These nodes accept no messages, so the calls have short deadlines and end unfinished.
+    // These nodes accept no messages, so the calls have short deadlines, and the creation ends unfinished.
     let mut create = Request::new(new_collection("books"));
     create.set_timeout(Duration::from_secs(1));
     let created = site.nodes[0].milvus().await.create_collection(create).await;
@@ -74,7 +74,7 @@ async fn created_and_dropped_collections_trigger_a_plan() {
     let mut drop = Request::new(DropCollectionRequest { collection_name: "books".into(), ..Default::default() });
     drop.set_timeout(Duration::from_secs(1));
     let dropped = site.nodes[0].milvus().await.drop_collection(drop).await;
-    assert!(dropped.unwrap().into_inner().reason.ends_with(UNFINISHED));
+    assert_eq!(dropped.unwrap().into_inner().code, 0);
     site.planned_more_for("vchannels", before).await;
 }
 
