@@ -44,7 +44,12 @@ pub(super) async fn list(asked: &Asked<'_>) -> Answer {
         listed.push(NodeInfo { id: worker.server_id, address: worker.address, state });
     }
     for node in nodes::all(asked).await? {
-        if !listed.iter().any(|known| known.id == node.id) && !delegated(asked, node.id).await?.is_empty() {
+        if listed.iter().any(|known| known.id == node.id) {
+            continue;
+        }
+        // A node that has not reported may hold channels, and must not make the whole list fail.
+        let holds_none = delegated(asked, node.id).await.is_ok_and(|channels| channels.is_empty());
+        if !holds_none {
             listed.push(node);
         }
     }

@@ -7,6 +7,8 @@ use super::super::etcd::kv;
 use super::*;
 
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
+/// An empty distribution would make a script stop a node that may still serve.
+const UNHEARD: &str = "node 1 has not reported its data";
 
 /// Registers a query node as Milvus' do, and returns its address. The server there serves no call of a query node.
 async fn join(nodes: &[Running], id: i64) -> String {
@@ -51,10 +53,11 @@ async fn query_nodes_are_listed_suspended_and_resumed() {
     assert_state("suspended").await;
     assert_eq!(read(follower, "querycoord/node/resume?node_id=1").await, done().1);
     assert_state("active").await;
-    for route in ["batch/nodes/distribution?node_id=1", "querycoord/distribution/get?node_id=1"] {
-        assert_eq!(read(follower, route).await, json!({ "channel_names": [], "sealed_segmentIDs": [] }));
+    let routes = ["batch/nodes/distribution?node_id=1", "querycoord/distribution/get?node_id=1"];
+    for answer in futures::future::join_all(routes.map(|route| ask(follower, "GET", route, "", ""))).await {
+        assert_refused(answer, 500, UNHEARD);
     }
-    assert_eq!(read(follower, "streaming/nodes").await, json!({ "msg": "OK", "nodeInfos": [] }), "it has no channel");
+    assert_eq!(read(follower, "streaming/nodes").await["nodeInfos"][0]["ID"], 1, "it may hold channels");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,10 +95,10 @@ async fn querycoord_checks_each_transfer() {
         ("querycoord/transfer/segment?source_node_id=1&target_node_id=7", "target node is invalid"),
         ("querycoord/transfer/channel?source_node_id=1&copy_mode=true", copy),
         ("querycoord/distribution/check?source_node_id=1&target_node_id=7", "node not found[node=7]"),
+        ("querycoord/distribution/check?source_node_id=1&target_node_id=2", UNHEARD),
     ] {
         assert_refused(ask(&nodes[1], "GET", route, "", "").await, 500, cause);
     }
-    assert_eq!(read(&nodes[1], "querycoord/distribution/check?source_node_id=1&target_node_id=2").await, done().1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
