@@ -60,7 +60,10 @@ async fn node_list(cluster: &Cluster) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_ways_to_register_create_the_same_node_for_roostctl() {
-    let mut cluster = Cluster::start_with(3, enabled()).await;
+    // The coordinator's own sessions would take an id from the counter at any moment after the first registration.
+    let mut settings = enabled();
+    settings.push(("ROOST_ETCD_PUBLISH_COORDINATORS", "false".to_owned()));
+    let mut cluster = Cluster::start_with(3, settings).await;
     let followers = cluster.followers().await;
     let etcd = EtcdClient::new(&cluster.at(followers[0]).client);
     etcd.serves().await;
