@@ -1,6 +1,7 @@
 //! Streaming nodes and their channels. As in Milvus, a query node that holds channels counts as one of them, and a node
 //! that has left is active and holds nothing, so that a script which empties it comes to an end.
 
+use futures::future::join_all;
 use prost_types::FieldMask;
 use roost_core::pb::query::NodeInfo;
 use roost_core::pb::roost_streaming::{ListChannelsRequest, ListChannelsResponse};
@@ -43,13 +44,13 @@ pub(super) async fn list(asked: &Asked<'_>) -> Answer {
         let state = state(is_suspended(&worker)).to_owned();
         listed.push(NodeInfo { id: worker.server_id, address: worker.address, state });
     }
-    for node in nodes::all(asked).await? {
-        if listed.iter().any(|known| known.id == node.id) {
-            continue;
-        }
-        // A node that has not reported may hold channels, and must not make the whole list fail.
-        let holds_none = delegated(asked, node.id).await.is_ok_and(|channels| channels.is_empty());
-        if !holds_none {
+    let mut others = nodes::all(asked).await?;
+    others.retain(|node| !listed.iter().any(|known| known.id == node.id));
+    // Each node that has not reported is awaited, so all are asked at once.
+    let held = join_all(others.iter().map(|node| delegated(asked, node.id))).await;
+    for (node, channels) in others.into_iter().zip(held) {
+        // A node whose channels are unknown may hold some, and must not make the whole list fail.
+        if !channels.is_ok_and(|channels| channels.is_empty()) {
             listed.push(node);
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::RECOVERY;
 use super::life::{Life, NAME};
-use crate::http::post;
+use crate::http::{get, post};
 use crate::support::config::Settings;
 
 /// Longer than any wait of these tests, so that no session ends.
@@ -58,6 +58,17 @@ impl Life {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
+
+    /// Checks that Milvus' routes name the segments of a query node, and no channel.
+    async fn shows_distribution(&self, node: i64, segments: usize) {
+        let http = &self.cluster.at(1).http;
+        let (status, answer) = get(http, &format!("/management/batch/nodes/distribution?node_id={node}")).await;
+        assert_eq!(status, 200, "{answer}");
+        let held: Value = serde_json::from_str(&answer).unwrap();
+        assert_eq!((items(&held["sealed_segmentIDs"]).len(), &held["channel_names"]), (segments, &json!([])));
+        let check = format!("/management/querycoord/distribution/check?source_node_id={node}&target_node_id={node}");
+        assert_eq!(get(http, &check).await, (200, json!({ "msg": "OK" }).to_string()));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,7 +82,8 @@ async fn segments_and_replicas_move_as_an_operator_says() {
     let back = json!({ "source_node_id": nodes.first(), "target_node_id": emptied }).to_string();
     let (status, answer) = post(&life.cluster.at(1).http, "/management/batch/transfer", &back).await;
     assert_eq!(status, 200, "{answer}");
-    life.until(&plan, |plan| holders(plan) == [emptied].into()).await;
+    let moved = life.until(&plan, |plan| holders(plan) == [emptied].into()).await;
+    life.shows_distribution(emptied, items(&moved["segments"]).len()).await;
     assert_eq!(life.ctl(&format!("{plan} --policy roundrobin")).await["policy"], "RoundRobinBalancer");
     assert_eq!(life.ctl("load balance").await["policy"], "ChannelLevelScoreBalancer");
 
