@@ -11,8 +11,8 @@ use roost_core::pb::rg::ResourceGroupConfig;
 use roost_core::pb::{milvus, query, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{
-    ChangeReplicas, Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, UNBOUNDED,
-    View, name,
+    Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, TransferReplicas,
+    UNBOUNDED, View, name,
 };
 
 use super::QueryCoord;
@@ -186,20 +186,23 @@ impl QueryCoord {
         &self,
         asked: &CallContext<query::TransferReplicaRequest>,
     ) -> Result<(), CallError> {
-        let query::TransferReplicaRequest {
-            source_resource_group: source,
-            target_resource_group: target,
-            collection_id,
-            num_replica,
-            ..
-        } = &asked.message;
-        let groups = self.read_collection_by_id(asked, *collection_id, |view, row| {
-            let load = view.load(row.id)?;
-            Ok(transferred(&view.resource_groups()?, load.as_ref(), &row.name, (source, target), *num_replica)?)
+        let request = &asked.message;
+        let transfer = TransferReplicas {
+            collection_id: request.collection_id,
+            source: request.source_resource_group.clone(),
+            target: request.target_resource_group.clone(),
+            count: request.num_replica,
+            ts: self.metastore.timestamp(&asked.call).await?,
+        };
+        let command = self.read_collection_by_id(asked, request.collection_id, |view, row| {
+            let change = transfer.change(&view.resource_groups()?, view.load(row.id)?.as_ref(), &row.name)?;
+            Ok(if view.apply_version()? >= TransferReplicas::SINCE {
+                ServingCommand::TransferReplicas(transfer.clone())
+            } else {
+                ServingCommand::ChangeReplicas(change)
+            })
         });
-        let (groups, ts) = (groups.await?, self.metastore.timestamp(&asked.call).await?);
-        let change = ChangeReplicas { collection_id: *collection_id, groups, ts };
-        self.serving_command(asked, ServingCommand::ChangeReplicas(change)).await
+        self.serving_command(asked, command.await?).await
     }
 
     /// Changes the number of replicas or their groups for loaded collections. Omitted settings remain.
@@ -245,48 +248,6 @@ pub async fn configure_loads(
         metastore.propose(call, Command::Serving(command), reply!(Reply::Serving(_) => ())).await?;
     }
     Ok(())
-}
-
-/// Returns the groups of all replicas after `count` of them have moved from `source` to `target`.
-fn transferred(
-    groups: &BTreeMap<String, store::ResourceGroup>,
-    load: Option<&store::Load>,
-    collection: &str,
-    (source, target): (&str, &str),
-    count: i64,
-) -> Result<Vec<String>, Rejection> {
-    for group in [source, target] {
-        if !groups.contains_key(group) {
-            return Err(Rejection::ResourceGroupNotFound { group: group.to_owned() });
-        }
-    }
-    if source == target {
-        let both = "source resource group and target resource group should not be the same, resource group:";
-        return Err(Rejection::invalid(format!("{both} {source}")));
-    }
-    let refused = |expected: &str, actual: String, detail: &str| {
-        Err(Rejection::ParameterUnexpected { expected: expected.to_owned(), actual, detail: detail.to_owned() })
-    };
-    if count <= 0 {
-        return refused("NumReplica > 0", format!("invalid NumReplica {count}"), "");
-    }
-    let Some(load) = load else {
-        return Err(Rejection::CollectionNotLoaded { collection: collection.to_owned(), detail: String::new() });
-    };
-    let mut wanted: Vec<String> = load.replicas.iter().map(|replica| replica.resource_group.clone()).collect();
-    if usize::try_from(count).is_ok_and(|count| count > wanted.len()) {
-        let detail = "the number of replicas to transfer is greater than the number of replicas in the collection";
-        return refused(&count.to_string(), wanted.len().to_string(), detail);
-    }
-    let here = wanted.iter_mut().filter(|group| *group == source).collect::<Vec<_>>();
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    if here.len() < count {
-        let found = format!("only found [{}] replicas of collection [{collection}]", here.len());
-        let actual = format!("{found} in source resource group [{source}], but {count} require");
-        return refused("NumReplica not greater than the number of replica in source resource group", actual, "");
-    }
-    here.into_iter().take(count).for_each(|group| target.clone_into(group));
-    Ok(wanted)
 }
 
 fn describe(view: &View<'_>, name: &str) -> Result<query::ResourceGroupInfo, CallError> {

@@ -45,6 +45,7 @@ impl Progress {
         match &self.reached {
             None => ALL,
             Some(reached) if reached.target_version == 0 => reached.percent.min(99).into(),
+            Some(reached) if reached.waiting == 0 && self.lacks_replicas() => ALL - 1,
             Some(reached) if reached.waiting == 0 => ALL,
             Some(reached) => {
                 let (waiting, percent) = (i64::from(reached.waiting), i64::from(reached.percent));
@@ -52,6 +53,11 @@ impl Progress {
                 ((served * ALL + waiting * percent) / (served + waiting)).min(99)
             }
         }
+    }
+
+    /// Whether replicas that a load has added do not search yet.
+    fn lacks_replicas(&self) -> bool {
+        self.reached.as_ref().is_some_and(|reached| !reached.awaited_replicas.is_empty())
     }
 
     /// Returns `None` if the partition is not to be loaded.
@@ -107,8 +113,19 @@ impl QueryCoord {
         let view = self.metastore.view(&asked.call).await?;
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
         let progress = self.percent(&view, row.id, partition_names)?;
-        let refresh_progress = Progress::read(&view, row.id)?.map_or(ALL, |progress| self.refresh_percent(&progress));
+        let whole = Progress::read(&view, row.id)?;
+        if progress < ALL && whole.as_ref().is_some_and(Progress::lacks_replicas) {
+            self.check_new_replicas(row.id)?;
+        }
+        let refresh_progress = whole.map_or(ALL, |whole| self.refresh_percent(&whole));
         Ok(GetLoadingProgressResponse { status: Some(common::Status::default()), progress, refresh_progress })
+    }
+
+    /// Fails if the new replicas have made no progress for the time that a load may take.
+    fn check_new_replicas(&self, id: i64) -> Result<(), Rejection> {
+        let Some(why) = self.serving.board.abandoned(id) else { return Ok(()) };
+        let detail = format!("the new replicas do not search, while the others go on: {why}");
+        Err(Rejection::CollectionNotLoaded { collection: id.to_string(), detail })
     }
 
     /// Fails if the collection does not exist. With `reading`, which names the operation, it also fails if the

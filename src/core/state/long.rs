@@ -140,8 +140,8 @@ fn serving(command: &ServingCommand) -> bool {
     match command {
         // These read all groups, nodes or loads.
         CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => true,
-        ChangeReplicas(_) | ConfigureLoads { .. } => true,
-        Record(_) | SetBalance { .. } | SetClusterReplicas(_) => false,
+        ChangeReplicas(_) | TransferReplicas(_) | ConfigureLoads { .. } => true,
+        Record(_) | SetBalance { .. } | SetClusterReplicas(_) | CompleteReplicas { .. } => false,
     }
 }
 

@@ -266,7 +266,7 @@ pub use reply::Reply;
 pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
     ChangeReplicas, DEFAULT_GROUP, GroupConfig, RecordServing, ServedReplica, ServedTarget, ServingCommand,
-    ServingReply, UNBOUNDED, Waiting, group_label,
+    ServingReply, TransferReplicas, UNBOUNDED, Waiting, group_label,
 };
 pub use table::Table;
 pub use task::{TaskCommand, TaskReply};

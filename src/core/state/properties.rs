@@ -234,6 +234,7 @@ fn serving(command: &ServingCommand) -> Properties {
         Record(_) | ChangeReplicas(_) | SetBalance { .. } => since(9),
         ConfigureLoads { .. } => since(9).repeatable(),
         SetClusterReplicas(_) => since(10),
+        CompleteReplicas { .. } | TransferReplicas(_) => since(11),
     }
 }
 

@@ -141,6 +141,11 @@ fn shared(all: &[i64], before: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) -> bool,
 }
 
 impl ReplicaNodes {
+    /// Whether it has nodes of both kinds.
+    pub fn can_serve(&self) -> bool {
+        !self.workers.is_empty() && !self.streamers.is_empty()
+    }
+
     /// Converts the replica to its committed form.
     pub fn served(&self, delegators: Vec<(String, i64, bool)>) -> ServedReplica {
         let remembered = |list: &Vec<i64>| if self.shares { list.clone() } else { Vec::new() };

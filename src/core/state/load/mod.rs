@@ -26,8 +26,8 @@ pub(super) use replicas::change_replicas;
 pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, usual_fields};
 pub(super) use settings::{configure, follow, preload};
 
-/// The first apply version in which a load that adds replicas is complete only when they answer.
-const AWAITED_REPLICAS_SINCE: u32 = 11;
+/// The first apply version that records whether a load waits for new replicas, or for the whole collection.
+const AWAITED_SINCE: u32 = 11;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,13 +127,12 @@ impl LoadCollection {
             numbered,
             ..old.clone().unwrap_or_default()
         };
-        load(
-            ctx,
-            &collection,
-            old.as_ref(),
-            base,
-            &LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts },
-        )
+        let spec = LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts };
+        let reply = load(ctx, &collection, old.as_ref(), base, &spec)?;
+        if ctx.apply_version >= AWAITED_SINCE {
+            serving::wait_for_whole(ctx.txn, collection.id)?;
+        }
+        Ok(reply)
     }
 }
 
@@ -243,9 +242,10 @@ fn load(
     row.updated_ts = row.updated_ts.max(way.ts);
     LOADS.put(ctx.txn, &collection.id, &row);
     let added = row.held(collection.partitions).saturating_sub(old.map_or(0, |old| old.held(collection.partitions)));
-    let is_new = |replica: &store::Replica| old.is_some_and(|old| !old.replicas.contains(replica));
-    let adds_replicas = ctx.apply_version >= AWAITED_REPLICAS_SINCE && row.replicas.iter().any(is_new);
-    serving::wait_for(ctx.txn, collection.id, added.max(adds_replicas.into()))?;
+    serving::wait_for(ctx.txn, collection.id, added)?;
+    if let Some(old) = old.filter(|_| ctx.apply_version >= AWAITED_SINCE) {
+        serving::wait_for_replicas(ctx.txn, old, &row)?;
+    }
     ctx.events.push(Event::LoadChanged { collection_id: collection.id });
     Ok(LoadReply::Loaded { changed: true })
 }

@@ -1,10 +1,12 @@
 //! What query nodes serve of loaded collections. The leader collects their reports and records what a new leader and
 //! the proxies need at once. This is the current target, the delegator of each vchannel, and the progress of loads.
 //!
-//! - `group`: the configured resource groups; `place`: the assignment of query nodes to groups.
+//! - `group`: the configured resource groups; `place`: the assignment of query nodes to groups;
+//! - `transfer`: moves of replicas between groups.
 
 mod group;
 mod place;
+mod transfer;
 
 use std::fmt;
 use std::io;
@@ -22,6 +24,7 @@ use crate::pb::store;
 
 pub use group::{ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as groups, is_unplaced, replicas_of};
 pub use place::{Groups, group_label, place};
+pub use transfer::TransferReplicas;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +64,12 @@ pub enum ServingCommand {
     },
     /// Proposed by the leader when the loaded collections follow these settings. Loads by `preload` use them too.
     SetClusterReplicas(ClusterReplicas),
+    /// Proposed by the leader when the replicas that a load has added search. `load_ts` is as in [`RecordServing`].
+    CompleteReplicas {
+        collection_id: i64,
+        load_ts: u64,
+    },
+    TransferReplicas(TransferReplicas),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -124,6 +133,8 @@ impl ServingCommand {
             ServingCommand::ConfigureLoads { .. } => "configure_loads",
             ServingCommand::SetBalance { .. } => "set_balance",
             ServingCommand::SetClusterReplicas(_) => "set_cluster_replicas",
+            ServingCommand::CompleteReplicas { .. } => "complete_replicas",
+            ServingCommand::TransferReplicas(_) => "transfer_replicas",
         }
     }
 
@@ -141,6 +152,10 @@ impl ServingCommand {
             }
             ServingCommand::SetBalance { policy, suspended } => set_balance(ctx, policy.as_ref(), *suspended),
             ServingCommand::SetClusterReplicas(replicas) => set_cluster_replicas(ctx, replicas),
+            ServingCommand::CompleteReplicas { collection_id, load_ts } => {
+                complete_replicas(ctx.txn, *collection_id, *load_ts)
+            }
+            ServingCommand::TransferReplicas(command) => command.apply(ctx),
         }
         .map(Reply::Serving)
     }
@@ -171,11 +186,25 @@ fn set_cluster_replicas(ctx: &mut CommandContext<'_, '_>, wanted: &ClusterReplic
     Ok(ServingReply::Recorded { changed: new != old })
 }
 
+/// Whether the load is still that of the given time.
+fn is_current(txn: &Txn<'_>, collection_id: i64, load_ts: u64) -> io::Result<bool> {
+    Ok(LOADS.get(txn, &collection_id)?.is_some_and(|load| load.updated_ts == load_ts))
+}
+
+fn complete_replicas(txn: &mut Txn<'_>, collection_id: i64, load_ts: u64) -> Result<ServingReply, Refusal> {
+    let mut row = SERVINGS.get_or_default(txn, &collection_id)?;
+    let changed = !row.awaited_replicas.is_empty() && is_current(txn, collection_id, load_ts)?;
+    if changed {
+        row.awaited_replicas.clear();
+        SERVINGS.put(txn, &collection_id, &row);
+    }
+    Ok(ServingReply::Recorded { changed })
+}
+
 impl RecordServing {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, Refusal> {
         let collection_id = self.collection_id;
-        let load = LOADS.get(ctx.txn, &collection_id)?;
-        if load.is_none_or(|load| load.updated_ts != self.load_ts) {
+        if !is_current(ctx.txn, collection_id, self.load_ts)? {
             return Ok(ServingReply::Recorded { changed: false });
         }
         let old = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
@@ -187,6 +216,7 @@ impl RecordServing {
         }
         if let Some(waiting) = self.waiting {
             (row.waiting, row.percent) = (waiting.partitions, waiting.percent);
+            row.is_whole_awaited &= row.waiting > 0;
         }
         if let Some(replicas) = &self.replicas {
             row.replicas = replicas.iter().map(store::ServingReplica::from).collect();
@@ -234,6 +264,25 @@ pub(super) fn wait_for(txn: &mut Txn<'_>, collection_id: i64, partitions: u32) -
     Ok(())
 }
 
+/// Records that a load of the whole collection waits for the partitions that are being loaded, if there are any.
+pub(super) fn wait_for_whole(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
+    if let Some(row) = SERVINGS.get(txn, &collection_id)?.filter(|row| row.waiting > 0) {
+        SERVINGS.put(txn, &collection_id, &store::Serving { is_whole_awaited: true, ..row });
+    }
+    Ok(())
+}
+
+/// Records the replicas that a load adds to a collection that is searched. A first load waits for all anyway.
+pub(super) fn wait_for_replicas(txn: &mut Txn<'_>, old: &store::Load, new: &store::Load) -> io::Result<()> {
+    let Some(mut row) = SERVINGS.get(txn, &new.collection_id)?.filter(|row| row.target_version != 0) else {
+        return Ok(());
+    };
+    let is_awaited = |one: &&store::Replica| !old.replicas.contains(one) || row.awaited_replicas.contains(&one.id);
+    row.awaited_replicas = new.replicas.iter().filter(is_awaited).map(|replica| replica.id).collect();
+    SERVINGS.put(txn, &new.collection_id, &row);
+    Ok(())
+}
+
 impl fmt::Display for ServingCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -263,6 +312,12 @@ impl fmt::Display for ServingCommand {
             }
             ServingCommand::ChangeReplicas(ChangeReplicas { collection_id, groups, .. }) => {
                 write!(f, "change replicas collection={collection_id} replicas={}", groups.len())
+            }
+            ServingCommand::CompleteReplicas { collection_id, .. } => {
+                write!(f, "complete replicas collection={collection_id}")
+            }
+            ServingCommand::TransferReplicas(TransferReplicas { collection_id, source, target, count, .. }) => {
+                write!(f, "transfer {count} replicas of collection {collection_id} from {source} to {target}")
             }
         }
     }

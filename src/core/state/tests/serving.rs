@@ -32,6 +32,11 @@ fn transfer(source: &str, target: &str, count: i32) -> ServingCommand {
     ServingCommand::TransferNodes { source: source.into(), target: target.into(), count }
 }
 
+fn transfer_replica(collection_id: i64, source: &str, target: &str) -> ServingCommand {
+    let (source, target) = (source.into(), target.into());
+    ServingCommand::TransferReplicas(TransferReplicas { collection_id, source, target, count: 1, ts: 1 })
+}
+
 impl World {
     fn serve(&mut self, command: ServingCommand) -> Result<bool, (i32, String)> {
         match self.run(Command::Serving(command)) {
@@ -155,6 +160,24 @@ fn nodes_join_the_groups_that_need_them_and_stay() {
 }
 
 #[test]
+fn transfers_of_replicas_build_on_each_other() {
+    let mut world = World::default();
+    let created = world.run(Command::CreateCollection(create_collection("", "c")));
+    let Reply::CollectionCreated { collection_id: id, .. } = created else { panic!("{created:?}") };
+    world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "v"))));
+    let load = LoadCollection { replicas: vec![DEFAULT.into(); 2], ..load_of(id) };
+    world.run(Command::Load(LoadCommand::Collection(load)));
+    for group in ["a", "b"] {
+        world.serve(create(group, config(0, 0))).unwrap();
+        assert_eq!(world.serve(transfer_replica(id, DEFAULT, group)), Ok(true));
+    }
+    let replicas = world.view().load(id).unwrap().unwrap().replicas;
+    let groups: BTreeSet<&str> = replicas.iter().map(|replica| replica.resource_group.as_str()).collect();
+    assert_eq!(groups, ["a", "b"].into());
+    assert_eq!(world.serve(transfer_replica(id, DEFAULT, "a")).unwrap_err().0, 1100, "none is left");
+}
+
+#[test]
 fn records_apply_only_to_their_own_load() {
     let mut world = World::default();
     let Reply::CollectionCreated { collection_id, .. } =
@@ -254,6 +277,8 @@ fn commands_keep_their_bytes() {
         ("configure loads", ServingCommand::ConfigureLoads { collections: vec![300], settings }),
         ("set balance", ServingCommand::SetBalance { policy: Some("p".into()), suspended: Some(true) }),
         ("set cluster replicas", ServingCommand::SetClusterReplicas(cluster)),
+        ("complete replicas", ServingCommand::CompleteReplicas { collection_id: 300, load_ts: 1 }),
+        ("transfer replicas", transfer_replica(300, "a", "b")),
     ];
     let entries: Vec<_> = commands
         .into_iter()
@@ -280,4 +305,6 @@ const GOLDEN: &[(&str, &str)] = &[
     ("configure loads", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160701fb58020104010167"),
     ("set balance", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016080101700101"),
     ("set cluster replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016090401016701"),
+    ("complete replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160afb580201"),
+    ("transfer replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160bfb5802016101620201"),
 ];

@@ -119,7 +119,7 @@ impl LeaderState<'_> {
         if !settled || made.deferred || self.runs.has_failed(id) {
             self.check_later(id);
         }
-        let able = replica_nodes.iter().any(|nodes| !nodes.workers.is_empty() && !nodes.streamers.is_empty());
+        let able = replica_nodes.iter().any(ReplicaNodes::can_serve);
         self.give_up_stalled(id, &facts, &target, &made, able)
     }
 

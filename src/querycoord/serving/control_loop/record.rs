@@ -44,12 +44,11 @@ impl LeaderState<'_> {
             .collect();
         let replicas = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
         let read = searched.as_ref().map_or(&recorded.partitions, |searched| &searched.partitions);
-        // A load that only adds replicas waits too, and counts as one partition.
-        let waits = waiting(target, read).max(u32::from(recorded.waiting > 0 && !made.ready));
+        let waits = waiting(target, read);
         let waiting = Waiting { partitions: waits, percent: made.percent };
         let progress = waiting.partitions != recorded.waiting || (waits > 0 && waiting.percent > recorded.percent);
         if !(searched.is_some() || replicas || progress) {
-            return false;
+            return self.complete_replicas(facts, made);
         }
         if self.proposing.contains(&id) {
             return true;
@@ -66,6 +65,16 @@ impl LeaderState<'_> {
         };
         self.propose(id, Command::Serving(ServingCommand::Record(command)));
         true
+    }
+
+    /// Ends the wait for new replicas. Their delegators must be recorded. Returns whether it ends.
+    fn complete_replicas(&mut self, facts: &Facts, made: &Plan) -> bool {
+        let is_due = made.replicated && !facts.recorded.awaited_replicas.is_empty();
+        if is_due {
+            let (collection_id, load_ts) = (facts.load.collection_id, facts.load.updated_ts);
+            self.propose(collection_id, Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts }));
+        }
+        is_due
     }
 }
 

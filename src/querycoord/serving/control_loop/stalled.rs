@@ -28,28 +28,37 @@ impl LeaderState<'_> {
         // Nodes may join later, or be busy with other collections.
         let waits = !able || made.deferred || (self.runs.is_waiting(id) && board.trouble(id).is_none());
         let is_loading = facts.recorded.target_version == 0 || facts.recorded.waiting > 0;
-        if waits || !is_loading || made.ready || made.done != known.done {
+        let lacks_replicas = !facts.recorded.awaited_replicas.is_empty() && !made.replicated;
+        let is_complete = !lacks_replicas && (!is_loading || made.ready);
+        if waits || is_complete || made.done != known.done {
             known.done = made.done;
             known.moved_at = Instant::now();
         }
         if known.moved_at.elapsed() < Duration::from_millis(self.config.query.load_timeout_ms) {
             return Ok(());
         }
-        let Some(release) = self.release_of(facts, target)? else { return Ok(()) };
         let why = self.runs.failure(id).or_else(|| board.obstacle(id));
         let why = why.unwrap_or_else(|| "no query node could load it".to_owned());
+        let Some(release) = self.release_of(facts, target)? else {
+            // New replicas stay, because the others go on serving. Only the callers stop waiting.
+            if lacks_replicas {
+                board.set_abandoned(id, Some(why));
+            }
+            return Ok(());
+        };
         tracing::warn!(collection = id, percent = made.percent, why, "a load makes no progress; giving it up");
         board.set_abandoned(id, Some(why));
         self.propose(id, Command::Load(release));
         Ok(())
     }
 
-    /// Returns the command that takes back the request. Partitions that are searched already stay, and so do those that
-    /// were created after the last request.
+    /// Returns the command that takes back the request. After a request for partitions, those that are searched
+    /// already stay, and so do those that were created later.
     fn release_of(&self, facts: &Facts, target: &Target) -> io::Result<Option<LoadCommand>> {
         let collection_id = facts.load.collection_id;
+        let whole = LoadCommand::ReleaseCollection(ReleaseCollection { collection_id });
         if facts.recorded.target_version == 0 {
-            return Ok(Some(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id })));
+            return Ok(Some(whole));
         }
         let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
         let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
@@ -58,6 +67,8 @@ impl LeaderState<'_> {
         requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts <= facts.load.updated_ts);
         let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
         let release = ReleasePartitions { collection_id, partitions, ts: facts.load.updated_ts.saturating_add(1) };
-        Ok((!requested.is_empty()).then_some(LoadCommand::ReleasePartitions(release)))
+        // A collection with fewer partitions would count as loaded, and its callers would succeed. Milvus releases too.
+        let command = if facts.recorded.is_whole_awaited { whole } else { LoadCommand::ReleasePartitions(release) };
+        Ok((!requested.is_empty()).then_some(command))
     }
 }

@@ -106,6 +106,8 @@ pub struct Plan {
     pub restarts: Vec<Restart>,
     /// Whether every vchannel is searched according to the target.
     pub ready: bool,
+    /// Whether a load has added replicas, and they and all others that have nodes search the target with their own.
+    pub replicated: bool,
     /// Whether a delegator answers searches from an older target, and the workers to which such delegators have routes.
     pub lags: bool,
     pub lagging_workers: BTreeSet<i64>,
@@ -252,14 +254,29 @@ impl Planner<'_> {
             replica_nodes.iter().filter(|nodes| self.readers.contains_key(&(nodes.replica, name.as_str()))).count()
         };
         let fewest = target.channels.keys().map(read).min().unwrap_or(0);
-        // A first load, also of partitions or replicas, needs every delegator: proxies use any. Later, one is enough.
+        // A first load, also of partitions, needs every delegator: proxies use any. Later, one is enough.
         let grows = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
         let is_loading = recorded.target_version == 0 || recorded.waiting > 0 || grows;
+        let replicated = !recorded.awaited_replicas.is_empty() && self.is_replicated();
         let plan = &mut self.plan;
+        plan.replicated = replicated;
         plan.ready = if is_loading { fewest >= able.max(1) && !plan.lags } else { fewest >= 1 };
         plan.answering = self.answering.iter().copied().min().unwrap_or(0);
         let is_quiet = plan.orders.is_empty() && !plan.deferred && self.readers.values().all(|reader| reader.alone);
         plan.settled = fewest.min(plan.answering) == replica_nodes.len() && is_quiet;
         plan.percent = u32::try_from(plan.done.saturating_mul(100) / self.wanted.max(1)).unwrap_or(99).min(99);
+    }
+
+    /// A new replica may get the node of another's delegator, whose routes still lead to the other's workers.
+    fn is_replicated(&self) -> bool {
+        let PlanInput { replica_nodes, target, recorded, .. } = self.scene;
+        let counts = |nodes: &&ReplicaNodes| nodes.can_serve() || recorded.awaited_replicas.contains(&nodes.replica);
+        let reads_own = |nodes: &ReplicaNodes, name: &str| {
+            let Some(Reader { leader, .. }) = self.readers.get(&(nodes.replica, name)) else { return false };
+            leader.shard.routes.values().all(|node| *node == leader.node || nodes.workers.contains(node))
+        };
+        let serves =
+            |nodes: &ReplicaNodes| nodes.can_serve() && target.channels.keys().all(|name| reads_own(nodes, name));
+        replica_nodes.iter().filter(counts).all(serves)
     }
 }

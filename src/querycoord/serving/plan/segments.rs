@@ -51,6 +51,8 @@ impl Planner<'_> {
             let is_first = scene.recorded.partitions.binary_search(&sealed.partition).is_err();
             if is_first {
                 is_complete &= lane.loader.is_some_and(|loader| !self.may_lose(segment, sealed, loader));
+            }
+            if is_first || scene.recorded.awaited_replicas.contains(&lane.nodes.replica) {
                 (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(route.is_some()));
             }
             let (worker, reason) = if let Some(node) = pending {

@@ -149,6 +149,69 @@ async fn a_load_that_adds_a_replica_is_complete_when_that_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_callers_of_a_replica_without_a_query_node_get_the_reason_and_searches_go_on() {
+    let mut bench = Bench::giving_up_after(Duration::from_secs(2)).await;
+    bench.start(4, true).await;
+    bench.placed().await;
+    bench.flush(1001, 10);
+    bench.load().await;
+    until("loaded", || bench.is_loaded()).await;
+    let create = ServingCommand::CreateGroup { name: "empty".into(), config: GroupConfig::default() };
+    bench.run(Command::Serving(create)).await;
+    let load = async |groups: &[&str], ts| {
+        let replicas = groups.iter().map(ToString::to_string).collect();
+        let load = LoadCollection { replicas, ts, ..load_of(bench.collection.id) };
+        bench.run(Command::Load(LoadCommand::Collection(load))).await;
+    };
+    load(&[DEFAULT_GROUP, "empty"], TS + 1).await;
+    until("its callers are told", || bench.querycoord.serving.board.abandoned(bench.collection.id).is_some()).await;
+    let refusal = bench.progress(&[]).await.unwrap_err();
+    assert!(refusal.contains("the new replicas do not search"), "{refusal}");
+    let rows = [1, 4].map(|node| bench.nodes.search(node, &bench.vchannel()).map(|(rows, _)| rows));
+    assert!(rows.contains(&Some(10)) && !bench.is_loaded(), "{rows:?}");
+    load(&[DEFAULT_GROUP], TS + 2).await;
+    assert_eq!(bench.progress(&[]).await, Ok((100, 100)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_of_the_whole_collection_does_not_succeed_with_a_part_of_it() {
+    let bench = Bench::giving_up_after(Duration::from_secs(2)).await;
+    bench.placed().await;
+    bench.run(create_partition(NAME, "damaged")).await;
+    bench.flush_into("damaged", SegmentLevel::L1, 1001, 10);
+    bench.nodes.broken.lock().insert(1001);
+    let partition_names = vec![DEFAULT_PARTITION.to_owned()];
+    let part = LoadPartitionsRequest { collection_name: NAME.into(), partition_names, ..Default::default() };
+    bench.querycoord.load_partitions(&ask(part)).await.unwrap();
+    until("loaded", || bench.is_loaded()).await;
+    let whole = LoadCollectionRequest { collection_name: NAME.into(), ..Default::default() };
+    bench.querycoord.load_collection(&ask(whole)).await.unwrap();
+    let is_waiting = || bench.view(|view| view.serving(bench.collection.id).unwrap().waiting > 0);
+    until("it is given up", || !is_waiting()).await;
+    assert!(bench.progress(&[]).await.unwrap_err().contains("the file is damaged"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_is_no_longer_wanted_does_not_wait_for_a_broken_replica() {
+    let mut bench = Bench::with_partition().await;
+    bench.start(4, true).await;
+    let load = LoadCollection { replicas: vec![DEFAULT_GROUP.into(); 2], ts: TS + 1, ..load_of(bench.collection.id) };
+    bench.run(Command::Load(LoadCommand::Collection(load))).await;
+    until("both replicas search", || bench.is_loaded()).await;
+    let (collection_id, partitions) = (bench.collection.id, vec![bench.partition("part")]);
+    let release =
+        |ts| LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions: partitions.clone(), ts });
+    bench.run(Command::Load(release(TS + 2))).await;
+    until("it is released", || bench.view(|view| view.serving(collection_id).unwrap().partitions.len() == 1)).await;
+    let _held = bench.nodes.syncs.lock().await;
+    let again = LoadCollection { replicas: vec![DEFAULT_GROUP.into(); 2], ts: TS + 3, ..load_of(collection_id) };
+    bench.run(Command::Load(LoadCommand::Collection(again))).await;
+    assert!(!bench.is_loaded());
+    bench.run(Command::Load(release(TS + 4))).await;
+    until("nothing is awaited", || bench.is_loaded()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_reports_nothing_as_done_that_it_does_not_know() {
     let mut bench = Bench::loaded_with(1001).await;
     bench.nodes.slow.lock().insert(1002);

@@ -109,7 +109,7 @@ pub fn parts(dice: &mut Dice<'_>) -> Option<Command> {
 pub fn loads(dice: &mut Dice<'_>) -> Option<Command> {
     let (collection_id, ts) = (dice.collection()?.id, dice.ts);
     let (partitions, replicas) = (vec![dice.partition_of(collection_id)?], vec![dice.name(&GROUPS)]);
-    Some(match dice.below(9) {
+    Some(match dice.below(11) {
         0 | 1 => Command::Load(LoadCommand::Collection(LoadCollection { replicas, ts, ..load_of(collection_id) })),
         2 => {
             let load = LoadPartitions { collection_id, partitions, replicas, fields: vec![100, 101], ts };
@@ -121,6 +121,16 @@ pub fn loads(dice: &mut Dice<'_>) -> Option<Command> {
         6 => {
             let settings = Some(LoadSettings { replicas: 1, groups: replicas });
             Command::Serving(ServingCommand::ConfigureLoads { collections: vec![collection_id], settings })
+        }
+        7 => {
+            let (collection_id, load) = dice.row(&LOADS)?;
+            let (source, target) = (load.replicas.first()?.resource_group.clone(), dice.name(&GROUPS));
+            let transfer = TransferReplicas { collection_id, source, target, count: 1, ts };
+            Command::Serving(ServingCommand::TransferReplicas(transfer))
+        }
+        8 => {
+            let (collection_id, load) = dice.row(&LOADS)?;
+            Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts: load.updated_ts })
         }
         _ => {
             let (collection_id, load) = dice.row(&LOADS)?;
