@@ -3,6 +3,7 @@
 //! that it does not know, and its engine ends the process at a field that it does not know. Rows that precede a
 //! truncation in the log are deleted.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use roost_core::cluster::delivery::{self, Delivery, has_streaming_node};
 use roost_core::error::Rejection;
 use roost_core::pb::messages::MessageType;
 use roost_core::pb::store::BroadcastTask;
-use roost_core::state::View;
+use roost_core::state::{PARTITION_ANNOUNCED_SINCE, View};
 
 use crate::catalog::Catalog;
 
@@ -50,7 +51,10 @@ impl Catalog {
         }
         // The acknowledgements have changed the collection. A third read could be followed by further changes for ever.
         let (collection_id, found) = read().await?;
-        self.wait_for_logs(collection_id, reader, until).await?;
+        if self.wait_for_logs(collection_id, reader, until).await? {
+            // Fails if it was dropped meanwhile. A proxy would cache that reply in spite of the drop's notice.
+            read().await?;
+        }
         Ok(found)
     }
 
@@ -72,11 +76,23 @@ fn awaited(view: &View<'_>, collection_id: i64, reader: Reader) -> io::Result<Ve
     let mut tasks = view.broadcasts().undelivered(collection_id)?;
     // A proxy describes a collection for most DDL, which must work without streaming nodes.
     let awaits_creations = !tasks.is_empty() && reader == Reader::Proxy && has_streaming_node(view)?;
+    let awaits_partitions = awaits_creations && view.apply_version()? < PARTITION_ANNOUNCED_SINCE;
     tasks.retain(|task| match task.kind() {
         MessageType::AlterCollection => true,
         MessageType::TruncateCollection => reader == Reader::Proxy,
-        MessageType::CreateCollection | MessageType::CreatePartition => awaits_creations,
+        MessageType::CreateCollection => awaits_creations,
+        MessageType::CreatePartition => awaits_partitions,
         _ => false,
     });
     Ok(tasks)
+}
+
+/// Returns the partitions that proxies do not see yet. A wait for them would stop the rows of all other partitions.
+pub(crate) fn hidden_partitions(view: &View<'_>, collection_id: i64) -> io::Result<BTreeSet<i64>> {
+    let mut tasks = view.broadcasts().undelivered(collection_id)?;
+    tasks.retain(|task| task.kind() == MessageType::CreatePartition && task.left() > 0);
+    if tasks.is_empty() || !has_streaming_node(view)? || view.apply_version()? < PARTITION_ANNOUNCED_SINCE {
+        return Ok(BTreeSet::new());
+    }
+    tasks.iter().filter_map(|task| view.broadcasts().partition_of(task).transpose()).collect()
 }

@@ -1,5 +1,7 @@
 //! The calls for partitions, for clients and for Milvus' processes. They accept a collection's name or an alias.
 
+use std::collections::BTreeSet;
+
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::named_collection;
 use roost_core::cluster::metastore::reply;
@@ -15,6 +17,7 @@ use roost_core::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropP
 use roost_datacoord::statistics::row_count;
 use roost_querycoord::Progress;
 
+use super::announced::{Reader, hidden_partitions};
 use super::catalog::Catalog;
 use super::{Lookup, describe};
 
@@ -68,7 +71,7 @@ impl Catalog {
         asked: &CallContext<ShowPartitionsRequest>,
         which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
-        Ok(self.partitions_with_id(asked, which).await?.1)
+        Ok(self.partitions_with_id(asked, which, Reader::Client).await?.1)
     }
 
     /// Also returns the id of the collection.
@@ -76,6 +79,7 @@ impl Catalog {
         &self,
         asked: &CallContext<ShowPartitionsRequest>,
         which: Lookup,
+        reader: Reader,
     ) -> Result<(i64, ShowPartitionsResponse), CallError> {
         let ShowPartitionsRequest { collection_name, collection_id, r#type, partition_names, .. } = &asked.message;
         schema::not_too_many(partition_names)?;
@@ -90,8 +94,10 @@ impl Catalog {
             if in_memory {
                 list_loaded(view, &mut list, row.id, &named)?;
             } else {
+                let hidden = if reader == Reader::Proxy { hidden_partitions(view, row.id)? } else { BTreeSet::new() };
                 view.partitions_of(&row)?
                     .into_iter()
+                    .filter(|partition| !hidden.contains(&partition.id))
                     .for_each(|partition| describe::list_partition(&mut list, partition));
             }
             Ok((row.id, list))

@@ -132,7 +132,8 @@ impl RootCoordService {
             // Streaming nodes ask while they open the logs that a broadcast waits for.
             return self.catalog.show_partitions(asked, which).await;
         }
-        self.catalog.announced(&asked.call, Reader::Proxy, || self.catalog.partitions_with_id(asked, which)).await
+        let read = || self.catalog.partitions_with_id(asked, which, Reader::Proxy);
+        self.catalog.announced(&asked.call, Reader::Proxy, read).await
     }
 
     async fn databases(&self, asked: &CallContext<ListDatabasesRequest>) -> Result<ListDatabasesResponse, CallError> {

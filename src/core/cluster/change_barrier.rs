@@ -16,8 +16,8 @@ pub trait ChangeBarrier: Send + Sync {
 pub enum Change {
     /// The logs of this collection, and the proxies.
     Collection(i64),
-    /// The same, for a collection of which only the name is known.
-    Partition { database: String, collection: String },
+    /// The same, for the collection of a partition. The name may denote another collection by now.
+    Partition { database: String, collection: String, id: Option<i64> },
     /// The proxies.
     Cached,
     /// Only the control channel. Calls about indexes and loads wait for nodes in their own way.
@@ -31,9 +31,22 @@ impl Change {
             Command::Index(_) | Command::Load(_) => Some(Change::Noticed),
             Command::CreatePartition(CreatePartition { database, collection, .. })
             | Command::DropPartition(DropPartition { database, collection, .. }) => {
-                Some(Change::Partition { database: database.clone(), collection: collection.clone() })
+                Some(Change::Partition { database: database.clone(), collection: collection.clone(), id: None })
             }
             other => other.is_sent_to_secondaries().then_some(Change::Cached),
+        }
+    }
+
+    /// Adds what the command's reply tells.
+    pub fn with_reply(self, reply: &Reply) -> Change {
+        let id = match *reply {
+            Reply::PartitionCreated { partition_id, .. } => Some(partition_id),
+            Reply::PartitionDropped { partition_id } => partition_id,
+            _ => None,
+        };
+        match self {
+            Change::Partition { database, collection, .. } => Change::Partition { database, collection, id },
+            other => Change::answered_by(reply).unwrap_or(other),
         }
     }
 

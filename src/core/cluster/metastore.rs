@@ -66,7 +66,7 @@ impl Metastore {
         let change = Change::by(&command);
         let reply = self.execute(call, command).await?;
         if let Some(change) = change {
-            self.wait_until_usable(call, &Change::answered_by(&reply).unwrap_or(change)).await?;
+            self.wait_until_usable(call, &change.with_reply(&reply)).await?;
         }
         picked(reply, expected)
     }

@@ -31,8 +31,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         }
         Event::CollectionAltered { database_id, collection_id, name }
         | Event::CollectionTruncated { database_id, collection_id, name } => {
-            let notice = |why| collection(view, why, *database_id, *collection_id, name);
-            [notice(MsgType::AlterCollection)?, notice(WITH_LATE_REPLIES)?].concat()
+            altered(view, *database_id, *collection_id, name)?
         }
         Event::AliasSet { database_id, collection_id, name } => {
             collection(view, MsgType::AlterAlias, *database_id, *collection_id, name)?
@@ -43,6 +42,7 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         Event::PartitionCreated { collection_id, name, .. } => {
             partition(view, MsgType::CreatePartition, *collection_id, name)?
         }
+        Event::PartitionAnnounced { collection_id, partition_id } => announced(view, *collection_id, *partition_id)?,
         Event::PartitionDropped { collection_id, name, .. } => {
             partition(view, MsgType::DropPartition, *collection_id, name)?
         }
@@ -92,6 +92,11 @@ fn collection(view: &View<'_>, why: MsgType, database_id: i64, id: i64, name: &s
     // Without the database, the name would denote a collection of the default database.
     let collection = if database.is_empty() { String::new() } else { name.to_owned() };
     Ok(vec![Invalidation::Meta(StaleMeta { why, database, collection, collection_id: id, partition: String::new() })])
+}
+
+fn altered(view: &View<'_>, database_id: i64, id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
+    let notice = |why| collection(view, why, database_id, id, name);
+    Ok([notice(MsgType::AlterCollection)?, notice(WITH_LATE_REPLIES)?].concat())
 }
 
 /// Whether the event is one of the frequent ones, from the key space or the oracle, that never concern proxies. They do
@@ -152,6 +157,12 @@ fn of_load(why: MsgType, collection_id: i64) -> Vec<Invalidation> {
     let nothing = String::new;
     let meta = StaleMeta { why, database: nothing(), collection: nothing(), collection_id, partition: nothing() };
     vec![Invalidation::Meta(meta), Invalidation::Leaders(collection_id)]
+}
+
+/// Until now, proxies were shown the collection without this partition.
+fn announced(view: &View<'_>, collection_id: i64, partition_id: i64) -> io::Result<Vec<Invalidation>> {
+    let Some(row) = view.partition_by_id(collection_id, partition_id)? else { return Ok(Vec::new()) };
+    partition(view, MsgType::CreatePartition, collection_id, &row.name)
 }
 
 /// Returns nothing for a dropped collection, which has an event of its own.

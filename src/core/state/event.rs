@@ -74,6 +74,11 @@ pub enum Event {
         partition_id: i64,
         name: String,
     },
+    /// All logs of the collection have the partition's creation.
+    PartitionAnnounced {
+        collection_id: i64,
+        partition_id: i64,
+    },
     PartitionDropped {
         collection_id: i64,
         partition_id: i64,

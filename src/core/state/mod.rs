@@ -231,7 +231,7 @@ use roost_raft::kv::{Read, Txn};
 use roost_raft::machine::{ApplyContext, Machine, Sweeper};
 
 pub use alias::AliasCommand;
-pub use broadcast::{BroadcastCommand, BroadcastReply};
+pub use broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE};
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
 pub use collection::dialect::{check_warmup_policy, dialect, features_of_properties, features_of_schema, has_met_3};

@@ -10,7 +10,7 @@ use super::limits::MAX_SCHEMA_BYTES;
 use super::tables::COLLECTIONS;
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, FieldSchema};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 
 /// Decodes a proposed schema and checks it.
@@ -153,6 +153,11 @@ impl store::Collection {
     pub fn decoded_schema(&self) -> io::Result<CollectionSchema> {
         CollectionSchema::decode(self.schema.as_slice())
             .map_err(|error| COLLECTIONS.undecodable(&COLLECTIONS.key(&self.id), &format!("schema: {error}")))
+    }
+
+    /// Older versions of Roost accepted such a field. It stops every streaming node of Milvus 2.6.20 that reads it.
+    pub fn has_text_field(&self) -> io::Result<bool> {
+        Ok(self.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text))
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch.

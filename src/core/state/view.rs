@@ -191,8 +191,12 @@ impl<'a> View<'a> {
         partition::lookup(self.as_ref(), collection_id, name)
     }
 
+    pub fn partition_by_id(&self, collection_id: i64, partition_id: i64) -> io::Result<Option<store::Partition>> {
+        PARTITIONS.get(self.as_ref(), &(collection_id, partition_id))
+    }
+
     pub fn has_partition(&self, collection_id: i64, partition_id: i64) -> io::Result<bool> {
-        Ok(PARTITIONS.get(self.as_ref(), &(collection_id, partition_id))?.is_some())
+        Ok(self.partition_by_id(collection_id, partition_id)?.is_some())
     }
 
     /// Returns all partitions of a collection by id, as many as its row counts.

@@ -309,6 +309,7 @@ impl Invalidation {
             | Event::WorkerChanged { .. }
             | Event::AssignmentsChanged { .. }
             | Event::BroadcastChanged { .. }
+            | Event::PartitionAnnounced { .. }
             | Event::ReplicationChanged
             | Event::SegmentsChanged { .. }
             | Event::UnsortedSegmentsChanged { .. }

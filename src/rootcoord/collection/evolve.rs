@@ -4,6 +4,7 @@
 use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::change_barrier::Change;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterCollectionFieldRequest,
@@ -126,9 +127,10 @@ impl Catalog {
         self.check_not_retired(&asked.call, false).await?;
         let DropCollectionFunctionRequest { db_name, collection_name, function_name, .. } = &asked.message;
         let database = asked.database(db_name);
-        let (_, schema) = self.schema(&asked.call, database, collection_name).await?;
+        let (row, schema) = self.schema(&asked.call, database, collection_name).await?;
         if !schema.functions.iter().any(|own| own.name == *function_name) {
-            return Ok(());
+            // An earlier round of this call may have dropped it.
+            return self.metastore.wait_until_usable(&asked.call, &Change::Collection(row.id)).await;
         }
         let change = FunctionChange::Drop(function_name.clone());
         self.change_function(&asked.call, database, collection_name, 0, change).await

@@ -7,7 +7,6 @@ use std::time::Duration;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::error::Rejection;
-use roost_core::pb::schema::DataType;
 use roost_core::pb::store;
 use roost_core::state::{BroadcastCommand, Command, View};
 
@@ -79,8 +78,7 @@ impl Announcer {
     }
 }
 
-/// Returns all collections that lack a start position in some log. Leaves out those with a Text field, which
-/// older versions of Roost accepted: it would stop every streaming node of Milvus 2.6.20 that reads the log.
+/// Returns all collections that lack a start position in some log. Leaves out those with a Text field.
 fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
     let is_missing = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
     let (mut found, mut database) = (Vec::new(), None);
@@ -92,7 +90,7 @@ fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             for row in page.iter().filter(|row| is_missing(row)) {
-                if row.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text) {
+                if row.has_text_field()? {
                     tracing::warn!(collection = row.name, "a collection with a Text field cannot store rows; drop it");
                 } else {
                     found.push(row.id);
@@ -106,7 +104,7 @@ fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use roost_core::pb::schema::{CollectionSchema, FieldSchema};
+    use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
     use roost_core::state::Reply;
     use roost_core::state::testing::{World, create_collection};
 

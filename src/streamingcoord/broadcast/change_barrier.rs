@@ -13,7 +13,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::change_barrier::{Change, ChangeBarrier};
 use roost_core::cluster::delivery::{Delivery, has_streaming_node, wait_for_logs};
 use roost_core::cluster::replica::{self, Replica};
-use roost_core::pb::store::BroadcastTask;
+use roost_core::pb::store::{BroadcastState, BroadcastTask};
 use roost_core::proxies::ProxyStatuses;
 use roost_core::state::View;
 use roost_core::trace::{self, Phase};
@@ -41,12 +41,30 @@ pub struct CatalogBarrier {
 fn collection_of(change: &Change, view: &View<'_>) -> io::Result<Option<i64>> {
     match change {
         Change::Collection(id) => Ok(Some(*id)),
-        Change::Partition { database, collection } => {
+        Change::Partition { database, collection, id } => {
+            if let Some(task) = id.map_or(Ok(None), |id| pending_about(view, id))? {
+                return Ok(Some(task.subject_id));
+            }
             let Some(database) = view.database(database)? else { return Ok(None) };
             Ok(view.collection(database.id, collection)?.map(|row| row.id))
         }
         Change::Cached | Change::Noticed => Ok(None),
     }
+}
+
+/// Returns a broadcast about the partition that callers wait for. Few are pending while there are streaming nodes.
+fn pending_about(view: &View<'_>, partition_id: i64) -> io::Result<Option<BroadcastTask>> {
+    if !has_streaming_node(view)? {
+        return Ok(None);
+    }
+    let broadcasts = view.broadcasts();
+    for id in broadcasts.ids(BroadcastState::Pending, None, usize::MAX)? {
+        let Some(task) = broadcasts.task(id)? else { continue };
+        if broadcasts.partition_of(&task)? == Some(partition_id) {
+            return Ok(Some(task));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether a collection has no broadcast yet, because the cluster's first streaming node had no channel.

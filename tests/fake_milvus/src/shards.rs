@@ -100,8 +100,7 @@ impl Shards {
                 self.by_vchannel.entry(vchannel.to_owned()).or_insert(shard);
             }
             MessageType::AlterCollection => {
-                let header: AlterCollectionMessageHeader = message::header(properties);
-                let has_schema = header.update_mask.is_some_and(|mask| mask.paths.iter().any(|path| path == "schema"));
+                let has_schema = changes_schema(message::header(properties));
                 let body = AlterCollectionMessageBody::decode(record.message.payload.as_slice()).unwrap_or_default();
                 let schema = body.updates.and_then(|updates| updates.schema).filter(|_| has_schema);
                 if let (Some(shard), Some(schema)) = (self.by_vchannel.get_mut(vchannel), schema) {
@@ -158,6 +157,16 @@ fn fences(kind: MessageType) -> bool {
     )
 }
 
+fn changes_schema(header: AlterCollectionMessageHeader) -> bool {
+    header.update_mask.is_some_and(|mask| mask.paths.iter().any(|path| path == "schema"))
+}
+
+/// Whether a node refuses the message if it does not have the collection.
+fn needs_collection(kind: MessageType, sent: &Message) -> bool {
+    kind == MessageType::TruncateCollection
+        || (kind == MessageType::AlterCollection && changes_schema(message::header(&sent.properties)))
+}
+
 impl Wal {
     /// Appends what others send, after the ends of the segments that it seals.
     pub fn take(&self, by: Owner, sent: Message) -> Result<(Record, Vec<i64>), Refused> {
@@ -165,6 +174,9 @@ impl Wal {
         let Some(kind) = kind else { return Ok((self.append(by.term, by.server_id, sent)?, Vec::new())) };
         let vchannel = message::vchannel(&sent.properties).unwrap_or(self.name()).to_owned();
         let mut shards = self.shards();
+        if shards.dropped.contains(&vchannel) && needs_collection(kind, &sent) {
+            return Err(Refused::new(StreamingCode::Unrecoverable, format!("the collection of {vchannel} is dropped")));
+        }
         let mut sealed = Vec::new();
         if fences(kind) {
             let whole = kind == MessageType::FlushAll;

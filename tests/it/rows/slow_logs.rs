@@ -6,7 +6,8 @@ use std::time::Duration;
 use prost::Message;
 use roost::pb::common;
 use roost::pb::milvus::{
-    AddCollectionFieldRequest, CreateAliasRequest, DescribeCollectionRequest, TruncateCollectionRequest,
+    AddCollectionFieldRequest, CreateAliasRequest, CreatePartitionRequest, DescribeCollectionRequest, DropAliasRequest,
+    ShowPartitionsRequest, TruncateCollectionRequest,
 };
 use roost::pb::schema::{DataType, FieldSchema};
 use roost::pb::sim::{Knobs, Power};
@@ -61,6 +62,17 @@ impl Life {
     async fn pending_broadcasts(&self) -> Vec<Value> {
         let listed = self.ctl("broadcast list").await;
         items(&listed["broadcasts"]).iter().map(|broadcast| broadcast["type"].clone()).collect()
+    }
+
+    /// By then, a call that waits for it is in its second round.
+    async fn until_a_broadcast_is_late(&self) {
+        let is_late = |problem: &Value| problem["kind"] == "broadcast_late";
+        soon("the broadcast is a problem", async || {
+            let problems = self.cluster.ctl(&["-o", "json", "problems"]).await.stdout;
+            let problems: Value = serde_json::from_str(&problems).ok()?;
+            items(&problems["problems"]).iter().any(is_late).then_some(())
+        })
+        .await;
     }
 
     /// Writes rows, lets the logs get their latest broadcast again, and writes more.
@@ -125,13 +137,7 @@ async fn a_change_that_the_logs_lack_is_neither_a_success_nor_unknown() {
 
     // A call without a deadline outlasts the time after which the broadcast is a problem.
     let adding = tokio::spawn(async move { client.milvus.add_collection_field(new_field("added")).await });
-    let is_late = |problem: &Value| problem["kind"] == "broadcast_late";
-    soon("the broadcast is a problem", async || {
-        let problems = life.cluster.ctl(&["-o", "json", "problems"]).await.stdout;
-        let problems: Value = serde_json::from_str(&problems).ok()?;
-        items(&problems["problems"]).iter().any(is_late).then_some(())
-    })
-    .await;
+    life.until_a_broadcast_is_late().await;
     assert!(!adding.is_finished());
     life.turn_logs(Knobs::default()).await;
     accepted(Some(adding.await.unwrap().unwrap().into_inner())).unwrap();
@@ -139,6 +145,36 @@ async fn a_change_that_the_logs_lack_is_neither_a_success_nor_unknown() {
     soon("the old rows are gone", async || (life.sim.keys(life.collection_id).await.ok()?.len() == 50).then_some(()))
         .await;
     life.check("written to after the truncation").await;
+    life.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_that_the_logs_lack_is_hidden_from_proxies_and_awaited_under_any_name() {
+    let mut life = Life::begin().await;
+    let alias = CreateAliasRequest { alias: "other".into(), collection_name: NAME.into(), ..Default::default() };
+    ask!(life, milvus.create_alias(alias.clone()));
+    life.cluster.broadcasts_finished().await;
+    life.turn_logs(Knobs { mute: true, ..Knobs::default() }).await;
+    let mut client = life.client();
+    let partition =
+        CreatePartitionRequest { collection_name: "other".into(), partition_name: "new".into(), ..Default::default() };
+    let creating = tokio::spawn(async move { client.milvus.create_partition(partition).await });
+    soon("it is committed", async || (!life.pending_broadcasts().await.is_empty()).then_some(())).await;
+    ask!(life, milvus.drop_alias(DropAliasRequest { alias: "other".into(), ..Default::default() }));
+    let shown = async |life: &mut Life| {
+        let request = ShowPartitionsRequest { collection_id: life.collection_id, ..Default::default() };
+        life.client().rootcoord.show_partitions(request).await.unwrap().into_inner()
+    };
+    assert_eq!(shown(&mut life).await.partition_names, ["_default"]);
+    life.until_a_broadcast_is_late().await;
+    assert!(!creating.is_finished());
+    life.turn_logs(Knobs::default()).await;
+    accepted(Some(creating.await.unwrap().unwrap().into_inner())).unwrap();
+    let partition_id = shown(&mut life).await.partition_i_ds[1];
+    life.insert(0..10, partition_id).await;
+    life.index().await;
+    life.load().await;
+    life.check("written to the new partition").await;
     life.end().await;
 }
 

@@ -4,17 +4,19 @@
 use prost::Message as _;
 
 use super::{message, start};
-use crate::pb::messages::{CommitImportMessageHeader, MessageType};
+use crate::pb::messages::{CommitImportMessageHeader, CreatePartitionMessageHeader, MessageType};
 use crate::pb::store::{self, CollectionState};
 use crate::pb::streaming::AckedCheckpoint;
 use crate::state::collection::revision;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
-use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS};
+use crate::state::tables::COLLECTIONS;
 use crate::state::{import, segment};
 
 /// Older apply versions ignored the positions that the logs returned.
 const SINCE: u32 = 9;
+/// The first apply version with the event that a partition is in the logs.
+pub const PARTITION_ANNOUNCED_SINCE: u32 = 11;
 
 /// `came` contains the vchannels that have just acknowledged, with their encoded `streaming.AckedCheckpoint`.
 pub(super) fn record(
@@ -40,6 +42,10 @@ pub(super) fn record(
     if kind == MessageType::CommitImport && task.left() == 0 {
         return committed(ctx, task);
     }
+    if kind == MessageType::CreatePartition && task.left() == 0 && ctx.apply_version >= PARTITION_ANNOUNCED_SINCE {
+        let CreatePartitionMessageHeader { collection_id, partition_id } = message::header(ctx.txn, task.id)?;
+        ctx.events.push(Event::PartitionAnnounced { collection_id, partition_id });
+    }
     if !matches!(kind, MessageType::CreateCollection | MessageType::AlterCollection) {
         return Ok(());
     }
@@ -64,12 +70,10 @@ pub(super) fn record(
 
 /// Completes the import whose commit all logs have.
 fn committed(ctx: &mut CommandContext<'_, '_>, task: &store::BroadcastTask) -> Result<(), Refusal> {
-    let properties = BROADCAST_MESSAGES.get_or_default(ctx.txn, &task.id)?.properties;
-    let header = properties.iter().find(|property| property.key == message::HEADER);
-    let header: Option<CommitImportMessageHeader> = header.and_then(|property| message::decoded(&property.value));
+    let header: CommitImportMessageHeader = message::header(ctx.txn, task.id)?;
     let all: Vec<_> = task.channels.iter().map(|own| (own.vchannel.clone(), own.checkpoint.clone())).collect();
     let times = decoded(&all).map(|(vchannel, checkpoint)| (vchannel, checkpoint.time_tick)).collect();
-    import::committed(ctx, header.unwrap_or_default().job_id, &times)
+    import::committed(ctx, header.job_id, &times)
 }
 
 /// Decodes the checkpoints. Skips those that were too long to be kept or that a node left empty.

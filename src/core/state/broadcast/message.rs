@@ -1,11 +1,15 @@
 //! Messages in a write-ahead log: a payload, and properties with the type, the header and the position. The names and
 //! encodings of the properties are those of Milvus 2.6.
 
+use std::io;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use roost_raft::kv::Read;
 
 use crate::pb::messages::{BroadcastHeader, Message, MessageType, ResourceDomain, ResourceKey};
 use crate::pb::store;
+use crate::state::tables::BROADCAST_MESSAGES;
 
 /// The version of the message format.
 pub const VERSION: &str = "_v";
@@ -79,6 +83,13 @@ pub fn encoded(header: &impl prost::Message) -> String {
 /// Decodes the output of [`encoded`]. Returns `None` for other input.
 pub fn decoded<T: prost::Message + Default>(property: &str) -> Option<T> {
     T::decode(BASE64_STANDARD.decode(property).ok()?.as_slice()).ok()
+}
+
+/// Returns the header of a pending task's message.
+pub(super) fn header<H: prost::Message + Default>(read: &dyn Read, task_id: i64) -> io::Result<H> {
+    let properties = BROADCAST_MESSAGES.get_or_default(read, &task_id)?.properties;
+    let header = properties.iter().find(|property| property.key == HEADER);
+    Ok(header.and_then(|property| decoded(&property.value)).unwrap_or_default())
 }
 
 /// The template for the copies of a broadcast. Repeated copies for a vchannel are equal and name the broadcast.

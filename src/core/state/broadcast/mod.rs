@@ -24,6 +24,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
+pub use arrived::PARTITION_ANNOUNCED_SINCE;
 pub use command::{Acked, BroadcastCommand, BroadcastReply, Submit};
 pub use lock::{LockName, ResourceKey};
 pub(super) use replicate::check_may_change;
@@ -35,7 +36,7 @@ use super::tables::{
 };
 use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
-use crate::pb::messages::MessageType;
+use crate::pb::messages::{CreatePartitionMessageHeader, DropPartitionMessageHeader, MessageType};
 use crate::pb::store::{self, BroadcastState};
 
 /// Queries over the broadcast tables. The caller chooses the size of pages.
@@ -98,6 +99,19 @@ impl<'a> BroadcastView<'a> {
             found.extend(self.task(id)?.filter(store::BroadcastTask::goes_to_shards));
         }
         Ok(found)
+    }
+
+    /// Returns the partition that a pending task creates or drops.
+    pub fn partition_of(&self, task: &store::BroadcastTask) -> io::Result<Option<i64>> {
+        Ok(match task.kind() {
+            MessageType::CreatePartition => {
+                Some(message::header::<CreatePartitionMessageHeader>(self.read, task.id)?.partition_id)
+            }
+            MessageType::DropPartition => {
+                Some(message::header::<DropPartitionMessageHeader>(self.read, task.id)?.partition_id)
+            }
+            _ => None,
+        })
     }
 
     /// Returns the earlier task for which this one waits, or `None` if its turn has come.

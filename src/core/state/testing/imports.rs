@@ -16,7 +16,8 @@ pub const PATHS: [&str; 3] = ["/import/a.json", "/import/b.json", "/import/c.jso
 /// Lets the catalogue send messages to the logs.
 pub fn enable_streaming(txn: &mut Txn<'_>) {
     let control_channel = "by-dev-rootcoord-dml_0".to_owned();
-    STREAMING.put(txn, &(), &store::Streaming { ever_enabled: true, control_channel, ..Default::default() });
+    let row = store::Streaming { ever_enabled: true, announced: true, control_channel, ..Default::default() };
+    STREAMING.put(txn, &(), &row);
 }
 
 pub fn submit(collection: &store::Collection, partitions: &[i64]) -> SubmitImport {

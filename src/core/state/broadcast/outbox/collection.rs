@@ -21,7 +21,7 @@ use crate::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropCollec
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
-use crate::state::broadcast::{start, task};
+use crate::state::broadcast::{message, start, task};
 use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
@@ -41,6 +41,8 @@ const WHOLE_SINCE: u32 = 9;
 /// The first apply version without a copy for the control channel. Nodes ignore it, but lock that channel for a sync of
 /// the log. On Woodpecker that would limit the whole cluster to five changes a second.
 const ONLY_SHARDS_SINCE: u32 = 10;
+/// The first apply version in which a rename locks its two names instead of whole databases, and is never cancelled.
+const NAME_LOCKS_SINCE: u32 = 11;
 /// The changed name of a collection, as other Milvus clusters call it in a mask.
 const MASK_COLLECTION_NAME: &str = "collection_name";
 
@@ -151,7 +153,9 @@ pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::C
     };
     for earlier in rows {
         // Unchecked messages may need the creation. A drop does not list aliases, so nodes still need their removal.
-        let is_needed = is_creation(&earlier) || is_of(&earlier, &[MessageType::DropAlias]);
+        // A rename keeps the drop behind the messages that have locked the old name.
+        let is_needed =
+            is_creation(&earlier) || is_of(&earlier, &[MessageType::DropAlias]) || is_lasting_rename(ctx, &earlier)?;
         if never_seen || !is_needed || ctx.apply_version < FULL_SINCE {
             task::remove(ctx, &earlier)?;
         }
@@ -174,6 +178,16 @@ pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::C
     Outgoing { takes_away: true, ack_sync_up, ..addressed(ctx, outgoing, &control, &database, row) }.send(ctx)
 }
 
+fn is_lasting_rename(ctx: &CommandContext<'_, '_>, task: &store::BroadcastTask) -> io::Result<bool> {
+    let is_alteration = ctx.apply_version >= NAME_LOCKS_SINCE && is_of(task, &[MessageType::AlterCollection]);
+    Ok(is_alteration && renames(&message::header(ctx.txn, task.id)?))
+}
+
+fn renames(header: &AlterCollectionMessageHeader) -> bool {
+    let paths = header.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
+    paths.iter().any(|path| [MASK_NAME, MASK_COLLECTION_NAME, MASK_DATABASE].contains(&path.as_str()))
+}
+
 /// Announces the changes of a row, before the old row is overwritten.
 pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
@@ -192,26 +206,31 @@ pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::C
     let dropped_fields = &field_ids::all(&old_schema) - &field_ids::all(&schema);
     match paths.is_empty() {
         true => Ok(()),
-        false => alteration(ctx, &control, row, paths, dropped_fields, &[]),
+        false => alteration(ctx, &control, row, paths, dropped_fields, Vec::new()),
     }
 }
 
-/// Announces a new name, with an exclusive lock on both databases.
+/// Announces a new name. It locks the old one too, so that later messages follow the earlier ones.
 pub(super) fn renamed(
     ctx: &mut CommandContext<'_, '_>,
     control: &str,
-    old_database_id: i64,
+    (old_database_id, old_name): (i64, &str),
     id: i64,
 ) -> Result<(), Refusal> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
     let name = if ctx.apply_version >= WHOLE_SINCE { MASK_COLLECTION_NAME } else { MASK_NAME };
     let mut paths = vec![name.to_owned()];
-    let mut databases = vec![database_name(ctx.txn, old_database_id)?];
     if old_database_id != row.database_id {
         paths.push(MASK_DATABASE.to_owned());
-        databases.push(database_name(ctx.txn, row.database_id)?);
     }
-    alteration(ctx, control, &row, paths, BTreeSet::new(), &databases)
+    let old_database = database_name(ctx.txn, old_database_id)?;
+    let locks = if ctx.apply_version >= NAME_LOCKS_SINCE {
+        vec![ResourceKey::database(&old_database, true), ResourceKey::collection(&old_database, old_name)]
+    } else {
+        let database = database_name(ctx.txn, row.database_id)?;
+        vec![ResourceKey::database(&old_database, false), ResourceKey::database(&database, false)]
+    };
+    alteration(ctx, control, &row, paths, BTreeSet::new(), locks)
 }
 
 /// Returns the caches that proxies of a secondary cluster must invalidate. The leader notifies this cluster's own
@@ -236,14 +255,10 @@ fn alteration(
     row: &store::Collection,
     mut paths: Vec<String>,
     mut dropped_fields: BTreeSet<i64>,
-    whole_databases: &[String],
+    further_locks: Vec<ResourceKey>,
 ) -> Result<(), Refusal> {
-    let names = |header: &AlterCollectionMessageHeader| {
-        let paths = header.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
-        paths.iter().any(|path| [MASK_NAME, MASK_COLLECTION_NAME, MASK_DATABASE].contains(&path.as_str()))
-    };
     // A change of names locked other resources, so its message is not merged.
-    let earlier = supersede(ctx, row.id, &[MessageType::AlterCollection], |header| !names(header))?;
+    let earlier = supersede(ctx, row.id, &[MessageType::AlterCollection], |header| !renames(header))?;
     dropped_fields.extend(earlier.iter().flat_map(|header| &header.dropped_field_ids));
     paths.extend(earlier.into_iter().filter_map(|header| header.update_mask).flat_map(|mask| mask.paths));
     paths.sort_unstable();
@@ -271,7 +286,7 @@ fn alteration(
     let body = AlterCollectionMessageBody { updates: Some(updates) };
     let outgoing = Outgoing::new(MessageType::AlterCollection, &header, &body);
     let mut outgoing = addressed(ctx, outgoing, control, &database, row);
-    outgoing.keys.extend(whole_databases.iter().map(|name| ResourceKey::database(name, false)));
+    outgoing.keys.extend(further_locks);
     outgoing.send(ctx)
 }
 

@@ -24,7 +24,7 @@ use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::{MAX_LOOKED_AT_BROADCASTS, scaled};
-use crate::state::tables::{BROADCAST_MESSAGES, BROADCASTS, COLLECTIONS, DATABASES, STREAMING, SUBJECT_BROADCASTS};
+use crate::state::tables::{BROADCASTS, COLLECTIONS, DATABASES, STREAMING, SUBJECT_BROADCASTS};
 
 pub(in crate::state) use access::{
     bound, granted, group_changed, group_created, group_dropped, restored, revoked, role_dropped, role_set, unbound,
@@ -36,6 +36,8 @@ pub(in crate::state) use import::{import_committed, import_submitted};
 
 /// The first apply version that announces indexes and access, and that does not assume unchecked messages were sent.
 const FULL_SINCE: u32 = 7;
+/// The first apply version in which no message overtakes the announcement of an older collection.
+const CREATION_FIRST_SINCE: u32 = 11;
 
 /// Writes the messages of a successful command. Its events start at index `before`.
 pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) -> Result<(), Refusal> {
@@ -51,8 +53,8 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) 
             Event::DatabaseDropped { database_id, name } => about::database_dropped(ctx, &control, *database_id, name)?,
             Event::CollectionCreated { collection_id, .. } => collection::created(ctx, &control, *collection_id)?,
             Event::CollectionTruncated { collection_id, .. } => collection::truncated(ctx, &control, *collection_id)?,
-            Event::CollectionRenamed { old_database_id, collection_id, .. } => {
-                collection::renamed(ctx, &control, *old_database_id, *collection_id)?;
+            Event::CollectionRenamed { old_database_id, old_name, collection_id, .. } => {
+                collection::renamed(ctx, &control, (*old_database_id, old_name), *collection_id)?;
             }
             Event::PartitionCreated { collection_id, partition_id, name } => {
                 collection::partition_created(ctx, &control, *collection_id, *partition_id, name)?;
@@ -91,8 +93,7 @@ pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, ids: &[i64], is_all: bo
     let Some(control) = control_channel(ctx.txn)? else { return Ok(BroadcastReply::Announced { count }) };
     for &id in ids {
         let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { continue };
-        let is_there = row.state == i32::from(store::CollectionState::Created);
-        if is_there && row.start_positions.len() < row.vchannels.len() && !is_announced(ctx, id)? {
+        if lacks_creation(ctx, &row)? {
             collection::created_earlier(ctx, &control, &row)?;
             count += 1;
         }
@@ -102,6 +103,26 @@ pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, ids: &[i64], is_all: bo
         STREAMING.put(ctx.txn, &(), &store::Streaming { announced: true, ..common });
     }
     Ok(BroadcastReply::Announced { count })
+}
+
+/// Announces a collection ahead of another message, if the leader has not come to it yet. A node refuses a new schema
+/// or a truncation of a collection that it does not know, and the creation would wait behind that for ever.
+fn announce_first(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> Result<(), Refusal> {
+    if ctx.apply_version < CREATION_FIRST_SINCE || STREAMING.get_or_default(ctx.txn, &())?.announced {
+        return Ok(());
+    }
+    let (Some(control), Some(row)) = (control_channel(ctx.txn)?, COLLECTIONS.get(ctx.txn, &collection_id)?) else {
+        return Ok(());
+    };
+    if lacks_creation(ctx, &row)? && !row.has_text_field()? {
+        collection::created_earlier(ctx, &control, &row)?;
+    }
+    Ok(())
+}
+
+fn lacks_creation(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
+    let is_there = row.state == i32::from(store::CollectionState::Created);
+    Ok(is_there && row.start_positions.len() < row.vchannels.len() && !is_announced(ctx, row.id)?)
 }
 
 fn is_announced(ctx: &CommandContext<'_, '_>, collection_id: i64) -> io::Result<bool> {
@@ -173,7 +194,16 @@ impl Outgoing {
         }
     }
 
+    /// Whether nodes must know its collection.
+    fn needs_creation(&self) -> bool {
+        let goes_to_shards = self.vchannels.iter().any(|vchannel| !message::is_control_channel(vchannel));
+        goes_to_shards && !matches!(self.kind, MessageType::CreateCollection | MessageType::DropCollection)
+    }
+
     fn send(self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
+        if self.needs_creation() {
+            announce_first(ctx, self.subject_id)?;
+        }
         let Outgoing { subject_id, takes_away, creates, is_belated, .. } = self;
         let Outgoing { kind, properties, payload, vchannels, keys, ack_sync_up, .. } = self;
         let submit = Submit { message_type: kind.into(), payload, properties, vchannels, keys, ack_sync_up };
@@ -218,9 +248,7 @@ fn cancel_unbegun<H: prost::Message + Default>(
         if !is_of(&row, kinds) {
             continue;
         }
-        let carried = BROADCAST_MESSAGES.get(ctx.txn, &row.id)?.unwrap_or_default();
-        let header = carried.properties.iter().find(|property| property.key == message::HEADER);
-        let header = header.and_then(|property| message::decoded::<H>(&property.value)).unwrap_or_default();
+        let header = message::header(ctx.txn, row.id)?;
         if gives_way(&row, &header) {
             task::remove(ctx, &row)?;
             taken.push((row, header));

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::outbox::enable;
+use super::outbox::{assign_first_channel, enable};
 use super::*;
 use crate::pb::common::MessageId;
 use crate::pb::etcd::api::PutRequest;
@@ -124,7 +124,7 @@ fn collections_older_than_the_first_node_are_announced_once() {
     let announce = |is_all| BroadcastCommand::Announce { ids: vec![id, 99_999], is_all };
     assert_eq!(world.broadcast(announce(true)), BroadcastReply::Announced { count: 0 }, "no streaming node yet");
     assert!(!world.view().streaming().unwrap().announced);
-    enable(&mut world);
+    assign_first_channel(&mut world);
     assert_eq!(world.broadcast(announce(false)), BroadcastReply::Announced { count: 1 });
     assert_eq!(world.broadcast(announce(false)), BroadcastReply::Announced { count: 0 }, "already pending");
     let task = world.told(MessageType::CreateCollection);
@@ -141,7 +141,7 @@ fn a_collection_that_a_node_knew_before_its_creation_begins_before_all_rows() {
         let mut world = World { apply_version, ..World::default() };
         world.run(alloc(1));
         world.run(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") }));
-        enable(&mut world);
+        assign_first_channel(&mut world);
         let row = world.row("c");
         if has_recovery_state {
             let key = format!("by-dev/meta/streamingnode-meta/wal/{}/consume-checkpoint", row.pchannels[0]).into();

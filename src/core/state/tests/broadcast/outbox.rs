@@ -14,6 +14,7 @@ use crate::state::access::*;
 use crate::state::broadcast::message;
 use crate::state::limits::MAX_PENDING_BROADCASTS;
 use crate::state::tables::{BROADCAST_TOTALS, STREAMING};
+use crate::state::testing::imports::enable_streaming;
 use crate::state::tests::access::{bind, change_group, create_group, create_role, grant, key, root};
 
 /// Returns a world to which a streaming node once belonged.
@@ -25,6 +26,11 @@ fn streaming() -> World {
 }
 
 pub fn enable(world: &mut World) {
+    put(world, enable_streaming);
+}
+
+/// Leaves the older collections to be announced.
+pub fn assign_first_channel(world: &mut World) {
     put(world, |txn| {
         let control_channel = "by-dev-rootcoord-dml_0".to_owned();
         let row = store::Streaming { ever_enabled: true, control_channel, ..Default::default() };
@@ -151,6 +157,44 @@ fn a_drop_cancels_messages_that_have_not_begun() {
     assert_eq!(world.view().broadcasts().waits_for(&drop).unwrap(), Some(id), "after its creation");
     let (header, _): (DropCollectionMessageHeader, store::Present) = world.carried(drop.id);
     assert_eq!(header.collection_id, world.pending()[0].subject_id);
+}
+
+#[test]
+fn no_message_overtakes_the_creation_of_a_collection_that_is_older_than_the_nodes() {
+    let truncate = change(CollectionChange::Truncate(truncate_collection("c", TS + 1)));
+    let evolve = change(CollectionChange::EnableDynamicField(enable_dynamic_field("c")));
+    for (later, kind) in [(truncate, MessageType::TruncateCollection), (evolve, MessageType::AlterCollection)] {
+        let mut world = World::default();
+        world.run(alloc(1));
+        let id = world.created("c");
+        assign_first_channel(&mut world);
+        world.run(later);
+        world.run(command(BroadcastCommand::Announce { ids: vec![id], is_all: true }));
+        assert_eq!(world.kinds(), [MessageType::CreateCollection, kind]);
+    }
+}
+
+#[test]
+fn a_rename_keeps_the_order_of_its_collection_and_waits_for_no_other() {
+    let mut world = streaming();
+    world.created("held");
+    world.created("free");
+    world.deliver();
+    world.run(change(CollectionChange::Truncate(truncate_collection("held", TS + 1))));
+    world.begin_all();
+    for (old, new) in [("free", "freed"), ("held", "moved")] {
+        world.run(change(CollectionChange::Rename(rename_collection(old, new))));
+    }
+    world.run(drop_collection("", "moved"));
+    world.begin_all();
+    let begun: Vec<_> = world.pending().iter().map(|task| (task.kind(), task.begun)).collect();
+    let expected = [
+        (MessageType::TruncateCollection, true),
+        (MessageType::AlterCollection, true),
+        (MessageType::AlterCollection, false),
+        (MessageType::DropCollection, false),
+    ];
+    assert_eq!(begun, expected);
 }
 
 #[test]
