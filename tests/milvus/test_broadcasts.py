@@ -21,6 +21,8 @@ pytestmark = pytest.mark.real_nodes
 ALIASES = [f"alias_{number}" for number in range(200)]
 # One by one, the aliases take 40 s on Woodpecker.
 USABLE_SECONDS = 10
+# One collection takes five partitions a second on Woodpecker.
+CREATORS, PARTITIONS = 16, 80
 
 
 def broadcasts(cluster: UnderRoost) -> Any:
@@ -46,6 +48,27 @@ def test_changes_behind_many_aliases(cluster: UnderRoost, client: MilvusClient) 
         client.drop_alias(alias, **WAITING)
     assert counts == (50, 25)
     assert seconds < USABLE_SECONDS
+
+
+def test_partitions_of_many_clients_take_rows_at_once_and_stop_no_others(client: MilvusClient) -> None:
+    table.create(client)
+    table.load(client)
+
+    def create_and_fill(key: int) -> None:
+        client.create_partition(NAME, f"part_{key}", **WAITING)
+        client.insert(NAME, [table.row(key)], partition_name=f"part_{key}", **WAITING)
+
+    with ThreadPoolExecutor(CREATORS) as threads:
+        filled = [threads.submit(create_and_fill, key) for key in range(PARTITIONS)]
+        inserts, longest = 0, 0.0
+        while not all(one.done() for one in filled):
+            began = time.monotonic()
+            table.insert(client, [PARTITIONS + inserts])
+            inserts, longest = inserts + 1, max(longest, time.monotonic() - began)
+    for one in filled:
+        one.result()
+    assert table.count(client) == PARTITIONS + inserts
+    assert longest < USABLE_SECONDS
 
 
 def test_a_creation_loses_its_answer_and_all_streaming_nodes(cluster: UnderRoost, client: MilvusClient) -> None:
