@@ -116,6 +116,12 @@ def test_a_case_that_hangs_is_ended(forks: Forks) -> None:
     assert results == [Result("failed", 2, "no result within 2 s")]
 
 
+def test_no_case_follows_on_the_cluster_of_one_that_was_ended(forks: Forks, tmp_path: Path) -> None:
+    run = SuiteRun(forks, tmp_path, "hangs first_time", replace(LIMITS, case_seconds=3))
+    assert run.states == {"hangs": Verdict.BOTH_FAIL, "first_time": Verdict.PASSED}
+    assert not run.runner.troubles
+
+
 def test_a_broken_cluster_is_replaced_before_the_next_case(forks: Forks, tmp_path: Path) -> None:
     run = SuiteRun(forks, tmp_path, "breaks after_the_break")
     assert run.states == {"breaks": Verdict.BOTH_FAIL, "after_the_break": Verdict.PASSED}

@@ -41,6 +41,7 @@ class Runner:
     limits: Limits
     troubles: list[tuple[Side, str]] = field(default_factory=list)
     _trouble: str | None = None  # of the current cluster
+    _is_littered: bool = False  # by a case that was ended, whose groups, roles or builds would make others fail
 
     def run(self, cases: list[Case]) -> None:
         # What an earlier run left undecided comes first.
@@ -73,7 +74,7 @@ class Runner:
         with self.start(trial.side, query_nodes) as cluster:
             if trouble := cluster.trouble():
                 raise SuiteError(f"a new cluster does not work: {trouble}")
-            self._trouble = None
+            self._trouble, self._is_littered = None, False
             solitary = [case for case in waiting if case.alone or trial.alone]
             sociable = [case for case in waiting if case not in solitary]
             for chosen, jobs in ((solitary, 1), (sociable, self.limits.jobs)):
@@ -90,6 +91,7 @@ class Runner:
                     if result.failed and (trouble := cluster.trouble()):
                         self._trouble = trouble
                         result = replace(result, reason=f"{result.reason}\n{trouble}")
+                    self._is_littered |= result.seconds >= self.limits.case_seconds
                     self.journal.record(case, trial, result)
                     print(f"  {result.outcome} {result.seconds:.1f} s {case}", flush=True)
                     if self._must_stop():
@@ -97,4 +99,4 @@ class Runner:
             self._trouble = cluster.trouble() or self._trouble
 
     def _must_stop(self) -> bool:
-        return self._trouble is not None or self._is_late()
+        return self._trouble is not None or self._is_littered or self._is_late()
