@@ -26,6 +26,8 @@ const VCHANNEL: &str = "_vc";
 const WHOLE_PCHANNEL: &str = "_pcl";
 /// When it was accepted, base 36.
 const TIME_TICK: &str = "_tt";
+/// Its time tick must not be smaller than this, base 36.
+const BARRIER: &str = "_btt";
 /// The id of a message before which everything has a smaller time tick.
 const LAST_CONFIRMED: &str = "_lc";
 /// The term under which it was accepted, base 36.
@@ -152,6 +154,11 @@ pub fn offset_of(position: &MsgPosition) -> Option<u64> {
 
 pub fn vchannel(properties: &BTreeMap<String, String>) -> Option<&str> {
     properties.get(VCHANNEL).map(String::as_str)
+}
+
+/// Returns the time that its tick must reach, or 0.
+pub fn barrier(properties: &BTreeMap<String, String>) -> u64 {
+    properties.get(BARRIER).and_then(|digits| u64::from_str_radix(digits, 36).ok()).unwrap_or_default()
 }
 
 /// Milvus' number of its type.

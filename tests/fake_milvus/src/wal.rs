@@ -151,16 +151,17 @@ impl Wals {
 
     /// A time tick that was not given before.
     pub fn tick(&self) -> u64 {
-        self.journal.tick()
+        self.journal.tick(0)
     }
 }
 
 impl Journal {
-    fn tick(&self) -> u64 {
+    /// A real node takes its ticks from the oracle, which may be ahead of the clock. So it can reach any barrier.
+    fn tick(&self, barrier: u64) -> u64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let now = u64::try_from(now).unwrap_or(0) << LOGICAL_BITS;
         let mut last = self.last_tick.lock();
-        *last = now.max(*last + 1);
+        *last = now.max(*last + 1).max(barrier);
         *last
     }
 
@@ -209,7 +210,7 @@ impl Wal {
             self.begin(state, term, server_id);
         }
         // Under the lock, so that ticks are in the order of offsets.
-        let (offset, time_tick) = (*self.end.borrow(), self.journal.tick());
+        let (offset, time_tick) = (*self.end.borrow(), self.journal.tick(message::barrier(&appended.properties)));
         let message = Arc::new(message::accepted(appended, offset, time_tick, term));
         let record = Record { offset, time_tick, message };
         if let Some(epoch) = state.epochs.back_mut() {
@@ -302,6 +303,14 @@ mod tests {
     fn epochs(wals: &Wals) -> Vec<(i64, i64, u64, u64)> {
         let epochs = wals.describe("", 0).into_iter().flat_map(|wal| wal.epochs);
         epochs.map(|epoch| (epoch.term, epoch.server_id, epoch.first_offset, epoch.accepted)).collect()
+    }
+
+    #[test]
+    fn a_tick_reaches_a_barrier_ahead_of_the_clock() {
+        let barrier = "zzzzzzzzzzzz";
+        let flush = Message { properties: [("_btt".to_owned(), barrier.to_owned())].into(), ..message() };
+        let record = Wals::new(true).open("dml_0", 2, 7).unwrap().append(2, 7, flush).unwrap();
+        assert!(record.time_tick >= u64::from_str_radix(barrier, 36).unwrap());
     }
 
     #[test]
