@@ -65,13 +65,28 @@ def test_each_user_may_make_the_calls_that_milvus_allows(stub):
     assert reasons == {"describing", "aliases", "the dropped database", "the request's database"}
 
 
-def test_a_grant_to_public_lets_everybody_describe_the_collection(stub):
+@pytest.mark.parametrize("privilege", ["Search", "DescribeCollection", "IndexDetail"])
+def test_a_grant_to_public_lets_everybody_describe_the_collection(stub, privilege):
     root = Caller(stub, database="default")
     access_matrix.furnish(root)
-    grant = {"grantor": {"privilege": {"name": "Search"}}, "db_name": "default", "collection_name": "books"}
+    grant = {"grantor": {"privilege": {"name": privilege}}, "db_name": "default", "collection_name": "books"}
     root.do("OperatePrivilegeV2", role={"name": "public"}, **grant)
     with access_matrix.new_user(root, "visitor", []) as token:
         visitor = Caller(stub, token, "default")
         assert visitor.outcome("DescribeCollection", {"collection_name": "books"}) == ALLOWED
         assert visitor.outcome("DescribeCollection", {"collection_name": "maps"}).startswith("not allowed")
     root.do("OperatePrivilegeV2", role={"name": "public"}, type="Revoke", **grant)
+
+
+def test_a_group_of_public_without_a_privilege_on_collections_opens_none(stub):
+    root = Caller(stub, database="default")
+    access_matrix.furnish(root)
+    root.do("CreatePrivilegeGroup", group_name="listing")
+    root.do("OperatePrivilegeGroup", group_name="listing", privileges=[{"name": "ListDatabases"}])
+    grant = {"grantor": {"privilege": {"name": "listing"}}, "db_name": "*", "collection_name": "*"}
+    root.do("OperatePrivilegeV2", role={"name": "public"}, **grant)
+    with access_matrix.new_user(root, "visitor", []) as token:
+        visitor = Caller(stub, token, "default")
+        assert visitor.outcome("DescribeCollection", {"collection_name": "books"}).startswith("not allowed")
+    root.do("OperatePrivilegeV2", role={"name": "public"}, type="Revoke", **grant)
+    root.do("DropPrivilegeGroup", group_name="listing")

@@ -11,7 +11,7 @@ use super::built_in::{BuiltInGroup, legacy_group};
 use super::condition::Condition;
 use super::privilege::{Privilege, PrivilegeSet};
 use super::public_grants;
-use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PrivilegeLevel};
+use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PUBLIC, PrivilegeLevel};
 
 /// Users with more roles get a merged table; with fewer, the roles are checked one by one.
 const ROLES_ASKED_ONE_BY_ONE: usize = 8;
@@ -65,6 +65,8 @@ pub struct RolePolicy {
     /// The databases that the grants name.
     databases: BTreeSet<Box<str>>,
     permissions: Permissions,
+    /// Of `public` only: what it was given beyond the grants that it begins with.
+    added: Permissions,
 }
 
 /// A user as checks need it: the password's hash and the roles.
@@ -84,8 +86,15 @@ impl RolePolicy {
         for (key, condition) in &grants {
             permissions.add(key, condition.as_ref(), groups);
         }
+        let mut added = Permissions::default();
+        if name == PUBLIC {
+            let initial = public_grants();
+            for (key, condition) in grants.iter().filter(|(key, _)| initial.iter().all(|grant| grant.key != *key)) {
+                added.add(key, condition.as_ref(), groups);
+            }
+        }
         let databases = grants.iter().map(|(key, _)| key.database.as_str().into()).collect();
-        RolePolicy { name: name.into(), grants, databases, permissions }
+        RolePolicy { name: name.into(), grants, databases, permissions, added }
     }
 
     /// Whether any grant names a custom group.
@@ -125,11 +134,10 @@ impl UserPolicy {
     /// Whether the user's roles touch the collection, or `public` was given more on it than it begins with. Clients
     /// describe a collection before they use it, so a grant without this would be of no use.
     pub fn may_describe(&self, public: &RolePolicy, database: &str, collection: &str, groups: &Groups) -> bool {
-        static GIVEN: LazyLock<PrivilegeSet> = LazyLock::new(|| {
-            let from_start = public_grants().into_iter().filter_map(|grant| Privilege::stored(&grant.key.privilege));
-            from_start.fold(*OF_COLLECTIONS, PrivilegeSet::without)
-        });
-        self.touches(database, collection, groups) || public.permissions.touch(*GIVEN, database, collection)
+        // A group without a privilege on collections must not open them to everybody.
+        static ON_COLLECTIONS: LazyLock<PrivilegeSet> =
+            LazyLock::new(|| PrivilegeSet::of_level(PrivilegeLevel::Collection));
+        self.touches(database, collection, groups) || public.added.touch(*ON_COLLECTIONS, database, collection)
     }
 
     /// Whether any of the user's roles has a grant in the database.

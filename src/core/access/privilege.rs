@@ -117,10 +117,6 @@ impl PrivilegeSet {
         PrivilegeSet(self.0 | other.0)
     }
 
-    pub fn without(self, privilege: Privilege) -> Self {
-        PrivilegeSet(self.0 & !Self::only(privilege).0)
-    }
-
     pub fn intersection(self, other: Self) -> Self {
         PrivilegeSet(self.0 & other.0)
     }
