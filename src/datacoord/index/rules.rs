@@ -112,17 +112,24 @@ fn integer<T: FromStr<Err = ParseIntError>>(key: &str, value: &str) -> Result<T,
     })
 }
 
-/// As in C, whatever follows the number is ignored.
+/// As in C, whatever follows the number is ignored. C would read hexadecimal digits too, so these are refused.
 fn fraction(key: &str, value: &str) -> Result<f32, String> {
     let text = value.trim_start();
     let mut beginnings = (1..=text.len().min(FRACTION_BYTES_MAX)).rev().filter_map(|end| text.get(..end));
-    match beginnings.find_map(|digits| Some((digits, digits.parse::<f32>().ok()?))) {
-        Some((digits, number)) if number.is_infinite() && digits.contains(|c: char| c.is_ascii_digit()) => {
+    let is_decimal = !matches!(text.trim_start_matches(['-', '+']).get(..2), Some("0x" | "0X"));
+    match beginnings.find_map(|digits| Some((digits, digits.parse::<f32>().ok()?))).filter(|_| is_decimal) {
+        Some((digits, number)) if is_beyond_f32(digits, number) => {
             Err(format!("float value out of range, key: '{key}', value: '{value}'"))
         }
         Some((_, number)) => Ok(number),
         None => Err(format!("invalid float value, key: '{key}', value: '{value}'")),
     }
+}
+
+/// Whether the digits name a number that is too large or too small to be represented.
+fn is_beyond_f32(digits: &str, number: f32) -> bool {
+    let mantissa = digits.split(['e', 'E']).next().unwrap_or_default();
+    mantissa.contains(|digit| matches!(digit, '1'..='9')) && !number.is_normal()
 }
 
 fn fraction_out_of_range(key: &str, number: f32, range: &str) -> String {

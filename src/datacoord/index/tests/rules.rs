@@ -42,6 +42,8 @@ fn what_the_engine_would_refuse_is_refused() {
         ("8", "IVF_SQ_CC", r#"{"code_size": 5}"#, "code size value should be in 4, 6, 8 and 16"),
         ("8", "IVF_FLAT_CC", r#"{"ssize": 31}"#, "'ssize' (31)"),
         ("8", "DISKANN", r#"{"pq_code_budget_gb": "x"}"#, "invalid float value"),
+        ("8", "DISKANN", r#"{"pq_code_budget_gb": "0x10"}"#, "invalid float value"),
+        ("8", "DISKANN", r#"{"pq_code_budget_gb": "1e-50"}"#, "float value out of range"),
         ("8", "DISKANN", r#"{"search_cache_budget_gb": -1}"#, "'search_cache_budget_gb' (-1.0)"),
         ("8", "DISKANN", r#"{"accelerate_build": 1}"#, "should be a boolean"),
         ("8", "AISAQ", r#"{"max_degree": 513}"#, "'max_degree' (513)"),
