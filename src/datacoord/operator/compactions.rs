@@ -81,7 +81,9 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
             Ok(Compaction { state, sources: plan.sources.clone(), targets: plan.targets.clone(), ..part })
         };
         let parts = found.row.plans.iter().map(part).collect::<io::Result<_>>()?;
-        return Ok(DescribeCompactionResponse { compaction: Some(request(&found)), parts, waits_for: String::new() });
+        let follows = view.tasks().has_earlier_compaction(found.row.collection_id, id)?;
+        let waits_for = if follows { "earlier compactions of the collection" } else { "" }.to_owned();
+        return Ok(DescribeCompactionResponse { compaction: Some(request(&found)), parts, waits_for });
     }
     let missing = || Rejection::invalid(format!("there is no compaction {id}, or no more"));
     let task = view.tasks().task(id)?.filter(is_compaction).ok_or_else(missing)?;
