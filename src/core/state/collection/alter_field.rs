@@ -29,6 +29,8 @@ const OF_ANALYZER: [&str; 2] = [ENABLE_ANALYZER, ANALYZER_PARAMS];
 /// The first apply version that checks as little as Milvus: other values of a switch count as off, and a maximum length
 /// may be negative. Errors contain the name that was asked for.
 const LENIENT_SINCE: u32 = 9;
+/// The first apply version that alters struct fields and their members.
+const STRUCTS_SINCE: u32 = 11;
 
 /// Maximum values of parameters, as configured on the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,20 +75,21 @@ impl AlterField {
             let (collection, detail) = (asked_name.clone(), format!("can not {what} if collection loaded"));
             Err(Rejection::CollectionLoaded { collection, detail })
         };
-        let dialect = dialect::at(ctx)?;
+        let (dialect, alters_structs) = (dialect::at(ctx)?, ctx.apply_version >= STRUCTS_SINCE);
         // Fields may have the policies of collections, without an effect.
         let passes = |key: &str| (lenient && WARMUPS.contains(&key)) || (dialect.is_3() && OF_ANALYZER.contains(&key));
         edit::schema(ctx, &target, |schema| {
             if dialect.is_3() && self.changes_analyzer() {
                 self.check_analyzer(schema)?;
             }
-            let field = find_field(schema, &self.field);
+            // As in Milvus, the length and the capacity of a struct's member cannot change.
+            let field = schema.fields.iter().find(|field| field.name == self.field);
             for (key, value) in &self.set {
                 match current(key) {
                     MMAP if loaded => return in_memory("alter collection field properties"),
                     WARMUP if loaded => return in_memory("alter warmup"),
                     key if passes(key) => {}
-                    key => check_set(key, value, field.as_deref(), &self.limits, lenient, dialect)?,
+                    key => check_set(key, value, field, &self.limits, lenient, dialect)?,
                 }
             }
             let stays = |key: &&String| !MAY_GO.contains(&current(key)) && !passes(key);
@@ -97,21 +100,27 @@ impl AlterField {
             if loaded && !self.delete.is_empty() {
                 return in_memory("drop collection field properties");
             }
-            let Some(field) = field else {
+            let is_known = field.is_some() || alters_structs;
+            let Some(attributes) = FieldAttributes::find(schema, &self.field).filter(|_| is_known) else {
                 return Err(Rejection::invalid(format!("field {quoted} does not exist in collection")));
             };
-            let before = field.clone();
-            self.change(field);
-            Ok(*field != before)
+            Ok(self.change_attributes(attributes))
         })
     }
 
     /// Sets and deletes the parameters, without any check.
     pub fn change(&self, field: &mut FieldSchema) {
+        self.change_attributes(FieldAttributes::of(field));
+    }
+
+    /// Returns whether anything has changed.
+    fn change_attributes(&self, mut field: FieldAttributes<'_>) -> bool {
+        let (description, params) = (field.description.clone(), field.params.clone());
         for (key, value) in &self.set {
-            set(field, current(key), value);
+            field.set(current(key), value);
         }
-        field.type_params.retain(|pair| !self.delete.iter().any(|key| current(key) == pair.key));
+        field.params.retain(|pair| !self.delete.iter().any(|key| current(key) == pair.key));
+        *field.description != description || *field.params != params
     }
 
     pub fn changes_analyzer(&self) -> bool {
@@ -149,9 +158,37 @@ fn current(key: &str) -> &str {
     if key == MMAP_OLD { MMAP } else { key }
 }
 
-/// Finds a field by name. As in Milvus, members of struct fields are excluded.
-fn find_field<'s>(schema: &'s mut CollectionSchema, name: &str) -> Option<&'s mut FieldSchema> {
-    schema.fields.iter_mut().find(|field| field.name == name)
+/// What may change of a field, of a struct field, or of its member.
+struct FieldAttributes<'s> {
+    description: &'s mut String,
+    params: &'s mut Vec<KeyValuePair>,
+}
+
+impl<'s> FieldAttributes<'s> {
+    fn of(field: &'s mut FieldSchema) -> Self {
+        FieldAttributes { description: &mut field.description, params: &mut field.type_params }
+    }
+
+    /// A member has its long name, `struct[member]`.
+    fn find(schema: &'s mut CollectionSchema, name: &str) -> Option<Self> {
+        let among = |fields: &'s mut [FieldSchema]| fields.iter_mut().find(|field| field.name == name).map(Self::of);
+        among(&mut schema.fields).or_else(|| {
+            schema.struct_array_fields.iter_mut().find_map(|parent| {
+                let own = FieldAttributes { description: &mut parent.description, params: &mut parent.type_params };
+                if parent.name == name { Some(own) } else { among(&mut parent.fields) }
+            })
+        })
+    }
+
+    fn set(&mut self, key: &str, value: &str) {
+        if key == DESCRIPTION {
+            return value.clone_into(self.description);
+        }
+        match self.params.iter_mut().find(|pair| pair.key == key) {
+            Some(pair) => value.clone_into(&mut pair.value),
+            None => self.params.push(KeyValuePair { key: key.to_owned(), value: value.to_owned() }),
+        }
+    }
 }
 
 /// Checks a value in the order and with the texts of Milvus' proxy, which checks the value before the field's
@@ -236,17 +273,6 @@ fn holds_text(field: &FieldSchema) -> bool {
     let text =
         |kind: i32| matches!(DataType::try_from(kind), Ok(DataType::VarChar | DataType::String | DataType::Text));
     text(field.data_type) || (field.data_type == i32::from(DataType::Array) && text(field.element_type))
-}
-
-fn set(field: &mut FieldSchema, key: &str, value: &str) {
-    if key == DESCRIPTION {
-        value.clone_into(&mut field.description);
-        return;
-    }
-    match field.type_params.iter_mut().find(|pair| pair.key == key) {
-        Some(pair) => value.clone_into(&mut pair.value),
-        None => field.type_params.push(KeyValuePair { key: key.to_owned(), value: value.to_owned() }),
-    }
 }
 
 impl fmt::Display for AlterField {

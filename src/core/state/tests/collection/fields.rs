@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::pb::common::KeyValuePair;
-use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -202,6 +202,29 @@ fn parameters_of_a_field_can_be_set_and_deleted() {
     assert_eq!(now(&world).fields[2].type_params, [pair("max_length", "20")]);
     assert_eq!(world.run(altered("tags", &[("max_capacity", "9"), ("warmup", "sync")], &[])), changed(true));
     assert_eq!(now(&world).version, 3);
+}
+
+#[test]
+fn a_struct_and_its_members_are_altered_since_version_11() {
+    let mut world = World::default();
+    let member = FieldSchema { element_type: DataType::VarChar.into(), ..field(103, "pages[text]", DataType::Array) };
+    let pages =
+        StructArrayFieldSchema { field_id: 102, name: "pages".into(), fields: vec![member], ..Default::default() };
+    let declared = CollectionSchema { struct_array_fields: vec![pages], ..schema("books") };
+    let create = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
+    world.run(Command::CreateCollection(create));
+    world.run(altered("pages", &[("mmap_enabled", "true")], &[]));
+    world.run(altered("pages[text]", &[("mmap.enabled", "false"), ("field.description", "words")], &[]));
+    let pages = now(&world).struct_array_fields.remove(0);
+    assert_eq!(pages.type_params, [pair("mmap.enabled", "true")]);
+    assert_eq!(pages.fields[0].type_params, [pair("mmap.enabled", "false")]);
+    assert_eq!((pages.fields[0].description.as_str(), now(&world).version), ("words", 2));
+    let refusal = world.rejected(altered("pages[text]", &[("max_length", "9")], &[]));
+    assert!(refusal.reason().contains("can not modify the maxlength"), "{refusal}");
+    world.apply_version = 10;
+    for name in ["pages", "pages[text]"] {
+        assert!(world.rejected(altered(name, &[], &["mmap.enabled"])).reason().contains("does not exist"));
+    }
 }
 
 #[test]
