@@ -11,6 +11,8 @@ use crate::state::{ClusterReplicas, LoadSettings};
 
 /// More frequent reports keep the nodes busy. With rarer ones a hung node would go unnoticed for too long.
 const REPORT_INTERVAL_MS: (u64, u64) = (50, 60_000);
+/// Growing segments keep their memory for so long.
+const HANDOFF_DELAY_MS_MAX: u64 = 60_000;
 /// A day.
 const PAUSE_MS_MAX: u64 = 86_400_000;
 /// Factors are relative to 1, so a larger one is a mistake.
@@ -38,6 +40,8 @@ pub struct Query {
     pub exhausted_pause_ms: u64,
     /// Interval between requests for a query node's data, while no change is expected.
     pub report_interval_ms: u64,
+    /// How long flushed rows are still searched as growing ones, once their sealed segment could be loaded.
+    pub handoff_delay_ms: u64,
     /// The policy until an operator chooses another one.
     pub balancer: SegmentPolicy,
     /// Whether segments and delegators move for balance.
@@ -67,6 +71,7 @@ impl Default for Query {
             load_priority: String::new(),
             exhausted_pause_ms: 30_000,
             report_interval_ms: 500,
+            handoff_delay_ms: 3000,
             balancer: SegmentPolicy::default(),
             auto_balance: true,
             auto_balance_channels: true,
@@ -99,6 +104,7 @@ impl Query {
         }
         for (key, value, (min, max)) in [
             ("query.report_interval_ms", self.report_interval_ms, REPORT_INTERVAL_MS),
+            ("query.handoff_delay_ms", self.handoff_delay_ms, (0, HANDOFF_DELAY_MS_MAX)),
             ("query.exhausted_pause_ms", self.exhausted_pause_ms, (0, PAUSE_MS_MAX)),
             ("query.balance_interval_ms", self.balance_interval_ms, (0, PAUSE_MS_MAX)),
         ] {

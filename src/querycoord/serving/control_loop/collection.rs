@@ -9,12 +9,13 @@ use roost_core::pb::store;
 use roost_core::state::View;
 
 use super::super::layout::Share;
-use super::super::node_data::Ids;
+use super::super::node_data::{Distribution, Ids};
 use super::super::order::{Order, Purpose};
 use super::super::plan::{Pins, Plan, PlanInput, plan};
 use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
 use super::super::target::{Change, Target};
 use super::facts::Facts;
+use super::handoff::{HandoffDelay, is_handoff};
 use super::pursuit::TargetPursuit;
 use super::record::waiting;
 use super::restarts::Suspicions;
@@ -32,6 +33,7 @@ pub(super) struct Known {
     pub target: Option<Arc<Target>>,
     stale: bool,
     pursuit: TargetPursuit,
+    handoff: HandoffDelay,
     /// The load for which the target was read.
     load: store::Load,
     /// When the target was read, and how long the next read must wait.
@@ -58,6 +60,7 @@ impl Known {
             target,
             stale: true,
             pursuit: TargetPursuit::default(),
+            handoff: HandoffDelay::Idle,
             load,
             read_at: now,
             rest,
@@ -74,11 +77,19 @@ impl Known {
     pub fn outdate(&mut self) {
         (self.facts, self.stale) = (None, true);
     }
+
+    /// Decides whether the old target of the same load stays for now.
+    fn keeps_target(&mut self, new: &Target, distribution: &Distribution, handoff_delay: Duration) -> bool {
+        let Some(old) = &self.target else { return false };
+        (is_handoff(old, new, distribution) && self.handoff.holds_back(handoff_delay))
+            || self.pursuit.postpones(old, new)
+    }
 }
 
 impl LeaderState<'_> {
     pub(super) fn check_collection(&mut self, id: i64) -> io::Result<()> {
         let (task, began) = (self.task, Instant::now());
+        self.begin_due_handoff(id);
         let Some((facts, target)) = self.inputs(id)? else {
             self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
             return Ok(());
@@ -114,9 +125,12 @@ impl LeaderState<'_> {
         let took = began.elapsed();
         known.health = CollectionHealth { is_loaded, replicas, answering, failure, lag, time_ms, took };
         known.pins.take_if(|(_, until)| *until < began);
+        known.handoff.end().into_iter().for_each(|end| self.agenda.schedule(id, end));
         let settled = made.settled && !known.stale && !recorded && !self.runs.holds_up(id, &target);
         task.board.set_settled(id, settled);
-        if !settled || made.deferred || self.runs.has_failed(id) {
+        // A new replica without workers may have a delegator, and look settled. Its callers must still be told in time.
+        let awaits_replicas = !facts.recorded.awaited_replicas.is_empty();
+        if !settled || awaits_replicas || made.deferred || self.runs.has_failed(id) {
             self.check_later(id);
         }
         let able = replica_nodes.iter().any(ReplicaNodes::can_serve);
@@ -132,9 +146,18 @@ impl LeaderState<'_> {
         }
     }
 
+    fn begin_due_handoff(&mut self, id: i64) {
+        let Some(known) = self.known.get_mut(&id) else { return };
+        if known.handoff.end().is_some_and(|end| end <= Instant::now()) {
+            known.handoff = HandoffDelay::Over;
+            known.outdate();
+        }
+    }
+
     /// Takes a postponed target with the next check. Returns whether there is one.
     pub(super) fn give_way(&mut self, id: i64) -> bool {
-        let has_next = self.known.get_mut(&id).is_some_and(|known| known.pursuit.give_way());
+        let has_next =
+            self.known.get_mut(&id).is_some_and(|known| known.pursuit.give_way() | known.handoff.cut_short());
         if has_next {
             self.renew_at_once(id);
         }
@@ -189,6 +212,7 @@ impl LeaderState<'_> {
     /// Reads the target at once. Returns its version, or `None` if no node is to search the collection yet.
     pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
         self.give_way(id);
+        self.known.get_mut(&id).into_iter().for_each(|known| known.handoff = HandoffDelay::Over);
         self.renew_at_once(id);
         Ok(self.inputs(id)?.map(|(_, target)| target.version))
     }
@@ -267,13 +291,16 @@ impl LeaderState<'_> {
             }
             return Ok(old);
         }
-        let Some(mut new) = facts.target(view, old.as_deref(), &self.task.board.of(id))? else { return Ok(old) };
+        let distribution = self.task.board.of(id);
+        let Some(mut new) = facts.target(view, old.as_deref(), &distribution)? else { return Ok(old) };
         known.stale = false;
         known.read_at = Instant::now();
         known.rest = (began.elapsed() * READ_REST).min(READ_REST_MAX);
-        if known.load == facts.load && old.as_ref().is_some_and(|old| known.pursuit.postpones(old, &new)) {
+        let handoff_delay = Duration::from_millis(self.config.query.handoff_delay_ms);
+        if known.load == facts.load && known.keeps_target(&new, &distribution, handoff_delay) {
             return Ok(old);
         }
+        known.handoff = HandoffDelay::Idle;
         let is_inherited = old.is_none() && facts.recorded.target_version != 0;
         let kept = old.filter(|old| match old.change_to(&new) {
             Change::Nothing => true,

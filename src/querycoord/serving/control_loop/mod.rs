@@ -2,13 +2,14 @@
 //! orders.
 //!
 //! - `agenda`: what to check next; `collection`: one check; `facts`: its input from the tables; `orders`: its output;
-//! - `pursuit`: when a newer target is taken; `record`: what a check commits;
+//! - `pursuit` and `handoff`: when a newer target is taken; `record`: what a check commits;
 //! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers;
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment.
 
 mod agenda;
 mod collection;
 mod facts;
+mod handoff;
 mod nodes;
 mod operator;
 mod orders;

@@ -205,7 +205,11 @@ impl Bench {
 
     /// Drops a segment without an event, as if the leader had not heard of it yet.
     pub fn forget(&self, id: i64) {
-        let state = u8::try_from(i32::from(SegmentState::Flushed)).unwrap();
+        self.forget_in(SegmentState::Flushed, id);
+    }
+
+    pub fn forget_in(&self, state: SegmentState, id: i64) {
+        let state = u8::try_from(i32::from(state)).unwrap();
         self.replica.write(|txn| {
             tables::CHANNEL_SEGMENTS.delete(txn, &(self.vchannel().into(), (state, id)));
             Vec::new()
@@ -213,6 +217,10 @@ impl Bench {
     }
 
     pub fn flush_into(&self, partition: &str, level: SegmentLevel, id: i64, rows: i64) {
+        self.put_segment(partition, level, SegmentState::Flushed, id, rows);
+    }
+
+    pub fn put_segment(&self, partition: &str, level: SegmentLevel, state: SegmentState, id: i64, rows: i64) {
         let vchannel = self.vchannel();
         let partition_id = self.partition(partition);
         let at = MsgPosition { channel_name: vchannel.clone(), timestamp: 2 << 18, ..Default::default() };
@@ -221,7 +229,7 @@ impl Bench {
             collection_id: self.collection.id,
             partition_id,
             vchannel: vchannel.clone(),
-            state: SegmentState::Flushed.into(),
+            state: state.into(),
             level: level.into(),
             rows,
             start_position: Some(at.clone()),
@@ -229,7 +237,7 @@ impl Bench {
             sorted: true,
             ..Default::default()
         };
-        let state = u8::try_from(i32::from(SegmentState::Flushed)).unwrap();
+        let state = u8::try_from(i32::from(state)).unwrap();
         self.replica.write(|txn| {
             tables::SEGMENTS.put(txn, &id, &row);
             tables::CHANNEL_SEGMENTS.put(txn, &(vchannel.into(), (state, id)), &row);

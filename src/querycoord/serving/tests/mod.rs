@@ -2,6 +2,7 @@
 
 mod bench;
 mod calls;
+mod handoff;
 mod late;
 mod left;
 mod leftovers;

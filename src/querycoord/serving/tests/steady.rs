@@ -22,12 +22,12 @@ fn briefly<T>(message: T) -> CallContext<T> {
 }
 
 impl Bench {
-    fn was_ordered(&self, segment: i64) -> bool {
+    pub fn was_ordered(&self, segment: i64) -> bool {
         self.nodes.load_requests.lock().iter().any(|request| request.infos[0].segment_id == segment)
     }
 
     /// Waits until the leader has read the segments after all earlier changes, and has made a plan.
-    async fn checked(&self) -> crate::CollectionHealth {
+    pub async fn checked(&self) -> crate::CollectionHealth {
         let health = async || self.querycoord.served().await.unwrap().0.remove(&self.collection.id).unwrap();
         let before = health().await.time_ms;
         loop {
