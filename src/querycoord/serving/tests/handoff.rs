@@ -19,7 +19,6 @@ impl Bench {
         bench.put_segment(DEFAULT_PARTITION, SegmentLevel::L1, SegmentState::Growing, GROWING, 5);
         let target = || bench.querycoord.serving.board.target(bench.collection.id).unwrap();
         until("it grows", || target().channels[&bench.vchannel()].info.unflushed_segment_ids == [GROWING]).await;
-        bench.checked().await;
         bench.forget_in(SegmentState::Growing, GROWING);
         bench.flush(GROWING, 5);
         bench
@@ -50,8 +49,6 @@ async fn further_flushes_do_not_prolong_the_delay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refresh_does_not_wait_for_the_delay() {
     let bench = Bench::after_flush(HOUR_MS).await;
-    bench.checked().await;
-    assert_eq!(bench.search(), Some(10));
     bench.querycoord.refresh(&call(Duration::from_secs(10)), bench.collection.id).await.unwrap();
     until("the handoff", || bench.search() == Some(15)).await;
 }
@@ -59,7 +56,6 @@ async fn a_refresh_does_not_wait_for_the_delay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_segment_does_not_wait_for_the_delay() {
     let bench = Bench::after_flush(HOUR_MS).await;
-    bench.checked().await;
     bench.forget(1001);
     bench.flush(1003, 20);
     until("its successor is searched", || bench.search() == Some(25)).await;

@@ -27,7 +27,7 @@ impl Bench {
     }
 
     /// Waits until the leader has read the segments after all earlier changes, and has made a plan.
-    pub async fn checked(&self) -> crate::CollectionHealth {
+    async fn checked(&self) -> crate::CollectionHealth {
         let health = async || self.querycoord.served().await.unwrap().0.remove(&self.collection.id).unwrap();
         let before = health().await.time_ms;
         loop {
