@@ -60,20 +60,22 @@ impl DataCoord {
         Ok((is_recent && view.collection_by_id(save.collection_id)?.is_some()).then_some(Finding::SaveRejected(save)))
     }
 
+    fn has_channel_of(&self, request: &SaveBinlogPathsRequest) -> Result<bool, CallError> {
+        let collection = self.metastore.now()?.collection_by_id(request.collection_id)?;
+        Ok(collection.is_some_and(|row| row.vchannels.contains(&request.channel)))
+    }
+
     fn remember_lost_rows(&self, request: &SaveBinlogPathsRequest) -> Result<(), CallError> {
-        let view = self.metastore.now()?;
-        let collection = view.collection_by_id(request.collection_id)?;
-        let is_in_use = collection.is_some_and(|row| row.vchannels.contains(&request.channel));
         let rows = entries(&request.field2_binlog_paths);
-        if rows > 0 && !request.dropped && is_in_use {
+        if rows > 0 && !request.dropped {
             let SaveBinlogPathsRequest { collection_id, segment_id, .. } = *request;
-            let at_ms = view.clock_ms()?;
+            let at_ms = self.metastore.now()?.clock_ms()?;
             *self.rejected_saves.latest.lock() = Some(RejectedSave { collection_id, at_ms, segment_id, rows });
         }
         Ok(())
     }
 
-    /// Logs and counts the failed save, unless its node will repeat it.
+    /// Counts the failed save, unless its node will repeat it. Logs it if its collection exists.
     pub(super) fn record_rejected_save(&self, request: &SaveBinlogPathsRequest, error: &CallError) {
         let (CallError::Rejected(rejection) | CallError::Committed(rejection)) = error else { return };
         let code = rejection.code();
@@ -81,6 +83,10 @@ impl DataCoord {
             return;
         }
         self.rejected_saves.by_code.get_or_create(&[("code", code)]).inc();
+        // Nobody misses the rows of a collection that has just been dropped.
+        if matches!(self.has_channel_of(request), Ok(false)) {
+            return;
+        }
         // After the other code, the channel's next owner saves the rows.
         if code == SEGMENT_NOT_FOUND {
             // An error of the tables is logged where it arises.

@@ -347,6 +347,19 @@ async fn saves_that_are_rejected_for_good_are_counted() {
 }
 
 #[tokio::test]
+async fn rejected_rows_are_a_problem_while_their_collection_exists() {
+    let cluster = Cluster::new().await;
+    let save = async |request| cluster.service().save_binlog_paths(asked(request)).await.unwrap().into_inner().code;
+    let is_problem = || cluster.datacoord.lost_rows().unwrap().is_some();
+    assert_eq!(save(SaveBinlogPathsRequest { field2_binlog_paths: Vec::new(), ..cluster.flushed() }).await, 600);
+    assert!(!is_problem(), "it has no rows");
+    assert_eq!(save(cluster.flushed()).await, 600);
+    assert!(is_problem());
+    cluster.proposer.propose_internal(1, drop_collection("", "c")).await.unwrap();
+    assert!(!is_problem());
+}
+
+#[tokio::test]
 async fn compactions_are_refused_while_they_are_disabled() {
     let cluster = Cluster::new().await;
     let request = roost_core::pb::milvus::ManualCompactionRequest::default();
