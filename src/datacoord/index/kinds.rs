@@ -213,7 +213,10 @@ impl Kind {
                 ("search_cache_budget_gb_ratio", disk.search_cache_ratio.to_string()),
                 ("num_build_thread_ratio", disk.build_threads_ratio.to_string()),
             ] {
-                params.entry(key.to_owned()).or_insert(value);
+                // The proxy replaces all of these, so Milvus' clients get no error for any value.
+                if !params.get(key).is_some_and(|own| suits_diskann(key, own)) {
+                    params.insert(key.to_owned(), value);
+                }
             }
         }
         for (key, value) in settings.engine_defaults(self.name) {
@@ -233,6 +236,12 @@ impl Kind {
         rules::check(&all, params, dim)?;
         if self.takes == SPARSE { check_sparse_algorithm(params, is_3) } else { Ok(()) }
     }
+}
+
+/// Whether the value makes a usable index. A graph of degree 1 can be built, but searches find too few rows in it.
+fn suits_diskann(key: &str, value: &str) -> bool {
+    let alone = Map::from([(key.to_owned(), value.to_owned())]);
+    rules::check(&DISK.iter().collect::<Vec<_>>(), &alone, None).is_ok() && number(&alone, "max_degree", 0) != 1
 }
 
 /// Returns the dimension if it cannot be split into parts by this number.

@@ -137,6 +137,23 @@ fn settings_that_build_no_index_are_named() {
 }
 
 #[test]
+fn an_unusable_value_of_diskann_gives_way_to_the_setting() {
+    for (key, given, used) in [
+        ("max_degree", "2", "2"),
+        ("max_degree", "1", "56"),
+        ("max_degree", "-1", "56"),
+        ("search_list_size", "true", "100"),
+        ("search_list_size", "null", "100"),
+        ("pq_code_budget_gb_ratio", "0.25", "0.25"),
+        ("pq_code_budget_gb_ratio", "-0.1", "0.125"),
+        ("pq_code_budget_gb_ratio", r#""0.2x""#, "0.125"),
+    ] {
+        let made = index(&Index::default(), "8", "DISKANN", &format!(r#"{{"{key}": {given}}}"#)).unwrap();
+        assert!(made.index_params.contains(&(key.to_owned(), used.to_owned())), "{key} {given}: {made:?}");
+    }
+}
+
+#[test]
 fn settings_replace_and_complete_what_the_user_asks_for() {
     let param = |settings: &Index, index_type: &str, key: &str| {
         let params: BTreeMap<_, _> = index(settings, "8", index_type, "{}").unwrap().index_params.into_iter().collect();
