@@ -71,7 +71,7 @@ def test_a_grant_to_public_lets_everybody_describe_the_collection(stub, privileg
     access_matrix.furnish(root)
     grant = {"grantor": {"privilege": {"name": privilege}}, "db_name": "default", "collection_name": "books"}
     root.do("OperatePrivilegeV2", role={"name": "public"}, **grant)
-    with access_matrix.new_user(root, "visitor", []) as token:
+    with access_matrix.new_user(root, f"visitor_{privilege}", []) as token:
         visitor = Caller(stub, token, "default")
         assert visitor.outcome("DescribeCollection", {"collection_name": "books"}) == ALLOWED
         assert visitor.outcome("DescribeCollection", {"collection_name": "maps"}).startswith("not allowed")
@@ -85,7 +85,7 @@ def test_a_group_of_public_without_a_privilege_on_collections_opens_none(stub):
     root.do("OperatePrivilegeGroup", group_name="listing", privileges=[{"name": "ListDatabases"}])
     grant = {"grantor": {"privilege": {"name": "listing"}}, "db_name": "*", "collection_name": "*"}
     root.do("OperatePrivilegeV2", role={"name": "public"}, **grant)
-    with access_matrix.new_user(root, "visitor", []) as token:
+    with access_matrix.new_user(root, "lister", []) as token:
         visitor = Caller(stub, token, "default")
         assert visitor.outcome("DescribeCollection", {"collection_name": "books"}).startswith("not allowed")
     root.do("OperatePrivilegeV2", role={"name": "public"}, type="Revoke", **grant)

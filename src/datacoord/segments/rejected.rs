@@ -83,7 +83,7 @@ impl DataCoord {
             return;
         }
         self.rejected_saves.by_code.get_or_create(&[("code", code)]).inc();
-        // Nobody misses the rows of a collection that has just been dropped.
+        // The rows of a collection that has just been dropped are no loss.
         if matches!(self.has_channel_of(request), Ok(false)) {
             return;
         }
