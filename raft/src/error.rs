@@ -1,5 +1,6 @@
 //! Errors that the host returns. Fatal errors are not among them: they stop the node (`Host::failure`).
 
+use crate::host::DiskFault;
 use crate::log::OpenError;
 use crate::storage::marker::Refused;
 use crate::storage::rocks::is_damage;
@@ -55,7 +56,9 @@ pub enum ChangeError {
     #[error("{0}")]
     Lagging(String),
     /// After this change nothing could be committed any more, not even a change that reverts it.
-    #[error("the change leaves voters {voters:?} without a majority: only {answering:?} answered")]
+    #[error(
+        "the change leaves voters {voters:?} without a majority: only {answering:?} answered, have disk space and follow the log"
+    )]
     NoQuorum { voters: Vec<NodeId>, answering: Vec<NodeId> },
     #[error("timed out: {0}")]
     TimedOut(String),
@@ -79,12 +82,15 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether each further start on this disk would fail too.
-    pub fn is_disk_unusable(&self) -> bool {
+    /// Returns why each further start on this disk would fail too, if it would.
+    pub fn disk_fault(&self) -> Option<DiskFault> {
         match self {
-            Self::Io(error) | Self::Refused(Refused::Io(error)) | Self::Log(OpenError::Io(error)) => is_damage(error),
-            Self::Refused(_) | Self::Log(_) => true,
-            Self::Config(_) | Self::Raft(_) => false,
+            Self::Io(error) | Self::Refused(Refused::Io(error)) | Self::Log(OpenError::Io(error)) => {
+                is_damage(error).then_some(DiskFault::Damaged)
+            }
+            Self::Refused(Refused::Condemned(_)) | Self::Log(_) => Some(DiskFault::Damaged),
+            Self::Refused(_) => Some(DiskFault::Misplaced),
+            Self::Config(_) | Self::Raft(_) => None,
         }
     }
 }

@@ -105,6 +105,10 @@ pub trait Read: Send + Sync {
 
     /// Visits rows in key order (descending when `reverse`).
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()>;
+    /// Scans forwards, and leaves the caches to the rows that are in use.
+    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan(space, range, false, visit)
+    }
 
     /// Visits every row whose key starts with `prefix`, ascending.
     fn scan_prefix(&self, space: Space, prefix: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {

@@ -10,6 +10,7 @@ pub mod failpoint;
 pub mod host;
 pub mod join;
 pub mod kv;
+pub mod lineage;
 pub mod log;
 pub mod machine;
 pub mod mutation;

@@ -153,6 +153,9 @@ impl Recorded for Membership {
     }
 
     fn from_record(record: MembershipRecord) -> io::Result<Self> {
+        if record.voters.iter().any(BTreeSet::is_empty) {
+            return Err(corrupt("a membership without voters"));
+        }
         Membership::new(record.voters, record.members).map_err(corrupt)
     }
 }
@@ -190,13 +193,15 @@ impl Recorded for VoteRequest<TypeConfig> {
         VoteRequestRecord {
             vote: self.vote.to_record(),
             last_log_id: self.last_log_id.to_record(),
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer: self.leadership_transfer_from.is_some(),
         }
     }
 
     fn from_record(record: VoteRequestRecord) -> io::Result<Self> {
-        let request = VoteRequest::new(Vote::from_record(record.vote)?, Recorded::from_record(record.last_log_id)?);
-        Ok(VoteRequest { leadership_transfer: record.leadership_transfer, ..request })
+        let request = Self::new(Vote::from_record(record.vote)?, Recorded::from_record(record.last_log_id)?);
+        // The leader that hands over is the one of the term before. The voter knows which node that is.
+        let former = Vote::new_committed(request.vote.leader_id.term.saturating_sub(1), 0);
+        Ok(VoteRequest { leadership_transfer_from: record.leadership_transfer.then_some(former), ..request })
     }
 }
 

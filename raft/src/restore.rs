@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use crate::apply::Position;
 use crate::codec::corrupt;
 use crate::kv::{Batch, Txn};
+use crate::lineage;
 use crate::log::mark_purged;
 use crate::snapshot::{self, SnapshotData, SnapshotFile};
 use crate::storage::engine::Engine;
@@ -62,7 +63,7 @@ pub fn restore(
     let staged = snapshot::stage(SnapshotData::File(SnapshotFile { path: copy, ..verified }), &snapshots)?;
     snapshot::install(&engine, &staged)?;
     let cluster_id = new_cluster_id(&staged, members);
-    let index = found_cluster(&engine, members, rewrite)?;
+    let index = found_cluster(&engine, staged.header.cluster_id, members, rewrite)?;
     let mut marker = Marker::open(&engine, node_id).map_err(io::Error::other)?;
     marker.join(&engine, cluster_id).map_err(io::Error::other)?;
     engine.sync()?;
@@ -88,6 +89,7 @@ fn new_cluster_id(file: &SnapshotFile, members: &BTreeMap<NodeId, Member>) -> Cl
 /// Places the state at the beginning of a new cluster's log.
 fn found_cluster(
     engine: &dyn Engine,
+    parent: Option<ClusterId>,
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<u64> {
@@ -102,8 +104,9 @@ fn found_cluster(
     position.membership = StoredMembership::new(Some(log_id), membership);
     let mut txn = Txn::new(engine);
     system::delete_nodes(&mut txn)?;
-    rewrite(&mut txn)?;
     let mut batch = Batch::default();
+    lineage::inherit(&mut txn, parent, &mut batch)?;
+    rewrite(&mut txn)?;
     for (space, key, value) in txn.into_rows().into_ops() {
         if let Some(old) = engine.get(space, &key)? {
             position.hash.remove(space, &key, &old);

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::apply::StateHash;
 use crate::codec;
 use crate::kv::{Read, Space, Txn};
+use crate::lineage::Lineage;
 use crate::types::NodeId;
 
 /// A condition that needs attention until an operator or the node itself clears it.
@@ -96,6 +97,8 @@ pub enum SystemCommand {
         node: NodeId,
         enrolment: Enrolment,
     },
+    /// Needs the apply version [`crate::lineage::LINEAGE_SINCE`]. The first one stays.
+    RecordLineage(Lineage),
 }
 
 impl fmt::Display for SystemCommand {
@@ -110,6 +113,7 @@ impl fmt::Display for SystemCommand {
             SystemCommand::ClearAlarm(alarm) => write!(f, "ClearAlarm({}, node {})", alarm.kind, alarm.node),
             SystemCommand::CompareHash { at, hash } => write!(f, "CompareHash(index {at}, {hash})"),
             SystemCommand::Enrol { node, enrolment } => write!(f, "Enrol(node {node}, {})", enrolment.name),
+            SystemCommand::RecordLineage(lineage) => write!(f, "RecordLineage(epoch {:016x})", lineage.epoch),
         }
     }
 }
@@ -238,6 +242,7 @@ pub fn apply(command: &SystemCommand, txn: &mut Txn<'_>) -> io::Result<SystemRep
             Ok(SystemReply::Done)
         }
         SystemCommand::CompareHash { .. } => Ok(SystemReply::Done),
+        SystemCommand::RecordLineage(lineage) => lineage.record(txn).map(|()| SystemReply::Done),
         SystemCommand::Enrol { node, enrolment } => {
             txn.put(Space::SYSTEM, [ENROLMENT, &node.to_be_bytes()].concat(), codec::encode(enrolment)?);
             Ok(SystemReply::Done)

@@ -95,7 +95,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     // One leader per term, so that a fence by term is also a fence by leader.
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Command, NodeId, Member>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
+    type Payload = openraft::EntryPayload<Command, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = crate::runtime::Runtime;
     type Responder<T>

@@ -107,6 +107,10 @@ impl Read for StateView {
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
         self.rows.scan(space, range, reverse, visit)
     }
+
+    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.rows.scan_uncached(space, range, visit)
+    }
 }
 
 impl<M: Machine> StateShared<M> {

@@ -141,6 +141,13 @@ impl LeaderChecks {
         promised && !self.suspensions.distrusts()
     }
 
+    /// Whether this node leads, and a quorum has answered it within the lease. No read may rely on this.
+    pub fn has_quorum(&self) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let is_answered = metrics.last_quorum_acked.is_some_and(|acked| acked.into_inner().elapsed() < self.lease);
+        metrics.state.is_leader() && (is_answered || metrics.membership_config.voter_ids().eq([metrics.id]))
+    }
+
     /// Waits until a quorum has answered this node as the leader, for one lease at most. Raft rejects proposals before
     /// that. The wait normally takes milliseconds, and rejected callers would come back later.
     pub async fn until_answered(&self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::errors::{InitializeError, RaftError};
 
+use super::failure::DiskFault;
 use super::start::HostCore;
 use crate::codec;
 use crate::error::ProposeError;
@@ -18,7 +19,7 @@ const ANNOUNCE_PAUSE: Duration = Duration::from_millis(300);
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     if core.config.initial_members.contains_key(&core.identity.node_id) && core.log.is_pristine() {
         if let Some(why) = core.known_on_another_disk().await {
-            return core.refuse_disk(&why);
+            return core.refuse_disk(DiskFault::Misplaced, &why);
         }
         // Every first member writes the same first entry, so it does not matter which of them initialize the cluster.
         match core.raft.initialize(core.config.initial_members.clone()).await {
@@ -76,7 +77,7 @@ impl<M: Machine> HostCore<M> {
             // A paused node does not see its own entry.
             if !(is_accepted && self.is_paused()) {
                 match self.submit_system(&command).await {
-                    Ok(SystemReply::Refused(why)) => return self.refuse_disk(&why),
+                    Ok(SystemReply::Refused(why)) => return self.refuse_disk(DiskFault::Misplaced, &why),
                     answer => is_accepted = answer.is_ok(),
                 }
             }

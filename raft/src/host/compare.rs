@@ -16,7 +16,6 @@ use crate::apply::StateHash;
 use crate::codec;
 use crate::machine::Machine;
 use crate::network::proto::StateHashRequest;
-use crate::storage::marker::{self, Refused};
 use crate::system::{Alarm, AlarmKind, SystemCommand};
 use crate::types::NodeId;
 
@@ -124,15 +123,6 @@ impl<M: Machine> HostCore<M> {
             let _ = self.start_transfer(None).await;
         }
         self.condemn(&format!("this node's state differed from that of most voters at index {at}"));
-    }
-
-    /// Stops this node and marks its disk as unusable. Otherwise a restarted node would serve the wrong state until the
-    /// next comparison.
-    fn condemn(&self, found: &str) {
-        if let Err(error) = marker::condemn(self.shared.engine.as_ref(), found) {
-            tracing::error!(%error, "could not mark the disk as unusable");
-        }
-        self.refuse_disk(&Refused::Condemned(found.to_owned()).to_string());
     }
 
     /// Returns a voter's hash at an index at which every node ended a batch, if the voter still has it.

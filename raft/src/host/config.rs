@@ -91,6 +91,10 @@ impl HostConfig {
         self.apply_version_max.map_or(ours, |max| ours.min(max))
     }
 
+    pub(super) fn snapshot_dir(&self) -> PathBuf {
+        self.data_dir.join("snapshots")
+    }
+
     /// Returns the lease that a follower grants and that the leader may rely on.
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.election_max_ms)

@@ -8,6 +8,17 @@ use tokio::sync::watch;
 
 use super::start::HostCore;
 use crate::machine::Machine;
+use crate::storage::fence;
+use crate::storage::marker::{self, Refused};
+
+/// Why a node cannot run on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskFault {
+    /// It has lost or changed data. While a majority runs, the node may give it up.
+    Damaged,
+    /// It is that of another node, cluster, history or version. An operator must look at it.
+    Misplaced,
+}
 
 impl<M: Machine> HostCore<M> {
     /// Marks this node as failed. The process should exit with this message.
@@ -28,14 +39,42 @@ impl<M: Machine> HostCore<M> {
     }
 
     /// Fails for a reason that each further start on this disk would meet too.
-    pub(crate) fn refuse_disk(&self, why: &str) {
-        self.disk_refused.store(true, Ordering::Release);
+    pub(crate) fn refuse_disk(&self, fault: DiskFault, why: &str) {
+        self.disk_fault.get_or_init(|| fault);
         self.fail(why);
     }
 
-    /// Whether the node has failed, and a restart would not help.
-    pub fn is_disk_unusable(&self) -> bool {
-        self.disk_refused.load(Ordering::Acquire)
+    /// Stops this node and marks its disk as unusable, or it would serve the wrong state after a restart.
+    pub(super) fn condemn(&self, found: &str) {
+        if let Err(error) = marker::condemn(self.shared.engine.as_ref(), found) {
+            tracing::error!(%error, "could not mark the disk as unusable");
+        }
+        self.refuse_disk(DiskFault::Damaged, &Refused::Condemned(found.to_owned()).to_string());
+    }
+
+    /// Stops this node until an operator has decided between its history and another one.
+    pub(super) fn fence(&self, why: &str) {
+        if let Err(error) = fence::raise(&self.config.data_dir, why) {
+            tracing::error!(%error, "could not fence the disk");
+        }
+        self.refuse_disk(DiskFault::Misplaced, &Refused::Fenced(why.to_owned()).to_string());
+    }
+
+    /// Stops this node if a read has met damage. The disk is not marked: it may hold the only copy, and the next read
+    /// there detects the damage again.
+    pub(super) fn check_damage(&self) {
+        if let Some(damage) = self.shared.engine.damage() {
+            let why = format!(
+                "the disk returned other data than was written ({damage}). Start a node on an empty directory under a \
+                 new node id and run `roostctl member replace`"
+            );
+            self.refuse_disk(DiskFault::Damaged, &why);
+        }
+    }
+
+    /// Returns why a restart would not help, if the node has failed for such a reason.
+    pub fn disk_fault(&self) -> Option<DiskFault> {
+        self.disk_fault.get().copied()
     }
 }
 
@@ -48,6 +87,7 @@ pub(super) async fn watch_failure<M: Machine>(core: Arc<HostCore<M>>) {
             return;
         }
         if let Err(fatal) = state {
+            core.check_damage();
             core.fail(&format!("consensus stopped: {fatal}"));
             return;
         }

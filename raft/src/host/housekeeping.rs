@@ -1,5 +1,5 @@
 //! Periodic checks of a node: free space, the size of its log, the speed of its disk. The leader also raises the apply
-//! version once every member supports it.
+//! version, and records the cluster's lineage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::start::HostCore;
 use super::warnings::Warnings;
 use crate::machine::Machine;
 use crate::offload::blocking;
-use crate::system::{self, SystemCommand};
+use crate::system::SystemCommand;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
@@ -29,7 +29,11 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let mut comparing = HashComparison::new();
     let (mut members, mut warnings) = (BTreeSet::new(), Warnings::default());
     let mut alarm_raised_at = None;
+    let mut founder_missed_at = None;
     while failure.borrow().is_none() {
+        // Must come before anything that reads.
+        core.check_damage();
+        core.check_rest(&mut warnings);
         core.update_space_alarm(&mut alarm_raised_at).await;
         // A failing check must not prevent the others.
         for checked in [
@@ -37,7 +41,8 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
             core.resign_if_short().await,
             core.check_log().await,
             core.check_removals(&mut members),
-            core.check_rest(&mut warnings).await,
+            core.raise_apply_version(&mut founder_missed_at).await,
+            core.record_lineage().await,
         ] {
             if let Err(error) = checked
                 && let Some(times) = warnings.due("housekeeping")
@@ -58,21 +63,11 @@ impl<M: Machine> HostCore<M> {
         self.transport.follow(&self.members(), has_leader && !self.has_moved());
     }
 
-    async fn check_rest(&self, warnings: &mut Warnings) -> std::io::Result<()> {
-        // Must come before anything that reads.
-        if let Some(damage) = self.shared.engine.damage() {
-            // Do not mark the disk as unusable: it may hold the only copy, and the next read there detects the damage
-            // again.
-            self.fail(&format!(
-                "the disk returned other data than was written ({damage}). If that happens again, start a node on an \
-                 empty directory under a new node id and run `roostctl member replace`"
-            ));
-        }
+    fn check_rest(&self, warnings: &mut Warnings) {
         if self.config.trust_clock.is_none() && !clock::shows_pauses() {
             // The kernel may change the clock source at run time.
             self.leader_checks.distrust_clocks();
         }
-        self.raise_apply_version().await?;
         self.follow_members();
         let p99 = self.wal.sync_p99();
         if p99 > Duration::from_millis(self.config.election_min_ms) / 10
@@ -85,7 +80,6 @@ impl<M: Machine> HostCore<M> {
         {
             tracing::warn!(times, "RocksDB delays writes: compaction is behind");
         }
-        Ok(())
     }
 
     fn check_ballast(&self) -> std::io::Result<()> {
@@ -120,23 +114,6 @@ impl<M: Machine> HostCore<M> {
                     Ok(())
                 }));
             }
-        }
-        Ok(())
-    }
-
-    /// Raises the apply version once every member has announced a newer one.
-    async fn raise_apply_version(&self) -> std::io::Result<()> {
-        if !self.leadership.borrow().is_self {
-            return Ok(());
-        }
-        let current = self.shared.system().apply_version;
-        let mut lowest = self.config.offered_version::<M>();
-        for (node, _) in self.members() {
-            let facts = system::node_facts(self.shared.engine.as_ref(), node)?;
-            lowest = lowest.min(facts.map_or(0, |facts| facts.apply_version));
-        }
-        if lowest > current {
-            self.try_submit(&SystemCommand::RaiseApplyVersion { version: lowest }).await;
         }
         Ok(())
     }

@@ -244,13 +244,18 @@ impl<M: Machine> HostCore<M> {
         ready.max().map(|(_, id)| id)
     }
 
-    /// Rejects voters without a majority that answers messages sent from now on. A membership takes effect as soon as
-    /// it is in the log: without a majority, neither it nor any later entry could be committed.
+    /// Rejects voters of which no majority follows the log. A membership takes effect as soon as it is in the log:
+    /// without a majority, neither it nor any later entry could be committed.
     async fn can_commit(&self, voters: &BTreeSet<NodeId>, force: bool) -> Result<(), ChangeError> {
+        if force {
+            return Ok(());
+        }
         let began = Instant::now();
+        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let with_space = voters - &self.withdrawing(voters).await;
         loop {
-            let answering = self.answering_since(began, voters);
-            if force || answering.len() > voters.len() / 2 {
+            let answering = self.following_since(began, last, &with_space);
+            if answering.len() > voters.len() / 2 {
                 return Ok(());
             }
             self.require_leader()?;
@@ -261,16 +266,27 @@ impl<M: Machine> HostCore<M> {
         }
     }
 
-    /// Returns the nodes, including this one, that answered messages sent after `began`.
-    fn answering_since(&self, began: Instant, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    /// Returns the nodes that are short of space now. In a cluster that depends on such nodes already, they count.
+    async fn withdrawing(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        if self.is_out_of_space() {
+            return BTreeSet::new();
+        }
+        let replies = self.ask_members(nodes.iter().copied()).await;
+        let reported = replies.into_iter().filter(|(_, reply)| reply.short_of_space).map(|(node, _)| node);
+        reported.chain(self.short_nodes()).collect()
+    }
+
+    /// Returns the nodes, including this one, that answered messages sent after `began`, and have the entry `index`.
+    fn following_since(&self, began: Instant, index: u64, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let since = began.elapsed();
-        let answered = |id: &NodeId| {
+        let follows = |id: &NodeId| {
             let acked = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(acked.elapsed() < since)
+            let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
+            Some(acked.elapsed() < since && matched.index() >= index)
         };
-        nodes.iter().copied().filter(|id| *id == metrics.id || answered(id) == Some(true)).collect()
+        nodes.iter().copied().filter(|id| *id == metrics.id || follows(id) == Some(true)).collect()
     }
 
     fn require_member(&self, id: NodeId) -> Result<(), ChangeError> {

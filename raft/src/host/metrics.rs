@@ -19,7 +19,7 @@ impl<M: Machine> Host<M> {
         let core = self.core();
         core.batches.register_metrics(registry);
         let help = "Elections that this node has seen won since its first leader";
-        registry.register("raft_leader_changes", help, core.leader_changes.clone());
+        registry.register("raft_leader_changes", help, core.leader_changes.total.clone());
         let help = "Time of a sync of the write-ahead log";
         registry.register_with_unit("wal_sync", help, Unit::Seconds, core.wal.seconds.clone());
         let help = "Time for executing and writing a batch of committed entries";

@@ -1,6 +1,7 @@
 //! The host: one node of the replicated state machine, as the rest of the process uses it.
 
 mod admit;
+mod apply_versions;
 mod arrival;
 mod barrier;
 mod batch;
@@ -10,15 +11,20 @@ mod clock;
 mod compare;
 mod config;
 mod contacts;
+mod divergence;
 mod environment;
 mod failure;
 mod housekeeping;
 mod inspect;
+mod leaders;
 mod membership;
 mod metrics;
+mod opening;
 mod propose;
 mod read;
 pub(crate) mod removal;
+mod roll_call;
+mod row_check;
 mod shortage;
 mod start;
 mod status;
@@ -32,6 +38,7 @@ pub use clock::Gaps;
 pub use config::HostConfig;
 pub use contacts::innermost_cause;
 pub use environment::Environment;
+pub use failure::DiskFault;
 pub use inspect::LogLine;
 pub use propose::{Applied, PROPOSAL_BYTES_MAX, Proposal};
 pub use removal::Removal;

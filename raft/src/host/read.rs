@@ -24,6 +24,8 @@ impl<M: Machine> HostCore<M> {
             return Err(ReadError::Paused);
         }
         let index = timeout_at(deadline, self.read_index()).await.map_err(|_| ReadError::NoQuorum)??;
+        // An earlier reader may have seen rows whose events have not reached the caches yet.
+        let index = index.max(self.shared.shown());
         let mut applied = self.shared.applied.subscribe();
         let reached = applied.wait_for(|applied| applied.is_some_and(|id| id.index() >= index));
         let reached = timeout_at(deadline, reached).await.map_err(|_| ReadError::Behind)?;

@@ -10,13 +10,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::start::HostCore;
 use crate::machine::Machine;
-use crate::network::proto::HelloRequest;
 use crate::storage::disk::DiskLevel;
 use crate::system::{Alarm, AlarmKind, SystemCommand};
 use crate::types::NodeId;
@@ -175,24 +173,18 @@ impl<M: Machine> HostCore<M> {
     async fn ask_voters(&self) {
         let mut voters = if self.short_nodes().is_empty() { BTreeSet::new() } else { self.voters() };
         voters.remove(&self.node_id());
-        let answers = join_all(voters.iter().map(|voter| self.ask_for_space(*voter))).await;
+        let replies = self.ask_members(voters.iter().copied()).await;
         let mut shortage = self.shortage.lock();
         shortage.peers.retain(|id, _| voters.contains(id));
-        for (voter, answer) in voters.into_iter().zip(answers) {
+        for voter in voters {
             let peer = shortage.peers.entry(voter).or_default();
-            match answer {
-                Some(answer) => *peer = answer,
+            match replies.get(&voter).filter(|reply| reply.node_id == voter && reply.initialized) {
+                Some(reply) => {
+                    *peer =
+                        PeerSpace { is_short: reply.short_of_space, is_out_of_space: reply.out_of_space, misses: 0 };
+                }
                 None => peer.misses = peer.misses.saturating_add(1),
             }
         }
-    }
-
-    async fn ask_for_space(&self, node: NodeId) -> Option<PeerSpace> {
-        let client = self.transport.client(node, &self.member(node)?);
-        let mut rpc = client.rpc().ok()?;
-        let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(HelloRequest {})));
-        let reply = asked.await.ok()?.ok()?.into_inner();
-        let space = PeerSpace { is_short: reply.short_of_space, is_out_of_space: reply.out_of_space, misses: 0 };
-        (reply.node_id == node && reply.initialized).then_some(space)
     }
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::time::Instant;
@@ -19,12 +18,14 @@ use super::batch::{self, Batches};
 use super::clock::SuspendDetector;
 use super::config::HostConfig;
 use super::environment::Environment;
-use super::failure::watch_failure;
+use super::failure::{DiskFault, watch_failure};
+use super::leaders::{LeaderChanges, publish_leadership};
+use super::opening::{self, OpenedDisk};
 use super::read::FollowerChecks;
 use super::shortage::{self, Shortage};
 use super::succession::{self, Heard};
 use super::sweep::{self, Sweeps};
-use super::{arrival, bootstrap, housekeeping};
+use super::{arrival, bootstrap, housekeeping, roll_call, row_check};
 use crate::apply::{AppliedEvents, StateShared, StateStore};
 use crate::error::StartError;
 use crate::join::calls::Caller;
@@ -32,14 +33,12 @@ use crate::join::{self, Founders};
 use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::network::proto::peer_server::PeerServer;
-use crate::network::{
-    AppendService, Dial, Identity, PeerService, Secret, Transport, append_service, dial_tcp, remove_partial_snapshots,
-};
+use crate::network::{AppendService, Dial, Identity, PeerService, Secret, Transport, append_service, dial_tcp};
 use crate::storage::disk::DiskGuard;
-use crate::storage::marker::{ClusterId, Marker};
+use crate::storage::marker::ClusterId;
 use crate::storage::wal::Wal;
 use crate::system::Alarm;
-use crate::types::{Leadership, Member, NodeId, TypeConfig};
+use crate::types::{Leadership, Member, NodeId, TypeConfig, Vote};
 
 /// Threads for Raft, its peers and apply; client load runs on other threads. These tasks mostly wait for each other's
 /// results, so a second thread would mainly add the time to wake it. During a long apply, the other tasks move to
@@ -55,14 +54,14 @@ pub struct HostCore<M: Machine> {
     pub(crate) identity: Arc<Identity>,
     pub(crate) leader_checks: LeaderChecks,
     pub(crate) snapshot_dir: PathBuf,
-    pub(super) config: HostConfig,
-    pub(super) transport: Transport,
+    pub(crate) config: HostConfig,
+    pub(crate) transport: Transport,
     pub(super) log: LogStore,
     pub(super) wal: Wal,
     pub(crate) disk: DiskGuard,
     pub(super) shortage: Mutex<Shortage>,
     pub(super) leadership: watch::Receiver<Leadership>,
-    pub(super) leader_changes: Counter,
+    pub(super) leader_changes: LeaderChanges,
     pub(super) follower_checks: FollowerChecks,
     pub(super) in_flight: Arc<Semaphore>,
     pub(super) batches: Batches,
@@ -76,7 +75,9 @@ pub struct HostCore<M: Machine> {
     /// Set when Raft is stopped on purpose, so that its end is not a failure.
     pub(super) stopping: AtomicBool,
     pub(super) failure: watch::Sender<Option<String>>,
-    pub(super) disk_refused: AtomicBool,
+    pub(super) disk_fault: OnceLock<DiskFault>,
+    pub(super) rows_checked: AtomicBool,
+    pub(super) has_called_roll: AtomicBool,
     /// Allows one incoming snapshot at a time: each is a file as large as the state.
     pub(crate) receiving: Semaphore,
     pub(super) joins: Caller,
@@ -191,36 +192,27 @@ impl<M: Machine> Drop for Host<M> {
 impl<M: Machine> HostCore<M> {
     async fn start(mut config: HostConfig, environment: Environment, machine: M) -> Result<Arc<Self>, StartError> {
         let Environment { engine, syncing, dial, gaps } = environment;
-        let mut marker = Marker::open(engine.as_ref(), config.node_id)?;
-        // A restored or joined disk already has a cluster id, and the configured first members no longer matter.
-        if let (None, Some(cluster_id)) = (marker.cluster_id, config.cluster_id()) {
-            marker.join(engine.as_ref(), cluster_id)?;
-        }
-        let wal = Wal::start_as(&syncing, engine.clone(), &config.data_dir.join("synced.mark"))?;
-        let log = LogStore::open(engine.clone(), wal.clone())?;
+        let OpenedDisk { marker, wal, log, store, rows } = OpenedDisk::open(&config, &engine, &syncing, machine)?;
         let founders = join::disk::founders(engine.as_ref())?;
         let pristine = log.is_pristine();
         if pristine {
             config.initial_members.extend(founders.numbered().map(|(id, node)| (id, node.profile.member.clone())));
         }
-        let snapshot_dir = config.data_dir.join("snapshots");
-        remove_partial_snapshots(&snapshot_dir)?;
-        let store = StateStore::open(engine.clone(), wal.clone(), snapshot_dir.clone(), machine)?;
         let shared = store.shared();
         let lease = config.lease();
-        let identity = Arc::new(Identity::new(marker, config.shared_secret.clone(), lease, engine));
+        let identity = Arc::new(Identity::new(marker, config.shared_secret.clone(), lease, engine.clone()));
         let transport = transport(&config, identity.clone(), dial.clone());
         let options = Arc::new(config.openraft(pristine)?);
         let granted = log.exchange_lease(lease)?;
         let raft = openraft::Raft::new(config.node_id, options, transport.clone(), log.clone(), store).await;
-        let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+        let raft = raft.map_err(|error| opening::cause(engine.as_ref(), &error))?;
         let (leadership, leader_changes) = publish_leadership(&raft);
         let core = Arc::new(HostCore {
             leader_checks: LeaderChecks::start(raft.clone(), lease, SuspendDetector::new(lease, gaps)),
             joins: Caller { dial, secret: identity.secret().clone() },
             shared,
             identity,
-            snapshot_dir,
+            snapshot_dir: config.snapshot_dir(),
             transport,
             log,
             wal,
@@ -238,7 +230,9 @@ impl<M: Machine> HostCore<M> {
             votes_after: if pristine { Instant::now() } else { Instant::now() + lease.max(granted) },
             stopping: AtomicBool::new(false),
             failure: watch::Sender::new(None),
-            disk_refused: AtomicBool::new(false),
+            disk_fault: OnceLock::new(),
+            rows_checked: AtomicBool::new(false),
+            has_called_roll: AtomicBool::new(pristine),
             receiving: Semaphore::new(1),
             admitting: tokio::sync::Mutex::new(()),
             heard: Mutex::default(),
@@ -247,6 +241,7 @@ impl<M: Machine> HostCore<M> {
             config,
         });
         core.spawn_tasks(founders);
+        tokio::spawn(row_check::run(core.clone(), rows));
         Ok(core)
     }
 
@@ -256,6 +251,7 @@ impl<M: Machine> HostCore<M> {
         tokio::spawn(watch_failure(self.clone()));
         tokio::spawn(batch::run(self.clone()));
         tokio::spawn(hold_elections(self.clone()));
+        tokio::spawn(roll_call::run(self.clone()));
         tokio::spawn(bootstrap::run(self.clone()));
         tokio::spawn(housekeeping::run(self.clone()));
         tokio::spawn(shortage::run(self.clone()));
@@ -264,15 +260,26 @@ impl<M: Machine> HostCore<M> {
         tokio::spawn(succession::run(self.clone(), founders));
     }
 
-    /// Returns whether the lease that this node may have granted before its restart has expired.
+    /// Returns whether the lease that this node may have granted before its restart has expired, and the members have
+    /// had the chance to object to its disk.
     pub(crate) fn may_vote(&self) -> bool {
-        Instant::now() >= self.votes_after
+        let is_unopposed = self.has_called_roll.load(Ordering::Acquire) && self.disk_fault().is_none();
+        is_unopposed && Instant::now() >= self.votes_after
+    }
+
+    pub(crate) fn stored_vote(&self) -> Option<Vote> {
+        self.log.vote()
     }
 
     /// Lets this node campaign, or forbids it. A removed node would get no votes, and openraft logs each rejection.
     pub(super) fn allow_elections(&self) {
         let is_member = self.removal().borrow().is_none();
         self.raft.runtime_config().elect(self.may_vote() && is_member && self.withdrawal().is_none());
+    }
+
+    /// Returns how many new leaders this node has seen in the last 15 minutes.
+    pub fn recent_elections(&self) -> usize {
+        self.leader_changes.recent()
     }
 
     /// Returns the leader as this node sees it.
@@ -337,39 +344,6 @@ fn transport(config: &HostConfig, identity: Arc<Identity>, dial: Dial) -> Transp
     let configured = config.initial_members.iter().map(|(id, member)| (*id, member.peer.clone())).collect();
     let no_progress = config.lease().max(Duration::from_millis(500)) * 2;
     Transport::new(identity, dial, configured, no_progress, config.lease())
-}
-
-/// Derives the current leader from openraft's metrics, and counts the leaders after the first.
-fn publish_leadership<M: Machine>(
-    raft: &openraft::Raft<TypeConfig, StateStore<M>>,
-) -> (watch::Receiver<Leadership>, Counter) {
-    let mut metrics = raft.metrics();
-    let (sender, receiver) = watch::channel(Leadership::default());
-    let changes = Counter::default();
-    let (counted, mut led_term) = (changes.clone(), None);
-    tokio::spawn(async move {
-        loop {
-            let now = {
-                let metrics = metrics.borrow_watched();
-                let is_self = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
-                Leadership { term: metrics.current_term, leader: metrics.current_leader, is_self }
-            };
-            if now.leader.is_some() && led_term.replace(now.term).is_some_and(|before| before != now.term) {
-                counted.inc();
-            }
-            sender.send_if_modified(|last| {
-                let changed = *last != now;
-                *last = now;
-                changed
-            });
-            if metrics.changed().await.is_err() {
-                // A node whose Raft has ended sees no leader.
-                sender.send_replace(Leadership::default());
-                return;
-            }
-        }
-    });
-    (receiver, changes)
 }
 
 /// Enables elections once the lease that a restarted node may have granted has expired. Until then it neither campaigns

@@ -13,9 +13,10 @@ use super::admission::NO_QUORUM;
 use super::{Applicant, Founders, Seat, Standing};
 use crate::codec;
 use crate::host::innermost_cause;
-use crate::network::proto::Record;
 use crate::network::proto::join_client::JoinClient;
 use crate::network::proto::join_server::{Join, JoinServer};
+use crate::network::proto::peer_client::PeerClient;
+use crate::network::proto::{HelloRequest, Record};
 use crate::network::{Channels, Dial, Purpose, SECRET_KEY, Secret};
 
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,6 +104,13 @@ impl Caller {
         Err(refusal.unwrap_or_else(|| NO_QUORUM.to_owned()))
     }
 
+    pub async fn has_quorum(&self, address: &str) -> bool {
+        let Ok(channel) = self.channel(address) else { return false };
+        let mut client = PeerClient::new(channel);
+        let asked = tokio::time::timeout(DESCRIBE_TIMEOUT, client.hello(self.signed(HelloRequest {})));
+        matches!(asked.await, Ok(Ok(reply)) if reply.get_ref().has_quorum)
+    }
+
     /// The outer error says why there is no answer, and the inner one is a refusal.
     async fn admit(&self, address: &str, applicant: &Applicant) -> Result<Result<Seat, String>, String> {
         let (mut client, request) = self.prepare(address, applicant)?;
@@ -110,13 +118,20 @@ impl Caller {
     }
 
     fn prepare(&self, to: &str, message: &impl Serialize) -> Result<(JoinClient<Channel>, Request<Record>), String> {
-        let channel = Channels::new(self.dial.clone()).get(to, Purpose::Calls).map_err(|error| error.to_string())?;
         let record = codec::encode(message).map_err(|error| error.to_string())?;
-        let mut request = Request::new(Record { record: record.into() });
+        Ok((JoinClient::new(self.channel(to)?), self.signed(Record { record: record.into() })))
+    }
+
+    fn channel(&self, to: &str) -> Result<Channel, String> {
+        Channels::new(self.dial.clone()).get(to, Purpose::Calls).map_err(|error| error.to_string())
+    }
+
+    fn signed<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
         if let Ok(token) = self.secret.token().parse() {
             request.metadata_mut().insert(SECRET_KEY, token);
         }
-        Ok((JoinClient::new(channel), request))
+        request
     }
 }
 

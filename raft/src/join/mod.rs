@@ -7,6 +7,7 @@ pub(crate) mod admission;
 pub(crate) mod calls;
 pub(crate) mod disk;
 mod founding;
+mod majority;
 mod newcomer;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use crate::types::{Member, NodeId};
 
 pub use calls::JoinService;
 pub use disk::Disk;
+pub use majority::majority_runs;
 pub use newcomer::Newcomer;
 
 /// What the configuration says about a node that has a name.

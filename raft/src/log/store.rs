@@ -111,6 +111,23 @@ impl LogStore {
         state.vote.is_none() && state.last.is_none()
     }
 
+    pub fn vote(&self) -> Option<Vote> {
+        self.state.lock().vote
+    }
+
+    /// Returns the term of the stored vote.
+    pub fn term(&self) -> u64 {
+        self.vote().map_or(0, |vote| vote.leader_id().term)
+    }
+
+    pub fn last(&self) -> Option<LogId> {
+        self.state.lock().last
+    }
+
+    pub fn purged(&self) -> Option<LogId> {
+        self.state.lock().purged
+    }
+
     /// Stores the lease that this run grants. Returns that of the previous run, on which a leader may still rely.
     pub fn exchange_lease(&self, lease: Duration) -> io::Result<Duration> {
         let before: Option<u64> = read_fact(self.engine.as_ref(), LEASE)?;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::Stream;
+use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::MESSAGE_BYTES_MAX;
+use super::acknowledged::Acknowledgements;
 use super::addresses::AddressBook;
 use super::append::{AppendStream, Line, Opening};
 use super::channel::{Channels, Dial, Purpose};
@@ -46,6 +47,7 @@ pub struct Transport {
     /// Deadline of a vote or transfer call.
     pub(super) call_timeout: Duration,
     commits: Arc<CommitCoalescer>,
+    pub(crate) acknowledgements: Acknowledgements,
     addresses: Arc<AddressBook>,
     /// Set once a peer has refused this node for that.
     removal: watch::Sender<Option<Removal>>,
@@ -68,6 +70,7 @@ impl Transport {
             no_progress,
             call_timeout,
             commits,
+            acknowledgements: Acknowledgements::default(),
             addresses,
             removal: watch::Sender::new(None),
         }
@@ -251,7 +254,7 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -262,8 +265,11 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
             match line.open(disk, no_progress, || opening(transport, self.target, &self.address)).await {
                 Ok(()) => {
                     self.failed_openings = 0;
-                    let requests = Box::pin(transport.commits.merge(input));
-                    let answers: BoxStream<'s, _> = Box::pin(AppendStream::new(line, requests, no_progress));
+                    let (requests, filter) =
+                        transport.acknowledgements.follow(self.target, transport.commits.merge(input));
+                    let answers = AppendStream::new(line, Box::pin(requests), no_progress);
+                    let answers: BoxStream<'s, _> =
+                        Box::pin(answers.map(filter).map_ok(|result| result.map_err(Into::into)));
                     Ok(answers)
                 }
                 Err(error) => {
@@ -322,8 +328,12 @@ impl NetSnapshot<TypeConfig> for PeerClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let sent = async {
             let sent = self.send_snapshot(vote, snapshot.snapshot).await;
-            if let Err(RPCError::Network(_)) = &sent {
-                tokio::time::sleep(REFUSED_SNAPSHOT_PAUSE).await;
+            match (&sent, snapshot.meta.last_log_id) {
+                (Ok(answer), Some(last)) if answer.vote == vote => {
+                    self.transport.acknowledgements.record(self.target, vote.leader_id.term, last.index());
+                }
+                (Err(RPCError::Network(_)), _) => tokio::time::sleep(REFUSED_SNAPSHOT_PAUSE).await,
+                _ => {}
             }
             sent
         };

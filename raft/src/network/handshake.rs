@@ -21,10 +21,25 @@ pub const FIRST_BYTE: u8 = 0;
 /// Acceptance, or the code and message of a gRPC status.
 type Answer = Result<(), (i32, String)>;
 
+/// A cluster has an epoch only once all its members can read one.
+fn encode(claims: &Claims, out: &mut Vec<u8>) -> io::Result<()> {
+    match claims.epoch {
+        Some(epoch) => codec::encode_into(&(APPENDS, claims, epoch), out),
+        None => codec::encode_into(&(APPENDS, claims), out),
+    }
+}
+
+fn decode(handshake: &[u8]) -> io::Result<(String, Claims)> {
+    match codec::decode(handshake) {
+        Ok((purpose, claims, epoch)) => Ok((purpose, Claims { epoch: Some(epoch), ..claims })),
+        Err(_) => codec::decode(handshake),
+    }
+}
+
 /// Performs the calling side of the handshake. Returns once the peer has accepted the caller.
 pub async fn greet(frames: &mut Frames, claims: &Claims) -> Result<(), Status> {
     let broken = |error: io::Error| Status::unavailable(error.to_string());
-    frames.put(|out| codec::encode_into(&(APPENDS, claims), out)).map_err(broken)?;
+    frames.put(|out| encode(claims, out)).map_err(broken)?;
     frames.send().await.map_err(broken)?;
     let answer = frames.frame().await.map_err(broken)?;
     let answer = answer.ok_or_else(|| Status::unavailable("the peer closed the connection during the handshake"))?;
@@ -38,7 +53,7 @@ pub async fn greet(frames: &mut Frames, claims: &Claims) -> Result<(), Status> {
 /// error.
 pub async fn be_greeted(frames: &mut Frames, check: impl FnOnce(&Claims) -> Result<(), Status>) -> io::Result<bool> {
     let Some(handshake) = frames.frame().await? else { return Ok(false) };
-    let (purpose, claims): (String, Claims) = codec::decode(&handshake)?;
+    let (purpose, claims) = decode(&handshake)?;
     if purpose != APPENDS {
         return Err(codec::corrupt(format!("unsupported connection purpose {purpose:?}")));
     }
@@ -62,7 +77,8 @@ mod tests {
 
     fn claims() -> Claims {
         let (from, to, disk) = (Some(1), Some(2), Some(u64::MAX));
-        Claims { secret: "s".repeat(64), cluster: None, lease_ms: Some(500), from, to, from_disk: disk, to_disk: disk }
+        let secret = "s".repeat(64);
+        Claims { secret, cluster: None, lease_ms: Some(500), from, to, from_disk: disk, to_disk: disk, epoch: Some(3) }
     }
 
     #[tokio::test]

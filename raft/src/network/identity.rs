@@ -12,12 +12,14 @@ use tonic::{Request, Status};
 use super::secret::{SECRET_KEY, Secret};
 use crate::host::removal::removed_ms;
 use crate::kv::Read;
+use crate::lineage::{self, Lineage};
 use crate::storage::engine::Engine;
 use crate::storage::marker::{ClusterId, Marker, Refused};
 use crate::system;
 use crate::types::NodeId;
 
 const CLUSTER_KEY: &str = "roost-cluster";
+const EPOCH_KEY: &str = "roost-epoch";
 const FROM_KEY: &str = "roost-from";
 const TO_KEY: &str = "roost-to";
 const FROM_DISK_KEY: &str = "roost-from-disk";
@@ -39,6 +41,9 @@ pub struct Claims {
     pub from_disk: Option<u64>,
     /// The disk that the caller's cluster has on record for the called node.
     pub to_disk: Option<u64>,
+    /// The epoch of the caller's cluster. A handshake has it behind the other claims, and only if there is one.
+    #[serde(skip)]
+    pub epoch: Option<u64>,
 }
 
 impl Claims {
@@ -55,6 +60,7 @@ impl Claims {
             to: number(TO_KEY),
             from_disk: disk(FROM_DISK_KEY),
             to_disk: disk(TO_DISK_KEY),
+            epoch: number(EPOCH_KEY),
         }
     }
 
@@ -69,6 +75,7 @@ impl Claims {
             (TO_KEY, number(self.to)),
             (FROM_DISK_KEY, disk(self.from_disk)),
             (TO_DISK_KEY, disk(self.to_disk)),
+            (EPOCH_KEY, number(self.epoch)),
         ];
         for (key, value) in fields {
             if let Some(value) = value.and_then(|value| MetadataValue::try_from(value).ok()) {
@@ -104,7 +111,7 @@ pub struct Caller {
 pub enum Denied {
     /// The call is rejected.
     Call(Status),
-    /// The call is rejected and this node must stop: the cluster has another disk on record for it.
+    /// The call is rejected: the caller has another disk on record for this node.
     Replaced(String),
 }
 
@@ -139,6 +146,10 @@ impl Identity {
         system::node_facts(self.engine.as_ref(), node).ok().flatten().map(|facts| facts.incarnation)
     }
 
+    fn epoch(&self) -> Option<u64> {
+        Lineage::read(self.engine.as_ref()).ok().flatten().map(|lineage| lineage.epoch)
+    }
+
     /// Returns this node's claims in a call to `target`.
     pub fn claims(&self, target: NodeId) -> Claims {
         Claims {
@@ -149,6 +160,7 @@ impl Identity {
             to: Some(target),
             from_disk: Some(self.incarnation),
             to_disk: self.disk_of(target),
+            epoch: self.epoch(),
         }
     }
 
@@ -189,6 +201,10 @@ impl Identity {
             }
             _ => {}
         }
+        if lineage::are_distinct(claims.epoch, self.epoch()) {
+            return refuse(format!("node {from} belongs to another restore of the backup from which this node is"));
+        }
+        self.check_caller(from, claims.from_disk)?;
         if let Some(expected) = claims.to_disk
             && expected != self.incarnation
         {
@@ -198,7 +214,6 @@ impl Identity {
                 self.node_id, self.incarnation
             )));
         }
-        self.check_caller(from, claims.from_disk)?;
         Ok(Caller { node_id: from })
     }
 

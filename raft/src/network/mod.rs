@@ -1,6 +1,7 @@
 //! The transport between peers. One port serves appends as frames and everything else by gRPC. Replication, heartbeats
 //! and snapshots have separate connections.
 
+mod acknowledged;
 mod addresses;
 mod append;
 mod channel;

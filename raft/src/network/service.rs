@@ -17,12 +17,12 @@ use super::proto::{
 };
 use super::snapshot::receive_snapshot;
 use crate::codec;
-use crate::host::HostCore;
+use crate::host::{DiskFault, HostCore};
 use crate::machine::Machine;
 use crate::record;
 use crate::snapshot::SnapshotData;
 use crate::system::{self, SystemCommand};
-use crate::types::TypeConfig;
+use crate::types::{TypeConfig, Vote};
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -54,12 +54,15 @@ impl<M: Machine> PeerService<M> {
     }
 }
 
-/// Checks a caller. Stops this node if the cluster has another disk on record for it.
+/// Checks a caller. Stops this node if it is empty, and the caller has another disk on record for it. A disk with a
+/// state is given up only on the word of a majority, because the caller may be the stale one.
 pub(super) fn admit<M: Machine>(host: &HostCore<M>, claims: &Claims, joins: bool) -> Result<Caller, Status> {
     host.identity.check(claims, joins).map_err(|denied| match denied {
         Denied::Call(status) => status,
         Denied::Replaced(why) => {
-            host.refuse_disk(&why);
+            if host.shared.applied.borrow().is_none() {
+                host.refuse_disk(DiskFault::Misplaced, &why);
+            }
             Status::failed_precondition(why)
         }
     })
@@ -84,7 +87,11 @@ impl<M: Machine> Peer for PeerService<M> {
         self.check(request.metadata(), true)?;
         self.check_may_vote()?;
         let message = request.into_inner();
-        let vote: VoteRequest<TypeConfig> = record::decode(&message.record).map_err(bad)?;
+        let mut vote: VoteRequest<TypeConfig> = record::decode(&message.record).map_err(bad)?;
+        // A transfer ends the lease only of the leader that has begun it, and a term has one leader.
+        let is_of = |own: &Vote, former: Vote| own.leader_id.term == former.leader_id.term;
+        vote.leadership_transfer_from =
+            vote.leadership_transfer_from.and_then(|former| self.host.stored_vote().filter(|own| is_of(own, former)));
         let raft = &self.host.raft;
         let answer = if message.pre_vote { raft.pre_vote(vote).await } else { raft.vote(vote).await };
         reply(record::encode(&answer.map_err(fatal)?))
@@ -114,6 +121,7 @@ impl<M: Machine> Peer for PeerService<M> {
         if file.header.cluster_id.is_some() && file.header.cluster_id != self.host.identity.cluster_id() {
             return Err(Status::failed_precondition("the snapshot belongs to another cluster"));
         }
+        self.host.check_history(&vote, file.header.last_log_id.into_iter()).map_err(Status::failed_precondition)?;
         let snapshot = Snapshot { meta: file.header.meta(), snapshot: SnapshotData::File(file) };
         reply(record::encode(&self.host.raft.install_full_snapshot(vote, snapshot).await.map_err(fatal)?))
     }
@@ -147,6 +155,8 @@ impl<M: Machine> Peer for PeerService<M> {
         let engine = self.host.shared.engine.as_ref();
         let known = caller.and_then(|id| system::node_facts(engine, id).ok().flatten());
         let initialized = self.host.raft.is_initialized().await.map_err(fatal)?;
+        let lineage = self.host.lineage()?.as_ref().map(codec::encode).transpose()?;
+        let acknowledged = caller.map(|id| self.host.transport.acknowledgements.of(id)).unwrap_or_default();
         let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Response::new(HelloReply {
             node_id: self.host.identity.node_id,
@@ -156,6 +166,11 @@ impl<M: Machine> Peer for PeerService<M> {
             clock_ms: u64::try_from(clock.as_millis()).unwrap_or(u64::MAX),
             short_of_space: self.host.is_short(),
             out_of_space: self.host.is_out_of_space(),
+            lineage: lineage.unwrap_or_default().into(),
+            apply_version: self.host.config.offered_version::<M>(),
+            has_quorum: self.host.leader_checks.has_quorum(),
+            your_term: acknowledged.term,
+            your_entries: acknowledged.entries,
         }))
     }
 }

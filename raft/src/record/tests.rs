@@ -58,7 +58,8 @@ fn golden_bytes_of_votes() {
     let vote = Vote::new(3, 2);
     let request = VoteRequest::<TypeConfig>::new(vote, Some(log_id()));
     pinned(request.clone(), "01030102000103fb2c0100");
-    pinned(VoteRequest { leadership_transfer: true, ..request }, "01030102000103fb2c0101");
+    let leadership_transfer_from = Some(Vote::new_committed(2, 0));
+    pinned(VoteRequest { leadership_transfer_from, ..request }, "01030102000103fb2c0101");
     pinned(VoteResponse::<TypeConfig>::new(vote, Some(log_id()), true), "0103010200010103fb2c01");
 }
 

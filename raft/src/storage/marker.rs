@@ -82,6 +82,11 @@ pub enum Refused {
          a new node id and run `roostctl member replace`"
     )]
     Condemned(String),
+    #[error(
+        "this disk is fenced: {0}. To join the running cluster, start on an empty directory. To go on with this disk \
+         instead, stop that cluster for good, and run `roostctl cluster recover` or delete the file `fenced`"
+    )]
+    Fenced(String),
     #[error("the storage marker cannot be read: {0}")]
     Io(#[from] io::Error),
 }

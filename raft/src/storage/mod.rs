@@ -2,6 +2,7 @@
 
 pub mod disk;
 pub mod engine;
+pub mod fence;
 pub mod marker;
 pub mod mem;
 pub mod rocks;

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rocksdb::{
-    BoundColumnFamily, Cache, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, ErrorKind, FlushOptions,
+    BoundColumnFamily, Cache, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, FlushOptions,
     LruCacheOptions, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager,
     WriteOptions,
 };
@@ -31,6 +31,10 @@ const BACKGROUND_JOBS_MIN: usize = 4;
 const CACHE_SHARD_BITS: i32 = 3;
 /// Enough for the header of a write batch, and for that of each of its rows.
 const OP_BYTES: usize = 12;
+/// The log consists of several files. Without these options, recovery goes on behind one that is lost or cut.
+const TRACK_LOGS: &str = "track_and_verify_wals=true;track_and_verify_wals_in_manifest=true";
+/// How errors begin that mean damaged or lost files.
+const DAMAGE: [&str; 2] = ["RocksDB: Corruption", "RocksDB: IO error: No such file or directory"];
 
 /// Memory that the whole process gives to RocksDB, in bytes. Indexes and filters of open tables may exceed it.
 #[derive(Clone, Copy, Debug)]
@@ -63,10 +67,11 @@ struct Damage(Arc<OnceLock<String>>);
 impl Damage {
     /// Converts the error of a read. The first error caused by damaged data is kept.
     fn record(&self, error: rocksdb::Error) -> io::Error {
-        if error.kind() == ErrorKind::Corruption {
+        let error = storage(error);
+        if is_damage(&error) {
             self.0.get_or_init(|| error.to_string());
         }
-        storage(error)
+        error
     }
 }
 
@@ -91,7 +96,21 @@ fn storage(error: rocksdb::Error) -> io::Error {
 
 /// Whether RocksDB has found its files damaged.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
-    error.to_string().starts_with("RocksDB: Corruption")
+    let text = error.to_string();
+    DAMAGE.iter().any(|start| text.starts_with(start))
+}
+
+/// Without the file `CURRENT`, RocksDB would begin a new database, and delete the tables of the old one.
+fn check_current(dir: &Path) -> io::Result<()> {
+    if !dir.exists() || dir.join("CURRENT").exists() {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(dir)? {
+        if entry?.path().extension().is_some_and(|extension| extension == "sst" || extension == "log") {
+            return Err(io::Error::other(format!("{}: the file CURRENT is missing", DAMAGE[0])));
+        }
+    }
+    Ok(())
 }
 
 impl RocksEngine {
@@ -103,7 +122,8 @@ impl RocksEngine {
         caching.set_num_shard_bits(CACHE_SHARD_BITS);
         let cache = Cache::new_lru_cache_opts(&caching);
         let buffers = WriteBufferManager::new_write_buffer_manager(budget.write_buffer_bytes, false);
-        let mut options = Options::default();
+        check_current(dir)?;
+        let mut options = Options::default().get_options_from_string(TRACK_LOGS).map_err(storage)?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
@@ -315,5 +335,11 @@ impl Read for PinnedView {
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
         walk(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, bounded(range)), reverse, visit, &self.damage)
+    }
+
+    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visit<'_>) -> io::Result<()> {
+        let mut options = bounded(range);
+        options.fill_cache(false);
+        walk(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, options), false, visit, &self.damage)
     }
 }

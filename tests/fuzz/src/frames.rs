@@ -68,7 +68,16 @@ fn framed(bytes: &[u8]) -> Vec<u8> {
 pub fn seeds() -> Vec<Vec<u8>> {
     let some = Some(1);
     let secret = "secret".to_owned();
-    let claims = Claims { secret, cluster: None, lease_ms: some, from: some, to: some, from_disk: some, to_disk: some };
+    let claims = Claims {
+        secret,
+        cluster: None,
+        lease_ms: some,
+        from: some,
+        to: some,
+        from_disk: some,
+        to_disk: some,
+        epoch: None,
+    };
     let handshake = framed(&codec::encode(&(APPENDS, claims)).unwrap());
     let mut append = framed(&codec::encode(&((1u64, some, true), Some((1u64, 5u64)), None::<()>)).unwrap());
     let members = BTreeMap::from([(1, Member::default())]);

@@ -9,7 +9,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, MaybeDone, maybe_done};
-use openraft::raft::{AppendEntriesResponse, StreamAppendError};
 use tokio::task::unconstrained;
 
 use super::{Answer, Request, request};
@@ -66,17 +65,10 @@ async fn append<M: Machine>(host: Arc<HostCore<M>>, request: Request) -> Answer 
         return Err("this node is short of disk space and appends no entries".to_owned());
     }
     let prev = request.prev_log_id;
-    let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-    match host.raft.append_entries(request).await {
-        Ok(AppendEntriesResponse::Success) => Ok(Ok(last)),
-        Ok(AppendEntriesResponse::PartialSuccess(matching)) => Ok(Ok(matching)),
-        Ok(AppendEntriesResponse::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote))),
-        Ok(AppendEntriesResponse::Conflict) => match prev {
-            Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
-            None => Err("conflict at the beginning of the log".to_owned()),
-        },
-        Err(fatal) => Err(fatal.to_string()),
-    }
+    host.check_history(&request.vote, prev.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))?;
+    let result = host.raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
+    // The protocol has no place for the hint of a conflict.
+    Ok(result.map_err(Into::into))
 }
 
 /// Answers requests with the results of `append` until the other side closes the connection. Returns an error if the

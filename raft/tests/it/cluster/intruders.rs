@@ -118,7 +118,7 @@ fn vote_request(pre_vote: bool) -> VoteRequest {
     let request = openraft::raft::VoteRequest::<TypeConfig> {
         vote: Vote::new(1000, 2),
         last_log_id: Some(log_id(1000, 1_000_000)),
-        leadership_transfer: false,
+        leadership_transfer_from: None,
     };
     VoteRequest { record: record::encode(&request).unwrap().into(), pre_vote }
 }

@@ -8,4 +8,5 @@ mod membership;
 #[allow(dead_code, reason = "shared with the tests of whole nodes, which have more listeners")]
 #[path = "../../../../tests/it/support/ports.rs"]
 mod ports;
+mod publishing;
 mod refusals;
