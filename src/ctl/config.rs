@@ -1,6 +1,6 @@
 //! `roostctl config`: shows and changes the settings of the running cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -219,12 +219,19 @@ impl Difference {
     /// Returns `None` if all nodes have the default.
     fn of(found: &[(u64, &Setting)], nodes: usize) -> Option<Self> {
         let (_, first) = found.first()?;
-        let differs = found.len() < nodes || found.iter().any(|(_, setting)| setting.value != first.value);
+        // Older versions send no fingerprints.
+        let prints: BTreeSet<&str> = found.iter().map(|(_, setting)| setting.fingerprint.as_str()).collect();
+        let are_other_secrets = prints.iter().filter(|print| !print.is_empty()).count() > 1;
+        let shown = |setting: &Setting| match are_other_secrets {
+            true => format!("(secret {})", setting.fingerprint),
+            false => setting.value.clone(),
+        };
+        let differs = found.len() < nodes || found.iter().any(|(_, setting)| shown(setting) != shown(first));
         (differs || found.iter().any(|(_, setting)| is_changed(setting))).then(|| Difference {
             key: first.key.clone(),
             default_value: first.default_value.clone(),
             scope: first.scope.clone(),
-            values: found.iter().map(|(node, setting)| (*node, setting.value.clone())).collect(),
+            values: found.iter().map(|(node, setting)| (*node, shown(setting))).collect(),
             differs,
             pending: found.iter().filter(|(_, setting)| setting.pending.is_some()).map(|(node, _)| *node).collect(),
         })

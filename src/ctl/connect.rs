@@ -7,6 +7,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
@@ -99,6 +101,10 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
+fn no_answer(endpoint: &Endpoint) -> String {
+    format!("{endpoint}: no answer in time")
+}
+
 /// Opens sessions with nodes.
 pub struct Dialer {
     endpoints: Vec<Endpoint>,
@@ -175,51 +181,61 @@ impl Dialer {
         }
     }
 
-    /// Probes all endpoints at the same time and returns their answers.
+    /// Probes all endpoints at the same time and returns their answers. Once one has answered, the others have little
+    /// time left.
     pub async fn every(&self) -> Vec<(Endpoint, Result<LeaderShowResponse, Failure>)> {
-        let deadline = Instant::now() + self.timeout.min(limits::CTL_PROBE_TIMEOUT);
-        let asked = self.endpoints.iter().map(|endpoint| async move {
-            (endpoint.clone(), self.probe(endpoint, deadline, deadline).await.map(|(_, answer)| answer))
-        });
-        futures::future::join_all(asked).await
+        let mut deadline = Instant::now() + self.timeout;
+        let ask = |(place, endpoint)| self.probe(endpoint, deadline).map(move |outcome| (place, outcome));
+        let mut open: FuturesUnordered<_> = self.endpoints.iter().enumerate().map(ask).collect();
+        let mut answers: Vec<_> =
+            self.endpoints.iter().map(|endpoint| Err(Failure::Unreachable(no_answer(endpoint)))).collect();
+        while let Ok(Some((place, outcome))) = timeout_at(deadline, open.next()).await {
+            if outcome.is_ok() {
+                deadline = deadline.min(Instant::now() + limits::CTL_PROBE_TIMEOUT);
+            }
+            answers[place] = outcome.map(|(_, answer)| answer);
+        }
+        self.endpoints.iter().cloned().zip(answers).collect()
     }
 
     /// Returns a session with the node at this address, without trying others.
     pub async fn exactly(&self, address: &str) -> Result<Session, Failure> {
         let endpoint = address.parse().map_err(Failure::Failed)?;
-        let probe_deadline = Instant::now() + self.timeout.min(limits::CTL_PROBE_TIMEOUT);
-        Ok(self.probe(&endpoint, probe_deadline, Instant::now() + self.timeout).await?.0)
+        Ok(self.probe(&endpoint, Instant::now() + self.timeout).await?.0)
     }
 
+    /// Begins with the next endpoint when one has failed or is slow. A slow one may still answer up to the deadline.
     async fn first_answer(
         &self,
         deadline: Instant,
         suits: impl Fn(&LeaderShowResponse) -> bool,
     ) -> Result<(Session, LeaderShowResponse), Failure> {
-        let mut unreachable = Vec::new();
+        let share = deadline.saturating_duration_since(Instant::now()) / self.endpoints.len().max(1) as u32;
+        let mut untried = self.endpoints.iter().enumerate();
+        let mut open = FuturesUnordered::new();
+        let mut unreachable: Vec<String> = self.endpoints.iter().map(no_answer).collect();
         let mut answered = None;
-        for (tried, endpoint) in self.endpoints.iter().enumerate() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let fair = left / (self.endpoints.len() - tried) as u32;
-            let probe_deadline = Instant::now() + fair.min(limits::CTL_PROBE_TIMEOUT);
-            match self.probe(endpoint, probe_deadline, deadline).await {
-                Ok((session, answer)) if suits(&answer) => return Ok((session, answer)),
-                Ok(_) => answered = Some(Failure::NoLeader(format!("{endpoint} reports none"))),
-                Err(Failure::Unreachable(why)) => unreachable.push(why),
+        loop {
+            let next = untried.next();
+            open.extend(next.map(|(place, endpoint)| self.probe(endpoint, deadline).map(move |found| (place, found))));
+            let patience = Instant::now() + share.min(limits::CTL_PROBE_TIMEOUT);
+            match timeout_at(patience, open.next()).await {
+                Ok(Some((_, Ok((session, answer))))) if suits(&answer) => return Ok((session, answer)),
+                Ok(Some((_, Ok((session, _))))) => {
+                    answered = Some(Failure::NoLeader(format!("{} reports none", session.node)));
+                }
+                Ok(Some((place, Err(Failure::Unreachable(why))))) => unreachable[place] = why,
                 // A refusal is more informative than an unreachable node.
-                Err(failure) => answered = answered.or(Some(failure)),
+                Ok(Some((_, Err(failure)))) => answered = answered.or(Some(failure)),
+                // A node that has answered may say more when it is asked again.
+                Err(_) if next.is_some() || answered.is_none() => {}
+                Ok(None) | Err(_) => return Err(answered.unwrap_or(Failure::Unreachable(unreachable.join("; ")))),
             }
         }
-        Err(answered.unwrap_or_else(|| Failure::Unreachable(unreachable.join("; "))))
     }
 
-    /// Connects and requests the leader before `probe_deadline`. The session then lasts until `deadline`.
-    async fn probe(
-        &self,
-        endpoint: &Endpoint,
-        probe_deadline: Instant,
-        deadline: Instant,
-    ) -> Result<(Session, LeaderShowResponse), Failure> {
+    /// Connects and requests the leader before `deadline`, until which the session lasts too.
+    async fn probe(&self, endpoint: &Endpoint, deadline: Instant) -> Result<(Session, LeaderShowResponse), Failure> {
         let absent = |why: String| Failure::Unreachable(format!("{endpoint}: {why}"));
         let connector = self.tls.connector(&self.endpoints)?;
         let hint = match connector.is_plain() {
@@ -238,7 +254,7 @@ impl Dialer {
             let session = Session { channel, node, deadline, started };
             Ok((session, answer.into_inner()))
         };
-        timeout_at(probe_deadline, asking).await.unwrap_or_else(|_| Err(absent("no answer in time".to_owned())))
+        timeout_at(deadline, asking).await.unwrap_or_else(|_| Err(Failure::Unreachable(no_answer(endpoint))))
     }
 
     async fn open(&self, connector: &Connector, endpoint: &Endpoint) -> Result<Secured, String> {

@@ -70,6 +70,7 @@ mod snapshot_restore;
 mod state;
 mod storage;
 mod task;
+mod terminal;
 mod tls;
 mod tso;
 mod undrop;

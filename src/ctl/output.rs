@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::exit::{Failure, one_line};
+use super::terminal;
 
 /// The values of `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -84,7 +85,7 @@ fn unrenderable(error: serde_json::Error) -> Failure {
 
 /// Writes to the process's stdout.
 pub fn stdout(text: &str) -> Result<(), Failure> {
-    write_line(&mut io::stdout().lock(), text)
+    write_line(&mut io::stdout().lock(), &terminal::page(text))
 }
 
 fn write_line(out: &mut dyn Write, text: &str) -> Result<(), Failure> {
@@ -111,7 +112,7 @@ pub fn note(text: &str) {
         return;
     }
     // A closed stderr has no reader, and the command's work matters more than its messages.
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = writeln!(io::stderr().lock(), "{}", terminal::page(text));
 }
 
 /// Writes a warning to stderr: the command goes on.
@@ -125,7 +126,7 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().copied());
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|text| terminal::cell(text)));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -136,7 +137,9 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
 /// Returns aligned `name: value` lines.
 pub fn facts(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let lines = pairs.iter().map(|(name, value)| format!("{:<pad$} {value}", format!("{name}:"), pad = width + 1));
+    let lines = pairs.iter().map(|(name, value)| {
+        format!("{:<pad$} {}", format!("{}:", terminal::cell(name)), terminal::cell(value), pad = width + 1)
+    });
     lines.collect::<Vec<_>>().join("\n")
 }
 

@@ -72,7 +72,7 @@ impl LeaseService {
         rows: &[
             Row::here("LeaseGrant").unaudited().for_milvus(),
             Row::here("LeaseRevoke").unaudited().for_milvus(),
-            Row::here("LeaseKeepAlive").unaudited().for_milvus(),
+            Row::here("LeaseKeepAlive").unaudited().detachable().for_milvus(),
             Row::here("LeaseTimeToLive").unaudited().for_milvus(),
             Row::here("LeaseLeases").unaudited().for_milvus(),
         ],

@@ -46,6 +46,11 @@ pub(super) enum Finding {
     Import {
         progress: String,
     },
+    Exported,
+    /// Timestamps are this far ahead of the leader's clock.
+    TimestampsAhead {
+        ms: u64,
+    },
     NoTimestamps {
         error: String,
     },

@@ -10,16 +10,18 @@ use roost_core::nodes::wal_kind;
 use roost_core::pb::admin::ClusterStatusResponse;
 use roost_core::pb::monitor::CheckHealthResponse;
 use roost_core::pb::store::{BroadcastTask, PChannel, PChannelState, Worker, WorkerRole};
-use roost_core::state::{View, migration};
+use roost_core::state::{View, migration, physical_ms};
 use tonic::Request;
 
 use super::Monitor;
 use super::collections::Listed;
-use super::finding::{Checked, Finding, Outcome, State, timed};
+use super::finding::{Checked, Finding, Outcome, State, now_ms, timed};
 
 const REPLICATION: &str = "replication between clusters is configured, but Roost replicates no data";
 /// An append takes 0.2 s on an object store, and a broadcast waits for some dozens of others at most.
 const BROADCAST_AGE_MAX_MS: u64 = 10_000;
+/// Well above the differences between clocks that the leader tolerates.
+const AHEAD_MS_MAX: u64 = 600_000;
 
 /// The results of all checks but that of the members.
 #[derive(Default)]
@@ -57,10 +59,12 @@ impl Monitor {
         listed: Listed,
         survey: &mut Option<Survey>,
     ) -> Result<Inspection, CallError> {
-        let progress = migration::import(self.metastore.view(call).await?.as_ref())?.progress();
-        // No coordinator runs during an import from Milvus.
-        if let Some(progress) = progress {
-            let import = Outcome::new(State::Unhealthy, progress.clone(), [Finding::Import { progress }]);
+        let import = migration::import(self.metastore.view(call).await?.as_ref())?;
+        // No coordinator runs during an import from Milvus, or after an export.
+        if let Some(progress) = import.progress() {
+            let finding =
+                if import.is_open() { Finding::Import { progress: progress.clone() } } else { Finding::Exported };
+            let import = Outcome::new(State::Unhealthy, progress, [finding]);
             return Ok(Inspection { main: vec![of_cluster("import", import)], ..Inspection::default() });
         }
         let workers = self.metastore.list(call, |view| Ok(view.workers()?)).await?;
@@ -109,16 +113,20 @@ impl Monitor {
     }
 
     async fn catalogue(&self, call: &Call) -> Result<Outcome, CallError> {
-        if let Err(error) = self.metastore.timestamp(call).await {
-            let error = error.to_string();
-            return Ok(Outcome::new(State::Unhealthy, error.clone(), [Finding::NoTimestamps { error }]));
-        }
-        let found = self.readiness.check(&Request::new(Default::default())).await;
+        let ahead_ms = match self.metastore.timestamp(call).await.map_err(|error| error.to_string()) {
+            Ok(timestamp) => physical_ms(timestamp).saturating_sub(now_ms()),
+            Err(error) => return Ok(Outcome::new(State::Unhealthy, error.clone(), [Finding::NoTimestamps { error }])),
+        };
+        let mut found = self.readiness.check(&Request::new(Default::default())).await;
         let state = if found.is_healthy { State::Degraded } else { State::Unhealthy };
         // The other reasons are alarms, which the check of the members finds.
         let reasons = self.readiness.not_ready();
         let mut findings = Vec::from_iter((!reasons.is_empty()).then_some(Finding::LeaderNotReady { reasons }));
         findings.extend(self.readiness.denials().into_iter().map(Finding::Denied));
+        if ahead_ms > AHEAD_MS_MAX {
+            found.reasons.push(format!("its timestamps are {} minutes ahead of its clock", ahead_ms / 60_000));
+            findings.push(Finding::TimestampsAhead { ms: ahead_ms });
+        }
         Ok(Outcome::unless(&found.reasons, state, "it gives timestamps, and no quota denies requests", findings))
     }
 

@@ -16,16 +16,26 @@ impl Monitor {
         let busy = |_| Rejection::TooManyRequests { detail: "this node is already checking its tables".into() };
         let permit = self.checking.clone().try_acquire_owned().map_err(busy)?;
         self.metastore.barrier(call).await?;
-        let open_import = migration::import(self.replica.view()?.as_ref())?.progress().unwrap_or_default();
+        let import = Some(migration::import(self.replica.view()?.as_ref())?).filter(|import| import.is_open());
+        let open_import = import.and_then(|import| import.progress()).unwrap_or_default();
         // The findings so far must still reach the caller.
         let until = call.deadline - call.deadline.saturating_duration_since(Instant::now()) / 10;
         let replica = self.replica.clone();
+        let permit = std::sync::Arc::new(permit);
+        let held = permit.clone();
         let checking = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
+            let _permit = held;
             check::run(replica.view()?.as_ref(), &|| Instant::now() > until)
         });
         let cut_off = |error| Rejection::Internal { detail: format!("the checks were cut off: {error}") };
-        let report = checking.await.map_err(cut_off)??;
+        let mut report = checking.await.map_err(cut_off)??;
+        match tokio::time::timeout_at(until.into(), self.replica.check_rows()).await {
+            Ok(damage) => {
+                let finding = |problem| Finding { table: "disk", key: "all".to_owned(), problem };
+                report.findings.extend(damage?.map(finding));
+            }
+            Err(_) => report.is_complete = false,
+        }
         let finding = |Finding { table, key, problem }| TableFinding { table: table.to_owned(), key, problem };
         Ok(CheckTablesResponse {
             node_id: self.replica.node_id(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{CommandFactory, FromArgMatches};
 use futures::FutureExt;
 use roost_core::VERSION;
-use roost_core::admin::{HostNode, moved};
+use roost_core::admin::{HostNode, VitalsSource, moved};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::replica::{HostReplica, log_when_removed};
@@ -20,7 +20,7 @@ use roost_core::state::{Roost, invariant};
 use roost_core::tls::{Links, TlsError};
 use roost_raft::Host;
 use roost_raft::error::StartError;
-use roost_raft::host::{BatchLimits, HostConfig};
+use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 
 use super::ingress::MethodsError;
 use super::startup::{Startup, raft_services};
-use super::{EtcdSettings, Extensions, Listeners, Node, config_command};
+use super::{EtcdSettings, Extensions, Listeners, Node, config_command, healing};
 use crate::settings::{Base, Follower, at_start, check_log, one_line};
 
 /// Exit code for a configuration that cannot be used.
@@ -57,22 +57,32 @@ pub(super) enum Error {
     #[error("cannot listen for signals: {0}")]
     Signals(std::io::Error),
     /// The running node has found that its disk cannot be used.
-    #[error(transparent)]
-    Disk(super::Error),
+    #[error("{1}")]
+    Disk(DiskFault, super::Error),
     #[error("stopped before it had joined")]
     Stopped,
 }
 
 impl Error {
     pub(super) fn of_running(host: &Host<Roost>, error: super::Error) -> Error {
-        if host.is_disk_unusable() { Error::Disk(error) } else { Error::Server(error) }
+        match host.disk_fault() {
+            Some(fault) => Error::Disk(fault, error),
+            None => Error::Server(error),
+        }
+    }
+
+    fn disk_fault(&self) -> Option<DiskFault> {
+        match self {
+            Error::Disk(fault, _) => Some(*fault),
+            Error::Start(error) => error.disk_fault(),
+            _ => None,
+        }
     }
 
     fn exit_code(&self) -> u8 {
         match self {
             Error::Config(_) | Error::Tls(_) => EXIT_CONFIG,
-            Error::Disk(_) => EXIT_DISK,
-            Error::Start(error) if error.is_disk_unusable() => EXIT_DISK,
+            _ if self.disk_fault().is_some() => EXIT_DISK,
             _ => 1,
         }
     }
@@ -113,9 +123,15 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     stop_when_raft_panics();
     supervisor::raise_open_files_limit();
     let outcome = runtime.block_on(serve(&config, &base, Reloads { args, hangups }));
+    let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
+    let replaces_itself = damage.is_some_and(|error| runtime.block_on(healing::may_give_up_disk(&config, error)));
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
     runtime.shutdown_timeout(END_TIMEOUT);
+    if replaces_itself {
+        let error = healing::start_empty(&config);
+        tracing::error!(%error, "this node cannot replace itself");
+    }
     if config.ephemeral {
         // The directory was created for this run, and a leftover does no harm.
         let _ = std::fs::remove_dir_all(&config.node.data_dir);
@@ -200,8 +216,9 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let services = Services::secured(replica, config, boot, keyring.clone(), tls.clone());
     let health = services.health.clone();
     services.metrics.register(|registry| host.register_metrics(registry, move || !health.without_quorum()));
-    let operated =
-        Arc::new(HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone()));
+    let vitals = VitalsSource { config: services.config.clone(), tls: tls.clone() };
+    let operated = HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone(), vitals);
+    let operated = Arc::new(operated);
     let node = Node::new(services, config, EtcdSettings::of(config, &keyring), operated.clone(), base)?;
     let listeners = startup.finish(&host, &config.listen, &tls).await?;
     tracing::info!(

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roost_core::config::milvus_keys::{self, Effect, normalized};
+use roost_core::config::secrecy::{HIDDEN, is_secret_setting, without_logins};
 use roost_core::config::{Config, Origin, Scope, Secret};
 use roost_core::pb::settings::{ChangeSettingsResponse, MilvusValue, Setting, ShowSettingsResponse, Unconfirmed};
 use roost_core::state::settings::Value;
 
 use super::follower::State;
 use super::merge::label;
-
-const HIDDEN: &str = "(secret)";
 
 /// Returns the settings that have another value in `next`, with that value.
 pub fn differences(running: &Config, next: &Config) -> BTreeMap<String, String> {
@@ -46,12 +45,14 @@ fn secrets(config: &Config) -> [(&'static str, Option<&Secret>); 6] {
 pub fn settings(state: &State, running: &Config) -> Vec<Setting> {
     let defaults = Config::default().settings();
     let mut pending = differences(running, &state.merged.config);
+    let fingerprints = running.store_fingerprints();
     let own = running.settings().into_iter().map(|(key, value)| Setting {
-        value,
+        value: without_logins(&value),
+        fingerprint: fingerprints.get(key.as_str()).cloned().unwrap_or_default(),
         default_value: defaults.get(&key).cloned().unwrap_or_default(),
         origin: state.merged.origins.get(&key).unwrap_or(&Origin::Default).to_string(),
         scope: Scope::of(&key).unwrap_or(Scope::Node).name().to_owned(),
-        pending: pending.remove(&key),
+        pending: pending.remove(&key).map(|value| without_logins(&value)),
         key,
     });
     own.chain(state.stored.values.iter().filter(|value| value.is_milvus).map(of_milvus)).collect()
@@ -59,7 +60,7 @@ pub fn settings(state: &State, running: &Config) -> Vec<Setting> {
 
 fn of_milvus(value: &Value) -> Setting {
     let shipped = milvus_keys::find(&value.name).map_or("", |row| row.shipped);
-    let shown = |text: &str| if is_hidden(&value.name, text) { HIDDEN.to_owned() } else { text.to_owned() };
+    let shown = |text: &str| if is_secret_setting(&value.name, text) { HIDDEN.to_owned() } else { text.to_owned() };
     Setting {
         key: label(value),
         value: shown(&value.text),
@@ -67,6 +68,7 @@ fn of_milvus(value: &Value) -> Setting {
         origin: Origin::Cluster.to_string(),
         scope: "milvus".to_owned(),
         pending: None,
+        fingerprint: String::new(),
     }
 }
 
@@ -94,17 +96,13 @@ pub fn confirmation(
     answer
 }
 
-/// An address may contain a password.
-fn is_hidden(name: &str, text: &str) -> bool {
-    milvus_keys::is_secret(name) || text.contains('@')
-}
-
 /// Returns the values of Milvus' keys, with Milvus' names of their sources and its texts for errors.
 pub fn milvus_values(state: &State, running: &Config, keys: Vec<String>) -> Vec<MilvusValue> {
     let shown = running.shown();
     let answer = |key: String| {
         let found = milvus_value(state, &shown, &key);
-        if is_hidden(&key, found.as_ref().map_or("", |(text, _)| text.as_str())) {
+        let exists = found.is_some() || milvus_keys::find(&key).is_some();
+        if exists && is_secret_setting(&key, found.as_ref().map_or("", |(text, _)| text.as_str())) {
             return MilvusValue { key, error: "access to sensitive config key is denied".into(), ..Default::default() };
         }
         match found {

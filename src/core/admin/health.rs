@@ -13,6 +13,7 @@ use crate::state::invariant;
 const HEALTHY_LAG_ENTRIES_MAX: u64 = 10_000;
 /// A tenth of the shortest default election timeout. Slower syncs make leases and elections unreliable.
 const HEALTHY_WAL_SYNC_US_MAX: u64 = 30_000;
+const STARVED_PERCENT: u32 = 90;
 
 /// Something that is wrong with the members. Its text is a reason of the verdict.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,6 +55,10 @@ pub enum MemberFinding {
         sync_ms: u64,
         max_ms: u64,
     },
+    Starved {
+        node: u64,
+        percent: u32,
+    },
     BrokenInvariant(Alarm),
 }
 
@@ -92,6 +97,7 @@ impl fmt::Display for MemberFinding {
             Self::SlowDisk { node, sync_ms, max_ms } => {
                 write!(f, "node {node} syncs its log in {sync_ms} ms (p99); more than {max_ms} ms endangers its leases")
             }
+            Self::Starved { node, percent } => write!(f, "node {node} waits for a processor {percent} % of the time"),
             Self::BrokenInvariant(alarm) => write!(f, "alarm {}: {}", alarm.kind, alarm.message),
         }
     }
@@ -209,11 +215,21 @@ fn complaints(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<MemberF
             found.push(MemberFinding::Behind { node, entries });
         }
     }
-    if status.wal_sync_p99_us > HEALTHY_WAL_SYNC_US_MAX {
-        let (sync_ms, max_ms) = (status.wal_sync_p99_us / 1000, HEALTHY_WAL_SYNC_US_MAX / 1000);
-        found.push(MemberFinding::SlowDisk { node, sync_ms, max_ms });
-    }
+    found.extend(slowness(node, status));
     found
+}
+
+/// A thread that waits for a processor also returns late from a sync.
+fn slowness(node: u64, status: &NodeStatus) -> Option<MemberFinding> {
+    let vitals = status.vitals.clone().unwrap_or_default();
+    let max_us = vitals.sync_limit_us.max(HEALTHY_WAL_SYNC_US_MAX);
+    if status.wal_sync_p99_us <= max_us {
+        return None;
+    }
+    if vitals.cpu_wait_percent >= STARVED_PERCENT && vitals.disk_wait_percent * 10 < vitals.cpu_wait_percent {
+        return Some(MemberFinding::Starved { node, percent: vitals.cpu_wait_percent });
+    }
+    Some(MemberFinding::SlowDisk { node, sync_ms: status.wal_sync_p99_us / 1000, max_ms: max_us / 1000 })
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
 
 use super::node::{Node, SnapshotSource};
+use super::vitals::VitalsSource;
 use super::{Error, invariant};
 use crate::cluster::leader::tso::{self, Oracle};
 use crate::cluster::proposer::Proposer;
@@ -29,11 +30,18 @@ pub struct HostNode<M: Machine> {
     proposer: Arc<Proposer>,
     /// The configured addresses of this node. Those in the membership replace them once there is one.
     advertised: Member,
+    vitals: VitalsSource,
 }
 
 impl<M: Machine> HostNode<M> {
-    pub fn new(host: Arc<Host<M>>, oracle: Arc<Oracle>, proposer: Arc<Proposer>, advertised: Member) -> Self {
-        HostNode { host, oracle, proposer, advertised }
+    pub fn new(
+        host: Arc<Host<M>>,
+        oracle: Arc<Oracle>,
+        proposer: Arc<Proposer>,
+        advertised: Member,
+        vitals: VitalsSource,
+    ) -> Self {
+        HostNode { host, oracle, proposer, advertised, vitals }
     }
 
     async fn disarm_invariant(&self, command: String) -> Result<(), Error> {
@@ -60,6 +68,7 @@ impl<M: Machine> Node for HostNode<M> {
             min_free_bytes: guard.min_free(),
             ample_bytes: guard.ample(),
         });
+        status.vitals = Some(self.vitals.read(self.host.recent_elections()));
         status.receives_snapshot = self.host.receives_snapshot();
         status.alarms.extend(self.host.view().and_then(|view| invariant::alarms(&view)).map_err(unreadable)?);
         Ok(status)
@@ -215,6 +224,7 @@ fn node_status(status: HostStatus, own: Member) -> admin::NodeStatus {
         removed: String::new(),
         receives_snapshot: false,
         disk: None,
+        vitals: None,
     }
 }
 

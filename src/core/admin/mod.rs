@@ -30,6 +30,7 @@ mod status;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod vitals;
 
 pub use ask::{AskMember, MemberCalls};
 pub use chunks::{Chunks, stream};
@@ -39,3 +40,4 @@ pub use host::HostNode;
 pub use invariant::InvariantGauge;
 pub use node::{Node, SnapshotSource};
 pub use service::AdminService;
+pub use vitals::VitalsSource;

@@ -36,8 +36,8 @@ pub struct Health {
     stopping: AtomicBool,
     /// Whether the last probe found no leader that confirms reads.
     unconfirmed: watch::Sender<bool>,
-    /// Whether the last probe found that this node does not follow the log, for lack of disk space.
-    paused: watch::Sender<bool>,
+    /// What [`Health::is_detached`] said at the last probe.
+    detached: watch::Sender<bool>,
     /// Clients must log in, and the user `root` was not yet seen in this node's tables.
     lacks_root: AtomicBool,
 }
@@ -52,8 +52,8 @@ impl Health {
     ) -> Arc<Self> {
         let (stopping, unconfirmed) = (AtomicBool::new(false), watch::Sender::new(false));
         let lacks_root = AtomicBool::new(security.authorization_enabled);
-        let paused = watch::Sender::new(false);
-        Arc::new(Health { replica, peers, config, loads, stopping, unconfirmed, paused, lacks_root })
+        let detached = watch::Sender::new(false);
+        Arc::new(Health { replica, peers, config, loads, stopping, unconfirmed, detached, lacks_root })
     }
 
     /// Returns whether clients must log in and have no user to do so. The leader creates `root` in a new cluster.
@@ -76,8 +76,8 @@ impl Health {
     /// Tries a linearizable read. The last leader stays known forever. So only this read reveals that no node leads any
     /// more, or that this node is isolated.
     pub async fn probe(&self) {
-        let is_paused = self.replica.is_paused();
-        self.paused.send_if_modified(|paused| std::mem::replace(paused, is_paused) != is_paused);
+        let is_detached = self.is_detached();
+        self.detached.send_if_modified(|detached| std::mem::replace(detached, is_detached) != is_detached);
         let deadline = Instant::now() + HEALTH_CONFIRM_WAIT;
         let confirmed = self.replica.read_barrier(deadline).await.is_ok();
         self.unconfirmed.send_if_modified(|unconfirmed| std::mem::replace(unconfirmed, !confirmed) == confirmed);
@@ -93,9 +93,14 @@ impl Health {
         until_set(self.unconfirmed.subscribe())
     }
 
-    /// Waits until this node stops following the log for lack of disk space.
-    pub fn pausing(&self) -> impl Future<Output = ()> + Send + 'static {
-        until_set(self.paused.subscribe())
+    /// Whether this node does not follow the log although the others may go on: it is short of space, or removed.
+    pub fn is_detached(&self) -> bool {
+        self.replica.is_paused() || self.replica.removed().is_some()
+    }
+
+    /// Waits until this node is detached.
+    pub fn detaching(&self) -> impl Future<Output = ()> + Send + 'static {
+        until_set(self.detached.subscribe())
     }
 
     /// Returns why this node should receive no calls, or an empty list if it should.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use roost_raft::restore::in_use;
+use roost_raft::storage::fence::FENCE;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -22,7 +23,7 @@ const COMPLETE: &str = "restore.complete";
 const MOVING: &str = "restore.moving";
 const OLD: &str = "restore.old";
 /// What belongs to one disk of one cluster. Everything else stays, such as `lost+found` and the operator's files.
-const DATA: [&str; 3] = ["db", "snapshots", "synced.mark"];
+const DATA: [&str; 4] = ["db", "snapshots", "synced.mark", FENCE];
 
 /// The result of [`replace`].
 #[derive(Debug)]

@@ -53,6 +53,7 @@ pub struct Row {
     pub repeatable: bool,
     pub waits: bool,
     pub transfer: bool,
+    pub detachable: bool,
     pub for_milvus: bool,
     /// The least role that an operator needs. Without a mark it is the highest, so no method is open by mistake.
     pub role: Role,
@@ -91,6 +92,7 @@ impl Row {
             repeatable: false,
             waits: false,
             transfer: false,
+            detachable: false,
             for_milvus: false,
             role: Role::Admin,
             rate: None,
@@ -129,7 +131,12 @@ impl Row {
 
     /// A stream of the etcd API that has an end of its own. A stopping node waits for it.
     pub const fn transfer(self) -> Row {
-        Row { transfer: true, ..self }
+        Row { transfer: true, detachable: true, ..self }
+    }
+
+    /// A stream that goes on at a node which does not follow the log, because it shows no state as current.
+    pub const fn detachable(self) -> Row {
+        Row { detachable: true, ..self }
     }
 
     /// A method of the etcd API that `milvus.password` opens. All others need the cluster's secret.

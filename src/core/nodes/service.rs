@@ -157,7 +157,7 @@ impl SessionService {
         api: Api::Internal,
         rows: &[
             Row::log("Register"),
-            Row::here("KeepAlive").unaudited(),
+            Row::here("KeepAlive").unaudited().detachable(),
             Row::log("Leave"),
             Row::log("Drain").operator(),
             Row::log("Freeze").operator(),

@@ -78,7 +78,10 @@ fn answer(
         }
     };
     if matches!(reply, Reply::Migrated) {
-        clock.migrating = migration::import(guard.txn)?.is_open();
+        clock.migrating = migration::import(guard.txn)?.is_closed();
+    }
+    if let Reply::ClockRewound { now_ms } = reply {
+        clock = store::Clock { now_ms, next_sweep_ms: clock.next_sweep_ms.min(now_ms), ..clock };
     }
     // Every leader begins with this command. The oracle relies on it without a reply, so no event may undo it.
     if matches!(entry.command, Command::ExtendTso(_)) && !matches!(reply, Reply::Rejected(_)) {

@@ -26,6 +26,7 @@ pub use super::operator::ChangeOperator;
 pub use super::partition::{CreatePartition, DropPartition};
 pub use super::pchannel::PChannelCommand;
 pub use super::property::AlterCollectionProperties;
+use super::rewind::RewindClock;
 pub use super::segment::SegmentCommand;
 pub use super::serving::ServingCommand;
 pub use super::settings::ChangeSettings;
@@ -68,6 +69,7 @@ pub enum Command {
     Operator(ChangeOperator),
     FileResource(FileResourceCommand),
     CollectionSnapshot(SnapshotCommand),
+    RewindClock(RewindClock),
 }
 
 impl Command {
@@ -83,6 +85,7 @@ impl Command {
             Command::AlterCollectionProperties(_) => "alter_collection_properties",
             Command::AllocId(_) => "alloc_id",
             Command::ExtendTso(_) => "extend_tso",
+            Command::RewindClock(_) => "rewind_clock",
             Command::Keyspace(command) => command.name(),
             Command::Collection(command) => command.name(),
             Command::AlterDatabase(_) => "alter_database",
@@ -121,6 +124,7 @@ impl Command {
             Command::AlterCollectionProperties(command) => command.apply(ctx),
             Command::AllocId(command) => command.apply(ctx),
             Command::ExtendTso(command) => command.apply(ctx),
+            Command::RewindClock(command) => command.apply(ctx),
             Command::Keyspace(command) => command.apply(ctx),
             Command::Collection(command) => command.apply(ctx),
             Command::AlterDatabase(command) => command.apply(ctx),
@@ -161,6 +165,7 @@ impl fmt::Display for Command {
             Command::AlterCollectionProperties(command) => command.fmt(f),
             Command::AllocId(command) => command.fmt(f),
             Command::ExtendTso(command) => command.fmt(f),
+            Command::RewindClock(command) => command.fmt(f),
             Command::Keyspace(command) => command.fmt(f),
             Command::Collection(command) => command.fmt(f),
             Command::AlterDatabase(command) => command.fmt(f),

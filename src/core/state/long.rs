@@ -31,6 +31,7 @@ impl Command {
             | Command::Alias(_)
             | Command::AllocId(_)
             | Command::ExtendTso(_)
+            | Command::RewindClock(_)
             | Command::Backup(_)
             | Command::Disarm(_) => false,
             Command::CreateCollection(create) => create.partitions.len() > FEW,

@@ -205,6 +205,7 @@ mod property;
 pub mod quarantine;
 mod reply;
 mod reply_gc;
+mod rewind;
 mod schema;
 pub mod segment;
 pub mod serving;
@@ -263,6 +264,7 @@ pub use migration::MigrationCommand;
 pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
 pub use property::{Properties, pairs, switch};
 pub use reply::Reply;
+pub use rewind::RewindClock;
 pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
     ChangeReplicas, DEFAULT_GROUP, GroupConfig, RecordServing, ServedReplica, ServedTarget, ServingCommand,

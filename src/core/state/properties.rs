@@ -108,6 +108,7 @@ fn properties(command: &Command) -> Properties {
         Command::CollectionSnapshot(command) => snapshot(command),
         Command::Backup(command) => backup(command),
         Command::Migration(command) => migration(command),
+        Command::RewindClock(_) => since(11).repeatable().frees_space(),
     }
 }
 
@@ -285,5 +286,6 @@ fn migration(command: &MigrationCommand) -> Properties {
         Begin(_) | Add(_) | Verify { .. } | Finish { .. } | Fail { .. } => since(10).repeatable(),
         // The way back to Milvus must stay open when the disks are full.
         Abort | Clear | PrepareExport => since(10).repeatable().frees_space(),
+        Close | Reopen => since(11).repeatable().frees_space(),
     }
 }

@@ -111,6 +111,10 @@ pub enum Reply {
         changed: bool,
     },
     CollectionSnapshot(SnapshotReply),
+    /// The replicated clock has this time now.
+    ClockRewound {
+        now_ms: u64,
+    },
 }
 
 impl Reply {

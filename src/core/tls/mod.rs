@@ -90,6 +90,12 @@ impl Links {
         });
     }
 
+    /// Returns the setting of the certificate that ends first, and that Unix time.
+    pub fn first_end(&self) -> Option<(String, u64)> {
+        let ends = self.files.ends().into_iter().map(|(setting, end)| (setting.to_string(), end as u64));
+        ends.min_by_key(|(_, end)| *end)
+    }
+
     /// Puts changed files in force. A slow file system must not delay handshakes, so these read none.
     pub async fn follow(self) {
         while !self.files.identities.is_empty() || !self.files.authorities.is_empty() {

@@ -123,7 +123,8 @@ impl Vault {
         listed.map_err(|why| format!("cannot list {}: {why}", self.url))
     }
 
-    async fn read(&self, file: &str) -> Result<Option<Vec<u8>>, String> {
+    /// Returns `None` for a missing file.
+    pub async fn read(&self, file: &str) -> Result<Option<Vec<u8>>, String> {
         let content = match &self.place {
             Place::Folder(folder) => in_folder(&folder.join(file), |path| unless_missing(fs::read(path))).await,
             Place::Bucket(store) => store.read(file).await,

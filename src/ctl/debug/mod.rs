@@ -60,6 +60,9 @@ pub enum Command {
     Bundle {
         /// A file that does not exist yet [default: roost-bundle-SECONDS.tar.gz]
         file: Option<PathBuf>,
+        /// Exit with 1 if a part is missing, as that of a dead node is
+        #[arg(long)]
+        complete: bool,
     },
 }
 
@@ -80,7 +83,7 @@ struct Written {
     missing: Vec<Missing>,
 }
 
-pub async fn run(context: &Context, Command::Bundle { file }: Command) -> Result<(), Failure> {
+pub async fn run(context: &Context, Command::Bundle { file, complete }: Command) -> Result<(), Failure> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let file = file.unwrap_or_else(|| PathBuf::from(format!("{FOLDER}-{now_s}.tar.gz")));
     if file.exists() {
@@ -100,7 +103,12 @@ pub async fn run(context: &Context, Command::Bundle { file }: Command) -> Result
     let saved = archive::packed(FOLDER, &files, now_s).and_then(|packed| save(&file, &packed).map(|()| packed.len()));
     let bytes = saved.map_err(|error| Failure::io(file.display(), &error))?;
     let parts = files.into_iter().map(|(name, _)| name).collect();
-    context.output.print(&Written { file: file.display().to_string(), bytes, parts, missing })
+    let lacking = missing.len();
+    context.output.print(&Written { file: file.display().to_string(), bytes, parts, missing })?;
+    match lacking {
+        1.. if complete => Err(Failure::Failed(format!("the bundle lacks {lacking} parts"))),
+        _ => Ok(()),
+    }
 }
 
 /// Asks for all parts at once, so that those that get no answer share one timeout.

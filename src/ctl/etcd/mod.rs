@@ -53,6 +53,9 @@ pub enum Export {
     /// Write the metadata into an etcd, for Milvus' own coordinators
     #[command(long_about = migration::export::ABOUT, after_help = migration::HELP)]
     Milvus(migration::export::Args),
+    /// Let the cluster serve again after an export to Milvus
+    #[command(after_help = "JSON: {\"kind\", \"name\", \"done\"}")]
+    Undo,
 }
 
 #[derive(clap::Args, Debug)]
@@ -153,6 +156,7 @@ pub async fn export(context: &Context, command: Export) -> Result<(), Failure> {
     let args = match command {
         Export::Etcd(args) => args,
         Export::Milvus(args) => return migration::export::run(context, args).await,
+        Export::Undo => return migration::export::undo(context).await,
     };
     let (from, to) = (roost(context, args.from)?, args.etcd.store(context)?);
     run(context, from, to, args.options, "roostctl-export-etcd.state").await

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use roost_core::pb::migration::migration_client::MigrationClient;
 use roost_core::pb::migration::{
     AbortImportRequest, AddBatchRequest, BeginImportRequest, FinishImportRequest, GetImportRequest, Import,
-    PrepareExportRequest,
+    PrepareExportRequest, ReopenRequest,
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status};
@@ -24,6 +24,7 @@ pub enum Call {
     Abort,
     /// Its answer is empty.
     PrepareExport,
+    Reopen,
 }
 
 pub struct Calls<'a> {
@@ -83,6 +84,7 @@ impl<'a> Calls<'a> {
             Call::Add(request) => client.add_batch(self.timed(request)).await,
             Call::Finish(request) => client.finish_import(self.timed(request)).await,
             Call::Abort => client.abort_import(self.timed(AbortImportRequest {})).await,
+            Call::Reopen => client.reopen(self.timed(ReopenRequest {})).await,
             Call::PrepareExport => {
                 let answer = client.prepare_export(self.timed(PrepareExportRequest {})).await;
                 answer.map(|answer| answer.map(|_| Import::default()))

@@ -13,9 +13,10 @@ use super::etcd_args::{self, Login};
 use super::of_file;
 use super::summary::{Outcome, Summary};
 use super::target::{Content, Etcd};
+use crate::confirm::confirm;
 use crate::connect::Endpoint;
 use crate::exit::Failure;
-use crate::output::note;
+use crate::output::{Done, note};
 use crate::{Context, config, snapshot};
 
 pub const ABOUT: &str = "\
@@ -25,11 +26,11 @@ The etcd must have no keys of this cluster. Stop all clients and all processes o
 are not exported. A dry run works beside them and changes nothing.
 
 No process of Milvus starts on the etcd until the export is complete and verified. Repeat the command to continue after
-a break. Roost keeps its metadata, but its garbage collection waits for `roostctl gc release`.";
+a break. Roost keeps its metadata, but serves nothing until `roostctl export undo`.";
 
 const UNFINISHED: &str = "\
-the export has not ended: repeat the command to continue it. Garbage collection is held back; if the cluster stays \
-with Roost, use `roostctl gc release`";
+the export has not ended: repeat the command to continue it. The cluster serves nothing; if it stays with Roost, \
+use `roostctl export undo`, and then `roostctl gc release`";
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -71,6 +72,16 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     calls.make(Call::PrepareExport).await?;
     let written = write(context, &calls, &mut etcd, &content).await;
     written.inspect_err(|_| note(UNFINISHED))?.print(context, Outcome::Done)
+}
+
+pub async fn undo(context: &Context) -> Result<(), Failure> {
+    confirm(
+        context.yes,
+        "Have all processes of Milvus that used the exported metadata stopped, with nothing written?",
+    )?;
+    Calls::new(&context.dialer).make(Call::Reopen).await?;
+    let sentence = "the cluster serves again; its garbage collection waits for `roostctl gc release`".to_owned();
+    context.output.print(&Done { kind: "export", name: "milvus", done: "undone" }.worded(sentence))
 }
 
 /// Takes a new snapshot, because garbage collection may have deleted files of the first one before it was held back.

@@ -2,9 +2,10 @@
 //! keeps their files.
 //!
 //! - `task`: when a backup is due; `write`: its steps;
-//! - `retention`: which backups stay in the vault (`roost_core::vault`);
+//! - `retention`: which backups stay in the vault (`roost_core::vault`); `owner`: whose they are;
 //! - `service`: the operators' API; `status`: health and metrics.
 
+mod owner;
 mod retention;
 mod service;
 mod status;

@@ -1,7 +1,7 @@
 //! Decides which backups stay. The log says which ones are kept, and files at `backup.url` follow it.
 //!
-//! A cluster deletes only files of its own series and of its ancestors'. Those of ancestors stay while garbage
-//! collection is held back, because a restored cluster may be a copy beside the original.
+//! A cluster deletes only files of its own series and of its ancestors'. A restored cluster may be a copy beside
+//! the original. So those of ancestors stay while garbage collection is held back, and while the ancestor lives.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,6 +17,7 @@ use roost_core::vault::{Vault, backup_of, manifest_file};
 use roost_raft::kv::Read;
 
 use super::Shared;
+use super::owner::living_ancestors;
 use super::task::Halt;
 
 /// How long a read may wait for a majority.
@@ -29,6 +30,8 @@ pub(super) struct Catalog {
     /// The newest first.
     pub kept: Vec<Backup>,
     pub is_held: bool,
+    /// The series of the ancestors that may still use their backups.
+    pub living: BTreeSet<String>,
 }
 
 /// Whether the backups of ancestors must stay.
@@ -38,17 +41,28 @@ pub(super) fn is_held(read: &dyn Read) -> io::Result<bool> {
 
 impl Catalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        Ok(Catalog { book: backup::book(read)?, kept: backup::kept(read)?, is_held: is_held(read)? })
+        Ok(Catalog {
+            book: backup::book(read)?,
+            kept: backup::kept(read)?,
+            is_held: is_held(read)?,
+            living: BTreeSet::new(),
+        })
     }
 
     pub(super) fn is_own(&self, name: &str) -> bool {
         parse_name(name).is_some_and(|(series, _)| series == self.book.series)
     }
 
+    /// Whether this cluster has taken over the backups of an ancestor's series.
+    fn has_taken_over(&self, series: &str) -> bool {
+        !self.is_held && !self.living.contains(series)
+    }
+
     /// Returns the backups to remove, the oldest first. Own ones count as the newest, whatever the clocks have done.
     pub(super) fn surplus(&self, keep: usize) -> Vec<&str> {
         let names = || self.kept.iter().map(|backup| backup.name.as_str());
-        let inherited = names().filter(|name| !self.is_own(name) && !self.is_held && self.book.success_ms != 0);
+        let is_taken_over = |name: &&str| parse_name(name).is_some_and(|(series, _)| self.has_taken_over(series));
+        let inherited = names().filter(|name| !self.is_own(name) && self.book.success_ms != 0).filter(is_taken_over);
         let mut surplus: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
         surplus.reverse();
         surplus
@@ -62,7 +76,8 @@ impl Catalog {
         let is_given_up = |name: &str| {
             let Some((series, number)) = parse_name(name) else { return false };
             let is_over = |removed: &u64| number <= *removed || !files.contains(&manifest_file(name));
-            series == self.book.series || (!self.is_held && self.book.ancestors.get(series).is_some_and(is_over))
+            series == self.book.series
+                || (self.has_taken_over(series) && self.book.ancestors.get(series).is_some_and(is_over))
         };
         let is_litter = |file: &&String| backup_of(file).is_some_and(|name| !known.contains(name) && is_given_up(name));
         let mut litter: Vec<&String> = files.iter().filter(is_litter).collect();
@@ -105,7 +120,8 @@ impl Shared {
 
     /// Removes the backups beyond `backup.keep`.
     pub(super) async fn remove_surplus(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
-        let catalog = self.read(Catalog::read)?;
+        let living = living_ancestors(vault, &self.read(backup::book)?).await?;
+        let catalog = Catalog { living, ..self.read(Catalog::read)? };
         for name in catalog.surplus(self.config.backup.keep as usize) {
             // A backup must not be found once garbage collection may delete its files.
             vault.delete(&manifest_file(name)).await?;
@@ -119,8 +135,9 @@ impl Shared {
     pub(super) async fn sweep(&self, vault: &Vault) -> Result<BTreeSet<String>, Halt> {
         let expected = self.read(backup::kept)?;
         let files: BTreeSet<String> = vault.files().await?.into_iter().collect();
+        let living = living_ancestors(vault, &self.read(backup::book)?).await?;
         self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
-        let catalog = self.read(Catalog::read)?;
+        let catalog = Catalog { living, ..self.read(Catalog::read)? };
         for file in catalog.litter(&files) {
             vault.delete(file).await?;
         }

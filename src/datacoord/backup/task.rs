@@ -60,7 +60,8 @@ impl Swept {
     /// Returns whether a sweep is due, and counts it as made.
     fn take(&mut self, shared: &Shared) -> Result<bool, Halt> {
         let now = shared.read(|read| Ok((backup::book(read)?.revision, retention::is_held(read)?)))?;
-        let is_due = self.0.is_none_or(|(at, then)| then != now || at.elapsed() >= SWEEP_EVERY);
+        let is_changed = self.0.is_none_or(|(at, then)| then != now || at.elapsed() >= SWEEP_EVERY);
+        let is_due = is_changed && shared.replica.has_checked_rows();
         if is_due {
             self.0 = Some((Instant::now(), now));
         }
@@ -76,6 +77,12 @@ impl LeaderTask for Shared {
 
     async fn run(&self, leader: &Leader) {
         *self.findings.lock() = Findings::default();
+        tokio::join!(self.keep_marking(leader), self.keep_leading(leader));
+    }
+}
+
+impl Shared {
+    async fn keep_leading(&self, leader: &Leader) {
         let mut swept = Swept::default();
         loop {
             let outcome = self.lead(leader, &mut swept).await;
@@ -90,9 +97,7 @@ impl LeaderTask for Shared {
             }
         }
     }
-}
 
-impl Shared {
     async fn lead(&self, leader: &Leader, swept: &mut Swept) -> Result<(), Halt> {
         let (book, now_ms) = self.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
         let drop_tolerance_ms = self.live.get().object_storage.gc_drop_tolerance_ms;

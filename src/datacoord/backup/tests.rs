@@ -24,7 +24,7 @@ fn catalog() -> Catalog {
     let ancestors = [(ANCESTOR.to_owned(), 1)].into();
     let book = BackupBook { series: OWN.into(), ancestors, success_ms: 6, ..BackupBook::default() };
     let kept = vec![backup(OWN, 6), backup(OWN, 5), backup(ANCESTOR, 3), backup(ANCESTOR, 2)];
-    Catalog { book, kept, is_held: false }
+    Catalog { book, kept, is_held: false, ..Catalog::default() }
 }
 
 #[test]

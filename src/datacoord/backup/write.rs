@@ -41,6 +41,7 @@ impl Shared {
         // An inherited backup that is still unknown when this one counts would stay so.
         self.adopt(leader, &vault).await?;
         let row = self.begin(leader).await?;
+        self.mark(leader).await?;
         let node = self.node.get().ok_or_else(|| "this node cannot take snapshots".to_owned())?;
         let source = node.pin_snapshot().await.map_err(|error| error.to_string())?;
         if source.begin.may_be_stale {

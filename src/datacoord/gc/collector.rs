@@ -61,6 +61,8 @@ pub(super) struct Collector {
     /// What was done since the last report.
     pub progress: Progress,
     pub failed_steps: u32,
+    /// When the scan began, by the clock of the store.
+    pub store_ms: Option<u64>,
 }
 
 /// Executes a command of garbage collection.

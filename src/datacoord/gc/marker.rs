@@ -21,10 +21,33 @@ const MISSED_HEARTBEATS: u64 = 4;
 
 /// The content of a marker, as JSON. Times are milliseconds since 1970.
 #[derive(Serialize, Deserialize)]
-struct Heartbeat {
+pub(crate) struct Heartbeat {
     cluster_id: String,
-    written_ms: u64,
+    pub written_ms: u64,
     fresh_until_ms: u64,
+}
+
+impl Heartbeat {
+    pub fn now(cluster_id: String, settings: &ObjectStorage) -> Self {
+        Heartbeat::lasting(cluster_id, fresh_ms(settings))
+    }
+
+    fn lasting(cluster_id: String, fresh_ms: u64) -> Self {
+        let written_ms = now_ms();
+        Heartbeat { cluster_id, written_ms, fresh_until_ms: written_ms.saturating_add(fresh_ms) }
+    }
+
+    pub fn encode(&self) -> Result<Vec<u8>, String> {
+        serde_json::to_vec(self).map_err(|error| error.to_string())
+    }
+
+    pub fn decode(content: &[u8]) -> Option<Self> {
+        serde_json::from_slice(content).ok()
+    }
+
+    pub fn is_fresh(&self) -> bool {
+        self.fresh_until_ms > now_ms()
+    }
 }
 
 /// Returns how long a sign of life counts.
@@ -55,14 +78,21 @@ impl<'s> Markers<'s> {
         let cluster_id = replica.cluster_id();
         let created_ms = migration::founded_ms(replica.view()?.as_ref())?;
         // Clusters with the same configuration have the same id.
-        let own = format!("{FOLDER}/{cluster_id}-{created_ms}");
+        let mut own = format!("{FOLDER}/{cluster_id}-{created_ms}");
+        // The restores of one backup also have the same time.
+        own.extend(replica.restore_epoch().map(|epoch| format!("-{epoch:016x}")));
         Ok(Markers { store, cluster_id, own, fresh_ms: fresh_ms(settings) })
     }
 
     pub(super) async fn renew(&self) -> Result<(), String> {
-        let (cluster_id, written_ms) = (self.cluster_id.clone(), now_ms());
-        let heartbeat = Heartbeat { cluster_id, written_ms, fresh_until_ms: written_ms.saturating_add(self.fresh_ms) };
-        self.store.write(&self.own, serde_json::to_vec(&heartbeat).map_err(|error| error.to_string())?).await
+        self.store.write(&self.own, Heartbeat::lasting(self.cluster_id.clone(), self.fresh_ms).encode()?).await
+    }
+
+    /// Returns the latest time that the store's own clock can show, which dates the files. `None` without a marker.
+    pub(super) async fn store_time_ms(&self) -> Option<u64> {
+        let files: Vec<_> = self.store.list(FOLDER).try_collect().await.ok()?;
+        let own = files.iter().find(|file| self.store.name(&file.location) == Some(&self.own))?;
+        Some(written_ms(own).saturating_add(self.fresh_ms))
     }
 
     /// Whether the store refuses to show even the own marker.
@@ -113,7 +143,7 @@ impl<'s> Markers<'s> {
     /// A marker that cannot be understood counts from the time of its file.
     async fn fresh_until_ms(&self, name: &str, file: &ObjectMeta) -> Result<u64, String> {
         let content = self.store.read(name).await?.unwrap_or_default();
-        let told = serde_json::from_slice::<Heartbeat>(&content).map(|heartbeat| heartbeat.fresh_until_ms);
-        Ok(told.unwrap_or_else(|_| written_ms(file).saturating_add(self.fresh_ms)))
+        let told = Heartbeat::decode(&content).map(|heartbeat| heartbeat.fresh_until_ms);
+        Ok(told.unwrap_or_else(|| written_ms(file).saturating_add(self.fresh_ms)))
     }
 }

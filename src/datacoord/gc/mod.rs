@@ -43,7 +43,7 @@ use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use crate::shared::Shared;
 
-pub(crate) use marker::Markers;
+pub(crate) use marker::{Heartbeat, Markers};
 pub(crate) use matcher::FOLDERS;
 pub use matcher::is_orphan;
 pub use probe::Fault as StoreFault;
@@ -99,13 +99,15 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
         run,
         progress: Progress::default(),
         failed_steps: 0,
+        store_ms: None,
     };
     collector.execute().await
 }
 
 fn is_due(shared: &Shared, schedule: Schedule) -> io::Result<bool> {
     let is_due = shared.leader.view()?.garbage().is_due(schedule)?;
-    Ok(is_due && !has_another_coordinator(shared.leader.replica().as_ref())?)
+    let replica = shared.leader.replica();
+    Ok(is_due && replica.has_checked_rows() && !has_another_coordinator(replica.as_ref())?)
 }
 
 /// Whether another coordinator uses this cluster as its etcd. The files are recorded there, so Roost leaves them alone.

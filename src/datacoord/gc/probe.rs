@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
 use roost_core::cluster::leader::{Leader, LeaderTask};
@@ -24,6 +24,8 @@ const RETRY_MAX: Duration = Duration::from_secs(8);
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
 /// Interval between checks whether a new cluster has its first rows.
 const FOUNDING_LOOK: Duration = Duration::from_millis(50);
+/// How long a restored cluster waits for its epoch, which is part of the marker's name. An old member may prevent it.
+const EPOCH_WAIT: Duration = Duration::from_secs(10);
 /// How long a check of health waits for the first visit.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
@@ -81,7 +83,10 @@ impl StoreProbe {
     async fn keep_visiting(&self, leader: &Leader) {
         let mut changes = self.config.changes();
         let (mut store, mut retry) = (None, RETRY_MIN);
-        while !self.is_founded(leader).unwrap_or(false) {
+        let began = Instant::now();
+        while !self.is_founded(leader).unwrap_or(false)
+            || (leader.replica().awaits_epoch() && began.elapsed() < EPOCH_WAIT)
+        {
             tokio::time::sleep(FOUNDING_LOOK).await;
         }
         loop {

@@ -12,7 +12,7 @@ use roost_raft::mutation;
 
 use super::collector::{Collector, FILES_AT_ONCE, Halt, Target};
 use super::matcher::{FOLDERS, FileMatcher};
-use super::{marker, names};
+use super::{Markers, marker, names};
 
 /// How long a read may wait for a majority.
 const READ_WAIT: Duration = Duration::from_secs(10);
@@ -28,6 +28,9 @@ pub(super) struct Orphans {
 
 impl Collector {
     pub(super) async fn delete_orphans(&mut self) -> Result<(), Halt> {
+        // Only its age protects a file that a node has not reported yet, and the nodes' clocks may all be ahead.
+        let markers = Markers::new(&self.store, self.leader.replica().as_ref(), &self.settings)?;
+        self.store_ms = markers.store_time_ms().await;
         for folder in FOLDERS {
             let mut listing = self.store.list(folder).try_chunks(FILES_AT_ONCE);
             while let Some(files) = listing.next().await {
@@ -46,10 +49,11 @@ impl Collector {
         let named = |file: ObjectMeta| Some((self.store.name(&file.location)?.to_owned(), file));
         let files: Vec<_> = files.into_iter().filter_map(named).collect();
         let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
+        let today_ms = self.store_ms.unwrap_or_else(|| self.leader.now_ms());
         self.read(move |read| {
             let pins = Pins::read(read)?;
             let (garbage, now_ms, mut matcher) =
-                (GarbageView::new(read), View::new(read).clock_ms()?, FileMatcher::new(read)?);
+                (GarbageView::new(read), View::new(read).clock_ms()?.min(today_ms), FileMatcher::new(read)?);
             let (ownership, mut found) = (garbage.ownership()?, Orphans::default());
             for (name, file) in files {
                 if mutation::active("collect-live-files") {

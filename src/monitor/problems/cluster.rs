@@ -9,9 +9,9 @@ use roost_datacoord::backup::BackupFinding;
 
 use super::draft::{Draft, degraded, ended, sentence, unhealthy};
 use super::{
-    BACKUP_FAILING, BROADCAST_LATE, CHANNEL_WAITING, CHECK_FAILED, LEADER_NOT_READY, LEADER_STARTING, LOG_MISMATCH,
-    MIGRATION_OPEN, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED, REQUESTS_DENIED, RESTORE_UNFINISHED,
-    SETTING_IGNORED,
+    BACKUP_FAILING, BROADCAST_LATE, CHANNEL_WAITING, CHECK_FAILED, CLOCK_AHEAD, EXPORTED, LEADER_NOT_READY,
+    LEADER_STARTING, LOG_MISMATCH, MIGRATION_OPEN, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED,
+    REQUESTS_DENIED, RESTORE_UNFINISHED, SETTING_IGNORED,
 };
 
 const LEADER: &str = "leader";
@@ -31,6 +31,24 @@ pub(super) fn import(progress: &str) -> Draft {
         .cause(sentence(progress))
         .remedy("Let `roostctl import milvus` finish. If it was interrupted, repeat it or abort it.")
         .command("import --help")
+}
+
+pub(super) fn exported() -> Draft {
+    unhealthy(EXPORTED, "export to Milvus")
+        .title("The cluster was exported to Milvus, so it serves no clients")
+        .cause("Milvus' own coordinators may use its logs and its files now.")
+        .remedy("Stop the Roost nodes. Only if Milvus has never run on the export, take it back.")
+        .command("export undo --help")
+}
+
+pub(super) fn timestamps_ahead(ms: u64) -> Draft {
+    degraded(CLOCK_AHEAD, "timestamps")
+        .title("Timestamps are ahead of the leader's clock, so new rows expire late")
+        .cause(format!("They are {} minutes ahead: this clock is behind, or most clocks were ahead once.", ms / 60_000))
+        .remedy(
+            "Correct the clocks of the Roost nodes. Timestamps never go back, so this lasts until their time has come.",
+        )
+        .command("tso now")
 }
 
 pub(super) fn no_timestamps(error: &str) -> Draft {

@@ -9,7 +9,7 @@ use roost_core::pb::monitor::Problem;
 use super::draft::{Draft, degraded, ended, listed, sentence, unhealthy};
 use super::{
     BROKEN_INVARIANT, CORRUPT_STATE, DISK_FULL, MEMBER_BEHIND, MEMBER_DOWN, MEMBER_FOREIGN, MEMBER_REMOVED, NO_LEADER,
-    NO_QUORUM, SLOW_DISK, UNINITIALIZED,
+    NO_QUORUM, SLOW_DISK, STARVED_CPU, UNINITIALIZED,
 };
 
 const CLUSTER: &str = "cluster";
@@ -53,6 +53,7 @@ impl Members<'_> {
             let node = self.cluster.asked_node;
             drafts.push(no_leader(&format!("The members answer, but no leader confirms the reads of node {node}.")));
         }
+        drafts.extend(super::vitals::drafts(self.cluster, crate::monitor::finding::now_ms()));
         drafts.into_iter().map(Draft::finish).collect()
     }
 
@@ -93,6 +94,11 @@ impl Members<'_> {
                 .title(format!("The disk of Roost {} is slow, which delays writes", self.name(*node)))
                 .cause(format!("Its slowest syncs take {sync_ms} ms (p99). More than {max_ms} ms can cause elections."))
                 .remedy("Stop other programs that write to this disk, or move the data directory to a faster one.")
+                .command("status"),
+            MemberFinding::Starved { node, percent } => degraded(STARVED_CPU, subject(*node))
+                .title(format!("Roost {} gets too little processor time, which delays all calls", self.name(*node)))
+                .cause(format!("Threads of its machine or container wait for a processor {percent} % of the time."))
+                .remedy("Stop other programs there, or give the node more processors.")
                 .command("status"),
             BrokenInvariant(alarm) => broken_invariant(alarm),
         })

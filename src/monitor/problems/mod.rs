@@ -1,6 +1,6 @@
 //! Turns findings into problems: what is wrong, why, and what to do. Effects are joined to their cause.
 //!
-//! - `members`: Roost's own nodes; `serving`: Milvus' processes, channels and loaded collections;
+//! - `members`, `vitals`: Roost's own nodes; `serving`: Milvus' processes, channels and loaded collections;
 //! - `data`: tasks and the object store; `cluster`: everything else; `draft`: builds one problem.
 
 mod cluster;
@@ -10,6 +10,7 @@ mod members;
 mod serving;
 #[cfg(test)]
 mod tests;
+mod vitals;
 
 use std::cmp::Reverse;
 
@@ -43,11 +44,16 @@ kinds! {
     MEMBER_REMOVED = "member_removed",
     MEMBER_FOREIGN = "member_foreign",
     SLOW_DISK = "slow_disk",
+    STARVED_CPU = "starved_cpu",
+    FREQUENT_ELECTIONS = "frequent_elections",
+    FEW_VOTERS = "few_voters",
     MEMBER_BEHIND = "member_behind",
     BROKEN_INVARIANT = "broken_invariant",
     MIGRATION_OPEN = "migration_open",
+    EXPORTED = "exported",
     NO_TIMESTAMPS = "no_timestamps",
     LEADER_NOT_READY = "leader_not_ready",
+    CLOCK_AHEAD = "clock_ahead",
     OBJECT_STORE = "object_store",
     RESTORE_UNFINISHED = "restore_unfinished",
     LOG_MISMATCH = "log_mismatch",
@@ -75,6 +81,8 @@ kinds! {
     WORKER_WITHDRAWN = "worker_withdrawn",
     COLLECTION_LOADING = "collection_loading",
     SETTING_IGNORED = "setting_ignored",
+    SETTINGS_DIFFER = "settings_differ",
+    CERTIFICATE_ENDS = "certificate_ends",
     OPEN_ACCESS = "open_access",
     REPLICATION_UNSUPPORTED = "replication_unsupported",
     LEADER_STARTING = "leader_starting",
@@ -126,6 +134,8 @@ impl Scene<'_> {
             Finding::Denied(denial) => cluster::denied(*denial, self.is_out_of_space),
             Finding::Failed { check, error } => Some(cluster::failed(check, error)),
             Finding::Import { progress } => Some(cluster::import(progress)),
+            Finding::Exported => Some(cluster::exported()),
+            Finding::TimestampsAhead { ms } => Some(cluster::timestamps_ahead(*ms)),
             Finding::NoTimestamps { error } => Some(cluster::no_timestamps(error)),
             Finding::LeaderNotReady { reasons } => Some(cluster::leader_not_ready(reasons)),
             Finding::LateBroadcast { .. } if serving::has_lost_channels(all) => None,

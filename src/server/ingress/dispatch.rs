@@ -24,6 +24,7 @@ use tower::Service;
 
 use super::audit::{Audit, Audited, Denials, observed};
 use super::checked::{Authenticated, Checks, QuotaCheck};
+use super::footprint;
 use super::forward::refuse_stream;
 use super::import_gate::ImportGate;
 use super::leader_hint::LeaderHint;
@@ -67,6 +68,8 @@ pub struct Ingress {
     pub(super) etcd_denials: Denials,
     pub(super) listings: Semaphore,
     pub(super) bytes: Arc<Semaphore>,
+    /// The budget for the lists of decoded requests.
+    decoded: Arc<Semaphore>,
     /// Budgets for compressed requests. Large inserts must not use up that of Milvus' processes.
     client_inflating: Arc<Semaphore>,
     internal_inflating: Arc<Semaphore>,
@@ -134,6 +137,7 @@ impl Ingress {
             etcd_denials: Denials::new(metrics, "client"),
             listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
             bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
+            decoded: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             client_inflating: Arc::new(Semaphore::new(inflate::BYTES_IN_FLIGHT_MAX)),
             internal_inflating: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
@@ -240,7 +244,10 @@ impl Ingress {
         self.recognize(side, request.extensions().get());
         let request = self.inflated(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
-        let mut response = match plane.filter(|plane| plane.proxies().answer(false) || plane.proxies().are_expected()) {
+        let plane = plane.filter(|plane| plane.proxies().answer(false) || plane.proxies().are_expected());
+        // Rows pass to a proxy without being decoded.
+        let request = if plane.is_some() { request } else { self.bounded(request, method) };
+        let mut response = match plane {
             Some(plane) => proxied::serve(plane, request, method, &stamped, &checks, &self.audit).await,
             None if method.client_streaming => {
                 let (parts, body) = request.into_parts();
@@ -271,6 +278,14 @@ impl Ingress {
         let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
         let budget = if side == Side::Client { &self.client_inflating } else { &self.internal_inflating };
         inflate::plain(request, most, budget)
+    }
+
+    /// Returns the request with a limit on the memory of its decoded messages.
+    pub(super) fn bounded(&self, request: Request<Body>, method: Method) -> Request<Body> {
+        match method.request {
+            Some(layout) => footprint::bounded(request, &self.methods.layouts, layout, &self.decoded),
+            None => request,
+        }
     }
 
     /// Returns how this call is checked and audited, or `None` if it is not one of Milvus'.

@@ -36,8 +36,6 @@ const ETCD_WAIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// the next leader, and a watch stays open.
 const REQUIRE_LEADER: &str = "hasleader";
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
-
 /// Extra time in which a service can report that its deadline has passed.
 const ANSWER_GRACE: Duration = Duration::from_millis(20);
 
@@ -58,7 +56,7 @@ where
         return Ok(anonymous::login(ingress, inner, request).await);
     }
     let login = admit(ingress, guard, &mut request, method)?;
-    let request = ingress.inflated(Side::Client, request, method)?;
+    let request = ingress.bounded(ingress.inflated(Side::Client, request, method)?, method);
     if !method.audited {
         let response = serve(ingress, inner, request, method, kind).await;
         return Ok(match login.filter(|_| kind == EtcdCall::Stream) {
@@ -144,13 +142,7 @@ where
             return crowded().into_http();
         };
         let request = request.map(|body| Metered::stream(body, &share, crowded));
-        let watched = ingress.health().filter(|_| request.uri().path() == WATCH);
-        let mut response = local(inner, request).await.map(|body| held(body, permit));
-        if let Some(health) = watched {
-            // A node that has paused its log has no more events, so the client must continue on another one.
-            let pausing = Box::pin(health.pausing());
-            response = response.map(|body| UntilShutdown::reply_until(pausing, body, || STOPPED.status()));
-        }
+        let response = local(inner, request).await.map(|body| held(body, permit));
         let response = match health {
             Some(health) => response
                 .map(|body| UntilShutdown::reply_until(Box::pin(health.quorum_lost()), body, || NO_LEADER.status())),

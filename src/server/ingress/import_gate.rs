@@ -1,5 +1,5 @@
-//! Keeps calls out while an import from Milvus is open, because the state is incomplete. At all other times a call
-//! costs the read of one flag. `apply` has a gate of its own for commands.
+//! Keeps calls out while an import from Milvus is open, because the state is incomplete, and after an export, because it
+//! is Milvus' then. At all other times a call costs the read of one flag. `apply` has a gate of its own for commands.
 
 use std::convert::Infallible;
 use std::io;
@@ -79,7 +79,7 @@ impl ImportGate {
     fn refresh(&self) {
         // A node that cannot read its tables stops.
         let Ok(import) = self.import() else { return };
-        let now = Stage { is_importing: import.is_open(), since_ms: import.began_ms.max(import.ended_ms) };
+        let now = Stage { is_importing: import.is_closed(), since_ms: import.began_ms.max(import.ended_ms) };
         self.is_closed.store(now.is_importing, Ordering::Release);
         self.stage.send_if_modified(|stage| std::mem::replace(stage, now) != now);
     }
@@ -97,7 +97,7 @@ impl ImportGate {
         // Without a leader, this node's own state decides.
         let _ = self.replica.read_barrier(Instant::now() + CATCH_UP_WAIT).await;
         match self.import() {
-            Ok(import) => import.is_open().then(|| import.not_ready()),
+            Ok(import) => import.is_closed().then(|| import.not_ready()),
             Err(error) => Some(Rejection::Internal { detail: format!("cannot read the tables: {error}") }),
         }
     }

@@ -91,7 +91,7 @@ impl Ingress {
             };
         }
         let response = self.serve(side, inner, request, method, record).await;
-        let response = self.revocable(operator, uri.path(), response);
+        let response = self.while_following(method, self.revocable(operator, uri.path(), response));
         // A node that was behind may have met an import at the call's read barrier.
         ended_by_status(self.kept_out(uri.path()).await.unwrap_or(response))
     }

@@ -2,6 +2,7 @@
 //! messages. So the ingress can route any method, and answer it in Milvus' own form.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use http::Response;
@@ -17,6 +18,8 @@ use roost_core::state::operator::Role;
 use tonic::body::Body;
 
 use crate::calls::Kind;
+
+use super::footprint::{LayoutId, Layouts};
 
 const STATUS_TYPE: &str = ".milvus.proto.common.Status";
 
@@ -62,6 +65,10 @@ pub struct Method {
     pub client_streaming: bool,
     pub server_streaming: bool,
     pub listing: bool,
+    /// Whether its stream goes on at a node that does not follow the log.
+    pub detachable: bool,
+    /// The layout of its request.
+    pub(super) request: Option<LayoutId>,
     /// Whether a call without a deadline gets the longest time.
     pub patient: bool,
     /// Whether a proxy answers the method, if there is one.
@@ -88,6 +95,7 @@ pub struct Method {
 #[derive(Debug)]
 pub struct Methods {
     by_path: HashMap<String, Method>,
+    pub(super) layouts: Arc<Layouts>,
 }
 
 impl Methods {
@@ -101,6 +109,7 @@ impl Methods {
             }
         }
         let mut declared = declared_methods(&set, tables);
+        let layouts = Arc::new(Layouts::new(&set));
         let mut by_path = HashMap::new();
         for table in tables {
             for row in table.rows {
@@ -109,12 +118,12 @@ impl Methods {
                     return Err(MethodsError::TwoRows(path));
                 }
                 let Some(method) = declared.remove(&path) else { return Err(MethodsError::NoMethod(path)) };
-                by_path.insert(path, Method::new(by_path.len(), table.api, row, method, &messages));
+                by_path.insert(path, Method::new(by_path.len(), table.api, row, method, &messages, &layouts));
             }
         }
         match declared.into_keys().min() {
             Some(path) => Err(MethodsError::NoRow(path)),
-            None => Ok(Methods { by_path }),
+            None => Ok(Methods { by_path, layouts }),
         }
     }
 
@@ -179,12 +188,15 @@ impl Method {
         row: &Row,
         method: &MethodDescriptorProto,
         messages: &HashMap<String, &DescriptorProto>,
+        layouts: &Layouts,
     ) -> Self {
         Method {
             route: row.route,
             client_streaming: method.client_streaming(),
             server_streaming: method.server_streaming(),
             listing: row.listing,
+            detachable: row.detachable,
+            request: layouts.id(method.input_type()),
             patient: row.patient,
             proxied: row.proxied,
             repeatable: row.repeatable,

@@ -17,6 +17,8 @@ mod audit;
 mod checked;
 mod dispatch;
 mod etcd;
+mod following;
+mod footprint;
 mod forward;
 mod import_gate;
 mod inflate;

@@ -21,6 +21,7 @@ const OF_GRPC: &str = "/grpc.";
 impl Ingress {
     /// Returns the request if the operator may make it.
     pub(super) async fn permit(&self, operator: &Operator, request: Request<Body>) -> Result<Request<Body>, Status> {
+        self.check_may_vouch()?;
         let Some(method) = self.methods.get(request.uri().path()) else {
             let needed = if request.uri().path().starts_with(OF_GRPC) { Role::Viewer } else { Role::Admin };
             return operator.require(needed, "a method that this node does not know").map(|()| request);
@@ -32,7 +33,9 @@ impl Ingress {
             self.audit.denied(Audited { method, call: &call, parts: &parts, body: &[] }, None, &refusal);
             return Err(refusal);
         }
-        if method.route != Route::Here {
+        // Without a quorum, operators still need what one node can do.
+        let has_quorum = self.health().is_some_and(|health| !health.without_quorum());
+        if method.route != Route::Here || (method.role != Role::Viewer && has_quorum) {
             let _phase = trace::enter(Phase::Authentication);
             let began = Instant::now();
             operator.confirm(call.deadline).await?;

@@ -13,7 +13,7 @@ use roost_core::error::Rejection;
 use roost_core::pb::migration::migration_server::{Migration, MigrationServer};
 use roost_core::pb::migration::{
     AbortImportRequest, AddBatchRequest, BeginImportRequest, FinishImportRequest, GetImportRequest, Import, Phase,
-    PrepareExportRequest, PrepareExportResponse,
+    PrepareExportRequest, PrepareExportResponse, ReopenRequest,
 };
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
@@ -52,6 +52,7 @@ impl MigrationService {
             Row::leader("FinishImport").repeatable(),
             Row::leader("AbortImport").repeatable(),
             Row::leader("PrepareExport").repeatable(),
+            Row::leader("Reopen").repeatable(),
         ],
     };
 
@@ -140,7 +141,19 @@ impl MigrationService {
     async fn hand_over_files(&self, call: &Call) -> Result<PrepareExportResponse, CallError> {
         self.propose(call, MigrationCommand::PrepareExport).await?;
         self.datacoord.step_is_over(call).await?;
+        match self.propose(call, MigrationCommand::Close).await {
+            // Members of an older version cannot close.
+            Ok(()) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
+            Err(error) => return Err(error),
+        }
         Ok(PrepareExportResponse { root_path: self.root.clone() })
+    }
+
+    async fn serve_again(&self, call: &Call) -> Result<Import, CallError> {
+        if self.get(call).await?.exported {
+            self.propose(call, MigrationCommand::Reopen).await?;
+        }
+        self.import()
     }
 }
 
@@ -175,6 +188,10 @@ impl Migration for MigrationService {
 
     async fn abort_import(&self, request: Request<AbortImportRequest>) -> Result<Response<Import>, Status> {
         grpc(self.abort(&Call::of(&request)?).await)
+    }
+
+    async fn reopen(&self, request: Request<ReopenRequest>) -> Result<Response<Import>, Status> {
+        grpc(self.serve_again(&Call::of(&request)?).await)
     }
 
     async fn prepare_export(

@@ -1,7 +1,7 @@
 //! Wall time, guarded against one wrong clock.
 //! The oracle follows the wall clock to at most `max_ahead` past trusted time, which is the replicated bound plus
 //! elapsed monotonic time. If the wall clock is further ahead, the median of the voters' clocks decides. A new leader
-//! checks its clock before it stamps anything with it, because the replicated time never goes back.
+//! checks its clock before it stamps anything with it, because timestamps never go back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -82,6 +82,11 @@ impl GuardedClock {
     /// Returns whether the wall clock is too far ahead of trusted time. The other voters must then confirm it.
     pub fn suspect(&self) -> bool {
         self.wall_ms() > self.trusted_ms().saturating_add(self.max_ahead_ms)
+    }
+
+    /// Whether one time is further ahead of another than sound clocks are.
+    pub fn is_far_ahead(&self, one_ms: u64, other_ms: u64) -> bool {
+        one_ms > other_ms.saturating_add(self.max_ahead_ms)
     }
 
     /// Returns wall time, or trusted time while the wall clock is suspect.

@@ -96,6 +96,23 @@ impl Replica for HostReplica {
         self.host.cluster_id().map(|id| id.to_string()).unwrap_or_default()
     }
 
+    fn restore_epoch(&self) -> Option<u64> {
+        let lineage = self.host.lineage().ok().flatten()?;
+        (!lineage.ancestors.is_empty()).then_some(lineage.epoch)
+    }
+
+    fn awaits_epoch(&self) -> bool {
+        self.host.awaits_lineage().unwrap_or(false)
+    }
+
+    fn has_checked_rows(&self) -> bool {
+        self.host.has_checked_rows()
+    }
+
+    async fn check_rows(&self) -> io::Result<Option<String>> {
+        self.host.check_rows().await
+    }
+
     async fn hand_over(&self) {
         let mut leadership = self.host.leadership();
         if !leadership.borrow().is_self {

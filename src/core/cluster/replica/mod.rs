@@ -133,6 +133,27 @@ pub trait Replica: Send + Sync + 'static {
     /// is not executed.
     fn cluster_id(&self) -> String;
 
+    /// Returns what tells a restored cluster from other restores of its backup, which may have the same id.
+    fn restore_epoch(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether this cluster was restored, and will have such an epoch soon.
+    fn awaits_epoch(&self) -> bool {
+        false
+    }
+
+    /// Whether this node has found all its rows in place since its start. Until then it must not delete a file because
+    /// no row names it.
+    fn has_checked_rows(&self) -> bool {
+        true
+    }
+
+    /// Reads all rows of the disk now. Returns the damage, for which the node also stops.
+    async fn check_rows(&self) -> io::Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Transfers leadership, if this node leads. Returns once another node leads or the transfer has failed.
     async fn hand_over(&self);
 

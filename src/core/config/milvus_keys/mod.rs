@@ -85,16 +85,6 @@ pub fn normalized(name: &str) -> String {
     name.to_lowercase().replace(['/', '_', '.'], "")
 }
 
-/// Whether the key's value must not be shown. The name decides, so that a misspelt key is covered too.
-pub fn is_secret(name: &str) -> bool {
-    const PARTS: [&str; 8] =
-        ["password", "passwd", "secret", "credential", "accesskey", "apikey", "authparams", "privatekey"];
-    const ENDS: [&str; 4] = ["token", "jaasconfig", "keypem", "headers"];
-    let name = normalized(&name.to_uppercase());
-    let is_limit = name.ends_with("length");
-    !is_limit && (PARTS.iter().any(|part| name.contains(part)) || ENDS.iter().any(|end| name.ends_with(end)))
-}
-
 /// Returns `a.b.` for the row `a.b.*`.
 fn group_prefix(key: &Key) -> Option<&'static str> {
     key.name.strip_suffix('*')

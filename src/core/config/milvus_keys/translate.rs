@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::convert::{self, default_of};
 use super::read::Entry;
-use super::{Effect, Form, Key, MilvusConfig, VERBATIM, all, diskann, find, group_prefix, is_secret, normalized};
+use super::{Effect, Form, Key, MilvusConfig, VERBATIM, all, diskann, find, group_prefix, normalized};
+use crate::config::secrecy::is_secret_setting;
 use crate::config::{Given, Origin, Problem};
 
 pub(super) const OF_THE_CLUSTER: &str = "the cluster's config/ keys";
@@ -197,7 +198,7 @@ pub(super) fn spelling(key: &Key, entry: &Entry) -> String {
 
 /// Returns a value for a message. An address may contain a password.
 pub(super) fn quoted(entry: &Entry) -> String {
-    if is_secret(&entry.name) || entry.value.contains('@') {
+    if is_secret_setting(&entry.name, &entry.value) {
         return "(secret)".to_owned();
     }
     format!("{:?}", entry.value)

@@ -5,6 +5,8 @@ mod pins;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 
@@ -151,8 +153,18 @@ pub fn without_open_ids(backup: store::Backup) -> store::Backup {
     store::Backup { open_ids: Vec::new(), lists_open_ids: false, ..backup }
 }
 
+/// Sorts by time. A clock may have been ahead, so no backup counts as newer than a later one of its series.
 pub fn newest_first(backups: &mut [store::Backup]) {
-    backups.sort_by(|one, other| (other.begun_ms, &other.name).cmp(&(one.begun_ms, &one.name)));
+    let place = |backup: &store::Backup| parse_name(&backup.name).map(|(series, number)| (series.to_owned(), number));
+    backups.sort_by_cached_key(|backup| Reverse(place(backup)));
+    let mut limits: BTreeMap<Option<String>, u64> = BTreeMap::new();
+    let mut times = BTreeMap::new();
+    for backup in backups.iter() {
+        let limit_ms = limits.entry(place(backup).map(|(series, _)| series)).or_insert(u64::MAX);
+        *limit_ms = backup.begun_ms.min(*limit_ms);
+        times.insert(backup.name.clone(), *limit_ms);
+    }
+    backups.sort_by_key(|backup| Reverse(times.get(&backup.name).copied()));
 }
 
 /// Returns the `open_ids` of a backup with this state, or `None` if they are too many for its row.
@@ -183,6 +195,23 @@ pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
     }
     let store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, .. } = old;
     let book = store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, ..Default::default() };
+    BACKUP_BOOK.put(txn, &(), &book);
+    Ok(())
+}
+
+/// Follows the clock back to `to_ms`. A backup protects what is discarded after its beginning, so that must not stay in
+/// the future. The next scheduled one is due at once.
+pub(super) fn rewind(txn: &mut Txn<'_>, to_ms: u64) -> io::Result<()> {
+    for (name, row) in BACKUPS.page(txn, &(), None, usize::MAX)?.into_iter().filter(|(_, row)| row.begun_ms > to_ms) {
+        BACKUPS.put(txn, &name, &store::Backup { begun_ms: to_ms, ..row });
+    }
+    let Some(mut book) = BACKUP_BOOK.get(txn, &())? else { return Ok(()) };
+    if book.success_ms.max(book.failed_ms) > to_ms {
+        book.wanted = book.number.saturating_add(1);
+    }
+    for time_ms in [&mut book.first_ms, &mut book.success_ms, &mut book.failed_ms] {
+        *time_ms = to_ms.min(*time_ms);
+    }
     BACKUP_BOOK.put(txn, &(), &book);
     Ok(())
 }

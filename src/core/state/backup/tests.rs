@@ -4,7 +4,7 @@ use roost_raft::kv::MemTables;
 use roost_raft::machine::{ApplyContext, Machine};
 
 use super::*;
-use crate::state::{Command, Entry, Roost, codec};
+use crate::state::{Command, Entry, RewindClock, Roost, codec};
 
 #[derive(Default)]
 struct Site {
@@ -13,9 +13,12 @@ struct Site {
 
 impl Site {
     fn run(&mut self, at_ms: u64, command: BackupCommand) -> Reply {
-        let command = Command::Backup(command);
+        self.apply(at_ms, 10, Command::Backup(command))
+    }
+
+    fn apply(&mut self, at_ms: u64, apply_version: u32, command: Command) -> Reply {
         let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
-        let context = ApplyContext { index: at_ms, term: 1, leader: 1, apply_version: 10 };
+        let context = ApplyContext { index: at_ms, term: 1, leader: 1, apply_version };
         let reply = self.write(|txn| Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap());
         let rows = BACKUPS.page(&self.tables, &(), None, usize::MAX).unwrap();
         assert_eq!(self.book().count as usize, rows.len());
@@ -48,6 +51,27 @@ impl Site {
     fn pins(&self) -> Pins {
         Pins::read(&self.tables).unwrap()
     }
+}
+
+#[test]
+fn a_backup_from_the_future_protects_what_is_discarded_after_the_clock_went_back() {
+    let mut site = Site::default();
+    let first = site.begin(1000);
+    site.keep(first);
+    let early = site.begin(900_000);
+    site.keep(store::Backup { next_id: 50, ..early.clone() });
+    let rewind = |to_ms| Command::RewindClock(RewindClock { to_ms });
+    assert!(matches!(site.apply(999, 11, rewind(999)), Reply::Rejected(_)), "before the creation");
+    assert_eq!(site.apply(5000, 11, rewind(5000)), Reply::ClockRewound { now_ms: 5000 });
+    assert!(site.pins().keeps_record(49, 6000));
+    assert_ne!(site.book().wanted, 0, "the next backup is due");
+
+    // The manifest keeps the wrong time, and a restore must still take the later backup.
+    let late = site.begin(7000);
+    assert_eq!(late.begun_ms, 7000);
+    let mut manifests = [early, late.clone()];
+    newest_first(&mut manifests);
+    assert_eq!(manifests[0], late);
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     checker.count(&TSO_BOUND);
     checker.count(&BROKEN_INVARIANTS);
     checker.each(&FORMER_ROWS, |row, _, _| {
-        let is_open = MIGRATION.get_or_default(row.read, &())?.is_open();
+        let is_open = MIGRATION.get_or_default(row.read, &())?.is_closed();
         row.require(is_open, "no import from Milvus is open");
         Ok(())
     });

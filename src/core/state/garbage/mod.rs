@@ -31,7 +31,7 @@ pub use discard::{Discard, Forget, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
 pub(super) use ownership::first_id;
 pub use ownership::{Findings, Origin, Ownership, begin_at};
 pub use run::{Progress, RESTORED, Schedule, Step, hold_back};
-pub(super) use run::{hold_anew, take_over};
+pub(super) use run::{hold_anew, rewind, take_over};
 pub use view::GarbageView;
 
 pub(super) const GARBAGE: Table<(), store::Garbage> = Table::new(0xf0, "garbage");

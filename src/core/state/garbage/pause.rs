@@ -55,6 +55,15 @@ pub(super) fn resume(
     Ok(GarbageReply::Done)
 }
 
+/// Moves the ends of the current pauses back with the clock.
+pub(super) fn rewind(ctx: &mut CommandContext<'_, '_>, to_ms: u64) -> io::Result<()> {
+    for (collection_id, ticket, until_ms) in current(ctx.txn, ctx.now_ms)? {
+        let until_ms = to_ms.saturating_add(until_ms.saturating_sub(ctx.now_ms));
+        PAUSES.put(ctx.txn, &(collection_id, ticket), &store::GarbagePause { until_ms });
+    }
+    Ok(())
+}
+
 /// Returns the current pauses as collection, ticket and end.
 pub(super) fn current(read: &dyn Read, now_ms: u64) -> io::Result<Vec<(i64, String, u64)>> {
     let page = PAUSES.page(read, &(), None, usize::MAX)?.into_iter();

@@ -152,6 +152,19 @@ pub(in crate::state) fn hold_anew(ctx: &mut CommandContext<'_, '_>, reason: &str
     Ok(())
 }
 
+/// Follows the clock back to `to_ms`. A last run in the future counts as none, and pauses keep their length.
+pub(in crate::state) fn rewind(ctx: &mut CommandContext<'_, '_>, to_ms: u64) -> io::Result<()> {
+    pause::rewind(ctx, to_ms)?;
+    let Some(mut row) = GARBAGE.get(ctx.txn, &())? else { return Ok(()) };
+    for last_ms in [&mut row.last_run_ms, &mut row.last_scan_ms].into_iter().filter(|last_ms| **last_ms > to_ms) {
+        *last_ms = 0;
+    }
+    row.held_at_ms = row.held_at_ms.min(to_ms);
+    row.step_until_ms = row.step_until_ms.min(to_ms.saturating_add(STEP_MS));
+    save(ctx, &row);
+    Ok(())
+}
+
 /// Makes the files of an imported cluster this one's: all with ids below `below_id`, written up to `until_ms`.
 pub(in crate::state) fn take_over(ctx: &mut CommandContext<'_, '_>, below_id: i64, until_ms: u64) -> io::Result<()> {
     let row = store::Garbage { since_ms: 0, ..load(ctx)? };

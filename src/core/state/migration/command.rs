@@ -32,6 +32,10 @@ pub enum MigrationCommand {
     Clear,
     /// Holds garbage collection back, because Milvus is about to own the files.
     PrepareExport,
+    /// Milvus is about to own the logs too, so the cluster serves nothing any more.
+    Close,
+    /// An operator takes that back.
+    Reopen,
 }
 
 impl MigrationCommand {
@@ -46,6 +50,8 @@ impl MigrationCommand {
             MigrationCommand::Abort => "abort_migration",
             MigrationCommand::Clear => "clear_migration",
             MigrationCommand::PrepareExport => "prepare_export",
+            MigrationCommand::Close => "close_exported",
+            MigrationCommand::Reopen => "reopen_exported",
         }
     }
 
@@ -59,6 +65,8 @@ impl MigrationCommand {
             MigrationCommand::Abort => end::abort(ctx),
             MigrationCommand::Clear => end::clear(ctx),
             MigrationCommand::PrepareExport => end::prepare_export(ctx),
+            MigrationCommand::Close => end::prepare_export(ctx).and_then(|()| end::set_exported(ctx, true)),
+            MigrationCommand::Reopen => end::set_exported(ctx, false),
         }?;
         Ok(Reply::Migrated)
     }
@@ -82,6 +90,8 @@ impl fmt::Display for MigrationCommand {
             MigrationCommand::Abort => write!(f, "abort migration"),
             MigrationCommand::Clear => write!(f, "clear aborted migration"),
             MigrationCommand::PrepareExport => write!(f, "prepare export"),
+            MigrationCommand::Close => write!(f, "close exported cluster"),
+            MigrationCommand::Reopen => write!(f, "reopen exported cluster"),
         }
     }
 }

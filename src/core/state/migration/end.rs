@@ -123,3 +123,13 @@ pub(super) fn prepare_export(ctx: &mut CommandContext<'_, '_>) -> Done {
     check_no_workers(ctx.txn)?;
     Ok(garbage::hold_anew(ctx, EXPORTED)?)
 }
+
+pub(super) fn set_exported(ctx: &mut CommandContext<'_, '_>, exported: bool) -> Done {
+    let import = super::import(ctx.txn)?;
+    if import.exported == exported {
+        return Ok(());
+    }
+    MIGRATION.put(ctx.txn, &(), &Import { exported, ..import });
+    ctx.events.push(Event::MigrationChanged);
+    Ok(journal::event(journal::MIGRATION, if exported { "exported" } else { "reopened" }, "cluster").write(ctx)?)
+}

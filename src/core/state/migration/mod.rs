@@ -38,6 +38,8 @@ pub use command::MigrationCommand;
 pub use digest::Digest;
 pub use records::{Add, MAX_BATCH_BYTES};
 
+const EXPORTED: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
+
 /// Returns the cluster's import. Its phase is `None` if there is none.
 pub fn import(read: &dyn Read) -> io::Result<Import> {
     MIGRATION.get_or_default(read, &())
@@ -69,10 +71,15 @@ impl Import {
         !matches!(self.phase(), Phase::None | Phase::Done)
     }
 
-    /// Returns a sentence for operators and callers while the import is open.
+    /// Whether the cluster serves nothing, during an import or after an export.
+    pub fn is_closed(&self) -> bool {
+        self.is_open() || self.exported
+    }
+
+    /// Returns a sentence for operators and callers while the cluster is closed.
     pub fn progress(&self) -> Option<String> {
         let stand = match self.phase() {
-            Phase::None | Phase::Done => return None,
+            Phase::None | Phase::Done => return self.exported.then(|| EXPORTED.to_owned()),
             Phase::Receiving => format!("{} of {} batches have arrived", self.applied, self.batches),
             Phase::Verifying => "the leader verifies it".to_owned(),
             Phase::Failed => "its verification has failed, so it must be aborted".to_owned(),

@@ -132,6 +132,7 @@ impl Site {
             run: read(),
             progress: Progress::default(),
             failed_steps: 0,
+            store_ms: None,
         };
         collector.execute().await.ok().map(|()| read())
     }

@@ -2,13 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::config::milvus_keys;
+use roost_core::config::secrecy::{HIDDEN, is_secret, without_logins};
 use serde_json::Value;
 
-const HIDDEN: &str = "(secret)";
-/// A field or an option holds a secret if its name contains one of these words.
-const SECRET_WORDS: [&str; 10] =
-    ["password", "passwd", "secret", "token", "credential", "hash", "signature", "authorization", "accesskey", "ezk"];
 /// A shorter secret is not looked for in other texts, where it would match ordinary words.
 const REPEATED_BYTES_MIN: usize = 4;
 /// Each secret costs one pass through a text. A text that would cost more is hidden as a whole.
@@ -30,7 +26,7 @@ impl Secrets {
             Value::Object(fields) => {
                 // An option is a pair of `key` and `value`.
                 let key = fields.get("key").and_then(Value::as_str);
-                let is_secret_option = key.is_some_and(|key| is_secret(key) || milvus_keys::is_secret(key));
+                let is_secret_option = key.is_some_and(is_secret);
                 for (name, field) in fields {
                     match is_secret(name) || is_secret_option && name != "key" {
                         true => self.hide(field),
@@ -82,31 +78,9 @@ impl Secrets {
     }
 }
 
-fn is_secret(name: &str) -> bool {
-    let letters: String = name.chars().filter(char::is_ascii_alphanumeric).collect();
-    let letters = letters.to_ascii_lowercase().replace("tokenizer", "");
-    SECRET_WORDS.iter().any(|word| letters.contains(word)) || letters.ends_with("key") && letters != "key"
-}
-
 /// Options such as `params` hold further options as JSON.
 fn is_json_with_secret(text: &str) -> bool {
     text.trim_start().starts_with(['{', '[']) && text.split('"').any(is_secret)
-}
-
-/// Removes the user, the password and the query from each URL.
-fn without_logins(text: &str) -> String {
-    let plain = |word: &str| {
-        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
-        let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?(secret)"));
-        match rest.rsplit_once('@') {
-            Some((_, place)) => format!("{scheme}://{HIDDEN}@{place}{query}"),
-            None => format!("{scheme}://{rest}{query}"),
-        }
-    };
-    match text.contains("://") {
-        true => text.split(' ').map(plain).collect::<Vec<_>>().join(" "),
-        false => text.to_owned(),
-    }
 }
 
 /// Returns the first `bytes` of the text, without characters that end a line or steer a terminal.

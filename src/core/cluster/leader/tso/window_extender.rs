@@ -16,7 +16,7 @@ use crate::limits;
 use crate::pb::tso::ClockRequest;
 use crate::pb::tso::timestamp_client::TimestampClient;
 use crate::process::backoff::Backoff;
-use crate::state::{Command, ExtendTso, Reply, migration};
+use crate::state::{Command, ExtendTso, Reply, RewindClock, migration};
 
 /// How long a new leader waits for each other voter's clock if its own is suspect.
 const CLOCK_ANSWER_WAIT: Duration = Duration::from_millis(500);
@@ -54,6 +54,8 @@ enum Error {
     Storage(#[from] std::io::Error),
     #[error("this node's clock is suspect, and no other voter returned its time")]
     ClocksUnknown,
+    #[error("most voters have another time than this node, or do not answer")]
+    ClocksDisagree,
     #[error("unexpected reply to ExtendTso")]
     Reply,
 }
@@ -83,6 +85,7 @@ impl LeaderTask for WindowExtender {
         let window = self.open_until_done(leader).await;
         let check_every = Duration::from_millis((self.oracle.window_ms / 8).max(1));
         let mut settled: Option<Instant> = None;
+        let mut rewound: Option<Instant> = None;
         loop {
             // The timeout serves idle clusters, whose first timestamp must not wait for a commit.
             let _ = tokio::time::timeout(check_every, self.oracle.low.notified()).await;
@@ -90,6 +93,12 @@ impl LeaderTask for WindowExtender {
                 settled = Some(Instant::now());
                 if let Err(error) = self.settle_clock().await {
                     tracing::warn!(%error, "cannot check the clock; using trusted time");
+                }
+            }
+            if rewound.is_none_or(|last| last.elapsed() > SETTLE_AGAIN) && self.is_log_ahead(leader).unwrap_or(false) {
+                rewound = Some(Instant::now());
+                if let Err(error) = self.rewind_clock(leader).await {
+                    tracing::warn!(%error, "the replicated clock is ahead, and cannot be taken back");
                 }
             }
             if !window.half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
@@ -124,10 +133,13 @@ impl WindowExtender {
     async fn open(&self, leader: &Leader) -> Result<Arc<Window>, Error> {
         leader.replica().read_barrier((Instant::now() + limits::CALL_TIME_DEFAULT).into_std()).await?;
         // Read first, because the end of an import raises the bound.
-        let is_importing = migration::import(leader.view()?.as_ref())?.is_open();
+        let is_importing = migration::import(leader.view()?.as_ref())?.is_closed();
         let found_ms = leader.view()?.tso_bound_ms()?;
         // Replicated time is trusted. If this node's clock is far ahead of it, the other voters must confirm the clock.
-        self.oracle.clock.trust(found_ms);
+        let clock = &self.oracle.clock;
+        let clock_ms = leader.view()?.clock_ms()?;
+        // The bound stays ahead when the replicated clock is taken back.
+        clock.trust(if clock_ms > 0 && clock.is_far_ahead(found_ms, clock_ms) { clock_ms } else { found_ms });
         if self.oracle.clock.suspect() {
             self.settle_clock().await?;
         }
@@ -168,6 +180,27 @@ impl WindowExtender {
             Reply::TsoExtended { bound_ms } => Ok(bound_ms),
             _ => Err(Error::Reply),
         }
+    }
+
+    fn is_log_ahead(&self, leader: &Leader) -> Result<bool, Error> {
+        let clock = &self.oracle.clock;
+        Ok(clock.is_far_ahead(leader.view()?.clock_ms()?, clock.wall_ms()))
+    }
+
+    /// Takes the replicated clock back to this node's, if that of most voters agrees with it.
+    async fn rewind_clock(&self, leader: &Leader) -> Result<(), Error> {
+        let others = self.clocks.others_ms().await.unwrap_or_default();
+        let clock = &self.oracle.clock;
+        let to_ms = clock.now_ms();
+        let agrees = |other_ms: &&u64| !clock.is_far_ahead(**other_ms, to_ms) && !clock.is_far_ahead(to_ms, **other_ms);
+        let voters = leader.replica().members().iter().filter(|member| member.voter).count();
+        if others.iter().filter(agrees).count() < voters / 2 {
+            return Err(Error::ClocksDisagree);
+        }
+        leader.propose(Command::RewindClock(RewindClock { to_ms })).await?;
+        clock.trust(to_ms);
+        tracing::warn!(to_ms, "the replicated clock was ahead of the voters' clocks, and was taken back");
+        Ok(())
     }
 
     async fn settle_clock(&self) -> Result<(), Error> {

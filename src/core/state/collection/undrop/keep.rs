@@ -6,9 +6,15 @@ use roost_raft::kv::{Read, Txn};
 
 use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, SINCE, enter, remove};
 use crate::pb::common::{SegmentLevel, SegmentState};
+use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
+use crate::state::broadcast::BroadcastView;
 use crate::state::context::CommandContext;
 use crate::state::tables::{SEGMENT_SWEEPS, TRUNCATIONS};
+
+/// The first apply version in which a finished truncation excludes no segment from an undrop.
+const FINISHED_TRUNCATION_SINCE: u32 = 11;
+const BEFORE_ALL_ROWS: u64 = 1;
 
 /// Remembers a collection that is about to be dropped.
 pub(in crate::state) fn keep_collection(
@@ -27,12 +33,23 @@ pub(in crate::state) fn keep_collection(
         database: database.to_owned(),
         name: collection.name.clone(),
         dropped_ms: ctx.now_ms,
-        truncated_ts: collection.truncated_ts,
+        truncated_ts: unapplied_truncation(ctx, collection)?,
         ..store::DroppedCollection::default()
     };
     enter(ctx.txn, &mut row, DroppedState::Kept);
     DEFINITIONS.put(ctx.txn, &collection.id, collection);
     Ok(())
+}
+
+/// Returns the time up to which a truncation that has not reached the shards excludes segments. The shards keep track
+/// of any other, and rows that are imported after it may have older times. 0 means that there never was one.
+fn unapplied_truncation(ctx: &CommandContext<'_, '_>, collection: &store::Collection) -> io::Result<u64> {
+    if ctx.apply_version < FINISHED_TRUNCATION_SINCE || collection.truncated_ts == 0 {
+        return Ok(collection.truncated_ts);
+    }
+    let undelivered = BroadcastView::new(ctx.txn).undelivered(collection.id)?;
+    let is_pending = undelivered.iter().any(|task| task.kind() == MessageType::TruncateCollection);
+    Ok(if is_pending { collection.truncated_ts } else { BEFORE_ALL_ROWS })
 }
 
 /// Returns the row of a collection whose parts are remembered when they are dropped.

@@ -201,8 +201,25 @@ fn only_flushed_rows_that_belonged_to_the_collection_return() {
     assert_eq!(shelf.discard(&[3], &[]), (1, 0), "a segment that is not kept ends nothing");
     shelf.undrop("books");
     let live = [1, 2, 4, 5, 6, 7].map(|id| shelf.segment(id).state() != SegmentState::Dropped);
-    assert_eq!(live, [true, true, false, false, false, false]);
+    assert_eq!(live, [true, true, false, false, true, false], "rows that come after a truncation may have old times");
     assert_eq!(shelf.discard(&[4], &[]), (1, 0), "no checkpoint of a retired vchannel is awaited");
+}
+
+#[test]
+fn a_truncation_that_the_drop_has_overtaken_keeps_its_rows_away() {
+    let mut shelf = Shelf::new();
+    let truncate = TruncateCollection { database: "shelf".into(), ..truncate_collection("books", TS) };
+    shelf.world.run(change(CollectionChange::Truncate(truncate)));
+    let at = |timestamp| Some(MsgPosition { timestamp, ..MsgPosition::default() });
+    for (id, ts) in [(1, TS - 1), (2, TS + 1)] {
+        shelf.put(store::Segment { start_position: at(ts), dml_position: at(ts), ..shelf.sorted(id) });
+    }
+    for vchannel in shelf.old.vchannels.clone() {
+        shelf.edit(|txn| crate::state::tables::TRUNCATIONS.put(txn, &vchannel, &store::Truncation { until_ts: TS }));
+    }
+    shelf.drop_as("books");
+    shelf.undrop("books");
+    assert_eq!([1, 2].map(|id| shelf.segment(id).state() != SegmentState::Dropped), [false, true]);
 }
 
 #[test]
