@@ -19,6 +19,8 @@ struct control {
     int64_t paused_ns;
     /* The part of it during which the clocks that continue during a suspension stood still too. */
     int64_t hidden_ns;
+    /* Microseconds that Raft's thread sleeps after half of the times at which it wakes another one. */
+    int64_t stall_us;
 };
 
 static volatile struct control *control;
@@ -36,6 +38,7 @@ static const char *opened_for(const char *path);
 #include <netinet/in.h>
 #include <sys/auxv.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -94,6 +97,15 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return 0;
 }
 
+/* Lets the thread that was woken run first, as a busy machine may. */
+static void stall(void) {
+    char name[16];
+    if (!control || !control->stall_us || prctl(PR_GET_NAME, name) || strcmp(name, "raft") || rand() % 2) return;
+    int before = errno;
+    usleep((useconds_t)control->stall_us);
+    errno = before;
+}
+
 /* Rust's standard library waits until a time of the monotonic clock, which it calculates from the changed clock. This
  * converts that time back. */
 long syscall(long number, ...) {
@@ -110,7 +122,17 @@ long syscall(long number, ...) {
         shift(&until, control->paused_ns);
         words[3] = (long)&until;
     }
-    return real_syscall(number, words[0], words[1], words[2], words[3], words[4], words[5]);
+    long result = real_syscall(number, words[0], words[1], words[2], words[3], words[4], words[5]);
+    if (number == SYS_futex && ((int)words[1] & FUTEX_CMD_MASK) == FUTEX_WAKE) stall();
+    return result;
+}
+
+/* Tokio wakes a thread that waits for sockets by writing a counter. */
+ssize_t write(int fd, const void *data, size_t length) {
+    if (!real_syscall) find_real();
+    ssize_t result = real_syscall(SYS_write, fd, data, length);
+    if (length == sizeof(uint64_t)) stall();
+    return result;
 }
 
 #ifdef __x86_64__

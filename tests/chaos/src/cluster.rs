@@ -325,7 +325,7 @@ fn at(ports: &Ports, place: usize) -> Addresses {
 }
 
 /// Needs permission to mount. scripts/chaos provides it where possible, in a namespace that ends with the run.
-fn mount_small_disk(directory: &Path) -> bool {
+pub fn mount_small_disk(directory: &Path) -> bool {
     let made = std::fs::create_dir_all(directory).is_ok();
     let size = format!("size={SMALL_DISK_BYTES}");
     let allowed = std::env::var_os("ROOST_CHAOS_MAY_MOUNT").is_some();

@@ -11,7 +11,7 @@ mod leases;
 mod names;
 mod numbers;
 mod owners;
-mod rows;
+pub mod rows;
 mod upkeep;
 mod watchers;
 

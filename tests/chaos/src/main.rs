@@ -8,17 +8,22 @@
 //! [`stored`] checks tables, files and backups, and [`work`] counts what was done with rows and files.
 //! [`mutation`] lists the deliberate errors that test the checkers.
 //!
+//! [`lifecycle`] is a second test with the same nodes, whose steps are those of an operator's years with a cluster.
+//! [`calls`] is a third, which sends random requests.
+//!
 //! A seed repeats the faults and their order, but not the timing of threads and packets.
 //!
 //! Not covered: torn or reordered writes within synced data, a disk that ignores syncs except in the mutation, and
 //! packet loss below TCP (a lost chunk is delivered late, as TCP would deliver it).
 
+mod calls;
 mod cluster;
 mod ctl;
 mod fault;
 #[allow(clippy::unwrap_used, reason = "shared with the crash tests")]
 #[path = "../../../raft/tests/it/crash/journal.rs"]
 mod journal;
+mod lifecycle;
 mod load;
 mod mutation;
 mod node;
@@ -89,6 +94,11 @@ struct Options {
     /// Test all deliberate errors.
     #[arg(long)]
     mutations: bool,
+    /// Random calls of every method at one node, in place of the faults.
+    #[arg(long)]
+    calls: bool,
+    #[command(flatten)]
+    lifecycle: lifecycle::Options,
     /// Data directory of the nodes.
     #[arg(long, value_name = "DIRECTORY", default_value = "/tmp")]
     data: PathBuf,
@@ -113,14 +123,23 @@ async fn main() -> Result<ExitCode> {
     let tools = tempfile::tempdir()?;
     let shim = shim::compile(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/shim.c")), tools.path())?;
     let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
+    let roostd = options.roostd.clone();
+    let program = Program { roostd, shim, mutation: None, trust_clock: false, settings: Vec::new() };
+    if options.calls {
+        calls::run(program, &options.data, seed, Duration::from_secs(options.seconds)).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if options.lifecycle.is_chosen() {
+        let Some(sim) = options.roost_sim else { bail!("--lifecycle needs --roost-sim") };
+        let tools = lifecycle::Tools { program, released, sim, data: options.data };
+        return lifecycle::run(&options.lifecycle, &tools, seed, Duration::from_secs(options.seconds)).await;
+    }
     eprintln!("==> chaos with seed {seed}");
     let plan = |mutation: Option<Mutation>| Plan {
         program: Program {
-            roostd: options.roostd.clone(),
-            shim: shim.clone(),
             mutation: mutation.map(|mutation| mutation.name().to_owned()),
             trust_clock: mutation == Some(Mutation::TrustClock),
-            settings: Vec::new(),
+            ..program.clone()
         },
         released: released.clone().filter(|_| mutation.is_none() && options.only.is_none()),
         workers: options.roost_sim.clone(),

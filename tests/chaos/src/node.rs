@@ -1,6 +1,7 @@
 //! One roostd process with its disk, its journal of synced data, and the control file of its shim.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,8 +14,8 @@ use crate::support::config::Settings;
 
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
-/// Size of the control file: five numbers.
-const CONTROL_BYTES: usize = 40;
+/// Size of the control file: six numbers.
+const CONTROL_BYTES: usize = 48;
 /// The file from which a node installs a snapshot.
 const INSTALLED_FROM: &str = "installing.snapshot";
 /// The kernel's clock source: one that shows a hypervisor's pauses, and one that hides them.
@@ -39,6 +40,8 @@ pub struct Node {
     program: Program,
     /// The program of this node: the one under test, or a released one.
     pub roostd: PathBuf,
+    /// Variables for the next start.
+    pub variables: Settings,
     /// `PORT=PORT,...`: the proxy's port for each peer's port.
     routes: String,
     control: File,
@@ -81,6 +84,7 @@ impl Node {
             home: home.to_owned(),
             roostd: program.roostd.clone(),
             program,
+            variables: Vec::new(),
             routes,
             control,
             child: None,
@@ -97,6 +101,10 @@ impl Node {
 
     pub fn data_dir(&self) -> PathBuf {
         data_dir(&self.home)
+    }
+
+    pub fn config_file(&self) -> PathBuf {
+        self.home.join("roost.yaml")
     }
 
     fn journal(&self) -> PathBuf {
@@ -126,7 +134,7 @@ impl Node {
             .args(["--pdeathsig", "KILL", "--"])
             .arg(&self.roostd)
             .arg("--config")
-            .arg(self.home.join("roost.yaml"))
+            .arg(self.config_file())
             .env("LD_PRELOAD", &self.program.shim)
             .env("ROOST_SYNC_JOURNAL", self.journal())
             .env("ROOST_SHIM_CONTROL", self.home.join("control"))
@@ -138,6 +146,7 @@ impl Node {
         if self.roostd == self.program.roostd {
             command.envs(self.program.settings.iter().cloned());
         }
+        command.envs(self.variables.iter().cloned());
         if let Some(mutation) = &self.program.mutation {
             command.env("ROOST_MUTATION", mutation);
         }
@@ -158,6 +167,12 @@ impl Node {
     pub fn ended(&mut self) -> Result<Option<String>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         Ok(child.try_wait()?.map(|status| format!("node {} ended with {status}:\n{}", self.id, self.log_tail())))
+    }
+
+    /// Returns whether the process has ended by itself with this code.
+    pub fn has_exited_with(&mut self, code: i32) -> Result<bool> {
+        let Some(child) = &mut self.child else { return Ok(false) };
+        Ok(child.try_wait()?.is_some_and(|status| status.code() == Some(code)))
     }
 
     pub fn kill(&mut self) -> Result<()> {
@@ -265,6 +280,11 @@ impl Node {
         self.control(2, by_ppm)
     }
 
+    /// Makes Raft's thread sleep for this many microseconds after some of the times at which it wakes another.
+    pub fn stall(&self, for_us: i64) -> Result<()> {
+        self.control(5, for_us)
+    }
+
     /// Sets one of the numbers that control the shim.
     fn control(&self, number: u64, value: i64) -> Result<()> {
         Ok(self.control.write_all_at(&value.to_ne_bytes(), number * 8)?)
@@ -276,6 +296,20 @@ impl Node {
         // The file is removed once its rows are installed.
         let over = |line: &&str| line.starts_with("U\t") && line.ends_with(INSTALLED_FROM);
         Ok(String::from_utf8_lossy(&journal).lines().filter(over).count())
+    }
+
+    /// Returns the most memory that the running process has had.
+    pub fn peak_kib(&self) -> Result<u64> {
+        let Some(child) = &self.child else { bail!("node {} does not run", self.id) };
+        let status = fs::read_to_string(format!("/proc/{}/status", child.id()))?;
+        let peak =
+            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
+        peak.context("the process has no VmHWM")
+    }
+
+    pub fn log_line_with(&self, text: &str) -> Result<Option<String>> {
+        let lines = BufReader::new(File::open(self.log())?).lines();
+        Ok(lines.map_while(Result::ok).find(|line| line.contains(text)))
     }
 
     pub fn log_tail(&self) -> String {

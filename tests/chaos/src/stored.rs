@@ -1,7 +1,7 @@
 //! The checks of what is stored, after the healing: the tables, the files of live records, and the kept backups.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use roost_core::client::data::Filter;
@@ -106,7 +106,12 @@ async fn files(cluster: &Cluster) -> Result<Option<Violation>, Refusal> {
 /// is dropped between the calls.
 async fn named_files(cluster: &Cluster) -> Result<BTreeSet<PathBuf>, Refusal> {
     let places = cluster.places();
-    let internal = channel(&cluster.addresses(places[rand::random_range(0..places.len())]).internal);
+    files_named_by(&cluster.addresses(places[rand::random_range(0..places.len())]).internal, &cluster.store()).await
+}
+
+/// Does the same for the node with this internal address, whose root path is `store`.
+pub async fn files_named_by(internal: &str, store: &Path) -> Result<BTreeSet<PathBuf>, Refusal> {
+    let internal = channel(internal);
     let (mut operator, mut datacoord) = (DataClient::new(internal.clone()), DataCoordClient::new(internal));
     let (mut files, mut after) = (BTreeSet::new(), String::new());
     loop {
@@ -118,7 +123,7 @@ async fn named_files(cluster: &Cluster) -> Result<BTreeSet<PathBuf>, Refusal> {
             let request = GetSegmentInfoRequest { base: None, segment_i_ds: ids.clone(), include_un_healthy: false };
             let segments = answered(datacoord.get_segment_info(request)).await?;
             accepted(segments.status)?;
-            files.extend(segments.infos.iter().flat_map(logs).map(|name| cluster.store().join(name)));
+            files.extend(segments.infos.iter().flat_map(logs).map(|name| store.join(name)));
             let request = GetIndexInfoRequest { collection_id, segment_i_ds: ids, index_name: String::new() };
             let indexed = answered(datacoord.get_index_infos(request)).await?;
             accepted(indexed.status)?;

@@ -1,5 +1,5 @@
 //! What simulated data nodes do with files that users import. A path like `/import/1-500.json` stands for a file with
-//! one row for each of these keys. All other paths name files that do not exist.
+//! one row for each of these keys. All other paths name files that do not exist. Rows below `/backup/` are old.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,6 +22,8 @@ use roost_core::pb::schema::CollectionSchema;
 const FINISHED: &str = "JobStateFinished";
 const FAILED: &str = "JobStateFailed";
 const ROW_BYTES: i64 = 48;
+/// The rows of a backup keep their times. These are an hour old.
+const BACKUP_AGE: u64 = 3_600_000 << 18;
 
 /// Keys by vchannel and partition.
 type Shares = BTreeMap<(String, i64), Vec<i64>>;
@@ -173,6 +175,8 @@ fn write(store: &Store, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<
     // Every row gets an id, whether or not it is also the key.
     let rows: usize = shares.values().map(Vec::len).sum();
     ids.nth(rows).ok_or_else(|| format!("{} ids do not suffice for {rows} rows", range.end - range.begin))?;
+    let is_backup = task.files.iter().flat_map(|file| &file.paths).any(|path| path.starts_with("/backup/"));
+    let time_tick = if is_backup { request.ts.saturating_sub(BACKUP_AGE) } else { request.ts };
     let mut written = Vec::new();
     for ((vchannel, partition), keys) in shares {
         let fits = |segment: &&roost_core::pb::data::ImportRequestSegment| {
@@ -180,7 +184,7 @@ fn write(store: &Store, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<
         };
         let segment = request.request_segments.iter().find(fits);
         let segment = segment.ok_or_else(|| format!("no segment for partition {partition} in {vchannel}"))?;
-        let row = |&key: &i64| Row { time_tick: request.ts, key, id: 0 };
+        let row = |&key: &i64| Row { time_tick, key, id: 0 };
         let rows: Vec<Row> = keys.iter().map(row).collect();
         let place =
             Place { collection_id: request.collection_id, partition_id: partition, segment_id: segment.segment_id };

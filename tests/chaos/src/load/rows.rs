@@ -46,7 +46,7 @@ pub async fn client(shared: Arc<Shared>, sim: SimClient<Channel>) {
 }
 
 /// Returns a request to import no files into the collection. Each of these calls may be repeated.
-async fn load(mut client: Client) -> Result<ImportRequestInternal, Refusal> {
+pub async fn load(mut client: Client) -> Result<ImportRequestInternal, Refusal> {
     let mut create = new_collection(NAME);
     create.get_mut().shards_num = 2;
     accepted(Some(answered(client.milvus.create_collection(create)).await?))?;

@@ -1,0 +1,246 @@
+//! The steps of clients, and those of operators that concern rows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use prost::Message;
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_core::pb::etcd::api::request_op::Request;
+use roost_core::pb::etcd::api::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
+use roost_core::pb::milvus::{AddCollectionFieldRequest, HasCollectionRequest, TruncateCollectionRequest};
+use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::pb::sim::WriteRequest;
+use tokio::time::{Instant, sleep};
+
+use super::checks::{PAUSE, Promise, insist};
+use super::site::Site;
+use super::world::World;
+use crate::load::rows::{self, NAME};
+use crate::support::client::{Client, accepted, answered, channel};
+use crate::support::ports::Addresses;
+
+const KEYS_AT_ONCE: i64 = 100;
+const ROWS_AT_ONCE: i64 = 200;
+/// Each fills one of RocksDB's buffers, as the site configures them.
+const AGEING_WRITES: usize = 3;
+const AGEING_BYTES: usize = 1 << 20;
+const STALL_US: i64 = 15_000;
+const RACE_TIME: Duration = Duration::from_secs(8);
+
+fn put_op(key: &str, value: Vec<u8>) -> RequestOp {
+    RequestOp { request: Some(Request::RequestPut(PutRequest { key: key.into(), value, ..Default::default() })) }
+}
+
+async fn transact(at: &Addresses, txn: TxnRequest) -> Result<(), String> {
+    answered(KvClient::new(channel(&at.client)).txn(txn)).await.map(drop).map_err(|refusal| format!("{refusal:?}"))
+}
+
+/// Writes a key that the model does not follow.
+pub async fn write_aside(at: &Addresses) -> Result<(), String> {
+    transact(at, TxnRequest { success: vec![put_op("aside", vec![0; 100])], ..Default::default() }).await
+}
+
+pub async fn read_keys(at: &Addresses) -> Result<BTreeSet<String>, String> {
+    let range = RangeRequest { key: "key/".into(), range_end: "key0".into(), ..Default::default() };
+    let found = answered(KvClient::new(channel(&at.client)).range(range)).await.map_err(|why| format!("{why:?}"))?;
+    Ok(found.kvs.iter().map(|row| String::from_utf8_lossy(&row.key).into_owned()).collect())
+}
+
+impl Site {
+    /// `txn` may be executed twice.
+    async fn commit(&self, txn: TxnRequest) -> Result<()> {
+        insist(Promise::Progress, async || transact(&self.serving(), txn.clone()).await).await
+    }
+}
+
+impl World<'_> {
+    pub async fn put(&mut self) -> Result<()> {
+        let keys: Vec<String> = self.model.numbers(KEYS_AT_ONCE).iter().map(|key| format!("key/{key:08}")).collect();
+        let success = keys.iter().map(|key| put_op(key, b"value".to_vec())).collect();
+        self.site.commit(TxnRequest { success, ..Default::default() }).await?;
+        self.model.keys.extend(keys);
+        self.check_keys().await
+    }
+
+    pub async fn delete_keys(&mut self) -> Result<()> {
+        let keys: Vec<String> = self.model.keys.iter().step_by(3).take(50).cloned().collect();
+        let delete = |key: &String| DeleteRangeRequest { key: key.as_str().into(), ..Default::default() };
+        let success = keys.iter().map(|key| RequestOp { request: Some(Request::RequestDeleteRange(delete(key))) });
+        self.site.commit(TxnRequest { success: success.collect(), ..Default::default() }).await?;
+        self.model.keys.retain(|key| !keys.contains(key));
+        self.check_keys().await
+    }
+
+    /// The transactions fail, so they fill only the log. The rows of earlier writes then stay in RocksDB's old logs.
+    pub async fn age(&mut self) -> Result<()> {
+        let never = Compare {
+            key: "missing".into(),
+            result: CompareResult::Greater.into(),
+            target: CompareTarget::Version.into(),
+            target_union: Some(TargetUnion::Version(0)),
+            ..Default::default()
+        };
+        for _ in 0..AGEING_WRITES {
+            let success = vec![put_op("missing", vec![7; AGEING_BYTES])];
+            self.site.commit(TxnRequest { compare: vec![never.clone()], success, failure: Vec::new() }).await?;
+        }
+        self.check_keys().await
+    }
+
+    pub fn write_steadily(&mut self, node: usize) -> Result<()> {
+        let at = self.site.at(node);
+        self.writers.spawn(async move {
+            loop {
+                let _ = write_aside(&at).await;
+                sleep(PAUSE / 5).await;
+            }
+        });
+        Ok(())
+    }
+
+    pub async fn insert(&mut self) -> Result<()> {
+        self.check_rows().await?;
+        let inserts = self.model.numbers(ROWS_AT_ONCE);
+        let collection_id = self.collection.collection_id;
+        match self.sim.write(WriteRequest { collection_id, inserts: inserts.clone(), ..Default::default() }).await {
+            Ok(()) => self.model.rows.extend(inserts),
+            Err(_) => self.model.doubtful_rows.extend(inserts),
+        }
+        self.check_rows().await
+    }
+
+    pub async fn delete_rows(&mut self) -> Result<()> {
+        let deletes: Vec<i64> = self.model.rows.iter().step_by(3).copied().collect();
+        self.model.rows.retain(|key| deletes.binary_search(key).is_err());
+        let write = WriteRequest { collection_id: self.collection.collection_id, deletes, ..Default::default() };
+        insist(Promise::Progress, async || self.sim.write(write.clone()).await.map_err(|why| why.to_string())).await?;
+        self.check_rows().await
+    }
+
+    pub async fn flush(&mut self) -> Result<()> {
+        let flushing = async || self.sim.flush(self.collection.collection_id).await.map_err(|why| why.to_string());
+        insist(Promise::Progress, flushing).await.map(drop)
+    }
+
+    /// The simulated nodes give old times to the rows in the folder `backup`.
+    pub async fn import(&mut self, folder: &str) -> Result<()> {
+        if self.has_troubled_workers {
+            return Ok(());
+        }
+        let keys = self.model.numbers(ROWS_AT_ONCE);
+        let paths = vec![format!("/{folder}/{}-{}.json", keys[0], keys[keys.len() - 1])];
+        let request = ImportRequestInternal { files: vec![ImportFile { id: 0, paths }], ..self.collection.clone() };
+        let mut datacoord = DataCoordClient::new(channel(&self.site.serving().internal));
+        let submitted = answered(datacoord.import_v2(request)).await;
+        let Some(job) = submitted.ok().filter(|answer| accepted(answer.status.clone()).is_ok()) else {
+            self.model.doubtful_rows.extend(keys);
+            return Ok(());
+        };
+        // A load follows the end of the job, so the rows may come a little later.
+        insist(Promise::Rows, async || {
+            let found = self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string())?;
+            let are_there = keys.iter().all(|key| found.binary_search(key).is_ok());
+            if are_there { Ok(()) } else { Err(format!("the rows of the import {} are not found", job.job_id)) }
+        })
+        .await?;
+        self.backup.iter_mut().for_each(|backup| backup.later_rows.extend(&keys));
+        self.model.rows.extend(keys);
+        self.check_rows().await
+    }
+
+    pub async fn truncate(&mut self) -> Result<()> {
+        if self.has_troubled_workers {
+            return Ok(());
+        }
+        let request = TruncateCollectionRequest { collection_name: NAME.into(), ..Default::default() };
+        insist(Promise::Progress, async || {
+            let answer = answered(self.site.client().milvus.truncate_collection(request.clone())).await;
+            answer.and_then(|answer| accepted(answer.status)).map_err(|refusal| format!("{refusal:?}"))
+        })
+        .await?;
+        self.model.rows.clear();
+        self.model.doubtful_rows.clear();
+        self.backup = None;
+        self.check_rows().await
+    }
+
+    pub async fn add_field(&mut self) -> Result<()> {
+        let name = self.model.name();
+        let field = FieldSchema { name, data_type: DataType::Int64.into(), nullable: true, ..Default::default() };
+        let schema = field.encode_to_vec();
+        let request = AddCollectionFieldRequest { collection_name: NAME.into(), schema, ..Default::default() };
+        let added = answered(self.site.client().milvus.add_collection_field(request)).await;
+        self.backup = None;
+        self.describe().await?;
+        let has_field =
+            self.collection.schema.iter().flat_map(|schema| &schema.fields).any(|one| one.name == field.name);
+        let is_acknowledged = added.is_ok_and(|status| accepted(Some(status)).is_ok());
+        Promise::Commands.require(has_field || !is_acknowledged, || format!("the field {} is missing", field.name))?;
+        self.check_rows().await
+    }
+
+    async fn describe(&mut self) -> Result<()> {
+        let describing = async || self.site.client().describe(NAME).await.map_err(|refusal| format!("{refusal:?}"));
+        self.collection.schema = insist(Promise::Progress, describing).await?.schema;
+        Ok(())
+    }
+
+    pub async fn compact(&mut self) -> Result<()> {
+        self.site.command(&format!("compaction run {NAME}")).await?;
+        self.check_rows().await
+    }
+
+    pub async fn drop_and_undrop(&mut self) -> Result<()> {
+        if self.has_troubled_workers {
+            return Ok(());
+        }
+        self.flush().await?;
+        self.site.command("gc pause --minutes 10").await?;
+        self.site.command(&format!("collection drop {NAME}")).await?;
+        self.backup = None;
+        self.site.command(&format!("collection undrop --id {}", self.collection.collection_id)).await?;
+        self.site.command("gc resume").await?;
+        self.site.command(&format!("load start {}", rows::NAME)).await?;
+        self.check_rows().await
+    }
+
+    /// A run is refused while garbage collection is held back.
+    pub async fn collect(&mut self) -> Result<()> {
+        let _ = self.site.try_command("gc run --wait").await;
+        self.site.check_files().await
+    }
+
+    pub async fn race_caches(&mut self, node: usize) -> Result<()> {
+        if !self.site.is_whole() || !self.older.is_empty() {
+            return Ok(());
+        }
+        self.lead(node).await?;
+        self.site.nodes[node].stall(STALL_US)?;
+        let client = Client::new(&self.site.at(node));
+        let began = Instant::now();
+        while began.elapsed() < RACE_TIME {
+            let name = self.model.name();
+            let (_, listed) = tokio::join!(client.create(&name), names_once_found(client.clone(), &name));
+            let is_listed = listed.is_none_or(|names| names.contains(&name));
+            Promise::Order.require(is_listed, || format!("HasCollection found {name}, and ShowCollections did not"))?;
+            let _ = client.remove(&name).await;
+        }
+        self.site.nodes[node].stall(0)
+    }
+}
+
+/// Lists the collections right after this one was found.
+async fn names_once_found(mut client: Client, name: &str) -> Option<Vec<String>> {
+    let request = HasCollectionRequest { collection_name: name.into(), ..Default::default() };
+    let began = Instant::now();
+    while !answered(client.milvus.has_collection(request.clone())).await.ok()?.value {
+        if began.elapsed() > RACE_TIME {
+            return None;
+        }
+    }
+    client.names().await.ok()
+}

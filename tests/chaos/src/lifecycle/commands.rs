@@ -1,0 +1,97 @@
+//! Every command of `roostctl` only reads, is part of a step, or is excused. So a new feature cannot stay outside.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+use super::routines::ROUTINES;
+use crate::ctl::Roostctl;
+
+/// The last words of the commands that change nothing.
+const READING: &[&str] = &[
+    "bundle",
+    "completion",
+    "decode",
+    "describe",
+    "diff",
+    "doctor",
+    "dropped",
+    "explain",
+    "features",
+    "hash",
+    "health",
+    "history",
+    "jobs",
+    "list",
+    "plan",
+    "problems",
+    "recoveries",
+    "show",
+    "status",
+    "tail",
+    "verify",
+    "version",
+];
+
+/// The commands of steps other than the routines.
+const IN_STEPS: &[&str] = &[
+    "backup now",
+    "backup restore",
+    "cluster recover",
+    "collection undrop",
+    "compaction run",
+    "export milvus",
+    "export undo",
+    "gc pause",
+    "gc release",
+    "gc resume",
+    "gc run",
+    "leader transfer",
+    "member add",
+    "member remove",
+];
+
+/// The beginnings of commands, with the reason why no step gives them.
+const EXCUSED: &[(&str, &str)] = &[
+    ("backup remove", "the rotation of backups proposes the same command"),
+    ("broadcast cancel", "it gives up a message on purpose, after which the model would be wrong"),
+    ("cert create", "it writes only local files"),
+    ("channel move", "crashes and drains of workers move channels, and the older chaos checks their owners"),
+    ("cluster init", "only for fixed ids"),
+    ("collection-snapshot", "needs nodes of 3.0; the model of rows and files has it"),
+    ("export etcd", "it only reads this cluster"),
+    ("file-resource", "needs nodes of 3.0"),
+    ("group transfer", "it sets the sizes of groups, as `group alter` does"),
+    ("import", "needs an empty cluster, or an etcd with keys"),
+    ("import-job", "needs nodes of 3.0; the model of rows and files has it"),
+    ("load move", "drains of query nodes move segments"),
+    ("member promote", "only for fixed ids"),
+    ("member replace", "only for fixed ids; the older chaos has it"),
+    ("replica transfer", "needs more query nodes than a run has"),
+    ("snapshot restore", "`backup restore` takes the same path once it has the file"),
+    ("snapshot save", "it only reads the cluster"),
+    ("task cancel", "simulated tasks end before a command could name one"),
+    ("tso now", "it only takes a timestamp"),
+];
+
+fn is_known(command: &str) -> bool {
+    let begins = |line: &str, start: &str| format!("{line} ").starts_with(&format!("{start} "));
+    command.rsplit(' ').next().is_some_and(|verb| READING.contains(&verb))
+        || IN_STEPS.contains(&command)
+        || ROUTINES.iter().copied().flatten().any(|[line, ..]| begins(line, command))
+        || EXCUSED.iter().any(|(start, _)| begins(command, start))
+}
+
+pub fn check_all_are_known(roostd: &Path) -> Result<()> {
+    let roostctl = Roostctl::beside(roostd, Vec::new());
+    let mut commands = Vec::new();
+    for noun in roostctl.subcommands(&[])? {
+        let verbs = roostctl.subcommands(&[&noun])?;
+        commands.extend(verbs.is_empty().then(|| noun.clone()));
+        commands.extend(verbs.iter().map(|verb| format!("{noun} {verb}")));
+    }
+    ensure!(commands.len() > IN_STEPS.len(), "the help of roostctl lists only {commands:?}");
+    commands.retain(|command| !is_known(command));
+    ensure!(commands.is_empty(), "make steps of these commands, or excuse them in {}: {commands:?}", file!());
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! The steps that harm the disk of a node, or bring an earlier copy of it back.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use roost_core::pb::sim::Power;
+
+use super::checks::{EXIT_DISK, Promise, insist};
+use super::clients::read_keys;
+use super::site::{ALL, Impairment};
+use super::world::World;
+
+const HARMS: [Harm; 4] = [Harm::Empty, Harm::Cut, Harm::Remove, Harm::Flip];
+/// Parts of the names of the files that matter. The first stands for the log with the newest key.
+const FILES: [&str; 7] = ["", ".log", ".sst", "MANIFEST", "CURRENT", "OPTIONS", "synced.mark"];
+
+#[derive(Clone, Copy)]
+enum Harm {
+    Empty,
+    Cut,
+    Remove,
+    Flip,
+}
+
+impl Harm {
+    fn apply(self, file: &Path) -> Result<()> {
+        let mut content = fs::read(file)?;
+        let middle = content.len() / 2;
+        match self {
+            Harm::Remove => return Ok(fs::remove_file(file)?),
+            Harm::Empty => content.clear(),
+            Harm::Cut => content.truncate(middle),
+            Harm::Flip => content.iter_mut().skip(middle).take(1).for_each(|byte| *byte ^= 0x10),
+        }
+        Ok(fs::write(file, content)?)
+    }
+}
+
+pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+    fs::create_dir_all(to)?;
+    let copied = Command::new("cp").arg("--archive").arg(from.join(".")).arg(to).output()?;
+    // Files of a running cluster may go while they are copied.
+    ensure!(to.read_dir()?.next().is_some() || from.read_dir()?.next().is_none(), "cp failed: {copied:?}");
+    Ok(())
+}
+
+impl World<'_> {
+    /// Whether the cluster can do without this node, and all nodes know how to replace themselves.
+    fn may_lose_disk(&self) -> bool {
+        self.site.is_whole() && self.older.is_empty()
+    }
+
+    /// The variant chooses the harm, then the kind of file, and then the file.
+    pub async fn damage(&mut self, node: usize, variant: usize) -> Result<()> {
+        if !self.may_lose_disk() {
+            return Ok(());
+        }
+        self.site.nodes[node].kill()?;
+        let choice = variant / HARMS.len();
+        let files = self.files_like(node, FILES[choice % FILES.len()])?;
+        if let Some(file) = files.get(choice / FILES.len() % files.len().max(1)) {
+            HARMS[variant % HARMS.len()].apply(file)?;
+        }
+        self.return_from_harm(node).await
+    }
+
+    fn files_like(&self, node: usize, part: &str) -> Result<Vec<PathBuf>> {
+        let data = self.site.nodes[node].data_dir();
+        let mut files = vec![data.join("synced.mark")];
+        files.extend(fs::read_dir(data.join("db"))?.flatten().map(|entry| entry.path()));
+        files.sort();
+        let newest = self.model.keys.last().map_or(&b"key/"[..], |key| key.as_bytes());
+        let has_newest =
+            |file: &PathBuf| fs::read(file).is_ok_and(|all| all.windows(newest.len()).any(|at| at == newest));
+        let is_named = |file: &PathBuf, part| file.file_name().unwrap_or_default().to_string_lossy().contains(part);
+        files.retain(
+            |file| if part.is_empty() { is_named(file, ".log") && has_newest(file) } else { is_named(file, part) },
+        );
+        Ok(files)
+    }
+
+    /// The node must give no wrong answer, and must become a voter again by itself.
+    async fn return_from_harm(&mut self, node: usize) -> Result<()> {
+        self.site.nodes[node].start()?;
+        self.check_keys_at(node).await?;
+        self.put().await?;
+        self.check_members().await
+    }
+
+    pub async fn copy_volume(&mut self, node: usize) -> Result<()> {
+        if !self.may_lose_disk() {
+            return Ok(());
+        }
+        let name = self.model.name();
+        let copy = self.home().join(format!("volume-{name}"));
+        self.site.nodes[node].kill()?;
+        copy_folder(&self.site.nodes[node].data_dir(), &copy)?;
+        self.volumes.insert(node, copy);
+        self.site.nodes[node].start()?;
+        self.check_keys().await
+    }
+
+    fn put_volume_back(&mut self, node: usize, copy: &Path) -> Result<()> {
+        self.site.wipe(node)?;
+        copy_folder(copy, &self.site.nodes[node].data_dir())
+    }
+
+    pub async fn roll_back(&mut self, node: usize) -> Result<()> {
+        let Some(copy) = self.volumes.get(&node).cloned().filter(|_| self.may_lose_disk()) else { return Ok(()) };
+        // A copy that votes beside a node that is behind loses writes. `fork` does that on purpose.
+        self.check_keys().await?;
+        self.put_volume_back(node, &copy)?;
+        self.return_from_harm(node).await
+    }
+
+    /// No Raft can prevent the election. But the node that has the writes must stop, and stay fit for a recovery.
+    pub async fn fork(&mut self, keeper: usize) -> Result<()> {
+        if !self.may_lose_disk() {
+            return Ok(());
+        }
+        let [rolled_back, behind] = [1, 2].map(|offset| (keeper + offset) % ALL.len());
+        self.copy_volume(rolled_back).await?;
+        self.lead(keeper).await?;
+        self.kill(behind).await?;
+        self.put().await?;
+        self.power_workers(Power::Crashed).await?;
+        self.site.kill_all()?;
+        self.put_volume_back(rolled_back, &self.volumes[&rolled_back].clone())?;
+        for node in [rolled_back, behind] {
+            self.site.impairments[node] = Some(Impairment::Foreign);
+            self.site.nodes[node].start()?;
+        }
+        insist(Promise::Progress, async || read_keys(&self.site.at(behind)).await).await?;
+        self.site.impairments[keeper] = Some(Impairment::Foreign);
+        self.site.nodes[keeper].start()?;
+        self.expect_stop(keeper, Promise::Keys).await?;
+        self.recover_stopped(keeper).await
+    }
+
+    /// Waits until the node refuses its disk.
+    pub async fn expect_stop(&mut self, node: usize, promise: Promise) -> Result<()> {
+        let node = &mut self.site.nodes[node];
+        insist(promise, async || match node.has_exited_with(EXIT_DISK) {
+            Ok(true) => Ok(()),
+            _ => Err(format!("node {} has not ended with code {EXIT_DISK}", node.id)),
+        })
+        .await
+    }
+}

@@ -1,0 +1,190 @@
+//! The steps after which another cluster owns the state: restores, recoveries, drills and exports.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use roost_core::pb::sim::Power;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::checks::{PAUSE, Promise, insist};
+use super::clients::{read_keys, write_aside};
+use super::disks::copy_folder;
+use super::site::{ALL, Impairment, SharedPlaces, Site};
+use super::world::{KnownBackup, World};
+use crate::load::rows::NAME;
+
+/// The time of an election and some writes.
+const CHANCE: Duration = Duration::from_secs(6);
+const ETCD_PORTS: u64 = 8;
+
+impl World<'_> {
+    pub async fn back_up(&mut self) -> Result<KnownBackup> {
+        let made = self.site.command("backup now").await?;
+        let name = made["name"].as_str().with_context(|| format!("no name in {made}"))?.to_owned();
+        let backup = KnownBackup { name, keys: self.model.keys.clone(), later_rows: Default::default() };
+        Ok(self.backup.insert(backup).clone())
+    }
+
+    /// Returns a backup that the model can follow and that is still kept.
+    async fn usable_backup(&mut self) -> Result<KnownBackup> {
+        let is_kept = |backup: &KnownBackup| self.site.places.backups.join(format!("{}.json", backup.name)).exists();
+        match self.backup.clone().filter(is_kept) {
+            Some(backup) => Ok(backup),
+            None => self.back_up().await,
+        }
+    }
+
+    fn may_hand_over(&self) -> bool {
+        self.site.is_whole() && self.older.is_empty()
+    }
+
+    /// With `left_out`, that node misses the restore, and returns with its old disk.
+    pub async fn restore(&mut self, left_out: Option<usize>) -> Result<()> {
+        if !self.may_hand_over() {
+            return Ok(());
+        }
+        let backup = self.usable_backup().await?;
+        self.power_workers(Power::Crashed).await?;
+        self.site.kill_all()?;
+        for node in ALL.into_iter().filter(|node| Some(*node) != left_out) {
+            self.site.offline(node, &format!("backup restore {}", backup.name)).await?;
+        }
+        left_out.inspect(|node| self.site.impairments[*node] = Some(Impairment::Foreign));
+        self.site.start_all()?;
+        self.model.keys = backup.keys.clone();
+        self.model.rows = &self.model.rows - &backup.later_rows;
+        self.go_on_as_new_cluster().await
+    }
+
+    async fn go_on_as_new_cluster(&mut self) -> Result<()> {
+        self.volumes.clear();
+        self.check_keys().await?;
+        self.site.expect_problem(&["gc_held"]).await?;
+        self.power_workers(Power::Running).await?;
+        self.check_rows().await
+    }
+
+    /// The others must go on.
+    pub async fn restore_only(&mut self, node: usize) -> Result<()> {
+        if !self.may_hand_over() {
+            return Ok(());
+        }
+        let backup = self.usable_backup().await?;
+        self.site.nodes[node].kill()?;
+        self.site.offline(node, &format!("backup restore {}", backup.name)).await?;
+        self.site.impairments[node] = Some(Impairment::Foreign);
+        self.site.nodes[node].start()?;
+        self.site.expect_problem(&["member_foreign", "member_down"]).await?;
+        self.put().await
+    }
+
+    pub async fn recover(&mut self, survivor: usize) -> Result<()> {
+        if !self.may_hand_over() {
+            return Ok(());
+        }
+        self.power_workers(Power::Crashed).await?;
+        self.check_keys_at(survivor).await?;
+        self.recover_stopped(survivor).await
+    }
+
+    pub async fn recover_stopped(&mut self, survivor: usize) -> Result<()> {
+        self.site.kill_all()?;
+        self.site.offline(survivor, "cluster recover").await?;
+        self.site.impairments = ALL.map(|node| (node != survivor).then_some(Impairment::Foreign));
+        self.site.nodes[survivor].start()?;
+        self.backup = None;
+        self.go_on_as_new_cluster().await?;
+        let old = ALL.into_iter().filter(|node| *node != survivor);
+        old.clone().try_for_each(|node| self.site.nodes[node].start())?;
+        let began = Instant::now();
+        for node in old {
+            while self.site.nodes[node].runs()? && began.elapsed() < CHANCE {
+                let written = timeout(CHANCE, write_aside(&self.site.at(node))).await;
+                let is_refused = !matches!(written, Ok(Ok(())));
+                Promise::OneOwner.require(is_refused, || format!("the old node {} takes writes", node + 1))?;
+                sleep(PAUSE).await;
+            }
+            self.expect_stop(node, Promise::OneOwner).await?;
+        }
+        self.site.expect_problem(&["few_voters"]).await?;
+        self.cure_and_check().await
+    }
+
+    /// The operator of the copy does what its problems advise, and then tries everything that deletes.
+    pub async fn drill(&mut self, has_own_bucket: bool) -> Result<()> {
+        if !self.older.is_empty() {
+            return Ok(());
+        }
+        let backup = self.usable_backup().await?;
+        let name = self.model.name();
+        let home = self.home().join(format!("drill-{name}"));
+        let mut places: SharedPlaces = self.site.places.clone();
+        if has_own_bucket {
+            places.store = home.join("store");
+            copy_folder(&self.site.places.store, &places.store)?;
+        }
+        let mut copy = Site::new(&home, &self.tools.program, places, Some(&self.site))?;
+        for node in ALL {
+            copy.offline(node, &format!("backup restore {}", backup.name)).await?;
+        }
+        copy.start_all()?;
+        let keys = insist(Promise::Progress, async || read_keys(&copy.serving()).await).await?;
+        Promise::Keys.require(keys == backup.keys, || "the copy has other keys than its backup".to_owned())?;
+        let is_released = try_to_release(&copy).await?;
+        Promise::OneOwner.require(has_own_bucket || !is_released, || "two clusters delete in one bucket".to_owned())?;
+        copy.command(&format!("collection drop {NAME}")).await?;
+        for _ in 0..3 {
+            copy.command("backup now").await?;
+            let _ = copy.try_command("gc run --wait").await;
+        }
+        copy.check_backups().await?;
+        drop(copy);
+        let is_kept = self.site.places.backups.join(format!("{}.json", backup.name)).exists();
+        Promise::Backups.require(is_kept, || format!("the copy has deleted {} of the original", backup.name))?;
+        self.site.check_files().await
+    }
+
+    pub async fn export(&mut self) -> Result<()> {
+        if !self.older.is_empty() || self.has_troubled_workers {
+            return Ok(());
+        }
+        self.power_workers(Power::Stopped).await?;
+        let at = self.site.ports.of(ETCD_PORTS);
+        let name = self.model.name();
+        let data = self.home().join(format!("etcd-{name}"));
+        let mut etcd = Command::new("etcd");
+        etcd.arg("--data-dir").arg(&data).arg(format!("--initial-cluster=default=http://{}", at.peer));
+        etcd.args(["listen-client", "advertise-client"].map(|flag| format!("--{flag}-urls=http://{}", at.client)));
+        etcd.args(["listen-peer", "initial-advertise-peer"].map(|flag| format!("--{flag}-urls=http://{}", at.peer)));
+        etcd.stdout(Stdio::null()).stderr(File::create(data.with_extension("log"))?).kill_on_drop(true);
+        let mut etcd = etcd.spawn().context("starting etcd")?;
+        insist(Promise::Progress, async || read_keys(&at).await).await?;
+        // Unfinished work may be a reason to refuse.
+        if self.site.try_command(&format!("export milvus --etcd {}", at.client)).await.is_ok() {
+            let is_refused = self.site.try_command(&format!("db create {name}")).await.is_err();
+            Promise::OneOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
+            self.site.expect_problem(&["exported"]).await?;
+        }
+        etcd.kill().await?;
+        fs::remove_dir_all(data)?;
+        self.site.command("export undo").await?;
+        self.power_workers(Power::Running).await?;
+        self.put().await?;
+        self.check_rows().await
+    }
+}
+
+/// Returns whether garbage collection was released in the time in which a marker becomes stale.
+async fn try_to_release(copy: &Site) -> Result<bool> {
+    let began = Instant::now();
+    while began.elapsed() < CHANCE {
+        copy.command("gc run --dry-run --wait").await?;
+        if copy.try_command("gc release").await.is_ok() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
