@@ -56,9 +56,7 @@ pub enum ChangeError {
     #[error("{0}")]
     Lagging(String),
     /// After this change nothing could be committed any more, not even a change that reverts it.
-    #[error(
-        "the change leaves voters {voters:?} without a majority: only {answering:?} answered, have disk space and follow the log"
-    )]
+    #[error("the change leaves voters {voters:?} without a majority: only {answering:?} answered and can append")]
     NoQuorum { voters: Vec<NodeId>, answering: Vec<NodeId> },
     #[error("timed out: {0}")]
     TimedOut(String),

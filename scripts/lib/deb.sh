@@ -39,7 +39,9 @@ deb_files() {
     cp -a "$PREFIX" "$1/usr"
     mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
     install -D -m 644 -t "$1/lib/systemd/system" "$DEPLOY/debian/roost.service"
-    install -D -m 644 -t "$doc/manual" "$CHECKOUT"/docs/*.md
+    install -D -m 644 -t "$doc/manual" "$CHECKOUT"/docs/*.{md,png,svg}
+    install -D -m 644 -t "$doc/manual/design" "$CHECKOUT"/docs/design/*.md
+    sed 's|(docs/|(manual/|g' "$CHECKOUT/README.md" | install -m 644 /dev/stdin "$doc/README.md"
     install -m 644 "$DEPLOY/debian/copyright" "$2" "$doc"
     install -D -m 644 "$DEPLOY/debian/lintian-overrides" "$share/lintian/overrides/roost"
     rm "$doc/LICENSE"

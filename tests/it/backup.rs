@@ -42,6 +42,7 @@ async fn holds(folder: &Path, expected: &[&String]) {
     let expected: BTreeSet<String> = expected.iter().copied().cloned().collect();
     soon(&format!("{} holds only {expected:?}", folder.display()), async || {
         let files = fs::read_dir(folder).ok()?.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let files = files.filter(|file| !file.ends_with(".owner"));
         let found: BTreeSet<String> = files.map(|file| file.split('.').next().unwrap().to_owned()).collect();
         (found == expected).then_some(())
     })
@@ -125,6 +126,7 @@ async fn a_failed_backup_is_shown_and_costs_no_good_one() {
     fs::write(&folder, "not a folder").unwrap();
     cluster.ctl(&["backup", "now"]).await.refused(1, "cannot write");
     health_says(&cluster, "Degraded", "the last backup has failed").await;
+    cluster.shows_problem("backup_failing").await;
     assert_eq!(metric(&cluster, "roost_backup_failures_total").await, 1);
     assert_eq!(metric(&cluster, "roost_backup_last_success_timestamp_seconds").await, success);
     assert_eq!(kept(&cluster).await, [good.as_str()]);

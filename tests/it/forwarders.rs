@@ -78,6 +78,7 @@ async fn a_log_that_does_not_fence_never_has_two_writers() {
     site.logs_with_one_writer("it keeps its channels for its session").await;
     let health = site.cluster.ctl(&["health"]).await.stdout;
     assert!(health.contains(&format!("8 channels wait for an answer of node {old}")), "{health}");
+    site.cluster.shows_problem("channel_waiting").await;
 
     site.cluster.ctl(&["channel", "move", name, "--node", &new, "--no-wait"]).await.ok();
     site.logs_with_one_writer("previous owner keeps the channel").await;

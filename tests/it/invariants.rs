@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use roost::state::DEFAULT_DATABASE_ID;
 use roost::state::tables::DATABASE_USE;
-use roost_raft::kv::{Batch, Space};
+use roost_raft::apply::Position;
+use roost_raft::kv::{Batch, Read, Space};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
 use serde_json::{Value, json};
@@ -18,12 +19,17 @@ async fn alarms(cluster: &Cluster) -> Value {
     cluster.ctl(&["-o", "json", "alarm", "list"]).await.json()["alarms"].take()
 }
 
-/// Stops the node, deletes the count of the default database's collections behind its back, and starts it.
+/// Stops the node, deletes the count of the default database's collections as a bug would, and starts it.
 async fn damage(cluster: &mut Cluster, id: u64) {
     cluster.stop(id).await;
     let engine = RocksEngine::open(&cluster.node(id).data_dir().join("db"), RocksBudget::default()).unwrap();
     let mut batch = Batch::default();
-    batch.delete(Space::STATE, DATABASE_USE.key(&DEFAULT_DATABASE_ID));
+    let key = DATABASE_USE.key(&DEFAULT_DATABASE_ID);
+    // With the old hash, the node would take its disk for damaged.
+    let mut position = Position::read(&engine).unwrap();
+    position.hash.remove(Space::STATE, &key, &engine.get(Space::STATE, &key).unwrap().unwrap());
+    position.put(&mut batch).unwrap();
+    batch.delete(Space::STATE, key);
     engine.write(batch).unwrap();
     engine.sync().unwrap();
     drop(engine);
@@ -50,6 +56,7 @@ async fn a_broken_invariant_rejects_one_command_and_shows_everywhere() {
     assert_eq!(raised[0]["kind"], "INVARIANT");
     assert!(raised[0]["message"].as_str().unwrap().contains("table database use"), "{raised}");
     assert!(cluster.ctl(&["health"]).await.code_is(6).stdout.contains("alarm INVARIANT: drop_collection"));
+    cluster.shows_problem("broken_invariant").await;
     assert!(http::get(&cluster.at(1).http, "/metrics").await.1.contains("\nroost_broken_invariants 1\n"));
     assert_eq!(http::get(&cluster.at(1).http, "/readyz").await.0, 200);
 

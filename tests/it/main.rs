@@ -27,6 +27,7 @@ mod manual;
 mod membership;
 mod migration;
 mod moved;
+mod problems;
 mod promised;
 mod quarantine;
 mod recover;

@@ -45,6 +45,7 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     let may_have_ended = || started.elapsed().as_secs() >= 2 * TTL_S;
     cluster.start_all();
     soon("other keys are written", async || etcd.put("other", "value", 0).await.ok()).await;
+    cluster.shows_problem("restore_unfinished").await;
     soon("the quarantine ends", async || {
         let is_assigned = terms(&sim).await.iter().any(|term| *term > 1 << 20);
         assert!(!is_assigned || may_have_ended(), "a channel is assigned");

@@ -179,6 +179,7 @@ async fn a_node_of_an_unsupported_version_is_named_and_gets_no_channel() {
     assert!(cluster.ctl(&["node", "list"]).await.ok().stdout.contains("unsupported version"));
     let health = cluster.ctl(&["health"]).await.code_is(6).stdout;
     assert!(health.contains("unsupported version 3.1.0, Roost serves 2.6.14 to 3.0.x; it gets no work"), "{health}");
+    cluster.shows_problem("worker_version").await;
     assert_eq!(node(&newer, 1).await.channels, []);
 
     let oldest = run(9, "2.6.14");

@@ -5,8 +5,18 @@ use std::process::Command;
 
 use crate::manual::page::root;
 
-const PARTS: [&str; 9] =
-    ["setup_parts", "build_tests", "chaos", "clients", "lint", "rust", "packages", "monitoring", "released_clusters"];
+const PARTS: [&str; 10] = [
+    "setup_parts",
+    "build_tests",
+    "chaos",
+    "clients",
+    "lint",
+    "rust",
+    "lifecycle",
+    "packages",
+    "monitoring",
+    "released_clusters",
+];
 /// The line of the script at which all functions are defined.
 const AFTER_FUNCTIONS: &str = "\ncd \"$CHECKOUT\"\n";
 

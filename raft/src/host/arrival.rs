@@ -1,5 +1,6 @@
 //! What a node with a name does for itself after its start: it finds moved peers, catches up, and records its name.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +63,11 @@ impl<M: Machine> HostCore<M> {
             Ok(Standing::Member { leader, .. }) => leader,
             _ => None,
         });
-        let leaders = leaders.collect();
+        let leaders: BTreeSet<String> = leaders.collect();
+        let is_founder = disk::founders(self.shared.engine.as_ref()).is_ok_and(|founders| !founders.0.is_empty());
+        if is_founder && leaders.is_empty() {
+            return Err("the founders of the cluster have not elected a leader yet".to_owned());
+        }
         let apply_version = self.config.offered_version::<M>();
         let own = Applicant { profile, disk: self.identity.incarnation, apply_version, promised: None };
         self.joins.apply(&own, &leaders).await.map(drop)

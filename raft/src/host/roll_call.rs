@@ -66,7 +66,8 @@ impl RollAnswer {
 
     fn knows_other_disk(&self, own: &OwnFacts) -> bool {
         let known = &self.reply.your_incarnation;
-        self.has_id_of(own) && !known.is_empty() && *known != format!("{:016x}", own.disk)
+        // A node that was removed before its announcement is on record with the disk 0.
+        self.has_id_of(own) && !known.trim_start_matches('0').is_empty() && *known != format!("{:016x}", own.disk)
     }
 
     /// A later leader may have cut the log, so only an acknowledgement of this node's term or a later one counts.
@@ -129,13 +130,14 @@ impl<M: Machine> HostCore<M> {
         Ok(())
     }
 
-    /// Asks these members at once. Returns the answers of all that answer at their address, whoever they are.
+    /// Asks these members at once. Returns the answers from their addresses, which may be those of other nodes.
     pub(super) async fn ask_members(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, HelloReply> {
         let ask = async |node| {
             let client = self.transport.client(node, &self.member(node)?);
             let mut rpc = client.rpc().ok()?;
             let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(HelloRequest {})));
-            Some((node, asked.await.ok()?.ok()?.into_inner()))
+            let answer = asked.await.inspect_err(|_| client.reconnect()).ok()?;
+            Some((node, answer.ok()?.into_inner()))
         };
         join_all(nodes.filter(|node| *node != self.node_id()).map(ask)).await.into_iter().flatten().collect()
     }

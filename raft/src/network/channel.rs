@@ -82,6 +82,11 @@ impl Channels {
         Ok(channel)
     }
 
+    /// Makes the next call open a new connection. Calls in progress go on.
+    pub fn forget(&self, address: &str, purpose: Purpose) {
+        self.open.lock().remove(&(address.to_owned(), purpose));
+    }
+
     /// Drops the connections to addresses that no longer belong to a member.
     pub fn retain(&self, addresses: &[String]) {
         self.open.lock().retain(|(address, _), _| addresses.contains(address));

@@ -167,6 +167,11 @@ impl PeerClient {
         Ok(Rpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
+    /// Gives up the connection for calls. After a partition, TCP may wait for seconds before it sends on it again.
+    pub(crate) fn reconnect(&self) {
+        self.transport.channels.forget(&self.address, self.purpose);
+    }
+
     pub(crate) fn sign<T>(&self, message: T) -> tonic::Request<T> {
         self.transport.identity.sign(self.target, message)
     }

@@ -102,15 +102,15 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 /// Without the file `CURRENT`, RocksDB would begin a new database, and delete the tables of the old one.
 fn check_current(dir: &Path) -> io::Result<()> {
-    if !dir.exists() || dir.join("CURRENT").exists() {
-        return Ok(());
-    }
-    for entry in std::fs::read_dir(dir)? {
-        if entry?.path().extension().is_some_and(|extension| extension == "sst" || extension == "log") {
-            return Err(io::Error::other(format!("{}: the file CURRENT is missing", DAMAGE[0])));
-        }
+    if dir.exists() && !dir.join("CURRENT").exists() && has_file(dir, &["sst", "log"])? {
+        return Err(io::Error::other(format!("{}: the file CURRENT is missing", DAMAGE[0])));
     }
     Ok(())
+}
+
+fn has_file(dir: &Path, extensions: &[&str]) -> io::Result<bool> {
+    let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    Ok(paths.iter().filter_map(|path| path.extension()?.to_str()).any(|found| extensions.contains(&found)))
 }
 
 impl RocksEngine {
@@ -123,7 +123,10 @@ impl RocksEngine {
         let cache = Cache::new_lru_cache_opts(&caching);
         let buffers = WriteBufferManager::new_write_buffer_manager(budget.write_buffer_bytes, false);
         check_current(dir)?;
-        let mut options = Options::default().get_options_from_string(TRACK_LOGS).map_err(storage)?;
+        // RocksDB would refuse a database whose creation a crash has interrupted. `synced.mark` shows any real loss.
+        let is_unfinished = dir.join("CURRENT").exists() && !has_file(dir, &["log"])?;
+        let tracking = if is_unfinished { "" } else { TRACK_LOGS };
+        let mut options = Options::default().get_options_from_string(tracking).map_err(storage)?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);

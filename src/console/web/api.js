@@ -100,5 +100,10 @@ export function shellLine(command) {
 
 /** @param {string} word */
 function quoted(word) {
-  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+  if (/^[\w@%+=:,./-]+$/.test(word)) return word;
+  if (!/[\p{Cc}\p{Cf}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
+  // A pasted control character would act on the terminal, even between quotes.
+  /** @param {string} letter */
+  const escaped = (letter) => `\\U${(letter.codePointAt(0) ?? 0).toString(16).padStart(8, "0")}`;
+  return `$'${word.replaceAll(/[\p{Cc}\p{Cf}'\\]/gu, escaped)}'`;
 }

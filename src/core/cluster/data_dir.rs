@@ -84,6 +84,11 @@ pub fn replace<T>(dir: &Path, make: impl FnOnce(&Path) -> io::Result<T>) -> io::
         // If this fails too, the next attempt removes the rest.
         let _ = remove(&writing).and_then(|()| if is_new { fs::remove_dir(dir) } else { Ok(()) });
     })?;
+    // The node must be able to use what root has restored for it.
+    let owner = dir.metadata()?;
+    if rustix::process::geteuid().is_root() && owner.uid() != 0 {
+        give_away(&writing, &owner)?;
+    }
     sync(&writing)?;
     rename(&writing, &dir.join(COMPLETE))?;
     let old = complete(dir)?;
@@ -92,6 +97,13 @@ pub fn replace<T>(dir: &Path, make: impl FnOnce(&Path) -> io::Result<T>) -> io::
         sync(&dir.join(".."))?;
     }
     Ok(Replaced { made, old })
+}
+
+fn give_away(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        names_in(path)?.iter().try_for_each(|name| give_away(&path.join(name), owner))?;
+    }
+    std::os::unix::fs::lchown(path, Some(owner.uid()), Some(owner.gid()))
 }
 
 /// Returns the free bytes of the directory's file system.

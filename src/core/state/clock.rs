@@ -1,5 +1,6 @@
 //! The replicated clock: the greatest time that any leader has stamped. No wall clock takes it back, only a
-//! command (rewind.rs). The very first apply also writes the initial rows of every cluster, so that all nodes get the same bytes.
+//! command (rewind.rs). The very first apply also writes the initial rows of every cluster, so that all nodes get the
+//! same bytes.
 
 use std::io;
 

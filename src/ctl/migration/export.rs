@@ -55,6 +55,10 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
         return Err(Failure::Usage(format!("{} is this Roost cluster itself: name a real etcd", etcd.describe())));
     }
     if matches!(content, Content::Keys(_)) && summary.refusal().is_none() && etcd.has_export(&keys).await? {
+        // The cluster may have been reopened since.
+        if !args.dry_run {
+            Calls::new(&context.dialer).make(Call::PrepareExport).await?;
+        }
         return summary.print(context, Outcome::DoneBefore);
     }
     if let Some(obstacle) = etcd.obstacle(&content, &cluster_id) {

@@ -60,7 +60,7 @@ fn settings(all: &[(u64, &Vitals)]) -> Option<Draft> {
         degraded(SETTINGS_DIFFER, "settings")
             .title("The Roost nodes have different settings, so the cluster acts differently after an election")
             .cause(format!("The files of the nodes {} do not all agree.", listed(all.iter().map(|(node, _)| node))))
-            .remedy("Give all nodes the same settings and the same keys of the object store, and restart those that differ.")
+            .remedy("Give all nodes the same settings and keys of the object store, and restart those that differ.")
             .command("config diff")
     })
 }

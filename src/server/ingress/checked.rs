@@ -84,7 +84,10 @@ impl<'a> Authenticated<'a> {
         };
         let _phase = trace::enter(Phase::Authorization);
         let refused = |asking: Option<&AccessRequest<'_>>, status: Status| {
-            audit.denied(request, asking, &status);
+            // Without a quorum the grants cannot be read, which says nothing about the caller.
+            if status.code() != tonic::Code::Unavailable {
+                audit.denied(request, asking, &status);
+            }
             status.into_http()
         };
         let Some(message) = fields::message(request.body) else {

@@ -1,4 +1,4 @@
-//! A node that does not follow the log shows nothing as current, and vouches for nobody.
+//! A node that does not follow the log shows nothing as current, and vouches for no account.
 //!
 //! Calls that need the state fail at their read barrier. This covers the rest: streams that are open already, and the
 //! accounts of operators, which are checked without a barrier.

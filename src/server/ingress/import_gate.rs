@@ -1,5 +1,5 @@
-//! Keeps calls out while an import from Milvus is open, because the state is incomplete, and after an export, because it
-//! is Milvus' then. At all other times a call costs the read of one flag. `apply` has a gate of its own for commands.
+//! Keeps calls out while an import from Milvus is open, because the state is incomplete, and after an export, because
+//! it is Milvus' then. At all other times a call costs the read of one flag. `apply` has a gate of its own.
 
 use std::convert::Infallible;
 use std::io;

@@ -72,6 +72,7 @@ async fn assert_lenient(cluster: &Cluster) {
     assert_eq!(post(&at.client, "/v3/kv/range", "", RANGE).await.0, 200);
     assert!(gets_hash(NEIGHBOUR, &at.internal).await);
     assert!(warning(cluster).await.unwrap().contains("security.strict"));
+    cluster.shows_problem("open_access").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -29,6 +29,8 @@ async fn an_export_goes_on_after_a_break_and_can_be_imported() {
     run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.code_is(1);
     refusal(run(&second, &export).await, 1, "another Roost cluster");
     assert!(!run(&second, "gc list").await.ok().stdout.contains("exported"), "a refused export holds nothing back");
+    run(&cluster, "db drop early --yes").await.code_is(1);
+    run(&cluster, "export undo --yes").await.ok();
     assert!(run(&cluster, "gc list").await.ok().stdout.contains("exported"));
 
     // The second attempt exports what has changed since the first one.
@@ -45,7 +47,10 @@ async fn an_export_goes_on_after_a_break_and_can_be_imported() {
             .filter(|(key, _)| key.contains("/streamingnode-meta/"))
             .all(|(key, value)| exported[key] == *value)
     );
+    run(&cluster, "export undo --yes").await.ok();
     assert_eq!(run(&cluster, &export).await.json()["outcome"], "done_before");
+    cluster.shows_problem("exported").await;
+    run(&cluster, "export undo --yes").await.ok();
     run(&cluster, "db create late").await.ok();
     refusal(run(&cluster, &export).await, 1, "has keys of this cluster");
 

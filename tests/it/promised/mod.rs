@@ -36,26 +36,6 @@ fn manual_and_rustdoc_promise_the_paths_that_are_compiled() {
     assert_eq!(listed("src/lib.rs"), compiled);
 }
 
-/// A package that depends on Roost does not read its lock file. Cargo takes a later release for a pre-release, and the
-/// two rarely fit together.
-#[test]
-fn every_pre_release_in_the_lock_file_is_pinned() {
-    let read = |file: &str| fs::read_to_string(root().join(file)).unwrap();
-    let manifests = read("Cargo.toml") + &read("raft/Cargo.toml");
-    let mut checked = 0;
-    for package in read("Cargo.lock").split("[[package]]").skip(1) {
-        let mut values = package.split('"').skip(1).step_by(2);
-        let name = values.next().unwrap();
-        let version = values.next().unwrap().split('+').next().unwrap();
-        if version.contains('-') {
-            let pin = format!("\n{name} = {{ version = \"={version}\"");
-            assert!(manifests.contains(&pin), "add to the dependencies:{pin} }}");
-            checked += 1;
-        }
-    }
-    assert!(checked > 0, "no dependency is a pre-release any more: delete this test");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_of_the_client_runs() {
     let cluster = Cluster::start(1).await;

@@ -27,6 +27,7 @@ mod manual;
 mod model;
 mod operator;
 mod partitions;
+mod problems;
 mod root_path;
 mod slow_logs;
 mod tasks;

@@ -89,6 +89,7 @@ impl Life {
 async fn operators_and_clients_see_why_a_task_fails() {
     let (mut life, unsorted) = Life::with_failing_sorts(Settings::new()).await;
     life.shows("health", &["the sort of segment", "times, last on data node", NO_FILE]).await;
+    life.cluster.shows_problem("tasks_failing").await;
     life.shows(&format!("segment explain {unsorted}"), &["times, last on data node", NO_FILE]).await;
     life.shows(&format!("index explain {NAME} vector"), &["must be sorted first", NO_FILE]).await;
     life.shows("event list --kind segment", &["retrying", NO_FILE]).await;

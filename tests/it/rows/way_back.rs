@@ -123,6 +123,7 @@ async fn segments_of_storage_v3_keep_their_deletes_and_files_until_they_are_sort
     life.flush().await;
     life.insert(3000..6000, 0).await;
     life.check("in storage V3").await;
+    life.cluster.shows_problem("storage_format").await;
     eventually("the setting is named", RECOVERY, async || {
         life.cluster.ctl(&["problems"]).await.stdout.contains("common.storage.useLoonFFI").then_some(())
     })

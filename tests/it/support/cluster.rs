@@ -195,6 +195,12 @@ impl Cluster {
         ctl::run(&self.endpoints(), args).await
     }
 
+    /// Waits until `roostctl problems` has one of this kind.
+    pub async fn shows_problem(&self, kind: &str) {
+        let shown = async || self.ctl(&["--secret", config::SECRET, "problems"]).await.stdout;
+        soon(kind, async || shown().await.contains(&format!("[{kind}]")).then_some(())).await;
+    }
+
     /// Waits until no broadcast is in flight.
     pub async fn broadcasts_finished(&self) {
         soon("every broadcast has finished", async || {

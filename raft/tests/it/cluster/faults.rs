@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use roost_raft::apply::Position;
 use roost_raft::error::StartError;
 use roost_raft::host::HostConfig;
 use roost_raft::kv::{Batch, Space};
@@ -32,6 +33,15 @@ async fn a_node_with_a_different_state_stops_and_no_other_node_is_accused() {
     let mut changed = Batch::default();
     changed.put(Space::STATE, *b"key", *b"never written");
     let engine = rocks(&cluster.dir(odd)).unwrap();
+    // The hash fits the row, as after a wrong execution. So only the other nodes can reveal it.
+    let mut position = Position::read(engine.as_ref()).unwrap();
+    if let Some(old) = engine.get(Space::STATE, b"key").unwrap() {
+        position.hash.remove(Space::STATE, b"key", &old);
+    }
+    position.hash.add(Space::STATE, b"key", b"never written");
+    position.hash.add(Space::STATE, b"other", b"never written");
+    changed.put(Space::STATE, *b"other", *b"never written");
+    position.put(&mut changed).unwrap();
     engine.write(changed).unwrap();
     engine.sync().unwrap();
     drop(engine);
@@ -53,6 +63,23 @@ async fn a_node_with_a_different_state_stops_and_no_other_node_is_accused() {
     cluster.propose(&Op::put("key", "x")).await;
     assert_eq!(cluster.leader().await.alarms(), [Alarm { kind: AlarmKind::Corrupt, node: odd }]);
     assert!(cluster.hosts.values().all(|host| host.failure().borrow().is_none()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_has_lost_a_row_is_refused_without_another_node() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.propose(&Op::put("key", "v")).await;
+    eventually("the rows are checked", async || cluster.host(1).has_checked_rows().then_some(())).await;
+    cluster.host(1).stop().await;
+    cluster.kill(1);
+    let mut lost = Batch::default();
+    lost.delete(Space::STATE, *b"key");
+    let engine = rocks(&cluster.dir(1)).unwrap();
+    engine.write(lost).unwrap();
+    engine.sync().unwrap();
+    drop(engine);
+    let refused = refused_at_start(HostConfig::new(1, cluster.dir(1), Default::default(), SECRET)).await;
+    assert!(refused.to_string().contains("its rows are not those"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

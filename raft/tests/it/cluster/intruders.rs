@@ -88,10 +88,10 @@ async fn only_leaders_of_this_cluster_may_append() {
     let (code, why) = refused(|claims| claims.from_disk = Some(7)).await;
     assert!(code == Code::PermissionDenied && why.contains("another disk"), "{why}");
     assert_eq!(*cluster.host(1).failure().borrow(), None);
-    // A member has another disk on record for this node: the node has lost its promises.
+    // The caller may be the one with the stale disk, so its word alone stops no node that has a state.
     let (code, why) = refused(|claims| claims.to_disk = Some(7)).await;
     assert!(code == Code::FailedPrecondition && why.contains("wiped or swapped"), "{why}");
-    assert!(cluster.host(1).failure().borrow().is_some());
+    assert_eq!(*cluster.host(1).failure().borrow(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

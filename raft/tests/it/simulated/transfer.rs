@@ -50,7 +50,9 @@ async fn pause(cluster: &Cluster, to: Option<NodeId>, written: &Written) -> Dura
     let leader = cluster.leader().await;
     written.lock().clear();
     leader.start_transfer(to).await.unwrap();
-    leader.leadership().wait_for(|seen| seen.leader.is_some() && !seen.is_self).await.unwrap();
+    let mut leadership = leader.leadership();
+    let moved = timeout(Duration::from_secs(2), leadership.wait_for(|seen| seen.leader.is_some() && !seen.is_self));
+    assert!(moved.await.is_ok(), "the leader stays: {:?}", leader.status());
     sleep(Duration::from_millis(100)).await;
     written.lock().windows(2).map(|two| two[1] - two[0]).max().unwrap()
 }

@@ -77,12 +77,13 @@ struct Failure {
 }
 
 pub async fn run(options: &Options, tools: &Tools, seed: u64, lasting: Duration) -> Result<ExitCode> {
-    let mut failed = run_cases(&options.case, tools).await?;
     if options.lifecycle {
         commands::check_all_are_known(&tools.program.roostd)?;
-        failed += usize::from(!search(tools, seed, lasting, Duration::from_secs(options.shrink_seconds)).await?);
     }
-    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let shrinking = Duration::from_secs(options.shrink_seconds);
+    let searching = async { Ok(!options.lifecycle || search(tools, seed, lasting, shrinking).await?) };
+    let (failed, has_passed) = tokio::try_join!(run_cases(&options.case, tools), searching)?;
+    Ok(if failed == 0 && has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the number of cases that have failed.

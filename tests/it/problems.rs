@@ -1,0 +1,169 @@
+//! Each kind of problem is caused for real by some test, and each alert has a kind.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use roost::pb::migration::BeginImportRequest;
+use roost::pb::migration::migration_client::MigrationClient;
+
+use crate::support::client::channel;
+use crate::support::cluster::Cluster;
+use crate::support::ctl;
+use crate::support::wait::soon;
+
+/// The kinds that no test causes yet. Their texts are tested with made-up findings. This list must only get shorter.
+const NOT_CAUSED: &[&str] = &[
+    "check_failed",
+    "checkpoint_lag",
+    "collection_stale",
+    "corrupt_state",
+    "file_resources",
+    "gc_failing",
+    "import_failing",
+    "leader_not_ready",
+    "leader_starting",
+    "log_mismatch",
+    "member_behind",
+    "no_leader",
+    "no_timestamps",
+    "replication_unsupported",
+    "save_rejected",
+    "setting_ignored",
+];
+
+/// The kind that names the cause of each alert. A trend or a rate has none, because a node keeps no history.
+const ALERTS: &[(&str, Option<&str>)] = &[
+    ("RoostUnavailable", Some("no_quorum")),
+    ("RoostOneLossFromOutage", Some("member_down")),
+    ("RoostMemberDown", Some("member_down")),
+    ("RoostLeaderChanges", Some("frequent_elections")),
+    ("RoostDiskFull", Some("disk_full")),
+    ("RoostDiskFills", None),
+    ("RoostSlowDisk", Some("slow_disk")),
+    ("RoostStateDamaged", Some("corrupt_state")),
+    ("RoostCollectionUnserved", Some("collection_unserved")),
+    ("RoostLoadStuck", Some("collection_loading")),
+    ("RoostChannelWithoutNode", Some("channel_unserved")),
+    ("RoostDdlStuck", Some("broadcast_late")),
+    ("RoostCheckpointLags", Some("checkpoint_lag")),
+    ("RoostErrors", None),
+    ("RoostIndexFails", Some("index_failing")),
+    ("RoostTasksWait", Some("no_data_node")),
+    ("RoostObjectStoreFails", Some("object_store")),
+    ("RoostGarbageHeld", Some("gc_held")),
+    ("RoostBackupFails", Some("backup_failing")),
+    ("RoostBackupOld", Some("backup_failing")),
+    ("RoostCertificateEnds", Some("certificate_ends")),
+    ("RoostNodesDiffer", Some("settings_differ")),
+];
+
+fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+fn kinds() -> BTreeSet<String> {
+    let source = fs::read_to_string(checkout().join("src/monitor/problems/mod.rs")).unwrap();
+    let declared = source.lines().skip_while(|line| *line != "kinds! {").take_while(|line| *line != "}");
+    declared.filter_map(|line| Some(line.split('"').nth(1)?.to_owned())).collect()
+}
+
+fn text_below(path: &Path) -> String {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| text_below(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read_to_string(path).unwrap_or_default(),
+    }
+}
+
+#[test]
+fn some_test_waits_for_each_kind() {
+    let places = ["tests/it", "tests/chaos/src", "tests/monitoring/expected_problems.py", "src/server/tests"];
+    let tests: String = places.iter().map(|place| text_below(&checkout().join(place))).collect();
+    let waits = |line: &&str| ["_problem", "kind ==", "[\"kind\"] =="].iter().any(|call| line.contains(call));
+    let waiting: String = tests.lines().filter(waits).collect();
+    let python = text_below(&checkout().join(places[2]));
+    let is_caused = |kind: &String| [&waiting, &python].iter().any(|text| text.contains(&format!("\"{kind}\"")));
+    let left: Vec<String> = kinds().into_iter().filter(|kind| !is_caused(kind)).collect();
+    assert_eq!(left, NOT_CAUSED);
+}
+
+#[test]
+fn each_alert_has_a_kind() {
+    let rules = fs::read_to_string(checkout().join("scripts/deploy/monitoring/alerts.yaml")).unwrap();
+    let mut alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    // That one fires for the kinds without an alert of their own.
+    alerts.retain(|alert| *alert != "RoostProblem");
+    assert_eq!(alerts, Vec::from_iter(ALERTS.iter().map(|(alert, _)| *alert)));
+    assert!(ALERTS.iter().filter_map(|(_, kind)| *kind).all(|kind| kinds().contains(kind)));
+}
+
+async fn shows_problem_at(cluster: &Cluster, id: u64, kind: &str) {
+    let shown = async || ctl::run(&[cluster.at(id).internal], &["problems"]).await.stdout;
+    soon(kind, async || shown().await.contains(&format!("[{kind}]")).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_troubles_of_members_are_problems() {
+    let mut cluster = Cluster::start(3).await;
+    for id in [1, 2, 3, 1, 2, 3, 1] {
+        cluster.transfer_to(id).await;
+    }
+    cluster.shows_problem("frequent_elections").await;
+
+    cluster.node(2).settings.push(("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY", "half a rotation".to_owned()));
+    cluster.restart(2);
+    cluster.shows_problem("settings_differ").await;
+    let shown = cluster.ctl(&["config", "diff"]).await.ok().stdout;
+    assert!(shown.contains("object_storage.secret_access_key") && !shown.contains("rotation"), "{shown}");
+
+    soon("the removal", async || (cluster.ctl(&["--yes", "member", "remove", "3"]).await.code == 0).then_some(()))
+        .await;
+    shows_problem_at(&cluster, 3, "member_removed").await;
+
+    cluster.start_stranger(4);
+    shows_problem_at(&cluster, 4, "uninitialized").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_that_ends_and_an_open_import_are_problems() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    ctl::run(&[], &["cert", "create", "--dir", &path(""), "--days", "3", "node"]).await.ok();
+    let settings = vec![
+        ("ROOST_TLS_MODE", "allow".to_owned()),
+        ("ROOST_TLS_CERTIFICATE", path("node/node.crt")),
+        ("ROOST_TLS_KEY", path("node/node.key")),
+        ("ROOST_TLS_AUTHORITY", path("node/ca.crt")),
+    ];
+    let cluster = Cluster::start_with(1, settings).await;
+    cluster.shows_problem("certificate_ends").await;
+
+    let begin =
+        BeginImportRequest { digest: vec![1; 32], batches: 1, root_path: "by-dev".into(), ..Default::default() };
+    let mut migration = MigrationClient::new(channel(&cluster.at(1).internal));
+    soon("the import begins", async || migration.begin_import(begin.clone()).await.ok()).await;
+    cluster.shows_problem("migration_open").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn roostctl_waits_for_a_slow_node_as_long_as_it_is_told() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.node(1).pause();
+    let endpoints = cluster.endpoints();
+    let waiting = tokio::spawn(async move { ctl::run(&endpoints, &["status", "--timeout", "60"]).await });
+    // This one begins later, and takes longer than roostctl waits before it tries another endpoint.
+    cluster.ctl(&["status", "--timeout", "3"]).await.refused(3, "no answer in time");
+    cluster.node(1).resume();
+    waiting.await.unwrap().ok();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_description_does_not_steer_the_terminal() {
+    let cluster = Cluster::start(1).await;
+    let create = ["role", "create", "reader", "--description", "a\x1b[31mb\nFORGED"];
+    soon("the role", async || (cluster.ctl(&create).await.code == 0).then_some(())).await;
+    for command in [&["role", "list"][..], &["role", "describe", "reader"]] {
+        let shown = cluster.ctl(command).await.ok().stdout;
+        assert!(shown.contains(r"a\u001b[31mb\nFORGED"), "{shown}");
+    }
+}
