@@ -82,7 +82,7 @@ fn end_sessions(txn: &mut Txn<'_>) -> io::Result<()> {
     RETIRED.clear(txn)?;
     // Without this row, no entry was ever applied, and the first entry has yet to initialize the cluster.
     if let Some(clock) = CLOCK.get(txn, &())? {
-        CLOCK.put(txn, &(), &Clock { now_ms: clock.now_ms, migrating: clock.migrating, ..Clock::default() });
+        CLOCK.put(txn, &(), &Clock { next_sweep_ms: 0, sweep_cursor: 0, retired: 0, ..clock });
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ pub(super) fn entry(
         Ok(Some(Admission::Refused(reply))) => return encoded(&reply),
         Err(rejection) => return encoded(&Reply::Rejected(rejection)),
     };
-    let advanced = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms))?;
+    let advanced = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms, context.apply_version))?;
     let mut clock = advanced.unwrap_or(store::Clock { now_ms: entry.at_ms, ..Default::default() });
     let answer = guard.run(DEDUPLICATION, |guard| answer(guard, context, entry, open, clock))?;
     let reply = match answer {
@@ -81,7 +81,13 @@ fn answer(
         clock.migrating = migration::import(guard.txn)?.is_closed();
     }
     if let Reply::ClockRewound { now_ms } = reply {
-        clock = store::Clock { now_ms, next_sweep_ms: clock.next_sweep_ms.min(now_ms), ..clock };
+        clock = store::Clock {
+            now_ms,
+            next_sweep_ms: clock.next_sweep_ms.min(now_ms),
+            leap_from_ms: 0,
+            leap_to_ms: 0,
+            ..clock
+        };
     }
     // Every leader begins with this command. The oracle relies on it without a reply, so no event may undo it.
     if matches!(entry.command, Command::ExtendTso(_)) && !matches!(reply, Reply::Rejected(_)) {

@@ -13,13 +13,34 @@ use crate::pb::store;
 /// The number of low bits that hold the logical counter of a hybrid timestamp.
 pub const LOGICAL_BITS: u32 = 18;
 
+/// The first apply version that records leaps of the clock.
+const LEAPS_SINCE: u32 = 11;
+/// A leader writes an entry every few seconds, so a longer gap is a wrong clock or an outage.
+const LEAP_MS_MIN: u64 = 60_000;
+const LEAP_KEPT_MS: u64 = 30 * 86_400_000;
+
 /// Advances the clock to `at_ms` and returns its row, which the caller writes at the end of the apply.
-pub(super) fn advance(txn: &mut Txn<'_>, at_ms: u64) -> io::Result<store::Clock> {
+pub(super) fn advance(txn: &mut Txn<'_>, at_ms: u64, apply_version: u32) -> io::Result<store::Clock> {
     let Some(clock) = CLOCK.get(txn, &())? else {
         genesis(txn, at_ms);
         return Ok(store::Clock { now_ms: at_ms, ..store::Clock::default() });
     };
-    Ok(store::Clock { now_ms: clock.now_ms.max(at_ms), ..clock })
+    let advanced = store::Clock { now_ms: clock.now_ms.max(at_ms), ..clock };
+    let recorded_ms = if has_recent_leap(&clock) { clock.leap_to_ms.saturating_sub(clock.leap_from_ms) } else { 0 };
+    if apply_version >= LEAPS_SINCE && at_ms.saturating_sub(clock.now_ms) > recorded_ms.max(LEAP_MS_MIN) {
+        return Ok(store::Clock { leap_from_ms: clock.now_ms, leap_to_ms: at_ms, ..advanced });
+    }
+    Ok(advanced)
+}
+
+fn has_recent_leap(clock: &store::Clock) -> bool {
+    clock.leap_to_ms != 0 && clock.now_ms.saturating_sub(clock.leap_to_ms) < LEAP_KEPT_MS
+}
+
+/// Whether going back to this time only undoes a leap. Otherwise it is the voters' clocks that are behind.
+pub(super) fn may_go_back(read: &dyn Read, to_ms: u64) -> io::Result<bool> {
+    let clock = CLOCK.get_or_default(read, &())?;
+    Ok(has_recent_leap(&clock) && to_ms >= clock.leap_from_ms)
 }
 
 /// Writes the default database, which cannot be created or dropped.

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, Outcome};
 use super::reply::Reply;
-use super::{backup, garbage, migration};
+use super::{backup, clock, garbage};
 use crate::error::Rejection;
 
-/// A majority of the voters has confirmed this time. It may be executed twice.
+/// A majority of the voters has confirmed this time. A second execution is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindClock {
     pub to_ms: u64,
@@ -19,8 +19,8 @@ pub struct RewindClock {
 impl RewindClock {
     /// Corrects the times on which schedules and the protection of backups depend. The caller sets the clock.
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        if self.to_ms < migration::founded_ms(ctx.txn)? {
-            return Err(Rejection::invalid("the clock cannot go back to before the cluster's creation").into());
+        if !clock::may_go_back(ctx.txn, self.to_ms)? {
+            return Err(Rejection::invalid("the clock goes back only to undo a leap").into());
         }
         if self.to_ms < ctx.now_ms {
             garbage::rewind(ctx, self.to_ms)?;

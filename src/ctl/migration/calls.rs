@@ -22,7 +22,7 @@ pub enum Call {
     Add(AddBatchRequest),
     Finish(FinishImportRequest),
     Abort,
-    /// Its answer is empty.
+    /// Its answer has only `closed_index`.
     PrepareExport,
     Reopen,
 }
@@ -87,7 +87,7 @@ impl<'a> Calls<'a> {
             Call::Reopen => client.reopen(self.timed(ReopenRequest {})).await,
             Call::PrepareExport => {
                 let answer = client.prepare_export(self.timed(PrepareExportRequest {})).await;
-                answer.map(|answer| answer.map(|_| Import::default()))
+                answer.map(|answer| answer.map(|done| Import { closed_index: done.closed_index, ..Import::default() }))
             }
         };
         Ok(answer?.into_inner())

@@ -16,7 +16,7 @@ use super::target::{Content, Etcd};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
 use crate::exit::Failure;
-use crate::output::{Done, note};
+use crate::output::{Done, note, warn};
 use crate::{Context, config, snapshot};
 
 pub const ABOUT: &str = "\
@@ -57,7 +57,11 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     if matches!(content, Content::Keys(_)) && summary.refusal().is_none() && etcd.has_export(&keys).await? {
         // The cluster may have been reopened since.
         if !args.dry_run {
-            Calls::new(&context.dialer).make(Call::PrepareExport).await?;
+            close(&Calls::new(&context.dialer)).await?;
+            let closed = Export::of_cluster(context, &etcd).await?;
+            if !etcd.has_export(&closed.keys).await? {
+                return Err(Failure::Failed("the cluster has just changed: export it to an empty etcd".to_owned()));
+            }
         }
         return summary.print(context, Outcome::DoneBefore);
     }
@@ -73,9 +77,18 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     }
     drop(keys);
     let calls = Calls::new(&context.dialer);
-    calls.make(Call::PrepareExport).await?;
-    let written = write(context, &calls, &mut etcd, &content).await;
+    let closed_index = close(&calls).await?;
+    let written = write(context, &calls, &mut etcd, &content, closed_index).await;
     written.inspect_err(|_| note(UNFINISHED))?.print(context, Outcome::Done)
+}
+
+/// Returns the log entry since which the cluster is closed.
+async fn close(calls: &Calls<'_>) -> Result<u64, Failure> {
+    let closed_index = calls.make(Call::PrepareExport).await?.closed_index;
+    if closed_index == 0 {
+        warn("the cluster's apply version is too old to close it: stop Roost before Milvus starts");
+    }
+    Ok(closed_index)
 }
 
 pub async fn undo(context: &Context) -> Result<(), Failure> {
@@ -84,19 +97,28 @@ pub async fn undo(context: &Context) -> Result<(), Failure> {
         "Have all processes of Milvus that used the exported metadata stopped, with nothing written?",
     )?;
     Calls::new(&context.dialer).make(Call::Reopen).await?;
+    warn("delete the exported keys: a Milvus that starts on them would delete this cluster's newer files");
     let sentence = "the cluster serves again; its garbage collection waits for `roostctl gc release`".to_owned();
     context.output.print(&Done { kind: "export", name: "milvus", done: "undone" }.worded(sentence))
 }
 
 /// Takes a new snapshot, because garbage collection may have deleted files of the first one before it was held back.
-async fn write(context: &Context, calls: &Calls<'_>, etcd: &mut Etcd<'_>, found: &Content) -> Result<Summary, Failure> {
+async fn write(
+    context: &Context,
+    calls: &Calls<'_>,
+    etcd: &mut Etcd<'_>,
+    found: &Content,
+    closed_index: u64,
+) -> Result<Summary, Failure> {
     let Export { keys, cluster_id, mut summary } = Export::of_cluster(context, etcd).await?;
     if let Some(failure) = summary.refusal() {
         return Err(failure);
     }
     let guard = etcd.write(&keys, found, &cluster_id).await?;
     // This fails if a process of Milvus has registered at Roost in the meantime.
-    calls.make(Call::PrepareExport).await?;
+    if calls.make(Call::PrepareExport).await?.closed_index != closed_index {
+        return Err(Failure::Failed("the export was undone meanwhile, so it may lack changes".to_owned()));
+    }
     etcd.release(&keys, &guard).await?;
     summary.resumed = matches!(found, Content::Unfinished(_));
     Ok(summary)

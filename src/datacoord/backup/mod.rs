@@ -52,6 +52,8 @@ struct Shared {
     node: OnceLock<Arc<dyn Node>>,
     /// Guards the scratch folder.
     scratch: Arc<tokio::sync::Mutex<()>>,
+    /// Two writes of the marker in a folder would share their unfinished file.
+    marking: tokio::sync::Mutex<()>,
     findings: Mutex<Findings>,
     verifications: Mutex<Vec<service::Verifying>>,
 }
@@ -76,6 +78,7 @@ impl Backups {
             schedule: config.backup.parsed_schedule().unwrap_or_default(),
             node: OnceLock::new(),
             scratch: Arc::default(),
+            marking: tokio::sync::Mutex::default(),
             findings: Mutex::default(),
             verifications: Mutex::default(),
         };

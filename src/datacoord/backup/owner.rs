@@ -1,23 +1,32 @@
-//! Tells the clusters that share a `backup.url` whether the writer of a series is alive.
+//! Tells the clusters that share a `backup.url` which of them are alive.
 //!
 //! A restored cluster may be a copy beside its original, with its own bucket. So the release of its garbage collection
-//! says nothing about the URL. It takes over an ancestor's backups only if that has shown no sign of life there since
-//! the copy began its own.
+//! says nothing about the URL. It takes over inherited backups only if no older cluster of its family has shown a sign
+//! of life there since it began its own.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use roost_core::cluster::leader::Leader;
-use roost_core::pb::store::BackupBook;
+use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::state::backup::{self, parse_name};
 use roost_core::vault::Vault;
+use serde::{Deserialize, Serialize};
 
 use super::Shared;
 use super::task::Halt;
 use crate::gc::Heartbeat;
 
-fn marker_file(series: &str) -> String {
-    format!("{series}.owner")
+/// A marker is named after the cluster's series.
+const EXTENSION: &str = ".owner";
+
+/// The content of a marker, as JSON.
+#[derive(Serialize, Deserialize)]
+struct OwnerMarker {
+    family: String,
+    /// When the cluster began its first backup.
+    first_ms: u64,
+    #[serde(flatten)]
+    heartbeat: Heartbeat,
 }
 
 impl Shared {
@@ -32,33 +41,38 @@ impl Shared {
     }
 
     pub(super) async fn mark(&self, leader: &Leader) -> Result<(), Halt> {
-        let series = self.read(backup::book)?.series;
+        let BackupBook { series, family, first_ms, .. } = self.read(backup::book)?;
         if series.is_empty() || self.config.backup.url().is_none() {
             return Ok(());
         }
+        let _one = self.marking.lock().await;
         let heartbeat = Heartbeat::now(leader.replica().cluster_id(), &self.live.get().object_storage);
-        Ok(Vault::open(&self.config).await?.write(&marker_file(&series), heartbeat.encode()?).await?)
+        let content =
+            serde_json::to_vec(&OwnerMarker { family, first_ms, heartbeat }).map_err(|why| why.to_string())?;
+        Ok(Vault::open(&self.config).await?.write(&format!("{series}{EXTENSION}"), content).await?)
     }
 }
 
-/// Returns the series of the ancestors that may still use their backups.
-pub(super) async fn living_ancestors(vault: &Vault, book: &BackupBook) -> Result<BTreeSet<String>, String> {
-    let mut living = BTreeSet::new();
+/// Whether an older cluster of the family may still use the backups that this one has inherited.
+pub(super) async fn has_living_elder(vault: &Vault, book: &BackupBook) -> Result<bool, String> {
     if book.ancestors.is_empty() {
-        return Ok(living);
+        return Ok(false);
     }
     // Before its first backup, a cluster has only the markers' own ends to go by.
     let since_ms = if book.first_ms == 0 { u64::MAX } else { book.first_ms };
-    // Older versions write no marker.
-    let (found, _) = vault.backups().await?;
-    for backup in found.iter().filter(|backup| backup.begun_ms > since_ms) {
-        living.extend(parse_name(&backup.name).map(|(series, _)| series.to_owned()));
-    }
-    for series in book.ancestors.keys() {
-        let Some(content) = vault.read(&marker_file(series)).await? else { continue };
-        if Heartbeat::decode(&content).is_none_or(|sign| sign.is_fresh() || sign.written_ms > since_ms) {
-            living.insert(series.clone());
+    for file in vault.files().await? {
+        let Some(series) = file.strip_suffix(EXTENSION).filter(|series| *series != book.series) else { continue };
+        let Some(content) = vault.read(&file).await? else { continue };
+        let is_living_elder = |marker: OwnerMarker| {
+            let is_alive = marker.heartbeat.is_fresh() || marker.heartbeat.written_ms > since_ms;
+            is_alive && marker.family == book.family && marker.first_ms < since_ms
+        };
+        if serde_json::from_slice(&content).map_or_else(|_| book.ancestors.contains_key(series), is_living_elder) {
+            return Ok(true);
         }
     }
-    Ok(living)
+    // Older versions write no marker.
+    let is_of_ancestor =
+        |found: &Backup| parse_name(&found.name).is_some_and(|(of, _)| book.ancestors.contains_key(of));
+    Ok(vault.backups().await?.0.iter().any(|found| found.begun_ms > since_ms && is_of_ancestor(found)))
 }

@@ -1,7 +1,7 @@
 //! Decides which backups stay. The log says which ones are kept, and files at `backup.url` follow it.
 //!
 //! A cluster deletes only files of its own series and of its ancestors'. A restored cluster may be a copy beside
-//! the original. So those of ancestors stay while garbage collection is held back, and while the ancestor lives.
+//! the original. So those of ancestors stay while garbage collection is held back, and while an older one lives.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
+use roost_core::error::Rejection;
 use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::state::backup::{self, BackupCommand, parse_name};
 use roost_core::state::garbage::GarbageView;
@@ -17,7 +18,7 @@ use roost_core::vault::{Vault, backup_of, manifest_file};
 use roost_raft::kv::Read;
 
 use super::Shared;
-use super::owner::living_ancestors;
+use super::owner::has_living_elder;
 use super::task::Halt;
 
 /// How long a read may wait for a majority.
@@ -30,8 +31,8 @@ pub(super) struct Catalog {
     /// The newest first.
     pub kept: Vec<Backup>,
     pub is_held: bool,
-    /// The series of the ancestors that may still use their backups.
-    pub living: BTreeSet<String>,
+    /// An older cluster may still use the inherited backups.
+    pub has_elder: bool,
 }
 
 /// Whether the backups of ancestors must stay.
@@ -41,28 +42,22 @@ pub(super) fn is_held(read: &dyn Read) -> io::Result<bool> {
 
 impl Catalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        Ok(Catalog {
-            book: backup::book(read)?,
-            kept: backup::kept(read)?,
-            is_held: is_held(read)?,
-            living: BTreeSet::new(),
-        })
+        Ok(Catalog { book: backup::book(read)?, kept: backup::kept(read)?, is_held: is_held(read)?, has_elder: false })
     }
 
     pub(super) fn is_own(&self, name: &str) -> bool {
         parse_name(name).is_some_and(|(series, _)| series == self.book.series)
     }
 
-    /// Whether this cluster has taken over the backups of an ancestor's series.
-    fn has_taken_over(&self, series: &str) -> bool {
-        !self.is_held && !self.living.contains(series)
+    /// Whether this cluster has taken over the inherited backups.
+    fn has_taken_over(&self) -> bool {
+        !self.is_held && !self.has_elder
     }
 
     /// Returns the backups to remove, the oldest first. Own ones count as the newest, whatever the clocks have done.
     pub(super) fn surplus(&self, keep: usize) -> Vec<&str> {
         let names = || self.kept.iter().map(|backup| backup.name.as_str());
-        let is_taken_over = |name: &&str| parse_name(name).is_some_and(|(series, _)| self.has_taken_over(series));
-        let inherited = names().filter(|name| !self.is_own(name) && self.book.success_ms != 0).filter(is_taken_over);
+        let inherited = names().filter(|name| !self.is_own(name) && self.has_taken_over() && self.book.success_ms != 0);
         let mut surplus: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
         surplus.reverse();
         surplus
@@ -77,7 +72,7 @@ impl Catalog {
             let Some((series, number)) = parse_name(name) else { return false };
             let is_over = |removed: &u64| number <= *removed || !files.contains(&manifest_file(name));
             series == self.book.series
-                || (self.has_taken_over(series) && self.book.ancestors.get(series).is_some_and(is_over))
+                || (self.has_taken_over() && self.book.ancestors.get(series).is_some_and(is_over))
         };
         let is_litter = |file: &&String| backup_of(file).is_some_and(|name| !known.contains(name) && is_given_up(name));
         let mut litter: Vec<&String> = files.iter().filter(is_litter).collect();
@@ -88,7 +83,13 @@ impl Catalog {
     /// Returns the row for a backup of an ancestor that the restored state does not describe.
     pub(super) fn adopted(&self, found: Backup) -> Option<Backup> {
         let (series, number) = parse_name(&found.name)?;
-        let removed = *self.book.ancestors.get(series)?;
+        let Some(removed) = self.book.ancestors.get(series).copied() else {
+            // A restore or a recovery that came after the restored backup has begun a series of its own.
+            let restored_ms = self.kept.iter().filter(|kept| !kept.later).map(|kept| kept.begun_ms).max()?;
+            let is_relative =
+                !found.family.is_empty() && found.family == self.book.family && series != self.book.series;
+            return (is_relative && found.begun_ms > restored_ms).then_some(Backup { later: true, ..found });
+        };
         match self.kept.iter().find(|kept| kept.name == found.name) {
             // The restored backup itself, which was being written.
             Some(kept) => (kept.pieces == 0).then_some(found),
@@ -112,7 +113,11 @@ impl Shared {
         // The oldest first, because a newer row would hide them from the next leader.
         for backup in found.into_iter().rev() {
             if let Some(row) = catalog.adopted(backup) {
-                self.propose(leader, BackupCommand::Keep(row.encode_to_vec())).await?;
+                match self.propose(leader, BackupCommand::Keep(row.encode_to_vec())).await {
+                    // Before apply version 11, only the backups of ancestors are taken.
+                    Ok(_) | Err(Halt::Log(CallError::Rejected(Rejection::ParameterInvalid { .. }))) => {}
+                    Err(halt) => return Err(halt),
+                }
             }
         }
         Ok(())
@@ -120,8 +125,8 @@ impl Shared {
 
     /// Removes the backups beyond `backup.keep`.
     pub(super) async fn remove_surplus(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
-        let living = living_ancestors(vault, &self.read(backup::book)?).await?;
-        let catalog = Catalog { living, ..self.read(Catalog::read)? };
+        let has_elder = has_living_elder(vault, &self.read(backup::book)?).await?;
+        let catalog = Catalog { has_elder, ..self.read(Catalog::read)? };
         for name in catalog.surplus(self.config.backup.keep as usize) {
             // A backup must not be found once garbage collection may delete its files.
             vault.delete(&manifest_file(name)).await?;
@@ -135,9 +140,9 @@ impl Shared {
     pub(super) async fn sweep(&self, vault: &Vault) -> Result<BTreeSet<String>, Halt> {
         let expected = self.read(backup::kept)?;
         let files: BTreeSet<String> = vault.files().await?.into_iter().collect();
-        let living = living_ancestors(vault, &self.read(backup::book)?).await?;
+        let has_elder = has_living_elder(vault, &self.read(backup::book)?).await?;
         self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
-        let catalog = Catalog { living, ..self.read(Catalog::read)? };
+        let catalog = Catalog { has_elder, ..self.read(Catalog::read)? };
         for file in catalog.litter(&files) {
             vault.delete(file).await?;
         }

@@ -65,6 +65,9 @@ fn only_later_backups_of_an_ancestor_are_adopted() {
     for known_or_foreign in [backup(ANCESTOR, 1), backup(ANCESTOR, 3), backup(OTHER, 9)] {
         assert_eq!(catalog.adopted(known_or_foreign), None);
     }
+    catalog.book.family = "family".to_owned();
+    let of_recovery = Backup { family: "family".to_owned(), begun_ms: u64::MAX, ..backup(OTHER, 9) };
+    assert_eq!(catalog.adopted(of_recovery.clone()), Some(Backup { later: true, ..of_recovery }));
     catalog.kept[2].pieces = 0;
     assert_eq!(catalog.adopted(backup(ANCESTOR, 3)), Some(backup(ANCESTOR, 3)));
 }

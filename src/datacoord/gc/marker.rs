@@ -37,11 +37,11 @@ impl Heartbeat {
         Heartbeat { cluster_id, written_ms, fresh_until_ms: written_ms.saturating_add(fresh_ms) }
     }
 
-    pub fn encode(&self) -> Result<Vec<u8>, String> {
+    fn encode(&self) -> Result<Vec<u8>, String> {
         serde_json::to_vec(self).map_err(|error| error.to_string())
     }
 
-    pub fn decode(content: &[u8]) -> Option<Self> {
+    fn decode(content: &[u8]) -> Option<Self> {
         serde_json::from_slice(content).ok()
     }
 

@@ -76,6 +76,11 @@ pub(super) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
     name_own_settings(view, target.root_path, report)?;
     let folders = folders(target.root_path);
     let sessions = worker::folder(target.root_path);
+    let catalogue = format!("{}/meta/root-coord/", target.root_path);
+    view.as_ref().scan_prefix(Space::KEYS, catalogue.as_bytes(), &mut |_, _| {
+        report.refusals.add("this cluster is only the etcd of Milvus' coordinators: use `roostctl export etcd`".into());
+        Ok(ControlFlow::Break(()))
+    })?;
     view.as_ref().scan_prefix(Space::KEYS, &[], &mut |key, row| {
         let row = KeyRow::decode(row).map_err(io::Error::other)?;
         match folders.iter().find(|folder| key.starts_with(folder.prefix.as_bytes())) {

@@ -146,11 +146,11 @@ impl MigrationService {
             Ok(()) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
             Err(error) => return Err(error),
         }
-        Ok(PrepareExportResponse { root_path: self.root.clone() })
+        Ok(PrepareExportResponse { root_path: self.root.clone(), closed_index: self.import()?.closed_index })
     }
 
     async fn serve_again(&self, call: &Call) -> Result<Import, CallError> {
-        if self.get(call).await?.exported {
+        if self.get(call).await?.is_exported() {
             self.propose(call, MigrationCommand::Reopen).await?;
         }
         self.import()

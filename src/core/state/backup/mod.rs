@@ -38,6 +38,8 @@ pub const MAX_BACKUPS: u32 = 1000;
 const MAX_OPEN_IDS: usize = 16_384;
 const MAX_ROW_BYTES: usize = 256 << 10;
 const MAX_FAILURE_CHARS: usize = 500;
+/// The first apply version that keeps the backups of the whole family, and whose clock may go back.
+const RELATIVES_SINCE: u32 = 11;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +101,7 @@ impl BackupCommand {
                 reply = BackupReply::Asked { number: book.wanted };
             }
             BackupCommand::Begin { series } => reply = BackupReply::Begun { name: begin(ctx, &mut book, *series)? },
-            BackupCommand::Keep(row) => keep(ctx.txn, &mut book, row)?,
+            BackupCommand::Keep(row) => keep(ctx, &mut book, row)?,
             BackupCommand::Fail { reason } => fail(ctx, &mut book, reason),
             BackupCommand::Remove { name } => remove(ctx, &mut book, name)?,
             BackupCommand::Configure { drop_tolerance_ms } => book.drop_tolerance_ms = Some(*drop_tolerance_ms),
@@ -234,18 +236,26 @@ fn begin(ctx: &mut CommandContext<'_, '_>, book: &mut store::BackupBook, series:
     Ok(name)
 }
 
-fn keep(txn: &mut Txn<'_>, book: &mut store::BackupBook, encoded: &[u8]) -> Result<(), Refusal> {
+fn keep(ctx: &mut CommandContext<'_, '_>, book: &mut store::BackupBook, encoded: &[u8]) -> Result<(), Refusal> {
     let decoded = Some(encoded).filter(|row| row.len() <= MAX_ROW_BYTES).map(store::Backup::decode);
     let row = decoded.and_then(Result::ok).filter(|row| row.ended_ms != 0).unwrap_or_default();
     let (series, number) = parse_name(&row.name).ok_or_else(|| Rejection::invalid("not the record of a backup"))?;
+    let mut begun_ms = row.begun_ms;
+    if ctx.apply_version >= RELATIVES_SINCE {
+        // The clock may have been taken back since the row was read, or written by an ancestor.
+        begun_ms = BACKUPS.get(ctx.txn, &row.name)?.map_or(ctx.now_ms, |stored| stored.begun_ms).min(begun_ms);
+        if series != book.series && !row.family.is_empty() && row.family == book.family {
+            book.ancestors.entry(series.to_owned()).or_insert(0);
+        }
+    }
     if row.name == book.writing {
-        book.success_ms = row.begun_ms;
+        book.success_ms = begun_ms;
         (book.writing, book.failure, book.attempts) = (String::new(), String::new(), 0);
         book.wanted = if book.wanted > number { book.wanted } else { 0 };
     } else if !book.ancestors.contains_key(series) {
         return Err(Rejection::invalid(format!("backup {} is not being written", row.name)).into());
     }
-    put(txn, book, &row)
+    put(ctx.txn, book, &store::Backup { begun_ms, ..row })
 }
 
 fn put(txn: &mut Txn<'_>, book: &mut store::BackupBook, row: &store::Backup) -> Result<(), Refusal> {

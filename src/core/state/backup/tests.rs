@@ -58,13 +58,16 @@ fn a_backup_from_the_future_protects_what_is_discarded_after_the_clock_went_back
     let mut site = Site::default();
     let first = site.begin(1000);
     site.keep(first);
+    site.apply(900_000, 11, Command::Backup(BackupCommand::Ask));
     let early = site.begin(900_000);
-    site.keep(store::Backup { next_id: 50, ..early.clone() });
     let rewind = |to_ms| Command::RewindClock(RewindClock { to_ms });
-    assert!(matches!(site.apply(999, 11, rewind(999)), Reply::Rejected(_)), "before the creation");
+    assert!(matches!(site.apply(999, 11, rewind(999)), Reply::Rejected(_)), "before the leap");
     assert_eq!(site.apply(5000, 11, rewind(5000)), Reply::ClockRewound { now_ms: 5000 });
+    // The backup was under way, so its writer still has the wrong time.
+    let row = store::Backup { next_id: 50, ended_ms: 900_001, ..early.clone() };
+    site.apply(5001, 11, Command::Backup(BackupCommand::Keep(row.encode_to_vec())));
     assert!(site.pins().keeps_record(49, 6000));
-    assert_ne!(site.book().wanted, 0, "the next backup is due");
+    assert_eq!(site.book().success_ms, 5000);
 
     // The manifest keeps the wrong time, and a restore must still take the later backup.
     let late = site.begin(7000);

@@ -41,6 +41,9 @@ impl Begin {
         if earlier.is_open() && (earlier.phase() == Phase::Aborting || !earlier.is_of(self.digest)) {
             return Err(taken(&earlier).into());
         }
+        if earlier.is_exported() {
+            return Err(Rejection::invalid("the cluster was exported: use `roostctl export undo` first").into());
+        }
         if earlier.is_of(self.digest) {
             return Ok(());
         }

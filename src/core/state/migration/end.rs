@@ -126,10 +126,10 @@ pub(super) fn prepare_export(ctx: &mut CommandContext<'_, '_>) -> Done {
 
 pub(super) fn set_exported(ctx: &mut CommandContext<'_, '_>, exported: bool) -> Done {
     let import = super::import(ctx.txn)?;
-    if import.exported == exported {
+    if import.is_exported() == exported {
         return Ok(());
     }
-    MIGRATION.put(ctx.txn, &(), &Import { exported, ..import });
+    MIGRATION.put(ctx.txn, &(), &Import { closed_index: if exported { ctx.index } else { 0 }, ..import });
     ctx.events.push(Event::MigrationChanged);
     Ok(journal::event(journal::MIGRATION, if exported { "exported" } else { "reopened" }, "cluster").write(ctx)?)
 }

@@ -73,13 +73,17 @@ impl Import {
 
     /// Whether the cluster serves nothing, during an import or after an export.
     pub fn is_closed(&self) -> bool {
-        self.is_open() || self.exported
+        self.is_open() || self.is_exported()
+    }
+
+    pub fn is_exported(&self) -> bool {
+        self.closed_index != 0
     }
 
     /// Returns a sentence for operators and callers while the cluster is closed.
     pub fn progress(&self) -> Option<String> {
         let stand = match self.phase() {
-            Phase::None | Phase::Done => return self.exported.then(|| EXPORTED.to_owned()),
+            Phase::None | Phase::Done => return self.is_exported().then(|| EXPORTED.to_owned()),
             Phase::Receiving => format!("{} of {} batches have arrived", self.applied, self.batches),
             Phase::Verifying => "the leader verifies it".to_owned(),
             Phase::Failed => "its verification has failed, so it must be aborted".to_owned(),

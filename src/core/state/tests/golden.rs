@@ -273,7 +273,8 @@ fn rows() {
     };
     let session =
         store::Session { boot: 7, acked_below: 5, forgotten_below: 4, next_sequence: 9, last_active_ms: TS_MS };
-    let clock = store::Clock { now_ms: TS_MS, next_sweep_ms: TS_MS + 1, sweep_cursor: 2, retired: 1, migrating: false };
+    let clock =
+        store::Clock { now_ms: TS_MS, next_sweep_ms: TS_MS + 1, sweep_cursor: 2, retired: 1, ..Default::default() };
     let key_space = store::KeySpace {
         revision: 9,
         compacted: 8,

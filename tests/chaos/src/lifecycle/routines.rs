@@ -102,7 +102,7 @@ impl World<'_> {
         let schema = self.home().join("schema.json");
         std::fs::write(&schema, SCHEMA)?;
         let workers = self.site.command("node list --role querynode").await?;
-        let worker = items(&workers["nodes"]).first().map_or(&Value::Null, |node| &node["server_id"]);
+        let worker = items(&workers["nodes"]).first().map_or(&Value::Null, |node| &node["id"]);
         Ok([
             ("NAME", format!("{}x", self.model.name())),
             ("FILE", self.password_file()?),

@@ -181,7 +181,7 @@ impl<'t> World<'t> {
 }
 
 fn start_workers(site: &Site, program: &Path, home: &Path) -> Result<Sim> {
-    let roles = ["--nodes=2", "--query-nodes=2", "--data-nodes=1", "--register=both", "--ttl=3"];
+    let roles = ["--nodes=2", "--query-nodes=2", "--data-nodes=1", "--register=etcd", "--ttl=3"];
     let mut arguments = roles.map(str::to_owned).to_vec();
     arguments.extend(ALL.map(|node| format!("--endpoint={}", site.at(node).internal)));
     arguments.extend(ALL.map(|node| format!("--etcd-endpoint={}", site.at(node).client)));
