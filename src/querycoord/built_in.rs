@@ -29,7 +29,9 @@ const STEMMERS: [&str; 18] = [
 
 /// Whether these parameters of an analyzer are certainly valid.
 pub(super) fn is_built_in(params: &str) -> bool {
-    let Ok(analyzer) = serde_json::from_str::<Map<String, Value>>(params) else { return params.is_empty() };
+    let Ok(analyzer) = roost_core::rpc::embedded_json::parse::<Map<String, Value>>(params) else {
+        return params.is_empty();
+    };
     if let Some(template) = analyzer.get("type") {
         return is_among(template, &TEMPLATES) && analyzer.get("stop_words").is_none_or(is_texts);
     }

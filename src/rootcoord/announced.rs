@@ -53,7 +53,11 @@ impl Catalog {
         let (collection_id, found) = read().await?;
         if self.wait_for_logs(collection_id, reader, until).await? {
             // Fails if it was dropped meanwhile. A proxy would cache that reply in spite of the drop's notice.
-            read().await?;
+            let (current_id, _) = read().await?;
+            if current_id != collection_id {
+                let detail = "the name was given to another collection meanwhile; ask again".into();
+                return Err(Rejection::Unavailable { detail }.into());
+            }
         }
         Ok(found)
     }

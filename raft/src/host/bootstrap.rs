@@ -40,7 +40,7 @@ impl<M: Machine> HostCore<M> {
             }
             let client = self.transport.client(*id, member);
             let Ok(mut rpc) = client.rpc() else { continue };
-            let Ok(reply) = rpc.hello(client.sign_bounded(HelloRequest {})).await else { continue };
+            let Ok(reply) = rpc.hello(client.sign_bounded(HelloRequest::default())).await else { continue };
             let known = reply.into_inner().your_incarnation;
             if !known.is_empty() && known != own {
                 return Some(format!(

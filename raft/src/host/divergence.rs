@@ -1,10 +1,14 @@
-//! Notices a leader whose log contradicts entries that this node has executed.
+//! Notices members whose logs contradict entries that this node has executed.
 //!
 //! Raft rules that out while all disks keep what they have acknowledged. It happens when a voter returns from an
-//! earlier copy of its disk, and elects a leader with one that was behind.
+//! earlier copy of its disk, and elects a leader with one that was behind. It has also forgotten its vote, so one term
+//! may then have two leaders, and only the contents of their entries differ.
+
+use std::io;
 
 use super::start::HostCore;
 use crate::machine::Machine;
+use crate::network::proto::HelloReply;
 use crate::types::{LogId, Vote};
 
 /// Whether two entries cannot be in one log, in which terms only grow with the index.
@@ -15,6 +19,27 @@ fn contradict(one: LogId, other: LogId) -> bool {
 }
 
 impl<M: Machine> HostCore<M> {
+    pub(crate) fn applied_index_or_zero(&self) -> u64 {
+        self.shared.applied.borrow().map_or(0, |applied| applied.index())
+    }
+
+    /// Returns a digest of the term and the command at this index, if the log still has the entry.
+    pub(crate) fn entry_digest(&self, index: u64) -> io::Result<Option<blake3::Hash>> {
+        let Some(entry) = self.log.entries(index, index.saturating_add(1))?.pop() else { return Ok(None) };
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&(**entry.log_id.committed_leader_id()).to_be_bytes());
+        if let openraft::EntryPayload::Normal(command) = &entry.payload {
+            hasher.update(&command.proposer.to_be_bytes()).update(&command.data);
+        }
+        Ok(Some(hasher.finalize()))
+    }
+
+    /// Whether the member has executed another entry than this node at their common index.
+    pub(super) fn is_contradicted_by(&self, reply: &HelloReply) -> io::Result<bool> {
+        let own = if reply.common_digest.is_empty() { None } else { self.entry_digest(reply.common_index)? };
+        Ok(own.is_some_and(|own| own.as_bytes()[..] != reply.common_digest[..]))
+    }
+
     /// Fails, and fences this node, if the leader of `vote` has one of these entries against an executed one.
     pub(crate) fn check_history(&self, vote: &Vote, mut entries: impl Iterator<Item = LogId>) -> Result<(), String> {
         let Some(applied) = *self.shared.applied.borrow() else { return Ok(()) };

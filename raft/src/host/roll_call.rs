@@ -26,6 +26,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// What a node knows about itself after the answers have arrived.
 struct OwnFacts {
     cluster: Ancestor,
+    /// It was restored, and has not seen a leader yet. So its id is also that of earlier restores of its backup.
+    awaits_lineage: bool,
     disk: u64,
     term: u64,
     entries: u64,
@@ -35,6 +37,8 @@ struct OwnFacts {
 struct RollAnswer {
     node: NodeId,
     is_voter: bool,
+    /// It has executed another entry than this node at some index.
+    contradicts: bool,
     reply: HelloReply,
 }
 
@@ -47,6 +51,8 @@ enum Dismissal {
     Sibling,
     /// Most voters have another disk on record for this node.
     OtherDisk,
+    /// Most voters have executed other entries than this node.
+    Forked,
     /// This node has acknowledged more entries to this member than it has.
     RolledBack(NodeId),
 }
@@ -64,6 +70,14 @@ impl RollAnswer {
         self.has_id_of(own) && lineage::are_distinct(self.lineage().map(|theirs| theirs.epoch), own.cluster.epoch)
     }
 
+    fn descends_from(&self, own: &OwnFacts) -> bool {
+        self.lineage().is_some_and(|theirs| theirs.descends_from(own.cluster))
+    }
+
+    fn has_forked_from(&self, own: &OwnFacts) -> bool {
+        self.has_id_of(own) && self.contradicts
+    }
+
     fn knows_other_disk(&self, own: &OwnFacts) -> bool {
         let known = &self.reply.your_incarnation;
         // A node that was removed before its announcement is on record with the disk 0.
@@ -78,18 +92,21 @@ impl RollAnswer {
 }
 
 fn judge(own: &OwnFacts, answers: &[RollAnswer], voters: usize) -> Option<Dismissal> {
-    let is_descendant = |answer: &&RollAnswer| answer.lineage().is_some_and(|theirs| theirs.descends_from(own.cluster));
-    if let Some(descendant) = answers.iter().find(is_descendant) {
-        return Some(Dismissal::Descendant(descendant.node));
-    }
     let most_say = |says: fn(&RollAnswer, &OwnFacts) -> bool| {
         answers.iter().filter(|answer| answer.is_voter && says(answer, own)).count() > voters / 2
     };
+    let descendant = answers.iter().find(|answer| answer.descends_from(own));
+    if let Some(descendant) = descendant.filter(|_| !own.awaits_lineage || most_say(RollAnswer::descends_from)) {
+        return Some(Dismissal::Descendant(descendant.node));
+    }
     if most_say(RollAnswer::is_sibling_of) {
         return Some(Dismissal::Sibling);
     }
     if most_say(RollAnswer::knows_other_disk) {
         return Some(Dismissal::OtherDisk);
+    }
+    if most_say(RollAnswer::has_forked_from) {
+        return Some(Dismissal::Forked);
     }
     answers.iter().find(|answer| answer.misses_entries(own)).map(|leader| Dismissal::RolledBack(leader.node))
 }
@@ -97,13 +114,16 @@ fn judge(own: &OwnFacts, answers: &[RollAnswer], voters: usize) -> Option<Dismis
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     // Raft publishes the members before it answers.
     let _ = core.raft.is_initialized().await;
+    // From before the pause. A leader that comes within reach may add its own entries to a log that has forked.
+    let mut applied_index = core.applied_index_or_zero();
     while core.failure().borrow().is_none() {
-        if let Err(error) = core.call_roll().await {
+        if let Err(error) = core.call_roll(applied_index).await {
             tracing::debug!(%error, "could not judge the answers of the members");
         }
         if !core.has_called_roll.swap(true, Ordering::AcqRel) {
             core.allow_elections();
         }
+        applied_index = core.applied_index_or_zero();
         tokio::time::sleep(PERIOD).await;
     }
 }
@@ -132,28 +152,44 @@ impl<M: Machine> HostCore<M> {
 
     /// Asks these members at once. Returns the answers from their addresses, which may be those of other nodes.
     pub(super) async fn ask_members(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, HelloReply> {
+        self.send_hello(nodes, HelloRequest::default()).await
+    }
+
+    async fn send_hello(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        request: HelloRequest,
+    ) -> BTreeMap<NodeId, HelloReply> {
         let ask = async |node| {
             let client = self.transport.client(node, &self.member(node)?);
             let mut rpc = client.rpc().ok()?;
-            let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(HelloRequest {})));
+            let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(request)));
             let answer = asked.await.inspect_err(|_| client.reconnect()).ok()?;
             Some((node, answer.ok()?.into_inner()))
         };
         join_all(nodes.filter(|node| *node != self.node_id()).map(ask)).await.into_iter().flatten().collect()
     }
 
-    async fn call_roll(&self) -> io::Result<()> {
-        let replies = self.ask_members(self.members().into_iter().map(|(node, _)| node)).await;
+    async fn call_roll(&self, applied_index: u64) -> io::Result<()> {
+        let members = self.members().into_iter().map(|(node, _)| node);
+        let replies = self.send_hello(members, HelloRequest { applied_index }).await;
         let Some(own) = self.own_facts()? else { return Ok(()) };
         let voters = self.voters();
-        let answer = |(node, reply)| RollAnswer { node, is_voter: voters.contains(&node), reply };
-        let answers: Vec<RollAnswer> = replies.into_iter().map(answer).collect();
+        let answer = |(node, reply)| {
+            let contradicts = self.is_contradicted_by(&reply)?;
+            Ok(RollAnswer { node, is_voter: voters.contains(&node), contradicts, reply })
+        };
+        let answers = replies.into_iter().map(answer).collect::<io::Result<Vec<_>>>()?;
         match judge(&own, &answers, voters.len()) {
             None => {}
             Some(Dismissal::Descendant(node)) => self.fence(&format!(
                 "a cluster that was restored or recovered from this one runs at the address of node {node}"
             )),
             Some(Dismissal::Sibling) => self.fence("most voters belong to another restore of the same backup"),
+            Some(Dismissal::Forked) => self.fence(
+                "most voters have executed other entries than this node. One of them has returned from an earlier copy \
+                 of its disk, and only this one may have some acknowledged writes",
+            ),
             Some(Dismissal::OtherDisk) => {
                 self.condemn("most voters have another disk on record for this node: it was wiped or swapped");
             }
@@ -171,7 +207,8 @@ impl<M: Machine> HostCore<M> {
         // Read after the log, because a vote is stored before its leader cuts the log.
         let term = self.log.term();
         let entries = last.map_or(0, |last| last.index() + 1);
-        Ok(Some(OwnFacts { cluster: Ancestor { cluster, epoch }, disk: self.identity.incarnation, term, entries }))
+        let (cluster, awaits_lineage) = (Ancestor { cluster, epoch }, self.awaits_lineage()?);
+        Ok(Some(OwnFacts { cluster, awaits_lineage, disk: self.identity.incarnation, term, entries }))
     }
 }
 
@@ -180,8 +217,13 @@ mod tests {
     use super::*;
     use crate::storage::marker::ClusterId;
 
-    const OWN: OwnFacts =
-        OwnFacts { cluster: Ancestor { cluster: ClusterId(7), epoch: Some(1) }, disk: 5, term: 3, entries: 100 };
+    const OWN: OwnFacts = OwnFacts {
+        cluster: Ancestor { cluster: ClusterId(7), epoch: Some(1) },
+        awaits_lineage: false,
+        disk: 5,
+        term: 3,
+        entries: 100,
+    };
 
     fn answer(node: NodeId, cluster: u128, epoch: u64, ancestors: &[Ancestor]) -> RollAnswer {
         let lineage = codec::encode(&Lineage { epoch, ancestors: ancestors.to_vec() }).unwrap().into();
@@ -189,6 +231,7 @@ mod tests {
         RollAnswer {
             node,
             is_voter: true,
+            contradicts: false,
             reply: HelloReply { node_id: node, cluster_id, lineage, ..Default::default() },
         }
     }
@@ -204,6 +247,21 @@ mod tests {
         assert_eq!(judge(&OWN, &[answer(2, 8, 2, &[OWN.cluster])], 3), Some(Dismissal::Descendant(2)));
         let namesake = Ancestor { epoch: Some(9), ..OWN.cluster };
         assert_eq!(judge(&OWN, &[answer(2, 8, 2, &[namesake]), answer(3, 8, 2, &[])], 3), None);
+    }
+
+    #[test]
+    fn a_fresh_restore_does_not_yield_to_one_descendant_of_an_earlier_one() {
+        let fresh = OwnFacts { cluster: Ancestor { epoch: None, ..OWN.cluster }, awaits_lineage: true, ..OWN };
+        let descendant = |node| answer(node, 8, 2, &[OWN.cluster]);
+        assert_eq!(judge(&fresh, &[descendant(3)], 3), None);
+        assert_eq!(judge(&fresh, &[descendant(2), descendant(3)], 3), Some(Dismissal::Descendant(2)));
+    }
+
+    #[test]
+    fn of_two_histories_the_minority_stops() {
+        let forked = |node| RollAnswer { contradicts: true, ..fellow(node, |_| {}) };
+        assert_eq!(judge(&OWN, &[forked(2), fellow(3, |_| {})], 3), None);
+        assert_eq!(judge(&OWN, &[forked(2), forked(3)], 3), Some(Dismissal::Forked));
     }
 
     #[test]

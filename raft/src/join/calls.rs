@@ -107,7 +107,7 @@ impl Caller {
     pub async fn has_quorum(&self, address: &str) -> bool {
         let Ok(channel) = self.channel(address) else { return false };
         let mut client = PeerClient::new(channel);
-        let asked = tokio::time::timeout(DESCRIBE_TIMEOUT, client.hello(self.signed(HelloRequest {})));
+        let asked = tokio::time::timeout(DESCRIBE_TIMEOUT, client.hello(self.signed(HelloRequest::default())));
         matches!(asked.await, Ok(Ok(reply)) if reply.get_ref().has_quorum)
     }
 

@@ -157,6 +157,8 @@ impl<M: Machine> Peer for PeerService<M> {
         let initialized = self.host.raft.is_initialized().await.map_err(fatal)?;
         let lineage = self.host.lineage()?.as_ref().map(codec::encode).transpose()?;
         let acknowledged = caller.map(|id| self.host.transport.acknowledgements.of(id)).unwrap_or_default();
+        let common_index = request.get_ref().applied_index.min(self.host.applied_index_or_zero());
+        let common_digest = self.host.entry_digest(common_index)?;
         let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Response::new(HelloReply {
             node_id: self.host.identity.node_id,
@@ -171,6 +173,8 @@ impl<M: Machine> Peer for PeerService<M> {
             has_quorum: self.host.leader_checks.has_quorum(),
             your_term: acknowledged.term,
             your_entries: acknowledged.entries,
+            common_index,
+            common_digest: common_digest.map(|digest| digest.as_bytes().to_vec()).unwrap_or_default().into(),
         }))
     }
 }

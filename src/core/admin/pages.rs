@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::rpc::embedded_json;
 
 /// Maximum number of segments or tasks in one answer.
 pub const ROWS_MAX: usize = 50_000;
@@ -22,7 +23,7 @@ pub struct PageRequest {
 impl PageRequest {
     /// Text that is not JSON names no metric.
     pub fn parse(text: &str) -> Result<Self, Rejection> {
-        let request: Value = serde_json::from_str(text).unwrap_or_default();
+        let request: Value = embedded_json::parse(text).unwrap_or_default();
         let get =
             |key: &str| request.get(key).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
         let unnamed = || Rejection::invalid("metric_type or req_type not found in request");

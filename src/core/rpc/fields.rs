@@ -19,15 +19,19 @@ pub fn message(body: &[u8]) -> Option<&[u8]> {
     (*flag == 0 && usize::try_from(length) == Ok(message.len())).then_some(message)
 }
 
+/// Maximum number of occurrences of a field. One takes two bytes on the wire, and eight times as many in a list.
+const OCCURRENCES_MAX: usize = 1 << 16;
+
 /// Returns all occurrences of a length-delimited field in order. For a field that is not repeated, the last one counts.
+/// A message with too many of them counts as malformed.
 pub fn occurrences(message: &[u8], number: u32) -> Result<Vec<&[u8]>, Malformed> {
     let mut found = Vec::new();
     scan(message, |field, value| {
-        if let (true, Value::Bytes(bytes)) = (field == number, value) {
+        if let (true, Value::Bytes(bytes)) = (field == number && found.len() <= OCCURRENCES_MAX, value) {
             found.push(bytes);
         }
     })?;
-    Ok(found)
+    if found.len() > OCCURRENCES_MAX { Err(Malformed) } else { Ok(found) }
 }
 
 /// Returns an integer field that is not repeated, or 0 if it is missing.
@@ -120,6 +124,13 @@ mod tests {
         for wrong in [&[][..], &[0, 0, 0], &[1, 0, 0, 0, 1, 7], &[0, 0, 0, 0, 2, 7], &[0, 0, 0, 0, 1, 7, 7]] {
             assert_eq!(message(wrong), None);
         }
+    }
+
+    #[test]
+    fn a_field_that_is_repeated_without_end_is_refused() {
+        let empty_texts = |count: usize| [0x1a, 0].repeat(count);
+        assert_eq!(texts(&empty_texts(OCCURRENCES_MAX), 3).map(|found| found.len()), Ok(OCCURRENCES_MAX));
+        assert_eq!(text(&empty_texts(OCCURRENCES_MAX + 1), 3), Err(Malformed));
     }
 
     proptest! {

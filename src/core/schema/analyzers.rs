@@ -91,7 +91,8 @@ fn feeds_bm25(field: &str, schema: &CollectionSchema) -> bool {
 }
 
 fn object(json: &str) -> Result<Map<String, Value>, Rejection> {
-    serde_json::from_str(json).map_err(|error| Rejection::invalid(format!("unmarshal analyzers failed: {error}")))
+    crate::rpc::embedded_json::parse(json)
+        .map_err(|error| Rejection::invalid(format!("unmarshal analyzers failed: {error}")))
 }
 
 /// Checks `{"analyzers": {name: parameters}, "by_field": field, "alias": {value: name}}`. One analyzer must be named

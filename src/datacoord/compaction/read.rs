@@ -40,6 +40,7 @@ pub(super) fn collection(
     let is_on = |key: &str| property(key).and_then(switch);
     let ttl_ms = match property(TTL_SECONDS) {
         Some(seconds) => seconds.parse::<u64>().ok().map(|seconds| seconds.saturating_mul(1000)),
+        None if row.ttl_field().is_some() => None,
         None => Some(settings.default_ttl_ms),
     };
     let of_vectors = |index: &store::Index| vector_fields(&schema).any(|field| field.field_id == index.field_id);

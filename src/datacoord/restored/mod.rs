@@ -61,10 +61,14 @@ impl QuarantineTask {
         if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
             Markers::new(&store, leader.replica().as_ref(), &self.storage)?.check_alone().await.map_err(unavailable)?;
         }
+        let now_ms = leader.view()?.clock_ms()?;
+        // A restore holds garbage collection since the time of its backup.
+        let backup_ms = leader.view()?.garbage().status()?.held_at_ms;
+        let age_ms = if backup_ms > 0 { now_ms.saturating_sub(backup_ms) } else { 0 };
         for log in &logs {
-            self.put_all(leader, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()))).await?;
+            self.put_all(leader, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()), age_ms)).await?;
         }
-        let skip = woodpecker::skip_log_ids(leader.view()?.as_ref())?;
+        let skip = woodpecker::skip_log_ids(leader.view()?.as_ref(), now_ms)?;
         self.put_all(leader, skip).await
     }
 

@@ -19,6 +19,9 @@ use roost_raft::kv::Read;
 const FOLDER: &str = "wp";
 /// Segments to skip in a log whose files are not visible: four weeks of a quiet log. A reader asks for each of them.
 const SEGMENT_MARGIN: i64 = 4096;
+/// One more is skipped for each minute since the backup, so that a later restore begins behind an earlier one.
+const MS_PER_SEGMENT: u64 = 60_000;
+const AGE_MARGIN_MAX: u64 = 1 << 16;
 /// More logs than a cluster can create after its backup.
 const LOG_MARGIN: i64 = 1 << 20;
 
@@ -87,14 +90,16 @@ fn logs_in(read: &dyn Read, folder: &str) -> io::Result<Vec<Log>> {
 }
 
 /// Returns the writes after which a new log does not get the folder of one that was created after the backup.
-pub(super) fn skip_log_ids(read: &dyn Read) -> io::Result<Vec<PutRequest>> {
-    woodpecker_prefixes(read)?.iter().filter_map(|folder| skip_log_ids_in(read, folder).transpose()).collect()
+/// The ids go on from the time, because an earlier restore of the same backup has used those behind the margin.
+pub(super) fn skip_log_ids(read: &dyn Read, now_ms: u64) -> io::Result<Vec<PutRequest>> {
+    let least = i64::try_from(now_ms).unwrap_or(0);
+    woodpecker_prefixes(read)?.iter().filter_map(|folder| skip_log_ids_in(read, folder, least).transpose()).collect()
 }
 
-fn skip_log_ids_in(read: &dyn Read, folder: &str) -> io::Result<Option<PutRequest>> {
+fn skip_log_ids_in(read: &dyn Read, folder: &str, least: i64) -> io::Result<Option<PutRequest>> {
     let key = format!("{folder}logidgen").into_bytes();
     let last = keyspace::get(read, &key)?.and_then(|row| String::from_utf8(row.value).ok()?.parse::<i64>().ok());
-    let value = last.map(|last| last.saturating_add(LOG_MARGIN).to_string().into_bytes());
+    let value = last.map(|last| last.saturating_add(LOG_MARGIN).max(least).to_string().into_bytes());
     Ok(value.map(|value| PutRequest { key, value, ..PutRequest::default() }))
 }
 
@@ -108,11 +113,12 @@ impl Log {
 
     /// Returns the writes after which the next segment is a new one, and readers wait for no deleted file. They may be
     /// interrupted at any point and computed again.
-    pub(super) fn reconcile(&self, stored: &BTreeSet<i64>) -> Vec<PutRequest> {
+    pub(super) fn reconcile(&self, stored: &BTreeSet<i64>, backup_age_ms: u64) -> Vec<PutRequest> {
         let known = self.segments.keys().next_back().copied().unwrap_or(-1);
         let (Some(&oldest), Some(&newest)) = (stored.first(), stored.last()) else {
             tracing::warn!(log = self.key, "the object store has no file of this log; skipping segment numbers");
-            return vec![self.new_segment(known.saturating_add(SEGMENT_MARGIN), TRUNCATED)];
+            let margin = SEGMENT_MARGIN + (backup_age_ms / MS_PER_SEGMENT).min(AGE_MARGIN_MAX).cast_signed();
+            return vec![self.new_segment(known.saturating_add(margin), TRUNCATED)];
         };
         let deleted = self.segments.range(..oldest);
         let mut puts: Vec<_> = deleted.filter_map(|(number, value)| self.truncated(*number, value)).collect();
@@ -153,7 +159,7 @@ mod tests {
         let value = |number, state| SegmentMeta { number, quorum_id: -1, state, last_entry_id: 7 }.encode_to_vec();
         let segments = BTreeMap::from([(3, value(3, COMPLETED)), (4, value(4, ACTIVE))]);
         let log = Log { key: "woodpecker/logs/a".into(), id: 1, segments };
-        let puts = log.reconcile(&stored.iter().copied().collect());
+        let puts = log.reconcile(&stored.iter().copied().collect(), 7 * MS_PER_SEGMENT);
         let read = |put: &PutRequest| {
             let meta = SegmentMeta::decode(put.value.as_slice()).unwrap();
             assert_eq!(put.key, format!("woodpecker/logs/a/segments/{}", meta.number).into_bytes());
@@ -174,6 +180,6 @@ mod tests {
         assert_eq!(written(&[4, 5]), [(3, TRUNCATED), (5, ACTIVE)]);
         assert_eq!(written(&[5, 6]), [(3, TRUNCATED), (4, TRUNCATED), (6, TRUNCATED)]);
         assert_eq!(written(&[8, 9]), [(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)]);
-        assert_eq!(written(&[]), [(4 + SEGMENT_MARGIN, TRUNCATED)]);
+        assert_eq!(written(&[]), [(4 + SEGMENT_MARGIN + 7, TRUNCATED)]);
     }
 }

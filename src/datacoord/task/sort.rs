@@ -4,7 +4,7 @@ use roost_core::config::{Config, ObjectStorage};
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
 use roost_core::pb::store;
-use roost_core::state::param_key::TTL_SECONDS;
+use roost_core::state::param_key::{TTL_FIELD, TTL_SECONDS};
 use serde::Serialize;
 
 use super::subject::Subject;
@@ -16,6 +16,7 @@ pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &
     // Without a TTL, or with a negative one, rows never expire.
     let ttl_ms = match subject.property(TTL_SECONDS) {
         Some(seconds) => seconds.parse::<i64>().ok().map(|seconds| seconds.saturating_mul(1000)),
+        None if subject.property(TTL_FIELD).is_some_and(|name| !name.is_empty()) => None,
         None => i64::try_from(subject.config.compaction.default_ttl_ms).ok().filter(|ttl_ms| *ttl_ms > 0),
     };
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });

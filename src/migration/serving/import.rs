@@ -150,6 +150,7 @@ fn load(known: &Known, info: &CollectionLoadInfo, loaded: &BTreeSet<i64>) -> Res
         replicas: Vec::new(),
         created_ts: ts,
         updated_ts: ts,
+        requested_ts: 0,
         numbered: info.user_specified_replica_mode,
     })
 }

@@ -23,6 +23,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tower::Service;
 
 use super::audit::{Audit, Audited, Denials, observed};
+use super::budgets::{CALLS_IN_FLIGHT_MAX, ListenerBudgets};
 use super::checked::{Authenticated, Checks, QuotaCheck};
 use super::footprint;
 use super::forward::refuse_stream;
@@ -39,9 +40,6 @@ use crate::limits;
 use crate::server::admission::{Lobby, Logins};
 use crate::server::listener::ANONYMOUS_CONNECTIONS_MAX;
 
-/// Maximum number of unary calls in progress on one node, including waiting ones. Further calls fail at once with code
-/// 8. Clients then wait and retry, which is better than a queue that outlives their deadlines.
-const CALLS_IN_FLIGHT_MAX: usize = 8192;
 /// Maximum number of streaming calls that are forwarded to the leader, e.g. of timestamps.
 const FORWARDED_STREAMS_MAX: usize = 1024;
 
@@ -55,7 +53,8 @@ pub struct Ingress {
     pub(super) methods: Methods,
     pub import_gate: Arc<ImportGate>,
     requests: Arc<Requests>,
-    calls: Semaphore,
+    client_budgets: ListenerBudgets,
+    internal_budgets: ListenerBudgets,
     /// Limits calls of services without a table of methods: health and reflection.
     pub(super) others: Arc<Lobby>,
     pub(super) logins_arriving: Arc<Lobby>,
@@ -66,13 +65,6 @@ pub struct Ingress {
     pub(super) audit: Audit,
     pub(super) user_denials: Denials,
     pub(super) etcd_denials: Denials,
-    pub(super) listings: Semaphore,
-    pub(super) bytes: Arc<Semaphore>,
-    /// The budget for the lists of decoded requests.
-    decoded: Arc<Semaphore>,
-    /// Budgets for compressed requests. Large inserts must not use up that of Milvus' processes.
-    client_inflating: Arc<Semaphore>,
-    internal_inflating: Arc<Semaphore>,
     pub(super) streams: Arc<Semaphore>,
     pub(super) etcd_calls: Semaphore,
     pub(super) etcd_streams: Arc<Semaphore>,
@@ -104,8 +96,9 @@ pub struct ForClients {
     pub logins: Option<Logins>,
 }
 
-/// A call in progress: its stamp, and its open request id, which must outlive every attempt.
+/// A call in progress: its listener, its stamp, and its open request id, which must outlive every attempt.
 pub(super) struct Stamped {
+    pub(super) side: Side,
     pub(super) call: Call,
     pub(super) open: Option<OpenRequest>,
     pub(super) patience: Patience,
@@ -126,7 +119,8 @@ impl Ingress {
             peers: peers.clone(),
             methods,
             requests: requests.clone(),
-            calls: Semaphore::new(CALLS_IN_FLIGHT_MAX),
+            client_budgets: ListenerBudgets::new(inflate::BYTES_IN_FLIGHT_MAX),
+            internal_budgets: ListenerBudgets::new(limits::CALL_BYTES_IN_FLIGHT_MAX),
             others: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             logins_arriving: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             unverified: rest::Unverified::default(),
@@ -135,11 +129,6 @@ impl Ingress {
             audit: Audit::new()?,
             user_denials: Denials::new(metrics, "client"),
             etcd_denials: Denials::new(metrics, "client"),
-            listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
-            bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
-            decoded: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
-            client_inflating: Arc::new(Semaphore::new(inflate::BYTES_IN_FLIGHT_MAX)),
-            internal_inflating: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
             etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
             etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
@@ -160,6 +149,10 @@ impl Ingress {
 
     pub fn lobby(&self, side: Side) -> &Arc<Lobby> {
         if side == Side::Client { &self.client_lobby } else { &self.internal_lobby }
+    }
+
+    pub(super) fn budgets(&self, side: Side) -> &ListenerBudgets {
+        if side == Side::Client { &self.client_budgets } else { &self.internal_budgets }
     }
 
     /// Notes that a call on this connection was authenticated, or need not be.
@@ -240,13 +233,14 @@ impl Ingress {
         record.inspect(|record| record.set_user(&call.principal));
         // Only now, because an open request id holds back the cleanup of all later ones.
         let open = (method.route == Route::Log).then(|| self.requests.begin());
-        let stamped = Stamped { call: Call { request: open.as_ref().map(|open| open.id), ..call }, open, patience };
+        let call = Call { request: open.as_ref().map(|open| open.id), ..call };
+        let stamped = Stamped { side, call, open, patience };
         self.recognize(side, request.extensions().get());
         let request = self.inflated(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
         let plane = plane.filter(|plane| plane.proxies().answer(false) || plane.proxies().are_expected());
         // Rows pass to a proxy without being decoded.
-        let request = if plane.is_some() { request } else { self.bounded(request, method) };
+        let request = if plane.is_some() { request } else { self.bounded(side, request, method) };
         let mut response = match plane {
             Some(plane) => proxied::serve(plane, request, method, &stamped, &checks, &self.audit).await,
             None if method.client_streaming => {
@@ -254,7 +248,7 @@ impl Ingress {
                 let pending = self.audit.begin(Audited { method, call: &stamped.call, parts: &parts, body: &[] }, None);
                 observed(pending, self.stream(inner, Request::from_parts(parts, body), method, &stamped).await)
             }
-            None => match self.calls.try_acquire() {
+            None => match self.budgets(side).calls.try_acquire() {
                 Ok(_permit) => unary::serve(self, inner, request, method, &stamped, &checks, quota).await,
                 Err(_) => method.refuse(&Rejection::RateLimited {
                     detail: format!("{} calls are in progress on this node", CALLS_IN_FLIGHT_MAX),
@@ -276,14 +270,13 @@ impl Ingress {
         method: Method,
     ) -> Result<Request<Body>, tonic::Status> {
         let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
-        let budget = if side == Side::Client { &self.client_inflating } else { &self.internal_inflating };
-        inflate::plain(request, most, budget)
+        inflate::plain(request, most, &self.budgets(side).inflating)
     }
 
     /// Returns the request with a limit on the memory of its decoded messages.
-    pub(super) fn bounded(&self, request: Request<Body>, method: Method) -> Request<Body> {
+    pub(super) fn bounded(&self, side: Side, request: Request<Body>, method: Method) -> Request<Body> {
         match method.request {
-            Some(layout) => footprint::bounded(request, &self.methods.layouts, layout, &self.decoded),
+            Some(layout) => footprint::bounded(request, &self.methods.layouts, layout, &self.budgets(side).decoded),
             None => request,
         }
     }

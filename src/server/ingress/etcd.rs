@@ -56,7 +56,7 @@ where
         return Ok(anonymous::login(ingress, inner, request).await);
     }
     let login = admit(ingress, guard, &mut request, method)?;
-    let request = ingress.bounded(ingress.inflated(Side::Client, request, method)?, method);
+    let request = ingress.bounded(Side::Client, ingress.inflated(Side::Client, request, method)?, method);
     if !method.audited {
         let response = serve(ingress, inner, request, method, kind).await;
         return Ok(match login.filter(|_| kind == EtcdCall::Stream) {

@@ -14,6 +14,7 @@
 
 mod anonymous;
 mod audit;
+mod budgets;
 mod checked;
 mod dispatch;
 mod etcd;

@@ -201,13 +201,15 @@ async fn received_bytes_count_before_the_request_is_complete() {
         async move { call(&ingress, never, CREATE, endless(1000)).await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(ingress.bytes.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX - 1000);
-    let _rest = ingress.bytes.try_acquire_many(u32::try_from(ingress.bytes.available_permits() - 10).unwrap()).unwrap();
+    let budget = &ingress.budgets(Side::Client).bytes;
+    assert_eq!(budget.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX - 1000);
+    let _rest = budget.try_acquire_many(u32::try_from(budget.available_permits() - 10).unwrap()).unwrap();
     let started = Instant::now();
     let refused = status(call(&ingress, never, CREATE, endless(11)).await).await;
     assert!(refused.code == 8 && started.elapsed() < Duration::from_millis(200), "{refused:?}");
+    assert_eq!(ingress.budgets(Side::Internal).bytes.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX);
     assert!(status(slow.await.unwrap()).await.retriable, "its body did not come in time");
-    assert_eq!(ingress.bytes.available_permits(), 1010, "everything is given back");
+    assert_eq!(budget.available_permits(), 1010, "everything is given back");
 }
 
 #[tokio::test]
@@ -243,13 +245,14 @@ async fn few_listings_run_at_once_and_each_counts_until_it_is_sent() {
     let calls = (0..5 * limits::LISTINGS_IN_PROGRESS_MAX).map(|_| call(&ingress, inner.clone(), LIST, Body::empty()));
     let replies = futures::future::join_all(calls).await;
     assert_eq!(seen.load(Ordering::SeqCst), limits::LISTINGS_IN_PROGRESS_MAX);
-    let held = limits::CALL_BYTES_IN_FLIGHT_MAX - ingress.bytes.available_permits();
+    let budget = &ingress.budgets(Side::Client).bytes;
+    let held = limits::CALL_BYTES_IN_FLIGHT_MAX - budget.available_permits();
     assert!(held > replies.len() * 1000, "{held}");
     for reply in replies {
         let frame = reply.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(ShowCollectionsResponse::decode(frame.slice(5..)).unwrap().collection_names.len(), 10);
     }
-    assert_eq!(ingress.bytes.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX);
+    assert_eq!(budget.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX);
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ use tonic::body::Body;
 use tower::Service;
 
 use super::audit::{Audited, observed};
+use super::budgets::ListenerBudgets;
 use super::checked::{Authenticated, QuotaCheck};
 use super::dispatch::{Ingress, Stamped};
 use super::forward::Leader;
@@ -45,7 +46,8 @@ where
     let deadline = stamped.call.deadline;
     let (parts, body) = request.into_parts();
     let reading = trace::enter(Phase::Request);
-    let kept = match tokio::time::timeout_at(deadline.into(), keep(body, &ingress.bytes)).await {
+    let budget = &ingress.budgets(stamped.side).bytes;
+    let kept = match tokio::time::timeout_at(deadline.into(), keep(body, budget)).await {
         Ok(Ok(kept)) => kept,
         Ok(Err(unread)) => return refuse_unread(&method, unread),
         Err(_) => return method.refuse(&too_late(&method, Attempt::NotDone)),
@@ -81,9 +83,10 @@ where
     S::Future: Send,
 {
     let deadline = stamped.call.deadline;
+    let budgets = ingress.budgets(stamped.side);
     let queued = method.listing.then(|| trace::enter(Phase::Queue));
     let _turn = match method.listing {
-        true => match tokio::time::timeout_at(deadline.into(), ingress.listings.acquire()).await {
+        true => match tokio::time::timeout_at(deadline.into(), budgets.listings.acquire()).await {
             Ok(Ok(turn)) => Some(turn),
             Ok(Err(_)) | Err(_) => {
                 return method.refuse(&Rejection::RateLimited { detail: "too many listings on this node".into() });
@@ -93,7 +96,7 @@ where
     };
     drop(queued);
     let mut attempts =
-        Attempts { ingress, method, call: stamped.call.clone(), worst: Attempt::NotDone, is_retry: false };
+        Attempts { ingress, budgets, method, call: stamped.call.clone(), worst: Attempt::NotDone, is_retry: false };
     let mut patience = stamped.patience;
     // The last answer that said that the change is committed.
     let mut unfinished = None;
@@ -120,6 +123,7 @@ where
 
 struct Attempts<'a> {
     ingress: &'a Ingress,
+    budgets: &'a ListenerBudgets,
     method: Method,
     /// Its deadline is that of the present round.
     call: Call,
@@ -143,7 +147,7 @@ impl Attempts<'_> {
             let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
             match tokio::time::timeout_at(deadline.into(), self.once(inner.clone(), again)).await {
                 Ok(Some(response)) if self.method.listing => {
-                    let reply = counted(response, &self.ingress.bytes).await;
+                    let reply = counted(response, &self.budgets.bytes).await;
                     return Some(reply.unwrap_or_else(|unread| refuse_unread(&self.method, unread)));
                 }
                 Ok(Some(response)) => return Some(response),

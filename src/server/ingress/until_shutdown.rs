@@ -19,6 +19,8 @@ pub(super) struct UntilShutdown {
     stop: BoxFuture<'static, ()>,
     /// `None` for requests.
     status: Option<fn() -> Status>,
+    /// Whether frames that are ready are still sent. A busy stream always has some.
+    drains: bool,
     over: bool,
 }
 
@@ -35,7 +37,7 @@ impl UntilShutdown {
 
     /// A reply, until something else happens that ends it.
     pub(super) fn reply_until(event: BoxFuture<'static, ()>, body: Body, status: fn() -> Status) -> Body {
-        Body::new(UntilShutdown { body, stop: event, status: Some(status), over: false })
+        Body::new(UntilShutdown { body, stop: event, status: Some(status), drains: false, over: false })
     }
 
     fn until(stop: &Shutdown, body: Body, status: Option<fn() -> Status>) -> Body {
@@ -43,7 +45,7 @@ impl UntilShutdown {
         let stop = Box::pin(async move {
             stop.requested().await;
         });
-        Body::new(UntilShutdown { body, stop, status, over: false })
+        Body::new(UntilShutdown { body, stop, status, drains: true, over: false })
     }
 }
 
@@ -55,11 +57,13 @@ impl HttpBody for UntilShutdown {
         if self.over {
             return Poll::Ready(None);
         }
-        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
+        if self.drains
+            && let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context)
+        {
             return Poll::Ready(frame);
         }
         if self.stop.as_mut().poll(context).is_pending() {
-            return Poll::Pending;
+            return if self.drains { Poll::Pending } else { Pin::new(&mut self.body).poll_frame(context) };
         }
         self.over = true;
         let Some(status) = self.status else { return Poll::Ready(None) };
@@ -100,6 +104,13 @@ mod tests {
             (&"14".parse().unwrap(), &"stopped".parse().unwrap())
         );
         assert!(body.frame().await.is_none() && body.is_end_stream());
+    }
+
+    #[tokio::test]
+    async fn another_event_ends_a_busy_stream_at_once() {
+        let frames = futures::stream::repeat_with(|| Ok::<_, Status>(Frame::data(Bytes::from_static(b"a"))));
+        let mut body = UntilShutdown::reply_until(Box::pin(async {}), Body::new(StreamBody::new(frames)), stopped);
+        assert!(body.frame().await.unwrap().unwrap().is_trailers());
     }
 
     #[tokio::test]

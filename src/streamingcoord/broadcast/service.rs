@@ -19,7 +19,7 @@ use roost_core::pb::streaming::{
     AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
     ProduceMessageResponseResult, StreamingCode,
 };
-use roost_core::state::broadcast::Acked;
+use roost_core::state::broadcast::{Acked, is_later_copy};
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 use roost_core::trace::{self, Phase};
 use tonic::{Request, Response, Status};
@@ -130,11 +130,14 @@ impl BroadcastService {
     /// Whether an acknowledgement contains nothing new. Nodes acknowledge every broadcast twice, and again whenever
     /// they open a log; repeated acknowledgements stay out of the log.
     async fn is_known(&self, call: &Call, acked: &Acked) -> Result<bool, CallError> {
-        let task = {
-            let view = self.metastore.view(call).await?;
-            view.broadcasts().task(acked.id)?
-        };
-        let Some(task) = task.filter(store::BroadcastTask::is_pending) else { return Ok(true) };
+        let view = self.metastore.view(call).await?;
+        let Some(task) = view.broadcasts().task(acked.id)? else { return Ok(true) };
+        if is_later_copy(&view, &task, &acked.checkpoints)? {
+            return Ok(false);
+        }
+        if !task.is_pending() {
+            return Ok(true);
+        }
         let is_news =
             |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
         // The last acknowledgement finishes the task.

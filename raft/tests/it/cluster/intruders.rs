@@ -132,7 +132,7 @@ async fn only_members_of_this_cluster_get_answers() {
     assert_eq!(secretless.code(), Code::Unauthenticated);
     let guessed = one.vote(signed(&cluster, "guess", 2, 1, vote_request(false))).await.unwrap_err();
     assert_eq!(guessed.code(), Code::Unauthenticated);
-    assert_eq!(one.hello(Request::new(HelloRequest {})).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(one.hello(Request::new(HelloRequest::default())).await.unwrap_err().code(), Code::Unauthenticated);
     let misdirected = one.vote(signed(&cluster, SECRET, 2, 3, vote_request(false))).await.unwrap_err();
     assert!(misdirected.message().contains("meant for node 3"), "{misdirected}");
     let mut foreign = signed(&cluster, SECRET, 2, 1, vote_request(false));

@@ -1,6 +1,8 @@
 //! Updates the catalogue when its own messages have reached the logs. It records where a collection begins in each log,
 //! since when a changed schema applies, which rows precede a truncation, and the time of a bulk import.
 
+use std::io;
+
 use prost::Message as _;
 
 use super::{message, start};
@@ -11,12 +13,14 @@ use crate::state::collection::revision;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::tables::COLLECTIONS;
-use crate::state::{import, segment};
+use crate::state::{View, import, segment};
 
 /// Older apply versions ignored the positions that the logs returned.
 const SINCE: u32 = 9;
 /// The first apply version with the event that a partition is in the logs.
 pub const PARTITION_ANNOUNCED_SINCE: u32 = 11;
+/// The first apply version in which every copy of an alteration raises the collection's timestamp.
+const COPIES_COUNT_SINCE: u32 = 11;
 
 /// `came` contains the vchannels that have just acknowledged, with their encoded `streaming.AckedCheckpoint`.
 pub(super) fn record(
@@ -49,13 +53,43 @@ pub(super) fn record(
     if !matches!(kind, MessageType::CreateCollection | MessageType::AlterCollection) {
         return Ok(());
     }
+    record_in_collection(ctx, task, came)
+}
+
+/// Records further copies of a message. A delegator takes the time of each copy of a schema change, and refuses to load
+/// segments for an earlier one.
+pub(super) fn record_again(
+    ctx: &mut CommandContext<'_, '_>,
+    task: &store::BroadcastTask,
+    copies: &[(String, Vec<u8>)],
+) -> Result<(), Refusal> {
+    if ctx.apply_version < COPIES_COUNT_SINCE || !task.own || task.kind() != MessageType::AlterCollection {
+        return Ok(());
+    }
+    record_in_collection(ctx, task, copies)
+}
+
+/// Whether [`record_again`] would change the collection.
+pub fn is_later_copy(view: &View<'_>, task: &store::BroadcastTask, copies: &[(String, Vec<u8>)]) -> io::Result<bool> {
+    if !task.own || task.kind() != MessageType::AlterCollection || view.apply_version()? < COPIES_COUNT_SINCE {
+        return Ok(false);
+    }
+    let latest = decoded(copies).map(|(_, checkpoint)| checkpoint.time_tick).max().unwrap_or(0);
+    Ok(view.collection_by_id(task.subject_id)?.is_some_and(|row| row.updated_ts < latest))
+}
+
+fn record_in_collection(
+    ctx: &mut CommandContext<'_, '_>,
+    task: &store::BroadcastTask,
+    came: &[(String, Vec<u8>)],
+) -> Result<(), Refusal> {
     let created = i32::from(CollectionState::Created);
     let Some(mut row) = COLLECTIONS.get(ctx.txn, &task.subject_id)?.filter(|row| row.state == created) else {
         return Ok(());
     };
     let mut changed = false;
     for (vchannel, checkpoint) in decoded(came) {
-        changed |= match kind {
+        changed |= match task.kind() {
             MessageType::CreateCollection => start::record(ctx, task, &mut row, vchannel, &checkpoint)?,
             _ => holds_since(&mut row, checkpoint.time_tick),
         };

@@ -24,7 +24,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-pub use arrived::PARTITION_ANNOUNCED_SINCE;
+pub use arrived::{PARTITION_ANNOUNCED_SINCE, is_later_copy};
 pub use command::{Acked, BroadcastCommand, BroadcastReply, Submit};
 pub use lock::{LockName, ResourceKey};
 pub(super) use replicate::check_may_change;

@@ -242,6 +242,7 @@ pub(super) fn acked(ctx: &mut CommandContext<'_, '_>, command: &Acked) -> Answer
         }
     }
     arrived::record(ctx, &row, &came)?;
+    arrived::record_again(ctx, &row, &command.checkpoints)?;
     let left = row.left();
     if row.is_pending() && left == 0 && command.finish {
         end(ctx, row)?;

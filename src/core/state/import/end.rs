@@ -10,16 +10,20 @@ use super::segment_counts::SegmentCounts;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORT_TASKS, commit};
 use crate::pb::common::SegmentState;
+use crate::pb::messages::MessageType;
 use crate::pb::store::{self, CollectionState, ImportStage};
+use crate::state::broadcast::BroadcastView;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::segment;
-use crate::state::tables::{COLLECTIONS, PARTITIONS, SEGMENTS};
+use crate::state::tables::{COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 
 type Answer = Result<ImportReply, Refusal>;
 
 /// Maximum length of a stored reason. Nodes may return long ones.
 const MAX_REASON_CHARS: usize = 4096;
+/// The first apply version in which no job completes beside an unfinished truncation.
+const AWAITS_TRUNCATION_SINCE: u32 = 11;
 pub(super) const LOST: &str = "segments of the import were dropped";
 
 /// Returns what was dropped or truncated since the job began, so that its rows have no place any more. A truncation
@@ -48,6 +52,17 @@ pub(super) fn fail_if_dropped(ctx: &mut CommandContext<'_, '_>, job: &store::Imp
     Ok(true)
 }
 
+/// Whether a truncation has yet to drop segments. It goes by the times of their rows, which are old in a backup.
+fn is_being_truncated(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
+    for vchannel in &COLLECTIONS.get_or_default(read, &collection_id)?.vchannels {
+        if TRUNCATIONS.get(read, vchannel)?.is_some() {
+            return Ok(true);
+        }
+    }
+    let undelivered = BroadcastView::new(read).undelivered(collection_id)?;
+    Ok(undelivered.iter().any(|task| task.kind() == MessageType::TruncateCollection))
+}
+
 pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
     let is_building = |job: &store::ImportJob| job.stage() == ImportStage::Building;
     let Some(job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(is_building) else { return Ok(ImportReply::Gone) };
@@ -61,6 +76,11 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
     }
     if !standing.is_ready() {
         return Ok(ImportReply::NotReady);
+    }
+    if ctx.apply_version >= AWAITS_TRUNCATION_SINCE && is_being_truncated(ctx.txn, job.collection_id)? {
+        let reason = format!("collection {} is still being truncated; import again afterwards", job.collection_id);
+        set_failed(ctx, job, &reason)?;
+        return Ok(ImportReply::Gone);
     }
     if job.has_two_phases {
         commit::hold(ctx, job)?;

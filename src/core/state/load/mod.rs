@@ -202,6 +202,9 @@ impl ReleasePartitions {
     }
 }
 
+/// The first apply version that tells a request for partitions from other changes of a load.
+const REQUESTED_SINCE: u32 = 11;
+
 /// The fields and replicas of a load.
 struct LoadSpec<'a> {
     replicas: &'a [String],
@@ -240,8 +243,11 @@ fn load(
         row.created_ts = way.ts;
     }
     row.updated_ts = row.updated_ts.max(way.ts);
-    LOADS.put(ctx.txn, &collection.id, &row);
     let added = row.held(collection.partitions).saturating_sub(old.map_or(0, |old| old.held(collection.partitions)));
+    if added > 0 && ctx.apply_version >= REQUESTED_SINCE {
+        row.requested_ts = row.updated_ts;
+    }
+    LOADS.put(ctx.txn, &collection.id, &row);
     serving::wait_for(ctx.txn, collection.id, added)?;
     if let Some(old) = old.filter(|_| ctx.apply_version >= AWAITED_SINCE) {
         serving::wait_for_replicas(ctx.txn, old, &row)?;

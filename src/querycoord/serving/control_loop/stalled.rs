@@ -63,8 +63,9 @@ impl LeaderState<'_> {
         let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
         let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
         waiting.retain(|id| facts.recorded.partitions.binary_search(id).is_err());
+        let requested_ts = if facts.load.requested_ts > 0 { facts.load.requested_ts } else { facts.load.updated_ts };
         let mut requested = self.leader.view()?.partitions(collection_id)?;
-        requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts <= facts.load.updated_ts);
+        requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts <= requested_ts);
         let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
         let release = ReleasePartitions { collection_id, partitions, ts: facts.load.updated_ts.saturating_add(1) };
         // A collection with fewer partitions would count as loaded, and its callers would succeed. Milvus releases too.

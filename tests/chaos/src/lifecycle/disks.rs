@@ -116,14 +116,18 @@ impl World<'_> {
     }
 
     /// No Raft can prevent the election. But the node that has the writes must stop, and stay fit for a recovery.
-    pub async fn fork(&mut self, keeper: usize) -> Result<()> {
+    pub async fn fork(&mut self, keeper: usize, variant: usize) -> Result<()> {
         if !self.may_lose_disk() {
             return Ok(());
         }
         let [rolled_back, behind] = [1, 2].map(|offset| (keeper + offset) % ALL.len());
         self.copy_volume(rolled_back).await?;
-        self.lead(keeper).await?;
+        self.lead(if variant % 3 == 1 { behind } else { keeper }).await?;
         self.kill(behind).await?;
+        if variant % 3 == 2 {
+            self.lead(rolled_back).await?;
+            self.lead(keeper).await?;
+        }
         self.put().await?;
         self.power_workers(Power::Crashed).await?;
         self.site.kill_all()?;

@@ -1,6 +1,7 @@
 //! The steps after which another cluster owns the state: restores, recoveries, drills and exports.
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -130,6 +131,7 @@ impl World<'_> {
         for node in ALL {
             copy.offline(node, &format!("backup restore {}", backup.name)).await?;
         }
+        let manifests = self.manifests()?;
         copy.start_all()?;
         let keys = insist(Promise::Progress, async || read_keys(&copy.serving()).await).await?;
         Promise::Keys.require(keys == backup.keys, || "the copy has other keys than its backup".to_owned())?;
@@ -142,9 +144,17 @@ impl World<'_> {
         }
         copy.check_backups().await?;
         drop(copy);
-        let is_kept = self.site.places.backups.join(format!("{}.json", backup.name)).exists();
-        Promise::Backups.require(is_kept, || format!("the copy has deleted {} of the original", backup.name))?;
+        let deleted: Vec<_> = manifests.iter().filter(|manifest| !manifest.exists()).collect();
+        Promise::Backups.require(deleted.is_empty(), || format!("the copy has deleted {deleted:?} of the original"))?;
         self.site.check_files().await
+    }
+
+    /// Returns the manifests of the backups at the original's URL.
+    fn manifests(&self) -> Result<Vec<PathBuf>> {
+        let files = fs::read_dir(&self.site.places.backups)?.map(|entry| Ok(entry?.path()));
+        let mut files = files.collect::<Result<Vec<_>>>()?;
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+        Ok(files)
     }
 
     pub async fn export(&mut self) -> Result<()> {

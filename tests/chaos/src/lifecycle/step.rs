@@ -37,7 +37,8 @@ pub enum Verb {
     Damage,
     CopyVolume,
     RollBack,
-    /// Two nodes that lack acknowledged writes elect a leader, one from an earlier copy of its disk.
+    /// Two nodes that lack acknowledged writes elect a leader, one from an earlier copy of its disk. Its term is
+    /// higher than that of the third node; with variant 1 it is the same, and with variant 2 it is lower.
     Fork,
     /// All clocks are a year ahead for a moment.
     LeapClocks,

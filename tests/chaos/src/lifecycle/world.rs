@@ -155,7 +155,7 @@ impl<'t> World<'t> {
             Verb::Damage => self.damage(node, variant).await,
             Verb::CopyVolume => self.copy_volume(node).await,
             Verb::RollBack => self.roll_back(node).await,
-            Verb::Fork => self.fork(node).await,
+            Verb::Fork => self.fork(node, variant).await,
             Verb::LeapClocks => self.leap_clocks().await,
             Verb::RaceCaches => self.race_caches(node).await,
             Verb::FillDisk => self.fill_disk(node, variant % 2 == 0).await,

@@ -151,6 +151,19 @@ fn an_import_fails_if_its_collection_is_truncated_later() {
 }
 
 #[test]
+fn an_import_does_not_complete_beside_an_unfinished_truncation() {
+    let mut importing = Importing::announced();
+    importing.world.run(change(CollectionChange::Truncate(truncate_collection("c", TS))));
+    importing.finish_tasks();
+    importing.finish_tasks();
+    while let Some(task) = importing.segment_tasks().first().cloned() {
+        importing.finish_segment_task(&task);
+    }
+    assert_eq!(importing.run(ImportCommand::Complete { job: importing.job }), ImportReply::Gone);
+    assert!(importing.row().reason.contains("still being truncated"), "{}", importing.row().reason);
+}
+
+#[test]
 fn deletes_are_imported_into_level_0() {
     let mut importing = Importing::announced();
     let submit = submit(&importing.collection, &[-1]);

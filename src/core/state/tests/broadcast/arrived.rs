@@ -107,12 +107,14 @@ fn a_changed_schema_applies_from_its_position_in_the_logs() {
     let vchannel = |at: usize| task.channels[at].vchannel.clone();
     world.came(task.id, vec![(vchannel(0), checkpoint("1", before + 7)), (vchannel(1), checkpoint("1", before + 5))]);
     assert_eq!(world.row("c").updated_ts, before + 7);
+    world.came(task.id, vec![(vchannel(1), checkpoint("2", before + 9))]);
+    assert_eq!(world.row("c").updated_ts, before + 9, "a delegator takes the time of a second copy too");
     // Older apply versions ignored the positions.
     world.apply_version = 8;
     world.run(alter("c", &[("k", "w")], &[]));
     let task = world.told(MessageType::AlterCollection);
     world.came(task.id, vec![(vchannel(0), checkpoint("1", before + 900))]);
-    assert_eq!(world.row("c").updated_ts, before + 7);
+    assert_eq!(world.row("c").updated_ts, before + 9);
 }
 
 #[test]

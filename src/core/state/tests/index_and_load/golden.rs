@@ -66,6 +66,7 @@ fn keys_and_rows() {
         fields: vec![100, 101],
         replicas: vec![store::Replica { id: 103, resource_group: "g".into() }],
         numbered: false,
+        requested_ts: 0,
         created_ts: TS,
         updated_ts: TS + 1,
     };

@@ -1,0 +1,35 @@
+//! What the calls in progress on one listener may use. Each listener has its own, so that clients cannot take the room
+//! that Milvus' processes need for timestamps and flushes.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+use crate::limits;
+
+/// Maximum number of unary calls in progress on one listener, including waiting ones. Further calls fail at once with
+/// code 8. Clients then wait and retry, which is better than a queue that outlives their deadlines.
+pub(super) const CALLS_IN_FLIGHT_MAX: usize = 8192;
+
+pub(super) struct ListenerBudgets {
+    pub(super) calls: Semaphore,
+    pub(super) listings: Semaphore,
+    /// Bytes of requests, and of the replies of listings.
+    pub(super) bytes: Arc<Semaphore>,
+    /// Bytes of the lists of decoded requests.
+    pub(super) decoded: Arc<Semaphore>,
+    /// Bytes of compressed requests, once they are plain.
+    pub(super) inflating: Arc<Semaphore>,
+}
+
+impl ListenerBudgets {
+    pub(super) fn new(inflating_bytes: usize) -> Self {
+        ListenerBudgets {
+            calls: Semaphore::new(CALLS_IN_FLIGHT_MAX),
+            listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
+            bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
+            decoded: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
+            inflating: Arc::new(Semaphore::new(inflating_bytes)),
+        }
+    }
+}
