@@ -29,7 +29,7 @@ const STEMMERS: [&str; 18] = [
 
 /// Whether these parameters of an analyzer are certainly valid.
 pub(super) fn is_built_in(params: &str) -> bool {
-    let Ok(analyzer) = roost_core::rpc::embedded_json::parse::<Map<String, Value>>(params) else {
+    let Ok(analyzer) = roost_core::schema::embedded_json::parse::<Map<String, Value>>(params) else {
         return params.is_empty();
     };
     if let Some(template) = analyzer.get("type") {

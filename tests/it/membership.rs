@@ -287,6 +287,10 @@ async fn an_empty_node_replays_a_released_log_to_the_same_state() {
         cluster.ready().await;
         let status = ctl::run(&[cluster.at(4).internal], &["-o", "json", "snapshot", "status"]).await.json();
         assert!(status["first_log_index"].as_u64().unwrap() <= 1, "{archive:?} was not replayed: {status}");
+        soon("all members have moved", async || {
+            (cluster.ctl(&["state", "hash", "--all"]).await.code == 0).then_some(())
+        })
+        .await;
         cluster.hash().await;
     }
 }

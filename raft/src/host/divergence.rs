@@ -18,6 +18,11 @@ fn contradict(one: LogId, other: LogId) -> bool {
         || (one.index() >= other.index() && term(one) < term(other))
 }
 
+fn are_rival_leaders(one: &Vote, other: &Vote) -> bool {
+    let [one_id, other_id] = [&one.leader_id, &other.leader_id];
+    one.committed && other.committed && one_id.term == other_id.term && one_id.voted_for != other_id.voted_for
+}
+
 impl<M: Machine> HostCore<M> {
     pub(crate) fn applied_index_or_zero(&self) -> u64 {
         self.shared.applied.borrow().map_or(0, |applied| applied.index())
@@ -42,6 +47,10 @@ impl<M: Machine> HostCore<M> {
 
     /// Fails, and fences this node, if the leader of `vote` has one of these entries against an executed one.
     pub(crate) fn check_history(&self, vote: &Vote, mut entries: impl Iterator<Item = LogId>) -> Result<(), String> {
+        // Either of them may be the one that has returned, so the roll call decides who stops.
+        if self.stored_vote().is_some_and(|own| are_rival_leaders(&own, vote)) {
+            return Err(format!("this node follows another leader of term {}", vote.leader_id.term));
+        }
         let Some(applied) = *self.shared.applied.borrow() else { return Ok(()) };
         let Some(theirs) = entries.find(|theirs| contradict(*theirs, applied)) else { return Ok(()) };
         // A deposed leader may have any entries, and Raft rejects it.

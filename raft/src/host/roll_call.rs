@@ -57,6 +57,12 @@ enum Dismissal {
     RolledBack(NodeId),
 }
 
+/// Whether any member has another entry at the compared index.
+enum LogComparison {
+    Agreed,
+    Disputed,
+}
+
 impl RollAnswer {
     fn lineage(&self) -> Option<Lineage> {
         codec::decode(&self.reply.lineage).ok()
@@ -114,16 +120,18 @@ fn judge(own: &OwnFacts, answers: &[RollAnswer], voters: usize) -> Option<Dismis
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     // Raft publishes the members before it answers.
     let _ = core.raft.is_initialized().await;
-    // From before the pause. A leader that comes within reach may add its own entries to a log that has forked.
-    let mut applied_index = core.applied_index_or_zero();
+    // It lags by a round, because a leader that comes within reach may add its own entries to a log that has forked.
+    let mut compared_index = core.applied_index_or_zero();
     while core.failure().borrow().is_none() {
-        if let Err(error) = core.call_roll(applied_index).await {
-            tracing::debug!(%error, "could not judge the answers of the members");
+        let applied_index = core.applied_index_or_zero();
+        match core.call_roll(compared_index).await {
+            Ok(LogComparison::Agreed) => compared_index = applied_index,
+            Ok(LogComparison::Disputed) => {}
+            Err(error) => tracing::debug!(%error, "could not judge the answers of the members"),
         }
         if !core.has_called_roll.swap(true, Ordering::AcqRel) {
             core.allow_elections();
         }
-        applied_index = core.applied_index_or_zero();
         tokio::time::sleep(PERIOD).await;
     }
 }
@@ -170,10 +178,10 @@ impl<M: Machine> HostCore<M> {
         join_all(nodes.filter(|node| *node != self.node_id()).map(ask)).await.into_iter().flatten().collect()
     }
 
-    async fn call_roll(&self, applied_index: u64) -> io::Result<()> {
+    async fn call_roll(&self, applied_index: u64) -> io::Result<LogComparison> {
         let members = self.members().into_iter().map(|(node, _)| node);
         let replies = self.send_hello(members, HelloRequest { applied_index }).await;
-        let Some(own) = self.own_facts()? else { return Ok(()) };
+        let Some(own) = self.own_facts()? else { return Ok(LogComparison::Agreed) };
         let voters = self.voters();
         let answer = |(node, reply)| {
             let contradicts = self.is_contradicted_by(&reply)?;
@@ -197,7 +205,8 @@ impl<M: Machine> HostCore<M> {
                 "it lacks entries that this node has acknowledged to node {node}, so it is an earlier copy"
             )),
         }
-        Ok(())
+        let is_disputed = answers.iter().any(|answer| answer.has_forked_from(&own));
+        Ok(if is_disputed { LogComparison::Disputed } else { LogComparison::Agreed })
     }
 
     fn own_facts(&self) -> io::Result<Option<OwnFacts>> {

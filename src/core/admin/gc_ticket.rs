@@ -14,6 +14,6 @@ pub fn new(collection_id: Option<&str>) -> String {
 /// Returns the id of the collection, as the text that [`new`] was given.
 pub fn collection(ticket: &str) -> Result<String, String> {
     let text = BASE64_STANDARD.decode(ticket).map_err(|error| error.to_string())?;
-    let fields: Value = crate::rpc::embedded_json::parse(text).map_err(|error| error.to_string())?;
+    let fields: Value = crate::schema::embedded_json::parse(text).map_err(|error| error.to_string())?;
     fields["collection_id"].as_str().map(str::to_owned).ok_or_else(|| "it names no collection".to_owned())
 }

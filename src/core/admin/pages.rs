@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::rpc::embedded_json;
+use crate::schema::embedded_json;
 
 /// Maximum number of segments or tasks in one answer.
 pub const ROWS_MAX: usize = 50_000;

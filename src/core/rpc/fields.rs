@@ -20,7 +20,7 @@ pub fn message(body: &[u8]) -> Option<&[u8]> {
 }
 
 /// Maximum number of occurrences of a field. One takes two bytes on the wire, and eight times as many in a list.
-const OCCURRENCES_MAX: usize = 1 << 16;
+const OCCURRENCES_MAX: usize = 1 << 18;
 
 /// Returns all occurrences of a length-delimited field in order. For a field that is not repeated, the last one counts.
 /// A message with too many of them counts as malformed.
@@ -78,25 +78,39 @@ fn scan<'m>(message: &'m [u8], mut see: impl FnMut(u32, Value<'m>)) -> Result<()
 
 /// Returns the message in a field, if present.
 pub fn field(message: &[u8], number: u32) -> Option<&[u8]> {
-    occurrences(message, number).ok()?.pop()
+    last_occurrence(message, number).ok()?
+}
+
+fn last_occurrence(message: &[u8], number: u32) -> Result<Option<&[u8]>, Malformed> {
+    let mut last = None;
+    scan(message, |field, value| {
+        if let (true, Value::Bytes(bytes)) = (field == number, value) {
+            last = Some(bytes);
+        }
+    })?;
+    Ok(last)
+}
+
+fn utf8(bytes: &[u8]) -> Result<&str, Malformed> {
+    std::str::from_utf8(bytes).map_err(|_| Malformed)
 }
 
 /// Returns all occurrences of a text field.
 pub fn texts(message: &[u8], number: u32) -> Result<Vec<&str>, Malformed> {
-    occurrences(message, number)?.into_iter().map(|bytes| std::str::from_utf8(bytes).map_err(|_| Malformed)).collect()
+    occurrences(message, number)?.into_iter().map(utf8).collect()
 }
 
 /// Returns a text field that is not repeated, or an empty text if it is missing.
 pub fn text(message: &[u8], number: u32) -> Result<&str, Malformed> {
-    Ok(texts(message, number)?.pop().unwrap_or_default())
+    utf8(last_occurrence(message, number)?.unwrap_or_default())
 }
 
 /// Returns the text field `inner` of the message in field `outer`. Several occurrences of a message are merged.
 pub fn nested_text(message: &[u8], outer: u32, inner: u32) -> Result<&str, Malformed> {
     let mut last = "";
     for part in occurrences(message, outer)? {
-        if let Some(text) = texts(part, inner)?.pop() {
-            last = text;
+        if let Some(bytes) = last_occurrence(part, inner)? {
+            last = utf8(bytes)?;
         }
     }
     Ok(last)
@@ -127,10 +141,11 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_repeated_without_end_is_refused() {
+    fn no_list_is_made_of_a_field_that_is_repeated_without_end() {
         let empty_texts = |count: usize| [0x1a, 0].repeat(count);
         assert_eq!(texts(&empty_texts(OCCURRENCES_MAX), 3).map(|found| found.len()), Ok(OCCURRENCES_MAX));
-        assert_eq!(text(&empty_texts(OCCURRENCES_MAX + 1), 3), Err(Malformed));
+        assert_eq!(texts(&empty_texts(OCCURRENCES_MAX + 1), 3), Err(Malformed));
+        assert_eq!(text(&empty_texts(OCCURRENCES_MAX + 1), 3), Ok(""), "the handler would take the last one too");
     }
 
     proptest! {

@@ -4,7 +4,6 @@ pub mod body;
 mod cluster_secret;
 pub mod component;
 mod database;
-pub mod embedded_json;
 pub mod encoded;
 pub mod fields;
 mod forwarded_call;

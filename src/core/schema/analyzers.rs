@@ -91,7 +91,7 @@ fn feeds_bm25(field: &str, schema: &CollectionSchema) -> bool {
 }
 
 fn object(json: &str) -> Result<Map<String, Value>, Rejection> {
-    crate::rpc::embedded_json::parse(json)
+    super::embedded_json::parse(json)
         .map_err(|error| Rejection::invalid(format!("unmarshal analyzers failed: {error}")))
 }
 

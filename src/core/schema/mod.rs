@@ -9,6 +9,7 @@ mod alterations;
 mod analyzers;
 mod database;
 mod defaults;
+pub mod embedded_json;
 mod embeddings;
 mod fields;
 mod functions;

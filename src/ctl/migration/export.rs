@@ -58,10 +58,7 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
         // The cluster may have been reopened since.
         if !args.dry_run {
             close(&Calls::new(&context.dialer)).await?;
-            let closed = Export::of_cluster(context, &etcd).await?;
-            if !etcd.has_export(&closed.keys).await? {
-                return Err(Failure::Failed("the cluster has just changed: export it to an empty etcd".to_owned()));
-            }
+            check_unchanged(context, &etcd).await.inspect_err(|_| note(UNFINISHED))?;
         }
         return summary.print(context, Outcome::DoneBefore);
     }
@@ -80,6 +77,14 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     let closed_index = close(&calls).await?;
     let written = write(context, &calls, &mut etcd, &content, closed_index).await;
     written.inspect_err(|_| note(UNFINISHED))?.print(context, Outcome::Done)
+}
+
+async fn check_unchanged(context: &Context, etcd: &Etcd<'_>) -> Result<(), Failure> {
+    let Export { keys, .. } = Export::of_cluster(context, etcd).await?;
+    match etcd.has_export(&keys).await? {
+        true => Ok(()),
+        false => Err(Failure::Failed("the cluster has just changed: export it to an empty etcd".to_owned())),
+    }
 }
 
 /// Returns the log entry since which the cluster is closed.

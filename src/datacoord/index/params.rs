@@ -119,7 +119,7 @@ fn flat(extra: &[KeyValuePair]) -> Result<Map, Rejection> {
             asked.insert(key.clone(), value.clone());
             continue;
         }
-        let inner: Option<BTreeMap<String, serde_json::Value>> = roost_core::rpc::embedded_json::parse(value)
+        let inner: Option<BTreeMap<String, serde_json::Value>> = roost_core::schema::embedded_json::parse(value)
             .map_err(|error| Rejection::invalid(format!("unmarshal params failed, {error}")))?;
         for (key, value) in inner.unwrap_or_default() {
             let value = match value {

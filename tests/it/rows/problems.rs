@@ -10,6 +10,12 @@ impl Life {
         nodes.iter().filter(|node| node.role == role).map(|node| node.number).collect()
     }
 
+    async fn turn_role(&self, role: &str, knobs: Knobs) {
+        for number in self.numbers(role).await {
+            self.sim.turn(number, knobs).await.unwrap();
+        }
+    }
+
     async fn power_role(&self, role: &str, power: Power) {
         for number in self.numbers(role).await {
             self.sim.power(number, power).await.unwrap();
@@ -31,12 +37,14 @@ async fn the_troubles_of_workers_are_problems() {
     life.flush().await;
     life.cluster.shows_problem("no_data_node").await;
 
-    life.power_role("querynode", Power::Stopped).await;
-    life.cluster.ctl(&["load", "start", NAME]).await.ok();
+    life.power_role("datanode", Power::Running).await;
+    let slow = Knobs { slow_ms: 5000, ..Knobs::default() };
+    life.turn_role("querynode", slow).await;
+    life.turn_role("streamingnode", slow).await;
+    life.load().await;
     life.cluster.shows_problem("collection_loading").await;
-    for role in ["datanode", "querynode"] {
-        life.power_role(role, Power::Running).await;
-    }
+    life.turn_role("querynode", Knobs::default()).await;
+    life.turn_role("streamingnode", Knobs::default()).await;
     life.loaded().await;
 
     let server_id = life.sim.nodes().await.unwrap()[query_nodes[0] as usize - 1].server_id;

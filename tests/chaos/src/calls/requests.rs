@@ -11,6 +11,9 @@ const DEPTH_MAX: usize = 6;
 /// Just below the largest message that a node takes.
 const HUGE_BYTES: usize = 15 << 20;
 
+/// An item of a list that takes the most memory for its length, once it is parsed.
+const COSTLY_JSON: &str = "{\"a\":0},";
+
 /// Few names, so that calls meet the objects of earlier ones.
 const NAMES: &[&str] = &["a", "a", "a", "b", "c", "id", "vector", "default", "_default", "", "*"];
 const KEYS: &[&str] = &[
@@ -93,7 +96,8 @@ impl Drawing<'_> {
             for _ in 0..count {
                 bytes.extend(self.field(&field, depth));
             }
-            if field.is_list() && self.is_huge() {
+            // A field that is no list may be repeated too.
+            if (field.is_list() || is_name) && self.is_huge() {
                 let item = if self.dice.random() { self.field(&field, DEPTH_MAX) } else { delimited(&field, &[]) };
                 bytes.extend(item.repeat(self.huge_bytes() / item.len()));
             }
@@ -146,7 +150,13 @@ impl Drawing<'_> {
         };
         let pool = if self.dice.random_ratio(1, 10) { TEXTS } else { usual };
         let text = pool.choose(self.dice).copied().unwrap_or_default();
-        if self.is_huge() { text.repeat(self.huge_bytes() / text.len().max(1)) } else { text.to_owned() }
+        if !self.is_huge() {
+            return text.to_owned();
+        }
+        match self.dice.random() {
+            true => text.repeat(self.huge_bytes() / text.len().max(1)),
+            false => format!("{{\"a\":[{}0]}}", COSTLY_JSON.repeat(self.huge_bytes() / COSTLY_JSON.len())),
+        }
     }
 }
 
