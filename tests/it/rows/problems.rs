@@ -41,7 +41,7 @@ async fn the_troubles_of_workers_are_problems() {
     let slow = Knobs { slow_ms: 5000, ..Knobs::default() };
     life.turn_role("querynode", slow).await;
     life.turn_role("streamingnode", slow).await;
-    life.load().await;
+    life.ctl(&format!("load start {NAME}")).await;
     life.cluster.shows_problem("collection_loading").await;
     life.turn_role("querynode", Knobs::default()).await;
     life.turn_role("streamingnode", Knobs::default()).await;

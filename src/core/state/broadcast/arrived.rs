@@ -69,7 +69,7 @@ pub(super) fn record_again(
     record_in_collection(ctx, task, copies)
 }
 
-/// Whether [`record_again`] would change the collection.
+/// Whether these copies of a schema change would raise the timestamp of its collection.
 pub fn is_later_copy(view: &View<'_>, task: &store::BroadcastTask, copies: &[(String, Vec<u8>)]) -> io::Result<bool> {
     if !task.own || task.kind() != MessageType::AlterCollection || view.apply_version()? < COPIES_COUNT_SINCE {
         return Ok(false);
