@@ -2,7 +2,7 @@
 //!
 //! A restored cluster may be a copy beside its original, with its own bucket. So the release of its garbage collection
 //! says nothing about the URL. It takes over inherited backups only if no older cluster of its family has shown a sign
-//! of life there since it began its own.
+//! of life there since it began its own, and no other restored one is running.
 
 use std::time::Duration;
 
@@ -16,14 +16,15 @@ use super::Shared;
 use super::task::Halt;
 use crate::gc::Heartbeat;
 
-/// A marker is named after the cluster's series.
+/// A marker is named after the cluster's series. A restored cluster has a second one, named after its epoch, because
+/// it inherits backups before it has a series.
 const EXTENSION: &str = ".owner";
 
 /// The content of a marker, as JSON.
 #[derive(Serialize, Deserialize)]
 struct OwnerMarker {
     family: String,
-    /// When the cluster began its first backup.
+    /// When the cluster began its first backup. 0 in the marker of an epoch.
     first_ms: u64,
     #[serde(flatten)]
     heartbeat: Heartbeat,
@@ -42,29 +43,42 @@ impl Shared {
 
     pub(super) async fn mark(&self, leader: &Leader) -> Result<(), Halt> {
         let BackupBook { series, family, first_ms, .. } = self.read(backup::book)?;
-        if series.is_empty() || self.config.backup.url().is_none() {
+        if family.is_empty() || self.config.backup.url().is_none() {
             return Ok(());
         }
         let _one = self.marking.lock().await;
-        let heartbeat = Heartbeat::now(leader.replica().cluster_id(), &self.live.get().object_storage);
-        let content =
-            serde_json::to_vec(&OwnerMarker { family, first_ms, heartbeat }).map_err(|why| why.to_string())?;
-        Ok(Vault::open(&self.config).await?.write(&format!("{series}{EXTENSION}"), content).await?)
+        for (name, first_ms) in [(series, first_ms), (self.epoch_name(), 0)] {
+            if name.is_empty() {
+                continue;
+            }
+            let heartbeat = Heartbeat::now(leader.replica().cluster_id(), &self.live.get().object_storage);
+            let marker = OwnerMarker { family: family.clone(), first_ms, heartbeat };
+            let content = serde_json::to_vec(&marker).map_err(|why| why.to_string())?;
+            Vault::open(&self.config).await?.write(&format!("{name}{EXTENSION}"), content).await?;
+        }
+        Ok(())
+    }
+
+    /// Empty unless this cluster was restored.
+    pub(super) fn epoch_name(&self) -> String {
+        self.replica.restore_epoch().map(|epoch| format!("{epoch:016x}")).unwrap_or_default()
     }
 }
 
 /// Whether an older cluster of the family may still use the backups that this one has inherited.
-pub(super) async fn has_living_elder(vault: &Vault, book: &BackupBook) -> Result<bool, String> {
+pub(super) async fn has_living_elder(vault: &Vault, book: &BackupBook, epoch_name: &str) -> Result<bool, String> {
     if book.ancestors.is_empty() {
         return Ok(false);
     }
     // Before its first backup, a cluster has only the markers' own ends to go by.
     let since_ms = if book.first_ms == 0 { u64::MAX } else { book.first_ms };
     for file in vault.files().await? {
-        let Some(series) = file.strip_suffix(EXTENSION).filter(|series| *series != book.series) else { continue };
+        let is_foreign = |name: &&str| *name != book.series && *name != epoch_name;
+        let Some(series) = file.strip_suffix(EXTENSION).filter(is_foreign) else { continue };
         let Some(content) = vault.read(&file).await? else { continue };
         let is_living_elder = |marker: OwnerMarker| {
-            let is_alive = marker.heartbeat.is_fresh() || marker.heartbeat.written_ms > since_ms;
+            let is_alive =
+                marker.heartbeat.is_fresh() || (marker.first_ms != 0 && marker.heartbeat.written_ms > since_ms);
             is_alive && marker.family == book.family && marker.first_ms < since_ms
         };
         if serde_json::from_slice(&content).map_or_else(|_| book.ancestors.contains_key(series), is_living_elder) {

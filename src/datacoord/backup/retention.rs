@@ -125,7 +125,7 @@ impl Shared {
 
     /// Removes the backups beyond `backup.keep`.
     pub(super) async fn remove_surplus(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
-        let has_elder = has_living_elder(vault, &self.read(backup::book)?).await?;
+        let has_elder = has_living_elder(vault, &self.read(backup::book)?, &self.epoch_name()).await?;
         let catalog = Catalog { has_elder, ..self.read(Catalog::read)? };
         for name in catalog.surplus(self.config.backup.keep as usize) {
             // A backup must not be found once garbage collection may delete its files.
@@ -140,7 +140,7 @@ impl Shared {
     pub(super) async fn sweep(&self, vault: &Vault) -> Result<BTreeSet<String>, Halt> {
         let expected = self.read(backup::kept)?;
         let files: BTreeSet<String> = vault.files().await?.into_iter().collect();
-        let has_elder = has_living_elder(vault, &self.read(backup::book)?).await?;
+        let has_elder = has_living_elder(vault, &self.read(backup::book)?, &self.epoch_name()).await?;
         self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
         let catalog = Catalog { has_elder, ..self.read(Catalog::read)? };
         for file in catalog.litter(&files) {
