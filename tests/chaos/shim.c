@@ -21,17 +21,23 @@ struct control {
     int64_t hidden_ns;
     /* Microseconds that Raft's thread sleeps after half of the times at which it wakes another one. */
     int64_t stall_us;
+    /* Additional duration of each access to the folders "store" and "backups", and the percentage that fails. */
+    int64_t store_delay_us;
+    int64_t store_refused_percent;
 };
 
 static volatile struct control *control;
 static void delay_sync(void);
 static const char *opened_for(const char *path);
+static int store_refuses(const char *path);
 
 #define BEFORE_SYNC() delay_sync()
+#define REFUSES(path) store_refuses(path)
 #define OPENED_FOR(path) opened_for(path)
 #include "../../raft/tests/it/sync_shim.c"
 
 #include <arpa/inet.h>
+#include <dirent.h>
 #include <errno.h>
 #include <link.h>
 #include <linux/futex.h>
@@ -203,6 +209,19 @@ static void delay_sync(void) {
 static const char *opened_for(const char *path) {
     int asked = clock_source && !strcmp(path, "/sys/devices/system/clocksource/clocksource0/current_clocksource");
     return asked ? clock_source : path;
+}
+
+static int store_refuses(const char *path) {
+    if (!control || !control->store_delay_us || !(strstr(path, "/store/") || strstr(path, "/backups"))) return 0;
+    usleep((useconds_t)control->store_delay_us);
+    if (rand() % 100 >= control->store_refused_percent) return 0;
+    errno = EAGAIN;
+    return 1;
+}
+
+DIR *opendir(const char *path) {
+    DIR *(*real)(const char *) = dlsym(RTLD_NEXT, "opendir");
+    return store_refuses(path) ? NULL : real(path);
 }
 
 int connect(int fd, const struct sockaddr *to, socklen_t length) {

@@ -16,6 +16,11 @@
 #define BEFORE_SYNC()
 #endif
 
+/* Whether an access to `path` fails. */
+#ifndef REFUSES
+#define REFUSES(path) 0
+#endif
+
 /* Returns the file to open in place of `path`. */
 #ifndef OPENED_FOR
 #define OPENED_FOR(path) (path)
@@ -66,6 +71,7 @@ int rename(const char *from, const char *to) {
 
 int unlink(const char *path) {
     int (*real)(const char *) = dlsym(RTLD_NEXT, "unlink");
+    if (REFUSES(path)) return -1;
     char line[8300];
     snprintf(line, sizeof line, "U\t%s\n", path);
     note(line);
@@ -107,6 +113,7 @@ int open(const char *path, int flags, ...) {
 
 int open64(const char *path, int flags, ...) {
     int (*real)(const char *, int, ...) = dlsym(RTLD_NEXT, "open64");
+    if (REFUSES(path)) return -1;
     va_list rest;
     va_start(rest, flags);
     mode_t mode = va_arg(rest, mode_t);

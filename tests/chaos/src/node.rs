@@ -15,7 +15,7 @@ use crate::support::config::Settings;
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
 /// Size of the control file: six numbers.
-const CONTROL_BYTES: usize = 48;
+const CONTROL_BYTES: usize = 64;
 /// The file from which a node installs a snapshot.
 const INSTALLED_FROM: &str = "installing.snapshot";
 /// The kernel's clock source: one that shows a hypervisor's pauses, and one that hides them.
@@ -283,6 +283,12 @@ impl Node {
     /// Makes Raft's thread sleep for this many microseconds after some of the times at which it wakes another.
     pub fn stall(&self, for_us: i64) -> Result<()> {
         self.control(5, for_us)
+    }
+
+    /// Delays each access to the folders `store` and `backups`, and lets some of them fail.
+    pub fn slow_store(&self, by_us: i64, refused_percent: i64) -> Result<()> {
+        self.control(6, by_us)?;
+        self.control(7, refused_percent)
     }
 
     /// Sets one of the numbers that control the shim.

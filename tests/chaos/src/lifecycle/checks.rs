@@ -103,13 +103,6 @@ pub fn difference<T: Ord + fmt::Debug>(expected: &BTreeSet<T>, found: &BTreeSet<
 }
 
 impl Site {
-    /// Returns the kinds of the problems, once the leader's checks are among them.
-    pub async fn problems(&self) -> Result<BTreeSet<String>, String> {
-        let report = self.try_command("problems").await.unwrap_or_else(|failed| failed.output);
-        let kinds = items(&report["problems"]).iter().filter_map(|problem| Some(problem["kind"].as_str()?.to_owned()));
-        if report["complete"] == true { Ok(kinds.collect()) } else { Err(format!("the problems are {report}")) }
-    }
-
     /// Waits until there is a problem of one of these kinds.
     pub async fn expect_problem(&self, kinds: &[&str]) -> Result<()> {
         insist(Promise::Problems, async || {
@@ -212,6 +205,7 @@ impl World<'_> {
             self.check_keys().await?;
             self.check_members().await?;
             self.check_rows().await?;
+            self.check_snapshot().await?;
             self.site.check_files().await?;
             self.site.check_backups().await?;
             self.site.command("doctor").await.map(drop)

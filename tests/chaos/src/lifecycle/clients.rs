@@ -13,12 +13,12 @@ use roost_core::pb::etcd::api::{Compare, DeleteRangeRequest, PutRequest, RangeRe
 use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
 use roost_core::pb::milvus::{AddCollectionFieldRequest, HasCollectionRequest, TruncateCollectionRequest};
 use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::sim::WriteRequest;
-use tokio::time::{Instant, sleep};
+use roost_core::pb::sim::{Knobs, Power, WriteRequest};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::checks::{PAUSE, Promise, insist};
 use super::site::Site;
-use super::world::World;
+use super::world::{WORKERS, World};
 use crate::load::rows::{self, NAME};
 use crate::support::client::{Client, accepted, answered, channel};
 use crate::support::ports::Addresses;
@@ -28,6 +28,7 @@ const ROWS_AT_ONCE: i64 = 200;
 /// Each fills one of RocksDB's buffers, as the site configures them.
 const AGEING_WRITES: usize = 3;
 const AGEING_BYTES: usize = 1 << 20;
+const UNANSWERED_TIME: Duration = Duration::from_secs(1);
 const STALL_US: i64 = 15_000;
 const RACE_TIME: Duration = Duration::from_secs(8);
 
@@ -183,6 +184,35 @@ impl World<'_> {
         self.check_rows().await
     }
 
+    /// The variant chooses the change, and the node that crashes.
+    pub async fn lose_answers(&mut self, variant: usize) -> Result<()> {
+        if self.has_troubled_workers {
+            return Ok(());
+        }
+        let streaming = &WORKERS[..2];
+        for number in streaming {
+            self.sim.turn(*number, Knobs { mute: true, ..Knobs::default() }).await?;
+        }
+        let truncates = variant % 4 < 2;
+        let change = async { if truncates { self.truncate().await } else { self.add_field().await } };
+        // A call that ends in this time has failed, or has broken a promise that the next check finds.
+        let _ = timeout(UNANSWERED_TIME, change).await;
+        self.backup = None;
+        self.sim.power(streaming[variant % 2], Power::Crashed).await?;
+        for number in streaming {
+            self.sim.turn(*number, Knobs::default()).await?;
+        }
+        self.power_workers(Power::Running).await?;
+        if truncates {
+            self.truncate().await?
+        } else {
+            self.add_field().await?
+        }
+        self.insert().await?;
+        self.flush().await?;
+        self.check_rows().await
+    }
+
     async fn describe(&mut self) -> Result<()> {
         let describing = async || self.site.client().describe(NAME).await.map_err(|refusal| format!("{refusal:?}"));
         self.collection.schema = insist(Promise::Progress, describing).await?.schema;
@@ -198,6 +228,7 @@ impl World<'_> {
         if self.has_troubled_workers {
             return Ok(());
         }
+        self.check_snapshot().await?;
         self.flush().await?;
         self.site.command("gc pause --minutes 10").await?;
         self.site.command(&format!("collection drop {NAME}")).await?;

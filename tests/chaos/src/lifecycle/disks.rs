@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use roost_core::pb::sim::Power;
 
 use super::checks::{EXIT_DISK, Promise, insist};
-use super::clients::read_keys;
+use super::clients::{read_keys, write_aside};
 use super::site::{ALL, Impairment};
 use super::world::World;
 
@@ -129,6 +129,8 @@ impl World<'_> {
             self.lead(keeper).await?;
         }
         self.put().await?;
+        // A disk learns that an entry was committed with the sync of a later one.
+        insist(Promise::Progress, async || write_aside(&self.site.at(keeper)).await).await?;
         self.power_workers(Power::Crashed).await?;
         self.site.kill_all()?;
         self.put_volume_back(rolled_back, &self.volumes[&rolled_back].clone())?;

@@ -5,7 +5,7 @@
 //! leaving steps out. `tests/chaos/cases` has such lists.
 //!
 //! - [`site`]: three nodes with one `cluster.join`; [`world`]: two sites, the simulated nodes and the model;
-//! - the steps: [`clients`], [`routines`], [`disks`], [`troubles`] and [`handovers`];
+//! - the steps: [`clients`], [`routines`], [`snapshots`], [`disks`], [`troubles`] and [`handovers`];
 //! - [`checks`]: what must hold; [`commands`]: makes sure that no command of `roostctl` is forgotten.
 
 mod checks;
@@ -15,6 +15,7 @@ mod disks;
 mod handovers;
 mod routines;
 mod site;
+mod snapshots;
 mod step;
 mod troubles;
 mod world;

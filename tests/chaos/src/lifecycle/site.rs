@@ -107,6 +107,28 @@ impl Site {
         checks::insist(Promise::Progress, async || self.try_command(line).await.map_err(|failed| failed.text)).await
     }
 
+    /// Gives a command that must not be executed twice, until `showing` prints `shown`.
+    pub async fn achieve(&self, line: &str, showing: &str, shown: &str) -> Result<()> {
+        checks::insist(Promise::Progress, async || {
+            let outcome = self.try_command(line).await.map(drop).map_err(|failed| failed.text);
+            let printed = self.try_command(showing).await.map_err(|failed| failed.text)?.to_string();
+            if printed.contains(shown) { Ok(()) } else { Err(format!("{outcome:?}, and `{showing}` prints {printed}")) }
+        })
+        .await
+    }
+
+    /// Gives the commands that the problems print, whatever comes of them.
+    pub async fn follow_remedies(&self) -> Result<(), String> {
+        let report = self.try_command("problems").await.unwrap_or_else(|failed| failed.output);
+        let lines = checks::items(&report["problems"]).iter().flat_map(|problem| checks::items(&problem["commands"]));
+        // A bundle would be left in the working directory.
+        for line in lines.filter_map(Value::as_str).filter(|line| !line.contains("debug bundle")) {
+            let words: Vec<&str> = ["--yes"].into_iter().chain(line.split(' ').skip(1)).collect();
+            let _ = self.roostctl(&self.sound()).json(&words).await;
+        }
+        if report["complete"] == true { Ok(()) } else { Err(format!("the problems are {report}")) }
+    }
+
     /// Gives a command on the machine of a stopped node.
     pub async fn offline(&self, node: usize, line: &str) -> Result<Value> {
         let config = format!("--config={}", self.nodes[node].config_file().display());

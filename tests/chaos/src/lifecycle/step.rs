@@ -27,6 +27,8 @@ pub enum Verb {
     AddField,
     Compact,
     DropAndUndrop,
+    /// Takes a snapshot of the collection. The next one, a drop or a cure restores and checks it.
+    Snapshot,
     Collect,
     Backup,
     /// Gives some changing commands of `roostctl`, each twice.
@@ -52,6 +54,11 @@ pub enum Verb {
     /// Syncs take long until the next cure.
     SlowDisk,
     SlowLog,
+    /// Until the next cure, the object store and the backups' folder are slow. With an odd variant they also refuse
+    /// some requests.
+    SlowStore,
+    /// A change reaches the logs, but its caller and Roost get no answer, and a streaming node crashes.
+    LoseAnswers,
     CrashWorker,
     /// A query node cannot load.
     FillQueryNode,

@@ -9,7 +9,7 @@ use roost_core::pb::sim::{Knobs, Power};
 use roost_core::state::physical_ms;
 use tokio::time::{sleep, timeout};
 
-use super::checks::{PAUSE, Promise, insist, items};
+use super::checks::{Promise, insist, items};
 use super::clients::write_aside;
 use super::site::{ALL, Impairment};
 use super::world::{QUERY_NODE, WORKERS, World};
@@ -21,6 +21,9 @@ const LEFT_FREE_BYTES: u64 = 12 << 20;
 const STREAM_ENDS_IN: Duration = Duration::from_secs(30);
 /// More than a tenth of the time of an election.
 const SLOW_SYNC_US: i64 = 100_000;
+const SLOW_STORE_US: i64 = 20_000;
+/// Those that remain after the retries of a client.
+const REFUSED_PERCENT: i64 = 3;
 const YEAR_MS: i64 = 365 * 86_400_000;
 /// The apply version of the last release.
 const OLDER_VERSION: &str = "10";
@@ -161,6 +164,11 @@ impl World<'_> {
         Ok(self.sim.turn(WORKERS[0], Knobs { slow_ms: 200, ..Knobs::default() }).await?)
     }
 
+    pub fn slow_store(&mut self, throttles: bool) -> Result<()> {
+        let refused_percent = if throttles { REFUSED_PERCENT } else { 0 };
+        self.site.nodes.iter().try_for_each(|node| node.slow_store(SLOW_STORE_US, refused_percent))
+    }
+
     /// The node of each role that has a second one.
     pub async fn crash_worker(&mut self, variant: usize) -> Result<()> {
         if std::mem::replace(&mut self.has_troubled_workers, true) {
@@ -241,9 +249,11 @@ impl World<'_> {
         self.put().await
     }
 
-    /// Ends all troubles as the remedies of their problems say.
+    /// Gives the printed commands while the troubles last, and then ends these as their remedies say.
     pub async fn cure(&mut self) -> Result<()> {
+        let _ = self.site.follow_remedies().await;
         self.writers.abort_all();
+        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))?;
         self.site.nodes.iter().try_for_each(|node| node.slow_sync(0))?;
         self.free_disks().await?;
         for node in ALL {
@@ -277,11 +287,8 @@ impl World<'_> {
             if self.site.try_command("gc list").await.map_err(|failed| failed.text)?["held"].is_null() {
                 return Ok(());
             }
-            self.site.problems().await?;
-            self.site.try_command("gc run --dry-run --wait").await.map_err(|failed| failed.text)?;
-            self.site.try_command("gc release").await.map_err(|failed| failed.text)?;
-            sleep(PAUSE).await;
-            Err("garbage collection is held back again".to_owned())
+            self.site.follow_remedies().await?;
+            Err("the remedies do not release garbage collection".to_owned())
         })
         .await
     }

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use super::Tools;
 use super::checks::{self, Promise};
 use super::site::{ALL, SharedPlaces, Site};
+use super::snapshots::KnownSnapshot;
 use super::step::{Step, Verb};
 use crate::load::rows;
 use crate::support::sim::Sim;
@@ -64,11 +65,13 @@ pub struct World<'t> {
     /// Names the collection, and no files.
     pub collection: ImportRequestInternal,
     pub backup: Option<KnownBackup>,
+    pub snapshot: Option<KnownSnapshot>,
     /// The nodes that run an older binary.
     pub older: BTreeSet<usize>,
     /// The folders with earlier copies of nodes' disks.
     pub volumes: BTreeMap<usize, PathBuf>,
     pub has_troubled_workers: bool,
+    pub runs_milvus_3: bool,
     home: TempDir,
 }
 
@@ -87,9 +90,11 @@ impl<'t> World<'t> {
             model: Model::default(),
             collection: ImportRequestInternal::default(),
             backup: None,
+            snapshot: None,
             older: if begins_older { ALL.into() } else { BTreeSet::new() },
             volumes: BTreeMap::new(),
             has_troubled_workers: false,
+            runs_milvus_3: false,
             home,
         })
     }
@@ -147,6 +152,7 @@ impl<'t> World<'t> {
             Verb::AddField => self.add_field().await,
             Verb::Compact => self.compact().await,
             Verb::DropAndUndrop => self.drop_and_undrop().await,
+            Verb::Snapshot => self.snapshot().await,
             Verb::Collect => self.collect().await,
             Verb::Backup => self.back_up().await.map(drop),
             Verb::Routine => self.routine(variant).await,
@@ -164,6 +170,8 @@ impl<'t> World<'t> {
             Verb::RemoveAdmin => self.remove_admin().await,
             Verb::SlowDisk => self.slow_disk(node).await,
             Verb::SlowLog => self.slow_log().await,
+            Verb::SlowStore => self.slow_store(variant % 2 == 1),
+            Verb::LoseAnswers => self.lose_answers(variant).await,
             Verb::CrashWorker => self.crash_worker(variant).await,
             Verb::FillQueryNode => self.fill_query_node().await,
             Verb::BeginOlder => Ok(()),
