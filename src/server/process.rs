@@ -216,7 +216,8 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let services = Services::secured(replica, config, boot, keyring.clone(), tls.clone());
     let health = services.health.clone();
     services.metrics.register(|registry| host.register_metrics(registry, move || !health.without_quorum()));
-    let vitals = VitalsSource { config: services.config.clone(), tls: tls.clone() };
+    services.health.await_probe();
+    let vitals = VitalsSource { config: services.config.clone(), tls: tls.clone(), health: services.health.clone() };
     let operated = HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone(), vitals);
     let operated = Arc::new(operated);
     let node = Node::new(services, config, EtcdSettings::of(config, &keyring), operated.clone(), base)?;

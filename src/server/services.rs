@@ -71,6 +71,7 @@ pub(super) fn health(node: &Node) -> (HealthServer<impl HealthApi + use<>>, Join
     // The empty name is the node as a whole.
     names.push("");
     let task = tokio::spawn(async move {
+        let mut pause = Duration::ZERO;
         loop {
             let status = match health.not_ready().is_empty() {
                 true => tonic_health::ServingStatus::Serving,
@@ -80,7 +81,7 @@ pub(super) fn health(node: &Node) -> (HealthServer<impl HealthApi + use<>>, Join
                 reporter.set_service_status(*name, status).await;
             }
             // An election wakes this task. Only a check detects a shutdown or a lost quorum.
-            let _ = tokio::time::timeout(HEALTH_INTERVAL, leadership.changed()).await;
+            let _ = tokio::time::timeout(std::mem::replace(&mut pause, HEALTH_INTERVAL), leadership.changed()).await;
             health.probe().await;
         }
     });

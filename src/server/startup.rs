@@ -86,6 +86,7 @@ impl Startup {
         dial: Dial,
     ) -> Result<Arc<Host<Roost>>, Error> {
         let list = config.join_list().iter().map(ToString::to_string).collect();
+        settings.address = Some(own.peer.clone());
         settings.profile = config.node_name().map(|name| Profile { name, member: own.clone(), list });
         if let Some(profile) = settings.profile.clone().filter(|_| config.joins()) {
             settings.node_id = self.find_id(&settings, profile, dial.clone()).await?;

@@ -1,5 +1,6 @@
 //! Members whose addresses change in the configuration, and members that run on after their removal.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use serde_json::Value;
@@ -8,16 +9,15 @@ use crate::http::get;
 use crate::support::ports::Addresses;
 use crate::support::{Cluster, ctl, soon};
 
-/// Puts other addresses into a node's configuration: those of an id that no node has.
+/// Puts other addresses into a node's configuration: those of other ids.
 fn readdress(cluster: &mut Cluster, node: u64, moved: &[(u64, u64)]) {
     let file = cluster.node(node).home.join("roost.yaml");
-    let mut text = fs::read_to_string(&file).unwrap();
-    for (id, unused) in moved {
-        for (old, new) in listeners(&cluster.at(*id)).into_iter().zip(listeners(&cluster.at(*unused))) {
-            text = text.replace(&format!("{old:?}"), &format!("{new:?}"));
-        }
-    }
-    fs::write(file, text).unwrap();
+    let pairs =
+        moved.iter().flat_map(|(id, to)| listeners(&cluster.at(*id)).into_iter().zip(listeners(&cluster.at(*to))));
+    let new: BTreeMap<String, String> = pairs.collect();
+    let text = fs::read_to_string(&file).unwrap();
+    let parts: Vec<&str> = text.split('"').map(|part| new.get(part).map_or(part, String::as_str)).collect();
+    fs::write(file, parts.join("\"")).unwrap();
 }
 
 fn listeners(at: &Addresses) -> [String; 4] {
@@ -74,6 +74,34 @@ async fn a_cluster_whose_members_all_moved_finds_itself() {
         soon("it is ready", async || (get(&at.http, "/readyz").await.0 == 200).then_some(())).await;
         soon("it knows all", async || (clients(&at.internal).await == expected).then_some(())).await;
         assert_eq!(cluster.client(unused).names().await.unwrap(), ["kept"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_moves_while_another_fails_makes_a_majority() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.stop(2).await;
+    soon("node 2 is behind", async || cluster.client(1).create("kept").await.ok()).await;
+    cluster.node(3).kill();
+    cluster.restart(1);
+    readdress(&mut cluster, 2, &[(2, 7)]);
+    cluster.node(2).start();
+    assert_eq!(soon("two of three serve", async || cluster.client(7).names().await.ok()).await, ["kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_may_take_each_others_addresses() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.kill_all();
+    let moved = [(1, 2), (2, 3), (3, 1)];
+    for (id, _) in moved {
+        readdress(&mut cluster, id, &moved);
+    }
+    cluster.start_all();
+    let expected = moved.map(|(_, to)| cluster.at(to).client);
+    for (_, to) in moved {
+        soon("it knows all", async || (clients(&cluster.at(to).internal).await == expected).then_some(())).await;
+        soon("it serves", async || cluster.client(to).create(&format!("at_{to}")).await.ok()).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a node with a name does for itself after its start: it finds moved peers, catches up, and records its name.
+//! What a node with a name does for itself after its start: it catches up, and records its name.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,9 +22,7 @@ const REAPPLY_AFTER: Duration = Duration::from_secs(3);
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let Some(profile) = &core.config.profile else { return };
     while core.removal().borrow().is_none() {
-        if core.has_moved() {
-            core.find_peers(profile).await;
-        } else if core.member(core.node_id()).is_some() && core.record_name(profile).await {
+        if core.is_recorded_here() && core.record_name(profile).await {
             return;
         }
         tokio::time::sleep(PAUSE).await;
@@ -92,23 +90,9 @@ impl<M: Machine> HostCore<M> {
         self.read_barrier(Instant::now() + QUORUM_WAIT).await.is_ok()
     }
 
-    /// Whether the membership has another peer address for this node than its configuration.
-    pub(super) fn has_moved(&self) -> bool {
-        let listed = self.config.initial_members.get(&self.node_id());
-        let own = self.config.profile.as_ref().map(|profile| &profile.member).or(listed);
-        own.zip(self.member(self.node_id())).is_some_and(|(own, known)| own.peer != known.peer)
-    }
-
-    /// The others may have moved with this node, and the list does not say which is where.
-    async fn find_peers(&self, profile: &Profile) {
-        let answers = join_all(profile.list.iter().map(|address| self.joins.describe(address))).await;
-        for (address, answer) in profile.list.iter().zip(answers) {
-            if let Ok(Standing::Member { seat, .. }) = answer
-                && Some(seat.cluster) == self.cluster_id()
-            {
-                self.transport.also_try(seat.node, address);
-            }
-        }
+    /// Whether the membership has the peer address of this node's configuration.
+    fn is_recorded_here(&self) -> bool {
+        self.member(self.node_id()).is_some_and(|known| known.peer == self.own_address())
     }
 
     /// Returns whether the cluster has this node's name on record.

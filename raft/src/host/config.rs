@@ -53,6 +53,8 @@ pub struct HostConfig {
     pub budget: RocksBudget,
     /// `None` for a node without a name.
     pub profile: Option<Profile>,
+    /// The peer address at which this node is now, if it is known.
+    pub address: Option<String>,
     /// How long a member must be silent before this node, as the leader, lets an empty one replace it.
     pub replace_after: Duration,
 }
@@ -81,6 +83,7 @@ impl HostConfig {
             ballast_bytes: 64 << 20,
             budget: RocksBudget::default(),
             profile: None,
+            address: None,
             replace_after: Duration::from_secs(60),
         }
     }

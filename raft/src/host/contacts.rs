@@ -14,6 +14,8 @@ use crate::machine::Machine;
 use crate::types::{Member, NodeId};
 
 const PERIOD: Duration = Duration::from_secs(1);
+/// Until a peer has answered once, because the cluster is not healthy before.
+const FIRST_PERIOD: Duration = Duration::from_millis(100);
 /// A restart is over in this time, and is no news.
 const RESTART: Duration = Duration::from_secs(5);
 /// The nodes of a cluster do not start at once.
@@ -94,8 +96,26 @@ impl<M: Machine> HostCore<M> {
                 contacts.entry(*id).or_default().log(*id, member, answer.as_ref().err().map(innermost_cause));
             }
             had_quorum = self.log_quorum(&contacts, had_quorum);
-            tokio::time::sleep(PERIOD).await;
+            let reached = contacts.iter().filter(|(_, contact)| contact.has_answered && contact.warned.is_none());
+            *self.reached.lock() = reached.map(|(id, _)| *id).collect();
+            let until = Instant::now() + PERIOD;
+            tokio::time::sleep(FIRST_PERIOD).await;
+            while Instant::now() < until && !self.awaits_first_contact(&contacts) {
+                tokio::time::sleep(FIRST_PERIOD).await;
+            }
         }
+    }
+
+    fn awaits_first_contact(&self, contacts: &BTreeMap<NodeId, Contact>) -> bool {
+        let is_awaited =
+            |id: &NodeId| contacts.get(id).is_none_or(|known| !known.has_answered && known.warned.is_none());
+        self.members().iter().any(|(id, _)| *id != self.node_id() && is_awaited(id))
+    }
+
+    /// Returns the members that have not answered this node since its start, or not for some seconds.
+    pub fn unreached(&self) -> Vec<NodeId> {
+        let (members, reached) = (self.members(), self.reached.lock());
+        members.iter().map(|(id, _)| *id).filter(|id| *id != self.node_id() && !reached.contains(id)).collect()
     }
 
     /// Returns whether this node reaches a majority.

@@ -56,19 +56,12 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 }
 
 impl<M: Machine> HostCore<M> {
-    /// A node that has moved keeps the configured addresses, because the others may have moved with it. Its leader may
-    /// be only the one that its disk remembers.
-    fn follow_members(&self) {
-        let has_leader = self.leadership.borrow().leader.is_some();
-        self.transport.follow(&self.members(), has_leader && !self.has_moved());
-    }
-
     fn check_rest(&self, warnings: &mut Warnings) {
         if self.config.trust_clock.is_none() && !clock::shows_pauses() {
             // The kernel may change the clock source at run time.
             self.leader_checks.distrust_clocks();
         }
-        self.follow_members();
+        self.transport.follow(&self.members());
         let p99 = self.wal.sync_p99();
         if p99 > Duration::from_millis(self.config.election_min_ms) / 10
             && let Some(times) = warnings.due("slow syncs")

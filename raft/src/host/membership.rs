@@ -80,7 +80,7 @@ impl<M: Machine> HostCore<M> {
         if moved.is_ok() {
             members.iter_mut().filter(|(other, _)| *other == id).for_each(|(_, known)| *known = member.clone());
         }
-        self.transport.follow(&members, true);
+        self.transport.follow(&members);
         moved
     }
 

@@ -19,6 +19,7 @@ mod inspect;
 mod leaders;
 mod membership;
 mod metrics;
+mod moves;
 mod opening;
 mod propose;
 mod read;

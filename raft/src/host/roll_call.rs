@@ -171,7 +171,7 @@ impl<M: Machine> HostCore<M> {
         let ask = async |node| {
             let client = self.transport.client(node, &self.member(node)?);
             let mut rpc = client.rpc().ok()?;
-            let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(request)));
+            let asked = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(request.clone())));
             let answer = asked.await.inspect_err(|_| client.reconnect()).ok()?;
             Some((node, answer.ok()?.into_inner()))
         };
@@ -180,7 +180,8 @@ impl<M: Machine> HostCore<M> {
 
     async fn call_roll(&self, applied_index: u64) -> io::Result<LogComparison> {
         let members = self.members().into_iter().map(|(node, _)| node);
-        let replies = self.send_hello(members, HelloRequest { applied_index }).await;
+        let replies = self.send_hello(members, HelloRequest { applied_index, address: self.own_address() }).await;
+        self.find_moved_members(&replies).await;
         let Some(own) = self.own_facts()? else { return Ok(LogComparison::Agreed) };
         let voters = self.voters();
         let answer = |(node, reply)| {

@@ -78,6 +78,7 @@ pub struct HostCore<M: Machine> {
     pub(super) disk_fault: OnceLock<DiskFault>,
     pub(super) rows_checked: AtomicBool,
     pub(super) has_called_roll: AtomicBool,
+    pub(super) reached: Mutex<Vec<NodeId>>,
     /// Allows one incoming snapshot at a time: each is a file as large as the state.
     pub(crate) receiving: Semaphore,
     pub(super) joins: Caller,
@@ -233,6 +234,7 @@ impl<M: Machine> HostCore<M> {
             disk_fault: OnceLock::new(),
             rows_checked: AtomicBool::new(false),
             has_called_roll: AtomicBool::new(pristine),
+            reached: Mutex::default(),
             receiving: Semaphore::new(1),
             admitting: tokio::sync::Mutex::new(()),
             heard: Mutex::default(),
@@ -341,9 +343,8 @@ async fn end(runtime: Runtime) {
 }
 
 fn transport(config: &HostConfig, identity: Arc<Identity>, dial: Dial) -> Transport {
-    let configured = config.initial_members.iter().map(|(id, member)| (*id, member.peer.clone())).collect();
     let no_progress = config.lease().max(Duration::from_millis(500)) * 2;
-    Transport::new(identity, dial, configured, no_progress, config.lease())
+    Transport::new(identity, dial, no_progress, config.lease())
 }
 
 /// Enables elections once the lease that a restarted node may have granted has expired. Until then it neither campaigns

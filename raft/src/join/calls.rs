@@ -16,7 +16,7 @@ use crate::host::innermost_cause;
 use crate::network::proto::join_client::JoinClient;
 use crate::network::proto::join_server::{Join, JoinServer};
 use crate::network::proto::peer_client::PeerClient;
-use crate::network::proto::{HelloRequest, Record};
+use crate::network::proto::{HelloReply, HelloRequest, Record};
 use crate::network::{Channels, Dial, Purpose, SECRET_KEY, Secret};
 
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,10 +105,13 @@ impl Caller {
     }
 
     pub async fn has_quorum(&self, address: &str) -> bool {
-        let Ok(channel) = self.channel(address) else { return false };
-        let mut client = PeerClient::new(channel);
-        let asked = tokio::time::timeout(DESCRIBE_TIMEOUT, client.hello(self.signed(HelloRequest::default())));
-        matches!(asked.await, Ok(Ok(reply)) if reply.get_ref().has_quorum)
+        self.hello(address, DESCRIBE_TIMEOUT).await.is_some_and(|reply| reply.has_quorum)
+    }
+
+    pub async fn hello(&self, address: &str, wait: Duration) -> Option<HelloReply> {
+        let mut client = PeerClient::new(self.channel(address).ok()?);
+        let asked = tokio::time::timeout(wait, client.hello(self.signed(HelloRequest::default())));
+        Some(asked.await.ok()?.ok()?.into_inner())
     }
 
     /// The outer error says why there is no answer, and the inner one is a refusal.

@@ -1,6 +1,5 @@
 //! The client side of the peer protocol. It sends openraft's messages as streams and as calls with deadlines.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,22 +47,14 @@ pub struct Transport {
     pub(super) call_timeout: Duration,
     commits: Arc<CommitCoalescer>,
     pub(crate) acknowledgements: Acknowledgements,
-    addresses: Arc<AddressBook>,
+    pub(crate) addresses: Arc<AddressBook>,
     /// Set once a peer has refused this node for that.
     removal: watch::Sender<Option<Removal>>,
 }
 
 impl Transport {
-    /// `configured`: where this node's configuration has its peers.
-    pub fn new(
-        identity: Arc<Identity>,
-        dial: Dial,
-        configured: BTreeMap<NodeId, String>,
-        no_progress: Duration,
-        call_timeout: Duration,
-    ) -> Self {
-        let addresses = AddressBook::new(configured);
-        let (channels, commits) = (Arc::new(Channels::new(addresses.clone().dialing(dial))), Arc::default());
+    pub fn new(identity: Arc<Identity>, dial: Dial, no_progress: Duration, call_timeout: Duration) -> Self {
+        let (channels, commits, addresses) = (Arc::new(Channels::new(dial)), Arc::default(), Arc::default());
         Transport {
             identity,
             channels,
@@ -91,29 +82,16 @@ impl Transport {
         self.purposed(target, member, Purpose::Calls)
     }
 
-    /// Follows the membership, and drops the connections to nodes that are no longer members. `settled` means that a
-    /// leader is known, so that the membership's addresses work for a majority.
-    pub fn follow(&self, members: &[(NodeId, Member)], settled: bool) {
+    /// Follows the membership, and drops the connections to nodes that are no longer members.
+    pub fn follow(&self, members: &[(NodeId, Member)]) {
         members.iter().for_each(|(id, member)| self.addresses.learn(*id, &member.peer));
-        self.addresses.retain(|node| members.iter().any(|(id, _)| *id == node));
-        let kept = match settled && self.addresses.settle() {
-            // Some connections may lead to a node that has taken a configured address.
-            true => Vec::new(),
-            false => members.iter().map(|(_, member)| member.peer.clone()).collect(),
-        };
-        self.channels.retain(&kept);
-    }
-
-    /// Tries this address of a peer too, until the membership is settled.
-    pub(crate) fn also_try(&self, node: NodeId, address: &str) {
-        self.addresses.configure(node, address);
+        self.channels.retain(&self.addresses.retain(|node| members.iter().any(|(id, _)| *id == node)));
     }
 
     fn purposed(&self, target: NodeId, member: &Member, purpose: Purpose) -> PeerClient {
-        // openraft keeps this client when the member moves, so the address must be known as its former one.
         self.addresses.learn(target, &member.peer);
-        let (transport, address) = (self.clone(), member.peer.clone());
-        PeerClient { transport, target, address, purpose, line: Mutex::default(), failed_openings: 0 }
+        let (transport, first_address) = (self.clone(), member.peer.clone());
+        PeerClient { transport, target, first_address, purpose, line: Mutex::default(), failed_openings: 0 }
     }
 }
 
@@ -138,7 +116,8 @@ impl RaftNetworkFactory<TypeConfig> for Transport {
 pub struct PeerClient {
     pub(super) transport: Transport,
     pub(super) target: NodeId,
-    address: String,
+    /// Counts while the target is no member.
+    first_address: String,
     purpose: Purpose,
     /// The connection for appends. It is never locked: openraft requires clients to be `Sync`, which a connection is
     /// not.
@@ -160,16 +139,20 @@ fn backoff_steps() -> impl Iterator<Item = Duration> {
 }
 
 impl PeerClient {
+    fn address(&self) -> String {
+        self.transport.addresses.current(self.target).unwrap_or_else(|| self.first_address.clone())
+    }
+
     pub(crate) fn rpc(&self) -> Result<Rpc<Channel>, Status> {
-        let channel = self.transport.channels.get(&self.address, self.purpose);
-        let channel =
-            channel.map_err(|error| Status::unavailable(format!("invalid address {}: {error}", self.address)))?;
+        let address = self.address();
+        let channel = self.transport.channels.get(&address, self.purpose);
+        let channel = channel.map_err(|error| Status::unavailable(format!("invalid address {address}: {error}")))?;
         Ok(Rpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Gives up the connection for calls. After a partition, TCP may wait for seconds before it sends on it again.
     pub(crate) fn reconnect(&self) {
-        self.transport.channels.forget(&self.address, self.purpose);
+        self.transport.channels.forget(&self.address(), self.purpose);
     }
 
     pub(crate) fn sign<T>(&self, message: T) -> tonic::Request<T> {
@@ -265,9 +248,10 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
+            let address = self.address();
             let (transport, line) = (&self.transport, self.line.get_mut());
             let (disk, no_progress) = (transport.identity.disk_of(self.target), transport.no_progress);
-            match line.open(disk, no_progress, || opening(transport, self.target, &self.address)).await {
+            match line.open(disk, no_progress, || opening(transport, self.target, &address)).await {
                 Ok(()) => {
                     self.failed_openings = 0;
                     let (requests, filter) =

@@ -152,13 +152,17 @@ impl<M: Machine> Peer for PeerService<M> {
             return Err(Status::unauthenticated("the cluster's shared secret is missing or wrong"));
         }
         let caller = request.metadata().get("roost-from").and_then(|id| id.to_str().ok()?.parse().ok());
+        let HelloRequest { applied_index, address } = request.get_ref();
+        if let Some(caller) = caller.filter(|_| !address.is_empty()) {
+            self.host.transport.addresses.claim(caller, address);
+        }
         let engine = self.host.shared.engine.as_ref();
         let known = caller.and_then(|id| system::node_facts(engine, id).ok().flatten());
         let initialized = self.host.raft.is_initialized().await.map_err(fatal)?;
         let lineage = self.host.lineage()?.as_ref().map(codec::encode).transpose()?;
         let acknowledged = caller.map(|id| self.host.transport.acknowledgements.of(id)).unwrap_or_default();
-        let common_index = request.get_ref().applied_index.min(self.host.applied_index_or_zero());
-        let common_digest = self.host.entry_digest(common_index)?;
+        let common_index = self.host.applied_index_or_zero().min(*applied_index);
+        let common_digest = if common_index == 0 { None } else { self.host.entry_digest(common_index)? };
         let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Response::new(HelloReply {
             node_id: self.host.identity.node_id,

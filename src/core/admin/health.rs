@@ -50,6 +50,15 @@ pub enum MemberFinding {
         node: u64,
         entries: u64,
     },
+    /// A leader runs, but does not confirm the reads of this node.
+    CutOff {
+        node: u64,
+    },
+    /// Both answer operators, but `peer` does not answer the calls of `node`.
+    Apart {
+        node: u64,
+        peer: u64,
+    },
     SlowDisk {
         node: u64,
         sync_ms: u64,
@@ -94,6 +103,8 @@ impl fmt::Display for MemberFinding {
                 write!(f, "node {node} belongs to cluster {own}, not {expected}")
             }
             Self::Behind { node, entries } => write!(f, "node {node} is {entries} entries behind"),
+            Self::CutOff { node } => write!(f, "node {node} does not follow the leader"),
+            Self::Apart { node, peer } => write!(f, "node {node} does not reach node {peer}"),
             Self::SlowDisk { node, sync_ms, max_ms } => {
                 write!(f, "node {node} syncs its log in {sync_ms} ms (p99); more than {max_ms} ms endangers its leases")
             }
@@ -145,8 +156,16 @@ pub fn findings(cluster: &ClusterStatusResponse) -> Vec<MemberFinding> {
     }
     found.extend(short.into_iter().cloned().map(MemberFinding::ShortOfSpace));
     found.extend(cluster.reports.iter().flat_map(|report| complaints(report, leader)));
+    // Any other finding about the members is the better explanation.
+    if found.iter().all(|one| matches!(one, MemberFinding::SlowDisk { .. } | MemberFinding::Starved { .. })) {
+        found.extend(statuses(cluster).find_map(apart));
+    }
     found.extend(invariants.into_iter().cloned().map(MemberFinding::BrokenInvariant));
     found
+}
+
+fn apart(status: &NodeStatus) -> Option<MemberFinding> {
+    Some(MemberFinding::Apart { node: status.node_id, peer: *status.vitals.as_ref()?.unreached.first()? })
 }
 
 fn statuses(cluster: &ClusterStatusResponse) -> impl Iterator<Item = &NodeStatus> + Clone {
@@ -213,6 +232,8 @@ fn complaints(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<MemberF
         let entries = leader.committed_index.saturating_sub(status.applied_index);
         if entries > HEALTHY_LAG_ENTRIES_MAX {
             found.push(MemberFinding::Behind { node, entries });
+        } else if node != leader.node_id && status.vitals.as_ref().is_some_and(|vitals| vitals.without_quorum) {
+            found.push(MemberFinding::CutOff { node });
         }
     }
     found.extend(slowness(node, status));

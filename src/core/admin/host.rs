@@ -68,7 +68,7 @@ impl<M: Machine> Node for HostNode<M> {
             min_free_bytes: guard.min_free(),
             ample_bytes: guard.ample(),
         });
-        status.vitals = Some(self.vitals.read(self.host.recent_elections()));
+        status.vitals = Some(self.vitals.read(self.host.recent_elections(), self.host.unreached()));
         status.receives_snapshot = self.host.receives_snapshot();
         status.alarms.extend(self.host.view().and_then(|view| invariant::alarms(&view)).map_err(unreadable)?);
         Ok(status)

@@ -78,6 +78,7 @@ async fn add_learner(node: &dyn Node, request: MemberAddRequest) -> Result<Membe
 }
 
 /// An address at which another node answers, or none, would cost the cluster a member, so it is asked there first.
+/// Another member may have it on record, because two may have swapped theirs.
 pub async fn relocate(
     node: &dyn Node,
     others: &dyn AskMember,
@@ -90,7 +91,6 @@ pub async fn relocate(
     if found.address.as_ref() == Some(&address) {
         return Ok(unchanged(status));
     }
-    free(&status, &address, Some(id))?;
     let Address { peer, internal, .. } = &address;
     for (name, at, asking) in
         [("peer", peer, others.peer_status(peer)), ("internal", internal, others.status(internal))]

@@ -36,6 +36,8 @@ pub struct Health {
     stopping: AtomicBool,
     /// Whether the last probe found no leader that confirms reads.
     unconfirmed: watch::Sender<bool>,
+    /// No probe has ended yet, so the leader may be only the one that the disk remembers.
+    awaits_probe: AtomicBool,
     /// What [`Health::is_detached`] said at the last probe.
     detached: watch::Sender<bool>,
     /// Clients must log in, and the user `root` was not yet seen in this node's tables.
@@ -53,7 +55,13 @@ impl Health {
         let (stopping, unconfirmed) = (AtomicBool::new(false), watch::Sender::new(false));
         let lacks_root = AtomicBool::new(security.authorization_enabled);
         let detached = watch::Sender::new(false);
-        Arc::new(Health { replica, peers, config, loads, stopping, unconfirmed, detached, lacks_root })
+        let awaits_probe = AtomicBool::new(false);
+        Arc::new(Health { replica, peers, config, loads, stopping, unconfirmed, awaits_probe, detached, lacks_root })
+    }
+
+    /// Makes this node not ready until [`Health::probe`] has ended once.
+    pub fn await_probe(&self) {
+        self.awaits_probe.store(true, Ordering::Release);
     }
 
     /// Returns whether clients must log in and have no user to do so. The leader creates `root` in a new cluster.
@@ -81,11 +89,17 @@ impl Health {
         let deadline = Instant::now() + HEALTH_CONFIRM_WAIT;
         let confirmed = self.replica.read_barrier(deadline).await.is_ok();
         self.unconfirmed.send_if_modified(|unconfirmed| std::mem::replace(unconfirmed, !confirmed) == confirmed);
+        self.awaits_probe.store(false, Ordering::Release);
     }
 
     /// Whether there was no quorum for longer than an election takes.
     pub fn without_quorum(&self) -> bool {
         *self.unconfirmed.borrow()
+    }
+
+    /// Whether a probe has ended, and the last one has succeeded.
+    pub fn has_confirmed_read(&self) -> bool {
+        !self.awaits_probe.load(Ordering::Acquire) && !self.without_quorum()
     }
 
     /// Returns once the quorum has been lost for longer than an election takes.
@@ -121,6 +135,8 @@ impl Health {
             reasons.push("no leader is known".to_owned());
         } else if self.without_quorum() {
             reasons.push("no leader confirms reads: there is no quorum, or this node is cut off".to_owned());
+        } else if self.awaits_probe.load(Ordering::Acquire) {
+            reasons.push("no leader has confirmed a read since the start".to_owned());
         } else if self.lacks_root() && self.open_import().is_none() {
             reasons.push("the user root is being created, so no client can log in yet".to_owned());
         }

@@ -1,7 +1,9 @@
 //! What a node knows about its own condition beyond Raft. The problems of `roostctl` are made from it.
 
 use std::fs;
+use std::sync::Arc;
 
+use super::readiness::Health;
 use crate::VERSION;
 use crate::config::LiveConfig;
 use crate::pb::admin;
@@ -11,10 +13,11 @@ use crate::tls::Links;
 pub struct VitalsSource {
     pub config: LiveConfig,
     pub tls: Links,
+    pub health: Arc<Health>,
 }
 
 impl VitalsSource {
-    pub(super) fn read(&self, recent_elections: usize) -> admin::Vitals {
+    pub(super) fn read(&self, recent_elections: usize, unreached: Vec<u64>) -> admin::Vitals {
         let config = self.config.get();
         let (certificate, ends_s) = self.tls.first_end().unwrap_or_default();
         admin::Vitals {
@@ -25,8 +28,10 @@ impl VitalsSource {
             listed_nodes: u32::try_from(config.cluster.join.len()).unwrap_or(u32::MAX),
             // Slower syncs make leases and elections unreliable.
             sync_limit_us: config.raft.election_min_ms.saturating_mul(1000) / 10,
+            unreached,
             cpu_wait_percent: waiting_percent("cpu"),
             disk_wait_percent: waiting_percent("io"),
+            without_quorum: !self.health.has_confirmed_read() && !self.health.is_detached(),
         }
     }
 }

@@ -84,7 +84,10 @@ impl Members<'_> {
                 .cause(format!("Its data directory is that of cluster {own}, and this is cluster {expected}."))
                 .remedy("Start it with its own data directory, or replace it with an empty node.")
                 .command("status"),
-            Behind { node, .. } if is_short(*node) => return None,
+            Behind { node, .. } | CutOff { node } if is_short(*node) => return None,
+            CutOff { node } if *node == self.cluster.asked_node => return None,
+            CutOff { node } => self.apart(*node, "the leader"),
+            Apart { node, peer } => self.apart(*node, &self.name(*peer)),
             Behind { node, entries } => degraded(MEMBER_BEHIND, subject(*node))
                 .title(format!("Roost {} is behind the leader, so its calls are slow", self.name(*node)))
                 .cause(format!("It has not applied the last {entries} entries of the log."))
@@ -102,6 +105,17 @@ impl Members<'_> {
                 .command("status"),
             BrokenInvariant(alarm) => broken_invariant(alarm),
         })
+    }
+
+    fn apart(&self, node: u64, other: &str) -> Draft {
+        degraded(MEMBER_BEHIND, subject(node))
+            .title(format!(
+                "Roost {} is cut off from {other}, so one more failure may stop the cluster",
+                self.name(node)
+            ))
+            .cause("Both run, but calls between their peer addresses fail.")
+            .remedy("Read the logs of both, which name the cause. Stop no node meanwhile.")
+            .command("status")
     }
 
     fn report(&self, node: u64) -> Option<&MemberReport> {

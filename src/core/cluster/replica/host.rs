@@ -71,8 +71,10 @@ impl Replica for HostReplica {
 
     fn members(&self) -> Vec<Peer> {
         let voters = self.host.voters();
-        let peer =
-            |(id, Member { peer, client, internal })| Peer { id, voter: voters.contains(&id), peer, client, internal };
+        let peer = |(id, Member { peer, client, internal })| {
+            let peer = self.host.peer_address(id).unwrap_or(peer);
+            Peer { id, voter: voters.contains(&id), peer, client, internal }
+        };
         self.host.members().into_iter().map(peer).collect()
     }
 
