@@ -24,8 +24,12 @@ fn settings() -> Vec<(&'static str, String)> {
 
 /// Starts three Roost nodes, and `count` streaming nodes that register in this way.
 async fn start(count: u32, register: &str) -> (Cluster, Sim) {
+    start_with_sessions(count, register, 2).await
+}
+
+async fn start_with_sessions(count: u32, register: &str, ttl_s: u32) -> (Cluster, Sim) {
     let cluster = Cluster::start_with(3, settings()).await;
-    let mut arguments = vec![format!("--nodes={count}"), "--ttl=2".into(), format!("--register={register}")];
+    let mut arguments = vec![format!("--nodes={count}"), format!("--ttl={ttl_s}"), format!("--register={register}")];
     arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
     arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
     let program = &program("roost-sim");
@@ -243,11 +247,11 @@ async fn an_operator_moves_a_channel_and_its_history_records_the_move() {
     assert_invariants(&sim).await;
 }
 
-/// The isolated owner still serves its clients, but receives nothing from the coordinator. After a timeout another node
-/// gets the channel, and the log rejects appends by the old owner.
+/// The isolated owner still serves its clients, but receives nothing from the coordinator. After a timeout it loses its
+/// session, another node gets the channel, and the log rejects appends by the old owner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_does_not_release_its_channel_is_fenced() {
-    let (mut cluster, sim) = start(2, "session").await;
+    let (mut cluster, sim) = start_with_sessions(2, "session", 30).await;
     let before = settled(&mut cluster, &sim).await;
     let isolated = sim.nodes().await.unwrap()[0].clone();
     let name = &isolated.channels[0].name;
@@ -265,6 +269,8 @@ async fn an_owner_that_does_not_release_its_channel_is_fenced() {
         sim.nodes().await.unwrap()[0].channels.iter().any(|info| info.name == *name),
         "the old owner has not released the channel"
     );
+    let registered = cluster.ctl(&["-o", "json", "node", "list"]).await.json();
+    assert_eq!(registered["nodes"].as_array().unwrap().len(), 1, "{registered}");
     Producer::open(name, &taken).await.unwrap().append(b"new").await.unwrap();
     let refused = late.append(b"late").await.unwrap_err();
     assert!(matches!(refused, NotAppended::Refused(StreamingCode::ChannelFenced)), "{refused:?}");

@@ -36,7 +36,7 @@ impl Operation {
 
     /// Returns the list if a collection needs it, and the query node inside the streaming node.
     fn needs(&self, node: i64) -> io::Result<Option<(SyncFileResourceRequest, Option<Worker>)>> {
-        let view = self.replica.view()?;
+        let view = self.leader.view()?;
         let read = view.as_ref();
         if !file_resource::is_any_needed(read)? {
             return Ok(None);

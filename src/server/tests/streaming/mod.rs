@@ -47,6 +47,8 @@ struct FakeNode {
     has: Mutex<BTreeMap<String, i64>>,
     rejects: AtomicBool,
     hangs: AtomicBool,
+    /// It answers no health check either.
+    is_silent: AtomicBool,
     /// The node could not open these channels under the first term, and ignores that term from then on.
     broken: AtomicBool,
     /// The node is still closing its logs, and ignores repeated removals.
@@ -58,7 +60,7 @@ impl FakeNode {
         let shown = |key: &str| request.metadata().get(key).unwrap().to_str().unwrap().to_owned();
         assert_eq!((shown("cluster"), shown("serverid")), ("by-dev".to_owned(), self.id.to_string()));
         self.deeds.lines.lock().push(format!("{what} {} {}@{}", self.id, info.name, info.term));
-        while self.hangs.load(Ordering::Relaxed) {
+        while self.hangs.load(Ordering::Relaxed) || self.is_silent.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         match self.rejects.load(Ordering::Relaxed) {
@@ -106,7 +108,7 @@ impl StreamingNodeManagerService for Manager {
         &self,
         _: Request<StreamingNodeManagerCollectStatusRequest>,
     ) -> Result<Response<StreamingNodeManagerCollectStatusResponse>, Status> {
-        while self.0.hangs.load(Ordering::Relaxed) {
+        while self.0.is_silent.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let wal = |(name, term): (&String, &i64)| StreamingNodeWalMetrics {

@@ -134,7 +134,7 @@ async fn an_owner_that_does_not_let_go_is_passed_over_in_time() {
     let (one, two) = (site.join(1051).await, site.join(1052).await);
     let settled = site.halved([1051, 1052]).await;
     let channel = settled.iter().find(|channel| channel.server_id == 1051).unwrap().clone();
-    one.hangs.store(true, Ordering::Relaxed);
+    one.is_silent.store(true, Ordering::Relaxed);
     let order = MoveChannelRequest { channel: channel.name.clone(), server_id: 1052 };
     site.operator().await.move_channel(order).await.unwrap();
     let now = async || site.channels().await.into_iter().find(|one| one.name == channel.name).unwrap();
@@ -151,7 +151,7 @@ async fn an_owner_that_does_not_let_go_is_passed_over_in_time() {
     let place = |line: String| lines.iter().position(|other| *other == line).unwrap_or_else(|| panic!("{line}"));
     let asked = place(format!("remove 1051 {}@{}", channel.name, channel.term));
     assert!(asked < place(format!("assign 1052 {}@{}", channel.name, moved.term)));
-    one.hangs.store(false, Ordering::Relaxed);
+    one.is_silent.store(false, Ordering::Relaxed);
     let waiting = async {
         while one.has.lock().contains_key(&channel.name) {
             tokio::time::sleep(Duration::from_millis(10)).await;

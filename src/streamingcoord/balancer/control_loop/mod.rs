@@ -285,7 +285,7 @@ impl<'b> LeaderState<'b> {
         let span = tracing::info_span!("assignment", pchannel = name, term, node);
         let operation = Operation {
             nodes: self.balancer.nodes.clone(),
-            replica: self.leader.replica().clone(),
+            leader: self.leader.clone(),
             root: self.balancer.root.clone(),
             wait: Duration::from_millis(self.config.streaming.balancer_operation_timeout_ms),
             row,

@@ -1,23 +1,22 @@
-//! A log that does not fence goes only to a node that has just answered.
+//! A log goes only to a node that has just answered.
 //!
-//! Once a node was told to open such a log, no other may open it before this node has released it or lost its session.
-//! A node that Roost cannot reach does neither.
+//! Once a node was told to open a log, the next owner waits until this node has released it or lost its session. A node
+//! that Roost cannot reach does neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Instant;
 
 use futures::future::join_all;
-use roost_core::nodes::wal_kind;
 use roost_core::pb::store::{StreamingNode, WorkerRole};
 use roost_core::state::{AssignOrder, worker};
 
 use super::LeaderState;
 
 impl LeaderState<'_> {
-    /// Returns the orders that can be taken back or whose nodes answer. The others count as not taken.
+    /// Returns the orders whose nodes answer. The others count as not taken.
     pub(super) async fn reachable(&mut self, mut orders: Vec<AssignOrder>) -> io::Result<Vec<AssignOrder>> {
-        let targets = self.unfenced_targets(&orders)?;
+        let targets = self.targets(&orders)?;
         let answers = join_all(targets.iter().map(|node| self.balancer.nodes.status(node))).await;
         let failed = targets.iter().zip(answers).filter_map(|(node, answer)| Some((node.server_id, answer.err()?)));
         let silent: BTreeMap<i64, String> = failed.map(|(node, error)| (node, error.to_string())).collect();
@@ -33,14 +32,9 @@ impl LeaderState<'_> {
         Ok(orders)
     }
 
-    fn unfenced_targets(&self, orders: &[AssignOrder]) -> io::Result<Vec<StreamingNode>> {
+    fn targets(&self, orders: &[AssignOrder]) -> io::Result<Vec<StreamingNode>> {
         let view = self.leader.view()?;
-        let mut ids = BTreeSet::new();
-        for order in orders {
-            if !ids.contains(&order.node) && !wal_kind::fences(view.as_ref(), &self.balancer.root, &order.name)? {
-                ids.insert(order.node);
-            }
-        }
+        let ids: BTreeSet<i64> = orders.iter().map(|order| order.node).collect();
         let mut targets = Vec::new();
         for id in ids {
             let found = worker::find(view.as_ref(), id, WorkerRole::StreamingNode)?;
