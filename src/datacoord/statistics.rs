@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::common::{self, KeyValuePair};
 use roost_core::pb::data::{
@@ -76,32 +75,33 @@ impl DataCoord {
     }
 
     pub async fn health<T>(&self, asked: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
-        let reasons: Vec<String> = self.channel_problems(&asked.call).await?.iter().map(Finding::to_string).collect();
+        let (checkpoints, now_ms) = self.metastore.list(&asked.call, checkpoint_times).await?;
+        let found = self.foreign_format()?.into_iter().chain(self.lags(checkpoints.into_iter(), now_ms));
+        let reasons: Vec<String> = found.map(|finding| finding.to_string()).collect();
         let is_healthy = reasons.is_empty();
         Ok(CheckHealthResponse { status: ok(), is_healthy, reasons, ..CheckHealthResponse::default() })
     }
 
-    /// Returns the first checkpoints that lag, and a segment in a format that Roost cannot compact.
-    pub async fn channel_problems(&self, call: &Call) -> Result<Vec<Finding>, CallError> {
+    /// Returns the first of these checkpoints that lag. Each is a time with its vchannel.
+    pub fn lags(&self, checkpoints: impl Iterator<Item = (u64, String)>, now_ms: u64) -> Vec<Finding> {
         let lag_max_ms = self.config.get().compaction.checkpoint_lag_max_ms;
-        let read = move |view: &View<'_>| {
-            let now_ms = view.clock_ms()?;
-            let mut found = Vec::new();
-            if !view.streaming()?.ever_enabled {
-                return Ok(found);
-            }
-            if let Some(segment) = view.segments().of_storage_v3(1)?.pop() {
-                found.push(Finding::StorageV3 { segment: segment.id, collection_id: segment.collection_id });
-            }
-            for (vchannel, position) in view.segments().checkpoints()? {
-                let checkpoint_ms = physical_ms(position.timestamp);
-                let lag_ms = now_ms.saturating_sub(checkpoint_ms);
-                if !is_dropped(&position) && lag_ms > lag_max_ms && found.len() < REASONS_MAX {
-                    found.push(Finding::CheckpointLag { vchannel, checkpoint_ms, lag_ms });
-                }
-            }
-            Ok(found)
+        let lag = |(checkpoint_ms, vchannel)| {
+            let lag_ms = now_ms.saturating_sub(checkpoint_ms);
+            (lag_ms > lag_max_ms).then_some(Finding::CheckpointLag { vchannel, checkpoint_ms, lag_ms })
         };
-        self.metastore.list(call, read).await
+        checkpoints.filter_map(lag).take(REASONS_MAX).collect()
     }
+
+    /// Returns a segment in a format that Roost cannot compact.
+    pub fn foreign_format(&self) -> Result<Option<Finding>, CallError> {
+        let segment = self.metastore.now()?.segments().of_storage_v3(1)?.pop();
+        Ok(segment.map(|segment| Finding::StorageV3 { segment: segment.id, collection_id: segment.collection_id }))
+    }
+}
+
+/// Returns the times of the live vchannels' checkpoints, and that of the replicated clock.
+fn checkpoint_times(view: &View<'_>) -> Result<(Vec<(u64, String)>, u64), CallError> {
+    let all = if view.streaming()?.ever_enabled { view.segments().checkpoints()? } else { Default::default() };
+    let live = all.into_iter().filter(|(_, position)| !is_dropped(position));
+    Ok((live.map(|(vchannel, position)| (physical_ms(position.timestamp), vchannel)).collect(), view.clock_ms()?))
 }

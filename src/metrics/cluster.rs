@@ -7,7 +7,7 @@ use roost_core::process::series::Series;
 use roost_datacoord::usage::Work;
 
 use super::Figures;
-use super::survey::Basics;
+use super::survey::{Basics, Logs};
 use crate::inventory::Summary;
 
 /// Without figures, returns only what is 0 on nodes that do not lead.
@@ -24,7 +24,7 @@ pub(super) fn series(figures: Option<&Figures>) -> Vec<Series> {
         all.extend(contents(figures, summary));
     }
     all.extend(counted.into_iter().flat_map(segments));
-    all.extend(findings.basics.iter().flat_map(|basics| streaming(figures, basics)));
+    all.extend(findings.logs.iter().flat_map(|logs| streaming(figures, logs)));
     all.extend(findings.work.iter().flat_map(|work| tasks(figures, work)));
     if let Some(checkpoints) = &findings.checkpoints {
         let lag_ms = checkpoints.oldest.first().map_or(0, |(time_ms, _)| checkpoints.read_ms.saturating_sub(*time_ms));
@@ -86,8 +86,9 @@ fn segments(summary: &Summary) -> [Series; 2] {
     ]
 }
 
-fn streaming(figures: &Figures, basics: &Basics) -> [Series; 2] {
-    let (unserved, pending) = (figures.age(basics.unserved.values().copied().min()), figures.age(basics.broadcast_ms));
+fn streaming(figures: &Figures, logs: &Logs) -> [Series; 2] {
+    let unserved = figures.age(logs.unserved.values().copied().min());
+    let pending = figures.age(logs.oldest_broadcast.as_ref().map(|task| task.created_ms));
     [
         Series::gauge("streaming_channel_unserved_seconds", "Longest time that a channel lacks a node", unserved),
         Series::gauge("broadcast_oldest_pending_seconds", "Age of the oldest pending broadcast", pending),

@@ -39,6 +39,9 @@ pub(super) fn series(figures: &Figures, oracle: &Oracle) -> Vec<Series> {
         all.extend(basics.quotas.series());
         all.extend(findings.checkpoints.as_deref().map(|found| checkpoints(found, basics.node_id)));
     }
+    if let Some(logs) = &findings.logs {
+        all.push(Series::gauge("milvus_rootcoord_dml_channel_num", "Physical channels", logs.all as f64));
+    }
     if let Some(serving) = &findings.serving {
         let orders = serving.orders.iter().map(|(kind, count)| (kind, *count as f64));
         let help = "Orders to query nodes that are not complete";
@@ -67,10 +70,9 @@ fn catalogue(summary: &Summary) -> [Series; 3] {
     ]
 }
 
-fn nodes(basics: &Basics) -> [Series; 6] {
+fn nodes(basics: &Basics) -> [Series; 5] {
     [
         Series::gauge("milvus_rootcoord_proxy_num", "Registered proxies", basics.proxies as f64),
-        Series::gauge("milvus_rootcoord_dml_channel_num", "Physical channels", basics.pchannels as f64),
         Series::gauge("milvus_rootcoord_msgstream_obj_num", "Message streams; Roost opens none", 0.0),
         Series::gauge("milvus_rootcoord_credential_num", "Users", basics.access.users as f64),
         Series::gauge("milvus_querycoord_querynode_num", "Registered query nodes", basics.query_nodes as f64),

@@ -1,7 +1,7 @@
 //! The metrics that no single component owns. A scrape reads only small tables and what the leader has counted.
 //!
 //! - `node`, `process`: what every node says about itself;
-//! - `survey`: what the leader counts at intervals; `cluster`: these and the inventory under Roost's names;
+//! - `survey`: what the leader reads at intervals; `cluster`: these and the inventory under Roost's names;
 //! - `milvus`: the same under the names of Milvus' coordinators.
 //!
 //! Only a leader with a quorum shows the cluster's figures, so sums over all nodes are right.
@@ -10,7 +10,7 @@ mod cluster;
 mod milvus;
 mod node;
 mod process;
-mod survey;
+pub(crate) mod survey;
 
 use std::sync::Arc;
 
@@ -23,8 +23,6 @@ use roost_core::cluster::method_table::MethodTable;
 use roost_core::process::series::on_scrape;
 use roost_core::rpc::component::Component;
 use roost_core::services::Services;
-use roost_datacoord::DataCoord;
-use roost_querycoord::QueryCoord;
 use tonic::service::Routes;
 
 use crate::inventory::{Inventory, Summary};
@@ -55,8 +53,7 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    pub fn new(services: &Services, inventory: Inventory, datacoord: DataCoord, querycoord: QueryCoord) -> Self {
-        let survey = Arc::new(Survey::new(services, datacoord, querycoord));
+    pub(crate) fn new(services: &Services, inventory: Inventory, survey: Arc<Survey>) -> Self {
         let exporter = Exporter {
             metastore: services.metastore.clone(),
             clock: services.clock.clone(),

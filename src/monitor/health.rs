@@ -1,21 +1,22 @@
 //! The leader's checks of the coordinators and the cluster, and the answer of `roostctl health`.
 
-use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use roost_core::admin::{MemberFinding, member_findings};
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
 use roost_core::nodes::wal_kind;
 use roost_core::pb::admin::ClusterStatusResponse;
 use roost_core::pb::monitor::CheckHealthResponse;
-use roost_core::pb::store::{BroadcastTask, PChannel, PChannelState, Worker, WorkerRole};
-use roost_core::state::{View, migration, physical_ms};
+use roost_core::pb::store::{Worker, WorkerRole};
+use roost_core::state::{migration, physical_ms};
 use tonic::Request;
 
 use super::Monitor;
 use super::collections::Listed;
 use super::finding::{Checked, Finding, Outcome, State, now_ms, timed};
+use crate::metrics::survey::{Checkpoints, Freshness, Logs};
 
 const REPLICATION: &str = "replication between clusters is configured, but Roost replicates no data";
 /// An append takes 0.2 s on an object store, and a broadcast waits for some dozens of others at most.
@@ -33,31 +34,23 @@ pub(super) struct Inspection {
     pub workers: Vec<Worker>,
 }
 
-/// The findings of the checks that read a row of each vchannel and index.
-pub(super) struct Survey {
-    pub ended: Instant,
-    pub took: Duration,
-    channels: Vec<roost_datacoord::Finding>,
-    tasks: Vec<roost_datacoord::Finding>,
-}
-
 impl Monitor {
     pub(super) async fn health(&self, call: &Call, all: bool) -> Result<CheckHealthResponse, CallError> {
-        let (listed, mut survey) = (if all { Listed::All } else { Listed::NotHealthy }, None);
+        let listed = if all { Listed::All } else { Listed::NotHealthy };
         let (members, inspection) =
-            tokio::join!(timed("cluster", "members", self.members()), self.inspect(call, listed, &mut survey));
+            tokio::join!(timed("cluster", "members", self.members()), self.inspect(call, listed, Freshness::NOW));
         let Inspection { main, nodes, collections, .. } = inspection?;
         let state = main.iter().map(|part| part.state).fold(members.state, State::max).name().to_owned();
         let checks = [members].into_iter().chain(main).chain(nodes).chain(collections);
         Ok(CheckHealthResponse { state, checks: checks.map(|part| part.check).collect() })
     }
 
-    /// Must run on the leader. Uses the `survey` if there is one, and else leaves a new one there.
+    /// Must run on the leader.
     pub(super) async fn inspect(
         &self,
         call: &Call,
         listed: Listed,
-        survey: &mut Option<Survey>,
+        wanted: Freshness,
     ) -> Result<Inspection, CallError> {
         let import = migration::import(self.metastore.view(call).await?.as_ref())?;
         // No coordinator runs during an import from Milvus, or after an export.
@@ -73,8 +66,8 @@ impl Monitor {
         let mut main = vec![
             of_nodes,
             timed("coordinator", "rootcoord", self.catalogue(call)).await,
-            timed("coordinator", "streamingcoord", self.streaming(call, &nodes)).await,
-            timed("coordinator", "datacoord", self.data(call, &workers, survey)).await,
+            timed("coordinator", "streamingcoord", self.streaming(&nodes)).await,
+            timed("coordinator", "datacoord", self.data(call, &workers, wanted)).await,
             querycoord,
         ];
         main.extend([self.access(), self.backups()?, self.settings().await?].into_iter().flatten());
@@ -130,8 +123,9 @@ impl Monitor {
         Ok(Outcome::unless(&found.reasons, state, "it gives timestamps, and no quota denies requests", findings))
     }
 
-    async fn streaming(&self, call: &Call, nodes: &[Checked]) -> Result<Outcome, CallError> {
-        let mut outcome = self.metastore.list(call, channels).await?;
+    async fn streaming(&self, nodes: &[Checked]) -> Result<Outcome, CallError> {
+        let logs = self.survey.logs(&Leader::current(&self.proposer)?).await?;
+        let mut outcome = channels(&logs);
         let mut add = |sentence: String, finding: Finding| {
             outcome.state = outcome.state.max(State::Degraded);
             outcome.message = format!("{}; {sentence}", outcome.message);
@@ -146,7 +140,8 @@ impl Monitor {
         for wait in super::unfenced::waits(view.as_ref(), &self.root, has_failed)? {
             add(wait.clone(), Finding::Unfenced(wait));
         }
-        if let Some(oldest) = late_broadcast(&view)? {
+        let late_before_ms = view.clock_ms()?.saturating_sub(BROADCAST_AGE_MAX_MS);
+        if let Some(oldest) = logs.oldest_broadcast.clone().filter(|task| task.created_ms < late_before_ms) {
             add(oldest.delay(), Finding::LateBroadcast { oldest, pending: view.broadcasts().totals()?.pending });
         }
         if let Some(left) = self.datacoord.restore_problem()? {
@@ -159,20 +154,19 @@ impl Monitor {
         Ok(outcome)
     }
 
-    async fn survey(&self, call: &Call) -> Result<Survey, CallError> {
-        let began = Instant::now();
-        let channels = self.datacoord.channel_problems(call).await?;
-        let tasks = self.datacoord.failing_tasks(call).await?;
-        Ok(Survey { ended: Instant::now(), took: began.elapsed(), channels, tasks })
+    /// Returns the oldest checkpoints that lag.
+    async fn lags(&self, wanted: Freshness) -> Result<Vec<roost_datacoord::Finding>, CallError> {
+        let Checkpoints { oldest, read_ms } =
+            &*self.survey.checkpoints(&Leader::current(&self.proposer)?, wanted).await?;
+        Ok(self.datacoord.lags(oldest.iter().cloned(), *read_ms))
     }
 
-    async fn data(&self, call: &Call, workers: &[Worker], survey: &mut Option<Survey>) -> Result<Outcome, CallError> {
-        let Survey { channels, tasks, .. } = match survey {
-            Some(recent) => recent,
-            None => survey.insert(self.survey(call).await?),
-        };
-        let lost = Vec::from_iter(self.datacoord.lost_rows()?);
-        let found = [lost, channels.clone(), self.datacoord.store_problems().await?, tasks.clone()].concat();
+    async fn data(&self, call: &Call, workers: &[Worker], wanted: Freshness) -> Result<Outcome, CallError> {
+        let mut found = Vec::from_iter(self.datacoord.lost_rows()?);
+        found.extend(self.datacoord.foreign_format()?);
+        found.extend(self.lags(wanted).await?);
+        found.extend(self.datacoord.store_problems().await?);
+        found.extend_from_slice(&self.survey.failing_tasks(call, wanted).await?);
         let mut sentences = sentences(&found);
         let mut findings: Vec<Finding> = found.into_iter().map(Finding::Data).collect();
         let has_work = !self.metastore.now()?.tasks().queue(None, 1)?.is_empty();
@@ -182,11 +176,6 @@ impl Monitor {
         }
         Ok(Outcome::unless(&sentences, State::Degraded, "no checkpoint lags", findings))
     }
-}
-
-fn late_broadcast(view: &View<'_>) -> io::Result<Option<BroadcastTask>> {
-    let now_ms = view.clock_ms()?;
-    Ok(view.broadcasts().oldest_pending()?.filter(|task| now_ms.saturating_sub(task.created_ms) > BROADCAST_AGE_MAX_MS))
 }
 
 fn of_cluster(name: &str, outcome: Outcome) -> Checked {
@@ -203,14 +192,7 @@ pub(super) fn of_members(cluster: &ClusterStatusResponse, found: &[MemberFinding
     Outcome::unless(&sentences(found), state, &format!("{voters} voters answer"), Vec::new())
 }
 
-fn channels(view: &View<'_>) -> Result<Outcome, CallError> {
-    let (rows, mut workers) = (view.pchannels()?, view.workers()?);
-    workers.retain(|worker| worker.role() == WorkerRole::StreamingNode);
-    let count = |state: PChannelState| {
-        let lives = |row: &PChannel| workers.iter().any(|one| Some(one.id) == row.node.as_ref().map(|at| at.server_id));
-        rows.iter().filter(|row| row.state() == state && lives(row)).count()
-    };
-    let (all, open, opening) = (rows.len(), count(PChannelState::Assigned), count(PChannelState::Assigning));
+fn channels(&Logs { all, open, opening, .. }: &Logs) -> Outcome {
     let lost = all - open - opening;
     let state = match (lost, opening) {
         (0, 0) => State::Healthy,
@@ -218,5 +200,5 @@ fn channels(view: &View<'_>) -> Result<Outcome, CallError> {
         _ => State::Unhealthy,
     };
     let finding = (open < all).then_some(Finding::Channels { all, opening, lost });
-    Ok(Outcome::new(state, format!("{open} of {all} channels have a streaming node"), finding))
+    Outcome::new(state, format!("{open} of {all} channels have a streaming node"), finding)
 }

@@ -33,8 +33,8 @@ use roost_core::cluster::call_error::grpc;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::peers::Peers;
+use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::Config;
 use roost_core::nodes::VersionGate;
 use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
 use roost_core::pb::monitor::{
@@ -55,6 +55,7 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use crate::metrics::survey::Survey;
 use crate::settings::Follower;
 
 /// Maximum number of calls that wait for events on one node.
@@ -71,6 +72,8 @@ pub struct Monitor {
     metrics: Arc<Metrics>,
     datacoord: DataCoord,
     querycoord: QueryCoord,
+    proposer: Arc<Proposer>,
+    survey: Arc<Survey>,
     backups: Backups,
     versions: VersionGate,
     strictness: Arc<Strictness>,
@@ -86,19 +89,22 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(
+    pub(crate) fn new(
         services: &Services,
-        config: &Config,
-        rootcoord: RootCoordService,
+        rootcoord: &RootCoordService,
         backups: Backups,
         admin: AdminService,
         settings: Arc<Follower>,
+        survey: Arc<Survey>,
     ) -> Self {
+        let config = services.config.get();
         Monitor {
             replica: services.replica.clone(),
             metastore: services.metastore.clone(),
-            datacoord: rootcoord.datacoord,
-            querycoord: rootcoord.querycoord,
+            datacoord: rootcoord.datacoord.clone(),
+            querycoord: rootcoord.querycoord.clone(),
+            proposer: services.proposer.clone(),
+            survey,
             readiness: services.health.clone(),
             operations: services.operations.clone(),
             peers: services.peers.clone(),

@@ -21,11 +21,12 @@ use tokio::time::{sleep, timeout};
 use super::Monitor;
 use super::collections::Listed;
 use super::finding::{Finding, State, now_ms};
-use super::health::{Inspection, Survey, of_members};
+use super::health::{Inspection, of_members};
 use super::onsets::Onsets;
 use super::problems::{self, Members, Scene};
 use super::reports::Reports;
 use super::workers::Roster;
+use crate::metrics::survey::Freshness;
 
 const TICK: Duration = Duration::from_millis(500);
 /// An operator counts as watching for this long after a call.
@@ -34,9 +35,10 @@ const MEMBERS: Pace<Duration> = Pace { watched: Duration::from_millis(500), idle
 const LEADER: Pace<Duration> = Pace { watched: Duration::from_secs(1), idle: Duration::from_secs(4) };
 /// Each of the leader's rounds calls every worker.
 const PAUSE_PER_WORKER: Duration = Duration::from_millis(20);
-/// A survey is used for this many times its own duration, up to a limit.
-const SURVEY_FACTOR: Pace<u32> = Pace { watched: 20, idle: 400 };
-const SURVEY_AGE_MAX: Pace<Duration> = Pace { watched: Duration::from_secs(5), idle: Duration::from_secs(45) };
+const SURVEY: Pace<Freshness> = Pace {
+    watched: Freshness { factor: 20, age_max: Duration::from_secs(5) },
+    idle: Freshness { factor: 400, age_max: Duration::from_secs(45) },
+};
 const ROUND_WAIT: Duration = Duration::from_secs(10);
 const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
 const REPORT_WAIT: Duration = Duration::from_secs(1);
@@ -103,10 +105,6 @@ impl Watch {
         let problems = vec![problems::unchecked_cluster(&error.to_string(), since_ms)];
         let report = LeaderReport { checked_ms, problems, checks: Vec::new(), partial: true, term };
         self.reports.lock().write(report, Instant::now());
-    }
-
-    fn is_recent(&self, survey: &Survey) -> bool {
-        survey.ended.elapsed() < (survey.took * self.pace(SURVEY_FACTOR)).min(self.pace(SURVEY_AGE_MAX))
     }
 }
 
@@ -220,10 +218,9 @@ impl Monitor {
     async fn watch_term(&self, term: u64) {
         // Another member may already show a problem that this node has not fetched.
         self.fetch_reports(self.replica.members().iter().map(|member| member.id).collect(), HANDOVER_WAIT).await;
-        let (began, mut survey, mut failing_since) = (Instant::now(), None, None);
+        let (began, mut failing_since) = (Instant::now(), None);
         while self.term_as_leader() == Some(term) {
-            survey.take_if(|survey| !self.watch.is_recent(survey));
-            let ended = self.round(term, began.elapsed() < SETTLING, &mut survey).await;
+            let ended = self.round(term, began.elapsed() < SETTLING).await;
             match &ended {
                 Err(error) if self.leads_with_quorum(term) => {
                     self.watch.note_failure(error, term, *failing_since.get_or_insert_with(now_ms), now_ms());
@@ -236,10 +233,10 @@ impl Monitor {
     }
 
     /// Writes a new report. Returns the number of workers.
-    async fn round(&self, term: u64, is_settling: bool, survey: &mut Option<Survey>) -> Result<usize, CallError> {
+    async fn round(&self, term: u64, is_settling: bool) -> Result<usize, CallError> {
         let (deadline, checked_ms) = (Instant::now() + ROUND_WAIT, now_ms());
         let call = Call { request: None, principal: String::new(), source: "monitor".to_owned(), deadline };
-        let inspecting = timeout(ROUND_WAIT * 2, self.inspect(&call, Listed::Examples, survey));
+        let inspecting = timeout(ROUND_WAIT * 2, self.inspect(&call, Listed::Examples, self.watch.pace(SURVEY)));
         let cut_off = |why: &str| Rejection::Internal { detail: why.to_owned() };
         let Inspection { main, nodes, workers, .. } = inspecting.await.map_err(|_| cut_off("it took too long"))??;
         // Checks fail when the term ends, which is no problem of the cluster.

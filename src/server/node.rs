@@ -29,6 +29,7 @@ use crate::calls::CallService;
 use crate::gateway::Gateway;
 use crate::inventory::Inventory;
 use crate::metrics::Exporter;
+use crate::metrics::survey::Survey;
 use crate::monitor::Monitor;
 use crate::settings::{Base, Follower, Settings};
 
@@ -146,10 +147,11 @@ fn coordinators(
     let backups = Backups::new(services, config);
     backups.take_from(host.clone());
     let admin = AdminService::new(host, Arc::new(MemberCalls::new(services.peers.clone())));
-    let monitor = Monitor::new(services, config, rootcoord.clone(), backups.clone(), admin.clone(), settings.clone());
+    let survey = Survey::new(services, datacoord.clone(), querycoord.clone());
+    let monitor = Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), survey.clone());
     let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), gate(services)?);
     let inventory = Inventory::new(services.metastore.clone());
-    let exporter = Exporter::new(services, inventory.clone(), datacoord.clone(), querycoord.clone());
+    let exporter = Exporter::new(services, inventory.clone(), survey);
     let components: Vec<Arc<dyn Component>> = vec![
         Arc::new(streamingcoord),
         Arc::new(datacoord.clone()),

@@ -3,34 +3,20 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use roost::pb::migration::BeginImportRequest;
 use roost::pb::migration::migration_client::MigrationClient;
+use roost_core::state::tables::REPLICATION;
+use roost_raft::apply::Position;
+use roost_raft::kv::{Batch, Space};
+use roost_raft::storage::engine::Engine;
+use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
 
 use crate::support::client::channel;
 use crate::support::cluster::Cluster;
 use crate::support::ctl;
-use crate::support::wait::soon;
-
-/// The kinds that no test causes yet. Their texts are tested with made-up findings. This list must only get shorter.
-const NOT_CAUSED: &[&str] = &[
-    "check_failed",
-    "checkpoint_lag",
-    "collection_stale",
-    "corrupt_state",
-    "file_resources",
-    "gc_failing",
-    "import_failing",
-    "leader_not_ready",
-    "leader_starting",
-    "log_mismatch",
-    "member_behind",
-    "no_leader",
-    "no_timestamps",
-    "replication_unsupported",
-    "save_rejected",
-    "setting_ignored",
-];
+use crate::support::wait::{eventually, soon};
 
 /// The kind that names the cause of each alert. A trend or a rate has none, because a node keeps no history.
 const ALERTS: &[(&str, Option<&str>)] = &[
@@ -84,7 +70,7 @@ fn some_test_waits_for_each_kind() {
     let python = text_below(&checkout().join(places[2]));
     let is_caused = |kind: &String| [&waiting, &python].iter().any(|text| text.contains(&format!("\"{kind}\"")));
     let left: Vec<String> = kinds().into_iter().filter(|kind| !is_caused(kind)).collect();
-    assert_eq!(left, NOT_CAUSED);
+    assert_eq!(left, [""; 0]);
 }
 
 #[test]
@@ -143,6 +129,67 @@ async fn a_certificate_that_ends_and_an_open_import_are_problems() {
     let mut migration = MigrationClient::new(channel(&cluster.at(1).internal));
     soon("the import begins", async || migration.begin_import(begin.clone()).await.ok()).await;
     cluster.shows_problem("migration_open").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_election_that_has_not_begun_is_a_problem() {
+    let slow = [
+        ("ROOST_RAFT_ELECTION_MIN_MS", "5000"),
+        ("ROOST_RAFT_ELECTION_MAX_MS", "6000"),
+        ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "20000"),
+    ];
+    let mut cluster = Cluster::start_with(3, slow.map(|(name, value)| (name, value.to_owned())).into()).await;
+    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    cluster.node(leader).pause();
+    shows_problem_at(&cluster, follower, "no_leader").await;
+}
+
+/// Gives a node a row that cannot be decoded, with a hash that fits it, as after a wrong execution.
+async fn execute_wrongly(cluster: &mut Cluster, id: u64) {
+    cluster.stop(id).await;
+    let engine = RocksEngine::open(&cluster.node(id).data_dir().join("db"), RocksBudget::default()).unwrap();
+    let (key, mut position, mut batch) = (REPLICATION.key(&()), Position::read(&engine).unwrap(), Batch::default());
+    position.hash.add(Space::STATE, &key, b"\xff");
+    batch.put(Space::STATE, key, *b"\xff");
+    position.put(&mut batch).unwrap();
+    engine.write(batch).unwrap();
+    engine.sync().unwrap();
+    drop(engine);
+    cluster.node(id).start();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_row_that_a_check_cannot_read_is_a_problem() {
+    let mut cluster = Cluster::start(1).await;
+    execute_wrongly(&mut cluster, 1).await;
+    cluster.shows_problem("check_failed").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "the nodes compare their states once a minute"]
+async fn slowly_a_node_with_another_state_is_a_problem() {
+    let mut cluster = Cluster::start(3).await;
+    let odd = cluster.followers().await[0];
+    execute_wrongly(&mut cluster, odd).await;
+    eventually("the node stops", Duration::from_secs(180), async || cluster.node(odd).has_ended().then_some(())).await;
+    cluster.shows_problem("corrupt_state").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_gets_no_entries_is_a_problem() {
+    let mut cluster = Cluster::start(3).await;
+    let (leader, deaf) = (cluster.leader().await, cluster.followers().await[0]);
+    let elsewhere = cluster.at(9).peer;
+    cluster.node(deaf).settings.push(("ROOST_LISTEN_PEER", elsewhere));
+    cluster.restart(deaf);
+    // The check of a rolling restart must not pass in the first seconds either.
+    soon("the node answers", async || {
+        (ctl::run(&[cluster.at(deaf).internal], &["cluster", "status"]).await.code == 0).then_some(())
+    })
+    .await;
+    assert_ne!(cluster.ctl(&["cluster", "health"]).await.code, 0);
+    shows_problem_at(&cluster, leader, "member_behind").await;
+    assert_eq!(crate::http::get(&cluster.at(deaf).http, "/readyz").await.0, 503);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -135,7 +135,7 @@ pub(super) fn restore(left: &RestoreFinding) -> Draft {
             .command("channel list"),
         RestoreFinding::ClosedChannels(names) => degraded(RESTORE_UNFINISHED, "collections")
             .title("Some restored collections take no writes")
-            .cause(format!("They were dropped after the backup, which closed their logs: {names}."))
+            .cause(format!("They or their partitions were dropped after the backup, which closed their logs: {names}."))
             .remedy("For each, run `roostctl collection drop NAME`, then `roostctl collection undrop NAME`.")
             .command("collection list"),
     }

@@ -66,6 +66,7 @@ const SECRET: &str = "one for all";
 struct Running {
     replica: Arc<SoloReplica>,
     config: LiveConfig,
+    health: Arc<roost_core::admin::readiness::Health>,
     client: String,
     internal: String,
     peer: String,
@@ -148,13 +149,13 @@ async fn cluster_before(
             proxies: proxies.clone(),
         };
         let services = Services::new(replica.clone(), &config, id);
-        let live = services.config.clone();
+        let (live, health) = (services.config.clone(), services.health.clone());
         let node = Node::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
         let raft = RaftServices { calls: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
         let serving = tokio::spawn(async move { run(node, listeners, raft, &Handle::current(), &shutdown).await });
         let admin = admin.clone();
-        nodes.push(Running { replica, config: live, client, internal, peer, http, admin, trigger, serving });
+        nodes.push(Running { replica, config: live, health, client, internal, peer, http, admin, trigger, serving });
     }
     let members: Vec<Peer> = nodes
         .iter()

@@ -1,7 +1,9 @@
-//! The times of problems when the leader changes.
+//! Problems of the leader, and their times when it changes.
 
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{LeaderReport, ReadLeaderReportRequest};
+use roost_core::state::tables::TSO_BOUND;
+use roost_raft::kv::Space;
 
 use super::*;
 
@@ -19,6 +21,37 @@ async fn denied_since(node: &Running, term: u64, is_denied: bool) -> Option<u64>
         assert!(Instant::now() < deadline, "{report:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+pub(super) async fn shows_problem(leader: &Running, kind: &str) {
+    let mut monitor = MonitorClient::new(dial(&leader.internal).await);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let report = monitor.read_leader_report(ReadLeaderReportRequest { watched: true }).await.unwrap().into_inner();
+        if report.problems.iter().any(|problem| problem.kind == kind) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{report:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_stops_is_a_problem() {
+    let nodes = cluster().await;
+    nodes[0].health.stopping();
+    shows_problem(&nodes[0], "leader_not_ready").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_oracle_that_cannot_open_is_a_problem() {
+    let nodes = cluster().await;
+    nodes[0].replica.write(|txn| {
+        txn.put(Space::STATE, TSO_BOUND.key(&()), b"\xff".to_vec());
+        Vec::new()
+    });
+    elect(&nodes, 2, 2);
+    shows_problem(&nodes[1], "no_timestamps").await;
 }
 
 fn deny(nodes: &[Running]) {

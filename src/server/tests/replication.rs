@@ -141,6 +141,7 @@ async fn roles_are_switched_by_what_comes_from_the_primary_and_by_force() {
     let copy = configuration("b", "by-dev");
     let primary = ReplicateConfiguration { clusters: copy.clusters[..1].to_vec(), cross_cluster_topology: Vec::new() };
     configured(&nodes[0], copy.clone()).await;
+    super::problems::shows_problem(&nodes[0], "replication_unsupported").await;
     // An invalid configuration is rejected at once, although the primary decides on valid ones.
     let wrong = update(configuration("x", "b"), false);
     let refused = client.update_replicate_configuration(wrong).await.unwrap().into_inner();

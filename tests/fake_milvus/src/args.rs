@@ -102,7 +102,7 @@ pub struct Knobs {
     /// The load that it reports
     #[arg(long, value_name = "PERCENT", default_value_t, value_parser = clap::value_parser!(u32).range(..=100))]
     pub load: u32,
-    /// Builds of indexes fail for lack of local disk space
+    /// Builds of indexes and imports fail for lack of local disk space
     #[arg(long)]
     pub full_disk: bool,
     /// A streaming node of 3.0 starts its segments in the storage format V3

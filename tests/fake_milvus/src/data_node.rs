@@ -79,6 +79,9 @@ impl Component {
             }
             "Index" => work::index(store, &CreateJobRequest::decode(bytes).map_err(unreadable)?, self.node.is_3()),
             "Stats" => work::statistics(store, &CreateStatsRequest::decode(bytes).map_err(unreadable)?),
+            "PreImport" if self.node.knobs().full_disk => {
+                Outcome { state: "JobStateRetry", reason: "no space left on device".to_owned(), payload: Vec::new() }
+            }
             "PreImport" => import::scan(store, bytes)?,
             "Import" => import::import(store, bytes)?,
             "CopySegment" if self.node.is_3() => {
