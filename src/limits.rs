@@ -11,6 +11,9 @@ pub const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// Concurrent health and reflection calls on one node, and the size of each. They are small and answered immediately.
 pub const OTHER_CALLS_IN_FLIGHT_MAX: usize = 1024;
 pub const OTHER_CALL_BYTES_MAX: usize = 64 << 10;
+/// Open streams of the health service. One of reflection counts for several, because its replies are large.
+pub const HEALTH_WATCHES_MAX: usize = 4096;
+pub const WATCHES_PER_REFLECTION: u32 = 64;
 /// Listings of up to [`REPLY_BYTES_MAX`] that are read from the tables at once; further ones wait.
 pub const LISTINGS_IN_PROGRESS_MAX: usize = 4;
 /// Total size of buffered request bodies and of listings that are being sent.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::output::{Done, Report, or_dash, table};
+use super::output::{Done, Report, or_dash, table, warn};
 use roost_core::pb::access::{ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, SetConditionRequest};
 use roost_core::pb::milvus::{
     GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeRequest, OperatePrivilegeType, PrivilegeEntity,
@@ -97,11 +97,8 @@ fn parse_object_type(text: &str) -> Result<String, Infallible> {
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { role } => list(context, role.unwrap_or_default()).await,
-        Command::Add(what) => operate(context, what, OperatePrivilegeType::Grant).await,
-        Command::Remove(what) => {
-            confirm(context.yes, &format!("Revoke the grant of {what}?"))?;
-            operate(context, what, OperatePrivilegeType::Revoke).await
-        }
+        Command::Add(what) => add(context, what).await,
+        Command::Remove(what) => remove(context, what).await,
         Command::Condition { what, object_type, condition } => set(context, what, object_type, condition).await,
         Command::Explain { user, privilege, database, collection, address } => {
             let request = ExplainRequest { user, privilege, database, object: collection, address, at_ms: 0 };
@@ -112,42 +109,69 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     }
 }
 
-async fn list(context: &Context, role: String) -> Result<(), Failure> {
+async fn grants_of(context: &Context, role: &str) -> Result<Vec<Grant>, Failure> {
     let session = context.dialer.any().await?;
-    let request = ListGrantsRequest { role };
-    let rpc = session.grants(request, |mut client, request| async move { client.list_grants(request).await });
-    let grants = rpc.await?.grants.into_iter().map(|grant| View::of(grant, None)).collect();
+    let request = ListGrantsRequest { role: role.to_owned() };
+    Ok(session.grants(request, |mut client, request| async move { client.list_grants(request).await }).await?.grants)
+}
+
+async fn list(context: &Context, role: String) -> Result<(), Failure> {
+    let grants = grants_of(context, &role).await?.into_iter().map(|grant| View::of(grant, None)).collect();
     context.output.print(&Grants { grants })
 }
 
-async fn operate(context: &Context, what: GrantArgs, operation: OperatePrivilegeType) -> Result<(), Failure> {
+async fn add(context: &Context, what: GrantArgs) -> Result<(), Failure> {
+    operate(context, &what, OperatePrivilegeType::Grant, None).await?;
+    context.output.print(&Done { kind: "grant", name: &what.to_string(), done: "added" })
+}
+
+/// Removes what `grant list` shows under these names, also if it was granted for an object type.
+async fn remove(context: &Context, what: GrantArgs) -> Result<(), Failure> {
+    confirm(context.yes, &format!("Revoke the grant of {what}?"))?;
     let name = what.to_string();
-    let GrantArgs { role, privilege, database, collection } = what;
-    let done = match operation {
-        OperatePrivilegeType::Grant => "added",
-        OperatePrivilegeType::Revoke => "removed",
+    let is_meant = |grant: &Grant| {
+        (&grant.privilege, &grant.database, &grant.object) == (&what.privilege, &what.database, &what.collection)
     };
+    let before = grants_of(context, &what.role).await?;
+    let mut outcome = operate(context, &what, OperatePrivilegeType::Revoke, None).await;
+    for left in grants_of(context, &what.role).await?.into_iter().filter(is_meant) {
+        outcome = operate(context, &what, OperatePrivilegeType::Revoke, Some(left.object_type)).await;
+    }
+    outcome?;
+    let after = grants_of(context, &what.role).await?;
+    if after.iter().any(is_meant) {
+        return Err(Failure::Failed(format!("the grant {name} is still there")));
+    }
+    if after == before {
+        warn(&format!("there was no grant {name}; `roostctl grant list` shows the role's grants"));
+    }
+    context.output.print(&Done { kind: "grant", name: &name, done: "removed" })
+}
+
+/// Without an object type, that follows from the privilege.
+async fn operate(
+    context: &Context,
+    what: &GrantArgs,
+    operation: OperatePrivilegeType,
+    object_type: Option<String>,
+) -> Result<(), Failure> {
+    let GrantArgs { role, privilege, database, collection } = what.clone();
+    let version = if object_type.is_some() { "" } else { "v2" }.to_owned();
     let grantor = GrantorEntity {
         user: Some(UserEntity { name: ROOT.to_owned() }),
         privilege: Some(PrivilegeEntity { name: privilege }),
     };
     let entity = GrantEntity {
         role: Some(RoleEntity { name: role, description: String::new() }),
-        // The name and the level are enough: the object type follows from the privilege.
-        object: Some(ObjectEntity { name: "Global".to_owned() }),
+        object: Some(ObjectEntity { name: object_type.unwrap_or_else(|| "Global".to_owned()) }),
         object_name: collection,
         grantor: Some(grantor),
         db_name: database,
     };
-    let request = OperatePrivilegeRequest {
-        entity: Some(entity),
-        r#type: operation.into(),
-        version: "v2".to_owned(),
-        ..OperatePrivilegeRequest::default()
-    };
+    let request = OperatePrivilegeRequest { entity: Some(entity), r#type: operation.into(), version, base: None };
     let session = context.dialer.with_leader().await?;
     session.ask(request, |mut client, request| async move { client.operate_privilege(request).await }).await?;
-    context.output.print(&Done { kind: "grant", name: &name, done })
+    Ok(())
 }
 
 async fn set(context: &Context, what: GrantArgs, object_type: String, condition: String) -> Result<(), Failure> {

@@ -2,6 +2,7 @@
 //! asked, also when they report an error.
 
 use futures::future::try_join_all;
+use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::{Rejection, undescribed_collection};
@@ -15,6 +16,9 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
 
 use super::Gateway;
+
+const DESCRIBED_AT_ONCE: usize = 32;
+const ECHOED_BYTES_MAX: usize = 4096;
 
 impl Gateway {
     /// Finds the collection by name, or by id if the name is empty.
@@ -49,8 +53,17 @@ impl Gateway {
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         let database = asked.database(&asked.message.db_name);
-        // Concurrent reads share their barriers.
-        let responses = try_join_all(names.iter().map(|name| self.described(&asked.call, database, name))).await?;
+        let (mut responses, mut bytes) = (Vec::new(), 0);
+        for names in names.chunks(DESCRIBED_AT_ONCE) {
+            // Concurrent reads share their barriers.
+            let more = try_join_all(names.iter().map(|name| self.described(&asked.call, database, name))).await?;
+            bytes += more.iter().map(Message::encoded_len).sum::<usize>();
+            if bytes > limits::REPLY_BYTES_MAX {
+                let detail = "the descriptions are too large for one reply; ask for fewer".to_owned();
+                return Err(Rejection::ParameterTooLarge { detail }.into());
+            }
+            responses.extend(more);
+        }
         Ok(BatchDescribeCollectionResponse { status: Some(common::Status::default()), responses })
     }
 
@@ -71,6 +84,8 @@ impl Gateway {
         database: &str,
         name: &str,
     ) -> Result<DescribeCollectionResponse, CallError> {
+        // The reply repeats the name several times.
+        let database = if database.len() > ECHOED_BYTES_MAX { "(a name that is too long)" } else { database };
         let is_3 = self.runs_3()?;
         let found = async {
             schema::collection_name(name)?;

@@ -266,13 +266,14 @@ pub(super) fn restored(entity: &GrantEntity, is_group: bool) -> Result<Grant, Re
     let user = entity.grantor.as_ref().and_then(|grantor| grantor.user.as_ref());
     let database = if entity.db_name.is_empty() { DEFAULT_DATABASE } else { &entity.db_name };
     let of_group = name != ANY && (is_group || !is_defined_in(&name, true));
-    let is_wide = !of_group && is_wide(Privilege::named(&name));
+    let object_type = object_type(object)?;
+    let is_wide = !of_group && object_type != ObjectType::User && is_wide(Privilege::named(&name));
     Ok(Grant {
         grantor: user.map(|user| user.name.clone()).unwrap_or_default(),
         of_group,
         key: GrantKey {
             role: named(entity.role.as_ref()),
-            object_type: object_type(object)?,
+            object_type,
             database: database.to_owned(),
             object: if is_wide { ANY.to_owned() } else { entity.object_name.clone() },
             privilege: if of_group { name } else { stored_name(&name) },

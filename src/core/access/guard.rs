@@ -224,26 +224,34 @@ impl Guard {
             }
         }
         let address = host_of(&call.source);
-        let one = |named: &str| {
-            // Grants name collections, not aliases.
-            let own = match need.object_type {
-                ObjectType::User => None,
-                ObjectType::Collection | ObjectType::Global => self.policies.collection_of(database, named),
-            };
-            let object = own.as_deref().unwrap_or(named);
+        let allows = |object: &str, collection: &str| {
+            let (object, collection) = (bounded(object), bounded(collection));
             let wanted = Wanted { object_type: need.object_type, privilege: need.privilege, database, object };
             // Conditions see the database of the request, not the one that the privilege is checked in.
             let (user_name, at) = (&*caller.name, SystemTime::now());
-            let around = ConditionContext {
-                user: user_name,
-                database: access.database,
-                collection: object,
-                address: &address,
-                at,
-            };
+            let around =
+                ConditionContext { user: user_name, database: access.database, collection, address: &address, at };
             may(policy, user, &wanted, &around)
         };
-        Ok(!objects.is_empty() && objects.iter().all(|named| one(named)))
+        let others = access.rule.collections.iter().map(|number| fields::text(access.message, *number));
+        let others: Vec<&str> = others.filter(|name| !matches!(name, Ok(""))).collect::<Result<_, _>>()?;
+        // Grants name collections, not aliases. Some handlers trim those.
+        let own = |named: &str| match need.object_type {
+            ObjectType::User => None,
+            ObjectType::Collection | ObjectType::Global => self.policies.collection_of(access.database, named.trim()),
+        };
+        if need.object == ObjectField::Any && !others.is_empty() {
+            // The grant is one on all collections, but its condition may exclude these.
+            return Ok(others.iter().all(|named| allows(ANY, own(named).as_deref().unwrap_or(named))));
+        }
+        let is_allowed = |named: &&str| {
+            let own = own(named);
+            let object = own.as_deref().unwrap_or(named);
+            allows(object, object)
+        };
+        // An alias that moves is taken from its present collection.
+        let aliases = others.iter().filter(|named| own(named).is_some());
+        Ok(!objects.is_empty() && objects.iter().chain(aliases).all(is_allowed))
     }
 
     /// Finds the collection of a request that has an id but no name. Like the handlers, it searches all databases.
@@ -280,8 +288,8 @@ impl<'a> AccessRequest<'a> {
     pub fn new(rule: &'a Rule, message: &'a [u8], headers: &'a HeaderMap) -> Result<Self, Malformed> {
         let field = rule.database.map(|number| fields::text(message, number)).transpose()?.unwrap_or_default();
         let or = |name: &'a str, other| if name.is_empty() { other } else { name };
-        let connection_database = or(connection_database(headers), DEFAULT_DATABASE);
-        Ok(AccessRequest { rule, message, database: or(field, connection_database), connection_database })
+        let connection_database = bounded(or(connection_database(headers), DEFAULT_DATABASE));
+        Ok(AccessRequest { rule, message, database: bounded(or(field, connection_database)), connection_database })
     }
 
     /// Returns the id of the collection, if the request identifies it by id instead of by name.
@@ -306,6 +314,11 @@ impl<'a> AccessRequest<'a> {
 pub fn may(policy: &Policy, user: &UserPolicy, wanted: &Wanted<'_>, circumstances: &ConditionContext<'_>) -> bool {
     let mut holds = |condition: &super::condition::Condition| condition.holds(circumstances);
     policy.public().allows(wanted, &mut holds) || user.allows(wanted, policy.groups(), &mut holds)
+}
+
+/// A name is looked up and copied once for each object of a request. No name that exists is nearly this long.
+fn bounded(name: &str) -> &str {
+    if name.len() > 4 * limits::MAX_NAME_BYTES { "(a name that is too long)" } else { name }
 }
 
 /// The IP address of `ip:port`. IPv4 addresses that arrive through an IPv6 socket are returned as IPv4.

@@ -131,6 +131,11 @@ impl Operator {
         if self.is_current {
             return Ok(());
         }
+        self.confirm_again(deadline).await
+    }
+
+    /// Fails if the account has changed before this call.
+    pub async fn confirm_again(&self, deadline: Instant) -> Result<(), Status> {
         let unavailable = |detail: String| Rejection::Unavailable { detail }.to_tonic();
         self.replica.read_barrier(deadline).await.map_err(|error| unavailable(error.to_string()))?;
         if self.has_changed() { Err(Operator::changed_error()) } else { Ok(()) }
@@ -147,7 +152,8 @@ impl Operator {
         Status::unauthenticated("the operator was changed or removed during the call")
     }
 
-    fn has_changed(&self) -> bool {
+    /// Whether this node's tables show that.
+    pub fn has_changed(&self) -> bool {
         account(self.replica.as_ref(), &self.name).ok().flatten().as_ref() != Some(&self.account)
     }
 }

@@ -43,6 +43,8 @@ pub struct Rule {
     pub in_default_only: bool,
     /// The field with the id of the collection, for requests that name none.
     pub collection_id: Option<u32>,
+    /// The fields that name a collection which the call changes, beside the object of its privilege.
+    pub collections: Vec<u32>,
     /// Whether the answer depends on the replicated state. Calls that do not read it work without a quorum.
     pub reads_state: bool,
     /// The field that describes the object of the call best.
@@ -120,8 +122,17 @@ impl Rule {
         let reads_state = !WITHOUT_STATE.contains(&method);
         let Some(request) = request else {
             let (need, database, collection_id, subject) = (None, None, None, None);
-            let (in_connection, in_default_only) = (false, false);
-            return Rule { need, database, in_connection, in_default_only, collection_id, reads_state, subject };
+            let (in_connection, in_default_only, collections) = (false, false, Vec::new());
+            return Rule {
+                need,
+                database,
+                in_connection,
+                in_default_only,
+                collection_id,
+                collections,
+                reads_state,
+                subject,
+            };
         };
         let field = |name: &str, kind: i32| {
             let field = request.fields.iter().find(|field| field.name == name && field.kind == kind)?;
@@ -129,8 +140,15 @@ impl Rule {
         };
         let text = |name: &str| field(name, Field::TEXT);
         let annotation = request.options.as_ref().and_then(|options| options.privilege);
+        let need = annotation.and_then(|annotation| Need::of(&annotation, request, method));
+        let collections: &[&str] = match need {
+            Some(Need { object: ObjectField::Any, .. }) => &["collection_name", "oldName", "newName"],
+            _ if method == "AlterAlias" => &["alias"],
+            _ => &[],
+        };
         Rule {
-            need: annotation.and_then(|annotation| Need::of(&annotation, request, method)),
+            need,
+            collections: collections.iter().filter_map(|name| text(name)).collect(),
             database: text("db_name"),
             in_connection: ABOUT_A_DATABASE.contains(&method),
             in_default_only: method == ENDS_A_DATABASE,

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header, response};
+use http_body::Frame;
 use http_body_util::{BodyExt, Collected, Full, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::body::Body;
@@ -16,6 +17,7 @@ use crate::cluster::retry;
 use crate::limits;
 use crate::rpc::fields::FRAME_HEADER;
 
+const UNCHARGED_BYTES_MAX: usize = 16 << 10;
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// Builds the reply of a unary call from one message, which already has its header of five bytes.
@@ -119,6 +121,34 @@ pub async fn counted(response: Response<Body>, budget: &Arc<Semaphore>) -> Resul
     Ok(Response::from_parts(parts, held(Body::new(body), share)))
 }
 
+/// Charges the large pieces of a reply to `budget` until they are freed. Without room, the reply ends with an error.
+pub fn charged(body: Body, budget: Arc<Semaphore>) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        let Some(data) = frame.data_ref().filter(|data| data.len() > UNCHARGED_BYTES_MAX) else { return frame };
+        match budget.clone().try_acquire_many_owned(u32::try_from(data.len()).unwrap_or(u32::MAX)) {
+            Ok(share) => Frame::data(Bytes::from_owner(ChargedBytes { data: data.clone(), _share: share })),
+            Err(_) => {
+                let mut trailers = HeaderMap::new();
+                // This text is valid in a header.
+                let _ =
+                    Status::resource_exhausted("too many replies are unread on this node").add_header(&mut trailers);
+                Frame::trailers(trailers)
+            }
+        }
+    }))
+}
+
+struct ChargedBytes {
+    data: Bytes,
+    _share: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
 /// Returns `body` so that it keeps `what` until its last piece was sent or its reader disconnected.
 pub fn held(body: Body, what: impl Send + Unpin + 'static) -> Body {
     Body::new(GuardedBody { body, _what: what })
@@ -145,10 +175,7 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<http_body::Frame<Bytes>, Status>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Pin::new(&mut self.body).poll_frame(context)
     }
 

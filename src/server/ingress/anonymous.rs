@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use roost_core::rpc::body::held;
 use roost_core::rpc::{local, source};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -85,10 +86,14 @@ where
 {
     let (is_grpc, source) = (is_grpc(&request), source(&request));
     let path = request.uri().path().to_owned();
+    // Nothing can end a stream that its caller does not read, so new ones are refused.
+    let Ok(room) = ingress.other_streams.clone().try_acquire_many_owned(stream_weight(&path)) else {
+        return Status::resource_exhausted("too many such streams are open on this node").into_http();
+    };
     let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
     let mut ticket = ingress.others.enter(None);
     let answer = match ticket.during(tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small))).await {
-        Some(Ok(answer)) => answer.map(|body| ingress.lasting(body)),
+        Some(Ok(answer)) => answer.map(|body| held(ingress.lasting(body), room)),
         Some(Err(_)) => Status::deadline_exceeded("the request did not come in time").into_http(),
         None => Status::resource_exhausted("too many calls are in progress on this node").into_http(),
     };
@@ -103,6 +108,15 @@ where
         return plain(StatusCode::NOT_FOUND);
     }
     Status::unimplemented(format!("Roost {} does not serve {path} on this port", crate::BUILD)).into_http()
+}
+
+/// Returns how much of [`limits::HEALTH_WATCHES_MAX`] a call takes until its reply has ended.
+fn stream_weight(path: &str) -> u32 {
+    match path {
+        "/grpc.health.v1.Health/Watch" => 1,
+        _ if path.starts_with("/grpc.reflection.") => limits::WATCHES_PER_REFLECTION,
+        _ => 0,
+    }
 }
 
 fn is_grpc(request: &Request<Body>) -> bool {

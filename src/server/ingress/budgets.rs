@@ -16,6 +16,8 @@ pub(super) struct ListenerBudgets {
     pub(super) listings: Semaphore,
     /// Bytes of requests, and of the replies of listings.
     pub(super) bytes: Arc<Semaphore>,
+    /// Bytes of other large replies that are not sent yet.
+    pub(super) replies: Arc<Semaphore>,
     /// Bytes of the lists of decoded requests.
     pub(super) decoded: Arc<Semaphore>,
     /// Bytes of compressed requests, once they are plain.
@@ -28,6 +30,7 @@ impl ListenerBudgets {
             calls: Semaphore::new(CALLS_IN_FLIGHT_MAX),
             listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
             bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
+            replies: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             decoded: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
             inflating: Arc::new(Semaphore::new(inflating_bytes)),
         }

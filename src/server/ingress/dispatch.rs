@@ -57,6 +57,7 @@ pub struct Ingress {
     internal_budgets: ListenerBudgets,
     /// Limits calls of services without a table of methods: health and reflection.
     pub(super) others: Arc<Lobby>,
+    pub(super) other_streams: Arc<Semaphore>,
     pub(super) logins_arriving: Arc<Lobby>,
     pub(super) unverified: rest::Unverified,
     /// The connections on which no call was authenticated yet.
@@ -122,6 +123,7 @@ impl Ingress {
             client_budgets: ListenerBudgets::new(inflate::BYTES_IN_FLIGHT_MAX),
             internal_budgets: ListenerBudgets::new(limits::CALL_BYTES_IN_FLIGHT_MAX),
             others: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
+            other_streams: Arc::new(Semaphore::new(limits::HEALTH_WATCHES_MAX)),
             logins_arriving: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             unverified: rest::Unverified::default(),
             client_lobby: Lobby::new(ANONYMOUS_CONNECTIONS_MAX),

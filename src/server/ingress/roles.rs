@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use http::request::Parts;
 use http::{Request, Response};
 use roost_core::access::Operator;
 use roost_core::state::operator::Role;
@@ -11,7 +12,7 @@ use tonic::body::Body;
 
 use super::audit::Audited;
 use super::dispatch::Ingress;
-use super::methods::Route;
+use super::methods::{Method, Route};
 use super::until_shutdown::UntilShutdown;
 use crate::server::admission::deduct_wait;
 
@@ -33,15 +34,35 @@ impl Ingress {
             self.audit.denied(Audited { method, call: &call, parts: &parts, body: &[] }, None, &refusal);
             return Err(refusal);
         }
-        // Without a quorum, operators still need what one node can do.
-        let has_quorum = self.health().is_some_and(|health| !health.without_quorum());
-        if method.route != Route::Here || (method.role != Role::Viewer && has_quorum) {
+        // Calls with one request are confirmed when that has arrived.
+        if (method.client_streaming || method.etcd.is_some()) && self.must_confirm(method) {
             let _phase = trace::enter(Phase::Authentication);
             let began = Instant::now();
             operator.confirm(call.deadline).await?;
             deduct_wait(&mut parts.headers, began);
         }
         Ok(Request::from_parts(parts, body))
+    }
+
+    /// Without a quorum, operators still need what one node can do.
+    fn must_confirm(&self, method: Method) -> bool {
+        let has_quorum = self.health().is_some_and(|health| !health.without_quorum());
+        method.route != Route::Here || (method.role != Role::Viewer && has_quorum)
+    }
+
+    /// Checks the account of an operator whose request has arrived. A caller can delay that for as long as it likes.
+    pub(super) async fn confirm_operator(
+        &self,
+        parts: &Parts,
+        method: Method,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        let Some(operator) = parts.extensions.get::<Operator>() else { return Ok(()) };
+        if !self.must_confirm(method) {
+            return if operator.has_changed() { Err(Operator::changed_error()) } else { Ok(()) };
+        }
+        let _phase = trace::enter(Phase::Authentication);
+        operator.confirm_again(deadline).await
     }
 
     /// Ends a stream when the account of its operator changes.

@@ -16,7 +16,7 @@ use roost_core::cluster::retry::{self, Attempt};
 use roost_core::error::Rejection;
 use roost_core::limits;
 use roost_core::process::backoff::Backoff;
-use roost_core::rpc::body::{BodyError, counted, keep, whole};
+use roost_core::rpc::body::{BodyError, charged, counted, keep, whole};
 use roost_core::rpc::local;
 use roost_core::trace::{self, Phase};
 use tonic::body::Body;
@@ -53,6 +53,9 @@ where
         Err(_) => return method.refuse(&too_late(&method, Attempt::NotDone)),
     };
     drop(reading);
+    if let Err(refusal) = ingress.confirm_operator(&parts, method, deadline).await {
+        return refusal.into_http();
+    }
     let request = Audited { method, call: &stamped.call, parts: &parts, body: &kept.bytes };
     if let Err(refusal) = checks.may_pass(request, &ingress.audit).await {
         return refusal;
@@ -150,7 +153,7 @@ impl Attempts<'_> {
                     let reply = counted(response, &self.budgets.bytes).await;
                     return Some(reply.unwrap_or_else(|unread| refuse_unread(&self.method, unread)));
                 }
-                Ok(Some(response)) => return Some(response),
+                Ok(Some(response)) => return Some(response.map(|body| charged(body, self.budgets.replies.clone()))),
                 Ok(None) => {}
                 Err(_) => {
                     // The attempt was interrupted at an unknown point.

@@ -101,3 +101,17 @@ async fn no_method_of_any_listener_waits_for_the_body_of_a_caller_without_a_pass
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_streams_of_reflection_are_limited() {
+    let cluster = start(1, secured()).await;
+    let channel = channel(&cluster.at(1).client);
+    let open = async || {
+        let never = StreamBody::new(futures::stream::pending::<Result<http_body::Frame<bytes::Bytes>, Status>>());
+        let request = http::Request::post("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo");
+        let request = request.header("content-type", "application/grpc").body(tonic::body::Body::new(never));
+        channel.clone().oneshot(request.unwrap()).await.unwrap()
+    };
+    let streams = join_all((0..70).map(|_| open())).await;
+    assert_eq!(streams.iter().filter(|stream| !stream.headers().contains_key("grpc-status")).count(), 64);
+}

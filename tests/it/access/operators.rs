@@ -1,11 +1,19 @@
 //! Operators use the admin API under their own names, within their roles.
 
+use bytes::Bytes;
+use http_body::Frame;
+use http_body_util::StreamBody;
 use roost::cluster::peers::Peers;
 use roost::pb::access::OperatorChange;
 use roost::pb::access::operators_client::OperatorsClient;
 use roost::pb::admin::admin_client::AdminClient;
 use roost::pb::admin::{LogTailRequest, MemberListRequest};
-use tonic::Code;
+use roost::pb::milvus::{
+    GrantEntity, GrantorEntity, ObjectEntity, PrivilegeEntity, RbacMeta, RestoreRbacMetaRequest, RoleEntity,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+use tower::ServiceExt;
 
 use super::*;
 use crate::support::client::{channel, new_collection};
@@ -116,4 +124,46 @@ async fn all_nodes_know_an_operator_at_once_and_without_a_quorum() {
     by(&cluster, 2, "vera", "cluster status").await.ok();
     by(&cluster, 2, "vera", "health --timeout 2s").await.refused(4, "no leader");
     assert!(by(&cluster, 2, "ada", "snapshot save state").await.ok().stderr.contains("reached no quorum"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_arrives_after_the_removal_of_its_operator_is_refused() {
+    let cluster = start_with_operators(1).await;
+    let as_ada = Peers::new(None).logged_in("ada", PASSWORD).authenticated(channel(&cluster.at(1).internal));
+    let (body, pieces) = tokio::sync::mpsc::channel::<Result<Frame<Bytes>, Status>>(1);
+    let request = http::Request::post("/roost.admin.v1.Admin/MemberList")
+        .header("content-type", "application/grpc")
+        .header("grpc-timeout", "60S")
+        .body(tonic::body::Body::new(StreamBody::new(ReceiverStream::new(pieces))));
+    let answer = tokio::spawn(as_ada.oneshot(request.unwrap()));
+    // This login waits for the turn of the first one.
+    by(&cluster, 1, "ada", "member list").await.ok();
+    ctl(&cluster, &["operator", "remove", "ada"]).await.ok();
+    body.send(Ok(Frame::data(Bytes::from_static(&[0; 5])))).await.unwrap();
+    drop(body);
+    let refusal = Status::from_header_map(answer.await.unwrap().unwrap().headers()).unwrap();
+    assert!(refusal.message().contains("removed during the call"), "{refusal:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn grants_for_an_object_type_are_restored_unchanged_and_can_be_removed() {
+    let cluster = start(1, secured()).await;
+    let grant = |kind: &str, object: &str, privilege: &str| GrantEntity {
+        role: Some(RoleEntity { name: "helper".into(), ..Default::default() }),
+        object: Some(ObjectEntity { name: kind.into() }),
+        object_name: object.into(),
+        grantor: Some(GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: privilege.into() }) }),
+        db_name: "default".into(),
+    };
+    let roles = vec![RoleEntity { name: "helper".into(), ..Default::default() }];
+    let grants = vec![grant("Collection", "*", "*"), grant("User", "bob", "SelectUser")];
+    let meta = Some(RbacMeta { roles, grants, ..Default::default() });
+    let request = by_root(RestoreRbacMetaRequest { rbac_meta: meta, ..Default::default() });
+    assert_eq!(cluster.client(1).milvus.restore_rbac(request).await.unwrap().into_inner().reason, "");
+    let listed = async || ctl(&cluster, &["grant", "list", "--role", "helper"]).await.ok().stdout;
+    assert!(listed().await.contains("default.bob"));
+    ctl(&cluster, &["grant", "remove", "helper", "*"]).await.ok();
+    ctl(&cluster, &["grant", "remove", "helper", "SelectUser", "--collection", "bob"]).await.ok();
+    assert!(!listed().await.contains("helper"));
+    assert!(ctl(&cluster, &["grant", "remove", "helper", "*"]).await.ok().stderr.contains("there was no grant"));
 }

@@ -580,3 +580,32 @@ async fn settings_replace_the_members_of_built_in_groups() {
     let entries = crate::access::policy::entries(&old, fixture.book.current().unwrap().groups());
     assert_eq!(entries[0].privileges, crate::access::privilege::PrivilegeSet::of(&["Delete"]));
 }
+
+#[tokio::test]
+async fn a_condition_sees_the_collection_of_a_call_whose_privilege_covers_all() {
+    let fixture = fixture(secured()).await;
+    fixture.user("alice").await;
+    fixture.role("tidier", &["alice"]).await;
+    for privilege in ["DropCollection", "RenameCollection"] {
+        fixture.grant("tidier", privilege, "*.*").await;
+        let (role, privilege) = ("tidier".into(), format!("Privilege{privilege}"));
+        let key =
+            GrantKey { role, object_type: ObjectType::Global, database: "*".into(), object: "*".into(), privilege };
+        let command = AccessCommand::SetCondition(SetCondition { key, condition: "collection != 'prod'".into() });
+        fixture.accounts.propose(&asked(()).call, command).await.unwrap();
+    }
+    for (name, may) in [("test", true), ("prod", false)] {
+        let drop = DropCollectionRequest { collection_name: name.into(), ..Default::default() };
+        assert_eq!(fixture.may("alice", "DropCollection", drop).await, may);
+        let rename = RenameCollectionRequest { old_name: "old".into(), new_name: name.into(), ..Default::default() };
+        assert_eq!(fixture.may("alice", "RenameCollection", rename).await, may);
+    }
+}
+
+#[test]
+fn a_long_name_of_a_database_is_not_carried_along() {
+    let rules = Rules::known().unwrap();
+    let rule = rules.get(&format!("{SERVICE}/CreateCollection")).unwrap();
+    let (message, headers) = (create_collection(&"d".repeat(1 << 20)).encode_to_vec(), HeaderMap::new());
+    assert!(AccessRequest::new(rule, &message, &headers).unwrap().database.len() < 100);
+}
