@@ -128,3 +128,16 @@ async fn an_interrupted_copy_resumes_at_its_revision() {
     let again = bench.copy("import", &["--restart", "--overwrite", "--yes"]).await.json();
     assert_eq!((&again["resumed"], &again["keys"]), (&false.into(), &(KEYS + 2).into()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_milvus_is_not_copied_without_its_catalogue_or_its_log() {
+    let (bench, theirs, ours) = Bench::start().await;
+    theirs.put("by-dev/meta/streamingnode-meta/wal/0", "state", 0).await.unwrap();
+    bench.copy("import", &[]).await.refused(1, "lacks Milvus' catalogue");
+    theirs.put("by-dev/meta/root-coord/database/1", "default", 0).await.unwrap();
+    theirs.put("woodpecker/logs/0", "log", 0).await.unwrap();
+    bench.copy("import", &[]).await.refused(1, "--prefix woodpecker/");
+    bench.copy("import", &["--dry-run", "--partial"]).await.ok();
+    ours.put("woodpecker/logs/0", "log", 0).await.unwrap();
+    assert_eq!(bench.copy("import", &[]).await.json()["keys"], 2);
+}

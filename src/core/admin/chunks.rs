@@ -30,7 +30,9 @@ pub fn stream<T: Send + 'static>(
     message: impl Fn(Vec<u8>) -> T + Send + 'static,
     write: impl FnOnce(&mut Chunks<T>) -> io::Result<()> + Send + 'static,
 ) -> mpsc::Receiver<Result<T, Status>> {
-    let (messages, received) = mpsc::channel(limits::ADMIN_STREAM_BUFFER);
+    let (messages, received) = mpsc::channel(limits::ADMIN_STREAM_BUFFER + 1);
+    // An error must fit into a full channel, or the stream would end like a complete one.
+    let for_error = messages.clone().try_reserve_owned();
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -39,7 +41,7 @@ pub fn stream<T: Send + 'static>(
             tracing::warn!(%error, "snapshot save failed");
             let status = Error::Failed(format!("cannot read the snapshot: {error}")).into();
             // A caller that is gone needs no reason.
-            let _ = chunks.pass_on(Err(status));
+            let _ = for_error.map(|room| room.send(Err(status)));
         }
     });
     received
@@ -48,11 +50,7 @@ pub fn stream<T: Send + 'static>(
 impl<T> Chunks<T> {
     /// Sends a separate message, after everything that was flushed.
     pub fn send(&self, message: T) -> io::Result<()> {
-        self.pass_on(Ok(message))
-    }
-
-    fn pass_on(&self, message: Result<T, Status>) -> io::Result<()> {
-        let sending = self.messages.send_timeout(message, SNAPSHOT_READER_IDLE_MAX);
+        let sending = self.messages.send_timeout(Ok(message), SNAPSHOT_READER_IDLE_MAX);
         self.runtime.block_on(sending).map_err(|_| io::Error::other("the caller stopped reading"))
     }
 }
@@ -71,5 +69,27 @@ impl<T> Write for Chunks<T> {
     fn flush(&mut self) -> io::Result<()> {
         let filled = mem::take(&mut self.filling);
         if filled.is_empty() { Ok(()) } else { self.send((self.message)(filled)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_error_does_not_wait_for_the_reader() {
+        let permits = Arc::new(Semaphore::new(1));
+        let write = |chunks: &mut Chunks<()>| {
+            (0..limits::ADMIN_STREAM_BUFFER).try_for_each(|_| chunks.send(()))?;
+            Err(io::Error::other("given up"))
+        };
+        let mut received = stream(permits.clone().try_acquire_owned().unwrap(), drop, write);
+        drop(permits.acquire().await);
+        let last = std::iter::from_fn(|| received.try_recv().ok()).last();
+        assert!(last.unwrap().unwrap_err().message().contains("given up"));
     }
 }

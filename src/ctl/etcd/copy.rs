@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use super::super::confirm::confirm;
 use super::super::exit::Failure;
-use super::super::output::note;
+use super::super::output::{note, warn};
 use super::pages::{self, Digest, Pages};
 use super::resume::Progress;
 use super::store::{Denied, Store};
-use super::{Copied, Options};
+use super::{Copied, Options, whole};
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest, ResponseHeader};
 use roost_core::pb::etcd::kv::KeyValue;
 use std::time::Duration;
@@ -38,6 +38,9 @@ impl Copy {
         if source.cluster_id == target.cluster_id {
             return Err(Failure::Usage("source and target are the same cluster".to_owned()));
         }
+        if !self.options.partial {
+            whole::check(&mut self.from, &mut self.to, &self.options.prefix).await?;
+        }
         let begun =
             Progress::begin(source.cluster_id, target.cluster_id, &self.options.prefix, source.revision, target_keys);
         if self.options.dry_run {
@@ -56,6 +59,7 @@ impl Copy {
         }
         self.copy(&mut progress, total).await?;
         let hash = self.verify(&progress).await?;
+        self.warn_of_later_writes(&progress, &hash).await?;
         Progress::remove(&self.state)?;
         Ok(self.report(&progress, resumed, Some(hash)))
     }
@@ -193,6 +197,21 @@ impl Copy {
             now.revision,
             target.hash()
         )))
+    }
+
+    async fn warn_of_later_writes(&mut self, progress: &Progress, hash: &str) -> Result<(), Failure> {
+        let (now, _) = self.count(true).await?;
+        let prefix = self.options.prefix.as_bytes();
+        if now.revision != progress.revision
+            && Digest::of(&mut self.from, prefix, now.revision).await?.hash().to_hex().as_str() != hash
+        {
+            warn(&format!(
+                "the source has changed since revision {}, and the copy lacks those changes. Stop its writers, and \
+                 copy again with --overwrite",
+                progress.revision
+            ));
+        }
+        Ok(())
     }
 
     fn report(&self, progress: &Progress, resumed: bool, blake3: Option<String>) -> Copied {

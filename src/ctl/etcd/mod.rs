@@ -1,11 +1,12 @@
 //! `roostctl import etcd` and `roostctl export etcd`. They copy keys between a live etcd and Roost's etcd API, as of
 //! one revision of the source. `copy` does the work, `store` is one of its two sides, `resume` the state of an
-//! interrupted copy.
+//! interrupted copy, and `whole` guards the keys of a Milvus.
 
 mod copy;
 pub mod pages;
 mod resume;
 pub mod store;
+mod whole;
 
 use std::path::PathBuf;
 
@@ -105,7 +106,7 @@ struct EtcdArgs {
 /// The keys to copy, and how to copy them.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// Prefix of the keys to copy, such as by-dev/ for Milvus; empty: all keys
+    /// Prefix of the keys to copy, such as woodpecker/ and then by-dev/ for Milvus; empty: all keys
     #[arg(long)]
     pub prefix: String,
     /// Only count the keys, without writing anything
@@ -120,6 +121,9 @@ pub struct Options {
     /// Discard an interrupted copy and begin again at the source's current revision
     #[arg(long)]
     pub restart: bool,
+    /// Copy Milvus' root path even if the target then lacks its catalogue, or the keys of Woodpecker
+    #[arg(long)]
+    pub partial: bool,
 }
 
 impl EtcdArgs {
