@@ -13,12 +13,15 @@ use roost_core::cluster::delivery::{self, Delivery, has_streaming_node};
 use roost_core::error::Rejection;
 use roost_core::pb::messages::MessageType;
 use roost_core::pb::store::BroadcastTask;
-use roost_core::state::{PARTITION_ANNOUNCED_SINCE, View};
+use roost_core::state::{PARTITION_ANNOUNCED_SINCE, View, worker};
 
 use crate::catalog::Catalog;
 
 /// How long a client's description waits.
 const CLIENT_WAIT: Duration = Duration::from_secs(1);
+
+/// How long after a change the descriptions of a proxy of 3.0 may wait. A change waits longer for its invalidation.
+const PROXY_3_WAIT: Duration = Duration::from_secs(8);
 
 /// Who reads a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,15 +68,31 @@ impl Catalog {
     /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.
     async fn wait_for_logs(&self, collection_id: i64, reader: Reader, until: Instant) -> Result<bool, CallError> {
         let select = |view: &View<'_>| awaited(view, collection_id, reader);
+        let cut_off = if reader == Reader::Proxy { hold_ends(&self.metastore.now()?, select)? } else { None };
+        let cut_off = cut_off.filter(|end| *end < until);
+        let until = cut_off.unwrap_or(until);
         match delivery::wait_for_logs(self.metastore.replica().as_ref(), until, select).await? {
             Delivery::NothingPending => Ok(false),
-            // The proxy's own call has changed nothing, and it asks again.
+            // The proxy's own call has changed nothing, and it asks again if the error allows that.
             Delivery::HeldUp(task) if reader == Reader::Proxy => {
-                Err(Rejection::Unavailable { detail: format!("collection {collection_id}: {}", task.delay()) }.into())
+                let detail = format!("collection {collection_id}: {}", task.delay());
+                Err(if cut_off.is_some() { Rejection::Internal { detail } } else { Rejection::Unavailable { detail } }
+                    .into())
             }
             Delivery::HeldUp(_) | Delivery::Complete => Ok(true),
         }
     }
+}
+
+/// A proxy of 3.0 takes no invalidation of any collection while a description is open, or is being repeated. Returns
+/// when it must be refused for good, if the cluster has such nodes.
+fn hold_ends(
+    view: &View<'_>,
+    select: impl Fn(&View<'_>) -> io::Result<Vec<BroadcastTask>>,
+) -> io::Result<Option<Instant>> {
+    let Some(created_ms) = select(view)?.iter().map(|task| task.created_ms).min() else { return Ok(None) };
+    let age = Duration::from_millis(view.clock_ms()?.saturating_sub(created_ms));
+    Ok(worker::knows_3(view.as_ref())?.then(|| Instant::now() + PROXY_3_WAIT.saturating_sub(age)))
 }
 
 fn awaited(view: &View<'_>, collection_id: i64, reader: Reader) -> io::Result<Vec<BroadcastTask>> {

@@ -171,8 +171,8 @@ impl ProxyConnection {
         let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
         loop {
             let outcome = match self.send_invalidations(&client, &leader, &shared).await {
-                Err(error) if error.is_unreachable() => Err(error),
-                // A proxy that rejects an invalidation still needs its rates.
+                Err(error) if error.shows_no_service() && error.is_unreachable() => Err(error),
+                // A proxy that rejects or delays an invalidation still needs its rates.
                 sent => self.send_rates(&client).await.and(sent),
             };
             self.is_down.send_replace(outcome.as_ref().is_err_and(Error::shows_no_service));
@@ -303,5 +303,5 @@ fn expanded(
     let leaders = collections.chunks(LEADERS_AT_ONCE).map(<[i64]>::to_vec);
     let databases = databases.iter().map(|name| of_database(MsgType::DropDatabase, name));
     let caches = databases.chain(leaders.map(Invalidation::ManyLeaders));
-    Ok(caches.chain(users.into_iter().map(Invalidation::User)).chain([Invalidation::Policy]).collect())
+    Ok([Invalidation::Policy].into_iter().chain(users.into_iter().map(Invalidation::User)).chain(caches).collect())
 }

@@ -16,18 +16,18 @@ pub struct StaleMeta {
     pub partition: String,
 }
 
-/// An invalidation, which is one call to the proxy.
+/// An invalidation, which is one call to the proxy. They are sent in this order: the others may wait for a lock there.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invalidation {
+    /// Roles and grants.
+    Policy,
+    /// The user's cached password.
+    User(String),
     Meta(StaleMeta),
     /// The locations of this collection's shards.
     Leaders(i64),
     /// The same for several collections.
     ManyLeaders(Vec<i64>),
-    /// The user's cached password.
-    User(String),
-    /// Roles and grants.
-    Policy,
     /// The whole cache.
     Everything,
 }

@@ -43,7 +43,7 @@ impl Catalog {
     ) -> Result<DescribeCollectionResponse, CallError> {
         let DescribeCollectionRequest { db_name, collection_name: name, collection_id: id, time_stamp, .. } =
             &asked.message;
-        let request_time = self.metastore.moment()?;
+        let request_time = self.metastore.moment()?.saturating_sub(1);
         let database = asked.database(db_name);
         let (found, missing) = match name.is_empty() {
             true => (self.described_by_id(&asked.call, *id, which).await?, Rejection::CollectionIdNotFound { id: *id }),
