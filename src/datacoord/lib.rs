@@ -20,6 +20,7 @@ pub mod backup;
 mod collection_snapshot;
 mod compaction;
 mod data_nodes;
+mod expiry;
 mod file_resources;
 mod finding;
 mod flush;

@@ -46,6 +46,9 @@ pub struct Compaction {
     pub rewrite_expired_after_ms: Option<u64>,
     /// The lifetime of rows in collections without the property for it; 0: unlimited.
     pub default_ttl_ms: u64,
+    /// The default is that of `common.entityExpiration`, which Milvus 3.0 ignores.
+    #[serde(skip)]
+    pub default_ttl_is_of_2_6: bool,
     /// Interval between rounds over the collections with level 0 segments.
     pub level0_interval_ms: u64,
     /// While deletes arrive, a compaction of level 0 waits for this many logs or bytes.
@@ -101,6 +104,7 @@ impl Default for Compaction {
             rewrite_expired_bytes: 10 << 20,
             rewrite_expired_after_ms: None,
             default_ttl_ms: 0,
+            default_ttl_is_of_2_6: false,
             level0_interval_ms: 10_000,
             level0_min_logs: 10,
             level0_min_bytes: 8 << 20,

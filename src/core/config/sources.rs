@@ -126,6 +126,9 @@ impl Sources {
         let mut layers = self.layers(overrides);
         let mut config = layers.apply(&self.base)?;
         config.listen_for_join(&layers);
+        let ttl = layers.entries.get("compaction.default_ttl_ms").filter(|_| config.compaction.default_ttl_ms > 0);
+        config.compaction.default_ttl_is_of_2_6 =
+            ttl.is_some_and(|it| matches!(it.place.origin, Origin::Milvus { .. }));
         if let Some(dev) = &self.dev {
             dev.complete(&mut config);
         } else if self.of_milvus.is_some() {

@@ -10,7 +10,7 @@ use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::collection_snapshot::{Protection, SnapshotView};
-use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE, TTL_SECONDS};
+use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE};
 use roost_core::state::task::Covered;
 use roost_core::state::vector::{is_vector, vector_fields};
 use roost_core::state::{View, physical_ms, switch};
@@ -38,18 +38,13 @@ pub(super) fn collection(
     let (schema, indexes) = (row.decoded_schema()?, view.indexes(id)?);
     let property = |key: &str| row.properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str());
     let is_on = |key: &str| property(key).and_then(switch);
-    let ttl_ms = match property(TTL_SECONDS) {
-        Some(seconds) => seconds.parse::<u64>().ok().map(|seconds| seconds.saturating_mul(1000)),
-        None if row.ttl_field().is_some() => None,
-        None => Some(settings.default_ttl_ms),
-    };
     let of_vectors = |index: &store::Index| vector_fields(&schema).any(|field| field.field_id == index.field_id);
     let reader = Reader {
         view,
         settings,
         covered: view.tasks().covered(id)?,
         protection: SnapshotView::new(view.as_ref()).protection(id)?,
-        ttl_ms: ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
+        ttl_ms: crate::expiry::ttl_ms(view, &row, settings)?.filter(|ttl_ms| *ttl_ms > 0),
         has_ttl_field: row.ttl_field().is_some(),
         rebuild,
         indexes: indexes.iter().map(|index| (index.id, of_vectors(index))).collect(),

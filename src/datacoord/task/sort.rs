@@ -4,7 +4,6 @@ use roost_core::config::{Config, ObjectStorage};
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
 use roost_core::pb::store;
-use roost_core::state::param_key::{TTL_FIELD, TTL_SECONDS};
 use serde::Serialize;
 
 use super::subject::Subject;
@@ -13,12 +12,8 @@ const NS_PER_MS: i64 = 1_000_000;
 
 pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &ObjectStorage) -> CompactionPlan {
     let segment = &subject.segment;
-    // Without a TTL, or with a negative one, rows never expire.
-    let ttl_ms = match subject.property(TTL_SECONDS) {
-        Some(seconds) => seconds.parse::<i64>().ok().map(|seconds| seconds.saturating_mul(1000)),
-        None if subject.property(TTL_FIELD).is_some_and(|name| !name.is_empty()) => None,
-        None => i64::try_from(subject.config.compaction.default_ttl_ms).ok().filter(|ttl_ms| *ttl_ms > 0),
-    };
+    // The lifetime of rows that await a commit begins with that.
+    let ttl_ms = subject.ttl_ms.filter(|_| !segment.awaits_commit).and_then(|ttl_ms| i64::try_from(ttl_ms).ok());
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
         plan_id: task.task_id(),

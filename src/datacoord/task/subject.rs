@@ -45,6 +45,7 @@ pub(super) struct Subject {
     pub(super) versions: Versions,
     /// Whether the node that has the task runs Milvus 3.0.
     pub(super) node_is_3: bool,
+    pub(super) ttl_ms: Option<u64>,
     /// The replicated clock.
     pub(super) now_ms: u64,
     /// The size of a full segment of the collection.
@@ -88,6 +89,7 @@ impl Subject {
             index: indexes.into_iter().find(|index| index.id == task.index_id),
             versions: Versions::read(&view, &config.index)?,
             node_is_3: view.worker_as(task.node, WorkerRole::DataNode)?.is_some_and(|node| is_3(&node.version)),
+            ttl_ms: crate::expiry::ttl_ms(&view, &row, &config.compaction)?,
             now_ms: view.clock_ms()?,
             properties: row.properties,
             resources,

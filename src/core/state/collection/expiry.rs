@@ -28,6 +28,17 @@ pub fn check_expiry(schema: &CollectionSchema, old: &[KeyValuePair], set: &[KeyV
 }
 
 impl store::Collection {
+    /// Returns the lifetime of all rows, as the user has written it.
+    pub fn ttl_seconds(&self) -> Option<&str> {
+        self.properties.iter().find(|property| property.key == TTL_SECONDS).map(|own| own.value.as_str())
+    }
+
+    /// Returns a text that changes with the rule by which rows expire. Without a property, the default applies.
+    pub(in crate::state) fn expiry_rule(&self) -> String {
+        let by_field = self.ttl_field().map(|name| format!("field {name}"));
+        by_field.or_else(|| self.ttl_seconds().map(str::to_owned)).unwrap_or_else(|| "default".to_owned())
+    }
+
     /// Returns the name of the field that says when each row expires.
     pub fn ttl_field(&self) -> Option<&str> {
         let own = self.properties.iter().find(|property| property.key == TTL_FIELD)?;

@@ -1,6 +1,7 @@
 //! The collections and partitions to load, with their fields and replicas. A collection has one row, and none if
 //! nothing of it is loaded.
 
+mod deletes;
 mod replicas;
 mod settings;
 
@@ -11,7 +12,6 @@ use std::io;
 use roost_raft::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::collection_snapshot::SnapshotView;
 use super::context::{CommandContext, Outcome, Refusal};
 use super::event::Event;
 use super::limits::{MAX_LOADED_PARTITIONS, MAX_REPLICAS};
@@ -228,11 +228,7 @@ fn load(
         let detail = format!("at most {MAX_LOADED_PARTITIONS} partitions of a collection may be loaded one by one");
         return Err(Rejection::invalid(detail).into());
     }
-    // A delegator gets the segments of level 0 only at its start, so it would miss the restored deletes.
-    if SnapshotView::new(ctx.txn).is_restoring(collection.id)? {
-        let detail = format!("collection {} is being restored: load it when its job has completed", collection.name);
-        return Err(Rejection::Unavailable { detail }.into());
-    }
+    deletes::check_complete(ctx, collection, old.is_none())?;
     row.collection_id = collection.id;
     row.fields = checked_fields(ctx, collection, way.fields)?;
     row.replicas = replicas::chosen(ctx, std::mem::take(&mut row.replicas), way.replicas)?;

@@ -13,7 +13,10 @@ use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::segment;
-use crate::state::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
+use crate::state::tables::{COLLECTIONS, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
+
+/// The first apply version in which an attempt records by which rule its rows expire.
+const EXPIRY_RULE_SINCE: u32 = 11;
 
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,12 +104,24 @@ pub(super) fn finish(
     Ok(TaskReply::Done)
 }
 
+/// Returns the rule by which an attempt of this task would leave out rows now.
+pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> Result<String, Refusal> {
+    let rewrites = matches!(task.kind(), TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster);
+    if !rewrites || ctx.apply_version < EXPIRY_RULE_SINCE {
+        return Ok(String::new());
+    }
+    Ok(COLLECTIONS.get(ctx.txn, &task.collection_id)?.map(|row| row.expiry_rule()).unwrap_or_default())
+}
+
 /// Whether the result lacks deletes, or rows that deletes concern, because they were written after the node got the
-/// task.
+/// task. Or whether it may lack rows that no longer expire.
 fn is_outdated(ctx: &CommandContext<'_, '_>, task: &store::Task, segments: &[store::Segment]) -> Result<bool, Refusal> {
     let has_changed = |segment: &store::Segment| segment.files_revision > task.given_index;
     match task.kind() {
-        TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => Ok(segments.iter().any(has_changed)),
+        TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => {
+            let has_other_rule = !task.expiry_rule.is_empty() && task.expiry_rule != expiry_rule(ctx, task)?;
+            Ok(has_other_rule || segments.iter().any(has_changed))
+        }
         TaskKind::L0Compaction => {
             Ok(segments.iter().any(has_changed) || !deletes::are_complete(ctx.txn, segments, &task.targets)?)
         }

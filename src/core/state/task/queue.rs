@@ -180,6 +180,7 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> 
     task.node = command.node;
     task.node_revision = command.node_revision;
     (task.given_index, task.given_ms) = (ctx.index, ctx.now_ms);
+    task.expiry_rule = outcome::expiry_rule(ctx, &task)?;
     task.logs = command.logs.into();
     task.first_log = if command.logs == 0 { 0 } else { id::take(ctx, command.logs)? };
     // The original of a restored cluster may have written files under the task's id.

@@ -149,6 +149,25 @@ fn entries() {
 }
 
 #[test]
+fn entries_of_version_11() {
+    use crate::state::migration::MigrationCommand;
+    let commands = [
+        ("rewind clock", Command::RewindClock(RewindClock { to_ms: 300 })),
+        ("close", Command::Migration(MigrationCommand::Close)),
+        ("reopen", Command::Migration(MigrationCommand::Reopen)),
+    ];
+    let mut found = commands.map(|(name, command)| (name, entry(1, None, command).encode().unwrap())).to_vec();
+    found.push(("clock rewound", Reply::ClockRewound { now_ms: 300 }.encode().unwrap()));
+    let golden = [
+        ("rewind clock", "01010004726f6f740f3132372e302e302e313a343030303020fb2c01"),
+        ("close", "01010004726f6f740f3132372e302e302e313a34303030301c08"),
+        ("reopen", "01010004726f6f740f3132372e302e302e313a34303030301c09"),
+        ("clock rewound", "0123fb2c01"),
+    ];
+    check(&found, &golden);
+}
+
+#[test]
 fn replies() {
     let found: Vec<_> = [
         ("rejected", Reply::Rejected(Rejection::CollectionNotFound { database: "a".into(), collection: "c".into() })),
@@ -300,7 +319,7 @@ fn rows() {
     let shift = store::GrantShift { to: Some(to.clone()), after: vec![1, 2] };
     let found = [
         ("clock", clock.encode_to_vec()),
-        ("id counter", store::IdCounter { next: 100 }.encode_to_vec()),
+        ("id counter", store::IdCounter { next: 100, backup_ms: 0 }.encode_to_vec()),
         ("tso bound", store::TsoBound { bound_ms: TS_MS }.encode_to_vec()),
         ("totals", store::Totals { databases: 1, collections: 2, general_capacity: 3 }.encode_to_vec()),
         ("session", session.encode_to_vec()),

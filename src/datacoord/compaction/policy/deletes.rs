@@ -11,10 +11,10 @@ const IDLE_MS: u64 = 30_000;
 /// Maximum number of inputs, which one command must hold.
 const INPUTS_MAX: usize = 4096;
 
-/// Whether the collection got no deletes for a while.
+/// Whether the collection got no deletes for a while. Timestamps that are far ahead of the clock do not tell.
 pub(super) fn is_idle(collection: &Collection, now_ms: u64) -> bool {
     let last = collection.groups().flat_map(|group| &group.deletes).map(|deletes| deletes.until_ts).max();
-    last.is_none_or(|ts| physical_ms(ts).saturating_add(IDLE_MS) <= now_ms)
+    last.is_none_or(|ts| physical_ms(ts).abs_diff(now_ms) >= IDLE_MS)
 }
 
 /// Returns the level 0 segments that are compacted, those of each compaction together, the oldest first. With `all`,

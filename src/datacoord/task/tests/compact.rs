@@ -47,6 +47,7 @@ fn plan(task: &store::Task, mut inputs: Vec<Content>, targets: Vec<Content>) -> 
         segment,
         files,
         others: inputs,
+        ttl_ms: None,
         targets,
         schema: CollectionSchema { fields: vec![key], ..CollectionSchema::default() },
         properties: Vec::new(),

@@ -42,6 +42,7 @@ fn subject(rows: i64) -> Subject {
     };
     Subject {
         resources: Vec::new(),
+        ttl_ms: None,
         segment: store::Segment {
             id: 471220446053994943,
             collection_id: 471220446053794926,
@@ -176,12 +177,11 @@ fn access_keys_are_sent_to_nodes_but_never_displayed() {
 #[test]
 fn requests_contain_the_settings() {
     let mut config = super::config();
-    config.compaction.default_ttl_ms = 60_000;
     config.tasks.merge_sort = false;
     config.tasks.index_slots = 640;
     config.index.engine_params.insert("HNSW.build.override_index_type".into(), "HNSW_SQ".into());
     config.index.engine_params.insert("HNSW_SQ.build.sq_type".into(), "SQ6".into());
-    let mut subject = Subject { config: config.into(), ..subject(2000) };
+    let mut subject = Subject { config: config.into(), ttl_ms: Some(60_000), ..subject(2000) };
     let task = store::Task { kind: TaskKind::Index.into(), ..store::Task::default() };
     let plan = sort::plan(&subject, &task, 1, &storage());
     assert_eq!(plan.collection_ttl, 60_000_000_000);
@@ -189,8 +189,8 @@ fn requests_contain_the_settings() {
     assert_eq!(subject.slots(&task), 10);
     let params = build::request(&subject, &task, 1, "by-dev", &storage()).index_params;
     assert!(params.contains(&pair("index_type", "HNSW_SQ")) && params.contains(&pair("sq_type", "SQ6")), "{params:?}");
-    subject.properties.push(store::Property { key: "collection.ttl.seconds".into(), value: "0".into() });
-    assert_eq!(sort::plan(&subject, &task, 1, &storage()).collection_ttl, 0);
+    subject.segment.awaits_commit = true;
+    assert_eq!(sort::plan(&subject, &task, 1, &storage()).collection_ttl, -1_000_000_000);
 }
 
 #[test]

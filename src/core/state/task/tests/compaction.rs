@@ -302,6 +302,24 @@ fn a_result_that_lacks_later_changes_is_made_again() {
 }
 
 #[test]
+fn a_result_by_a_ttl_that_was_raised_is_made_again() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    let set_ttl = |world: &mut World, seconds| {
+        world.run(alter(&collection.name, &[(crate::state::param_key::TTL_SECONDS, seconds)], &[]))
+    };
+    set_ttl(&mut world, "1");
+    let merge = world.order_compactions(vec![order(TaskKind::Merge, &collection, &[5000])])[0];
+    world.assign_task(merge);
+    set_ttl(&mut world, "1000");
+    assert_eq!(world.finish_task(merge, 1, TaskOutput::Compacted(Vec::new())), TaskReply::Outdated);
+    let TaskReply::Assigned { attempt } = world.assign_task(merge) else { panic!("not assigned") };
+    let made = merged(world.known_task(merge).first_segment, 2000, &collection);
+    assert_eq!(world.finish_task(merge, attempt, TaskOutput::Compacted(vec![made])), TaskReply::Done);
+}
+
+#[test]
 fn dropped_segments_end_their_compactions() {
     let mut world = World::default();
     let collection = world.new_collection();
