@@ -71,7 +71,8 @@ fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
     let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
-    ID_COUNTER.put(txn, &(), &IdCounter { next });
+    let backup_ms = View::new(txn).clock_ms()?;
+    ID_COUNTER.put(txn, &(), &IdCounter { next, backup_ms });
     Ok(())
 }
 
@@ -113,7 +114,7 @@ mod tests {
     fn backup(file: &std::path::Path) {
         let tables = MemTables::default();
         let mut txn = Txn::new(&tables);
-        ID_COUNTER.put(&mut txn, &(), &IdCounter { next: 500 });
+        ID_COUNTER.put(&mut txn, &(), &IdCounter { next: 500, backup_ms: 0 });
         let mut hash = StateHash::default();
         let add = &mut |key: &[u8], value: &[u8]| {
             hash.add(Space::STATE, key, value);
@@ -194,8 +195,11 @@ mod tests {
         let restored_at = |at_ms| {
             let tables = MemTables::default();
             let mut txn = Txn::new(&tables);
-            allocate(&mut txn, CREATED_MS);
-            rewrite(&mut txn).unwrap();
+            // The backup is one of a cluster that has just been restored itself.
+            for _ in 0..2 {
+                allocate(&mut txn, CREATED_MS);
+                rewrite(&mut txn).unwrap();
+            }
             let first = allocate(&mut txn, at_ms);
             assert_eq!(allocate(&mut txn, at_ms + 1000).start, first.end);
             first

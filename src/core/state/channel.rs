@@ -7,7 +7,7 @@ use roost_raft::kv::{Read, Txn};
 use super::context::CommandContext;
 use super::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS};
 use super::tables::{BROADCASTS, CHANNEL_ORDER, CHANNEL_USE, CHANNELS_BY_USE};
-use super::{pchannel, segment};
+use super::{pchannel, quarantine, segment};
 use crate::pb::store;
 
 /// Number of physical channels of a cluster, unless it began with fewer or has added some. Also the maximum
@@ -129,15 +129,27 @@ pub(super) fn place(ctx: &mut CommandContext<'_, '_>, collection_id: i64, shards
 /// Chooses new channels for a dropped collection that returns, without counting them. The numbers of its vchannels
 /// continue after the old ones. Its old pchannels come last: a streaming node knows a collection there by its id alone,
 /// so a late copy of the drop would remove it again, and rows for an old vchannel would be accepted.
-pub(super) fn choose_again(txn: &mut Txn<'_>, old: &store::Collection) -> io::Result<Placed> {
+pub(super) fn choose_again(ctx: &mut CommandContext<'_, '_>, old: &store::Collection) -> io::Result<Placed> {
+    let first = first_shard_again(ctx, old)?;
+    let txn = &mut *ctx.txn;
     let names = ChannelNames::read(txn)?;
     let mut candidates = numbers(ordered(txn, COMPARED_BY_NAME)?);
     candidates.sort_by_cached_key(|number| old.pchannels.contains(&names.of(*number)));
     let pchannels: Vec<String> = candidates.into_iter().take(old.vchannels.len()).map(|n| names.of(n)).collect();
-    let last = old.vchannels.last().and_then(|vchannel| segment::shard_of(vchannel)).unwrap_or(0);
     let vchannel = |(pchannel, shard)| format!("{pchannel}_{}v{shard}", old.id);
-    let vchannels = pchannels.iter().zip(u64::from(last) + 1..).map(vchannel).collect();
+    let vchannels = pchannels.iter().zip(first..).map(vchannel).collect();
     Ok(Placed { pchannels, vchannels })
+}
+
+/// The logs of a restored cluster may have vchannels that its tables do not know, so it goes on from the time.
+fn first_shard_again(ctx: &CommandContext<'_, '_>, old: &store::Collection) -> io::Result<u64> {
+    let next = u64::from(old.vchannels.last().and_then(|vchannel| segment::shard_of(vchannel)).unwrap_or(0)) + 1;
+    if !quarantine::may_have_foreign_vchannels(ctx.txn)? {
+        return Ok(next);
+    }
+    // A vchannel's number modulo their count stays its shard.
+    let now_s = (ctx.now_ms / 1000).min(i32::MAX.unsigned_abs().into());
+    Ok(next.max(now_s.next_multiple_of(old.vchannels.len().max(1) as u64)))
 }
 
 /// Returns all pchannels, those with the fewest vchannels first.

@@ -22,6 +22,8 @@ use crate::pb::store;
 const TIMED_SINCE: u32 = 9;
 /// The first apply version that records the first of these ids, which tells own files from those of other clusters.
 pub(super) const FIRST_KEPT_SINCE: u32 = 10;
+/// The first apply version that reads the time of a restored backup.
+const BACKUP_TIME_SINCE: u32 = 11;
 /// Lower ids are from older versions, whose counter began at [`FIRST_ID`], or the clock is almost at zero.
 pub(super) const LOWEST_TIMED: i64 = 1 << 50;
 /// Ids per millisecond. More than are ever allocated, so the time stays ahead of the counter.
@@ -43,7 +45,7 @@ impl AllocId {
         }
         let first = take(ctx, self.count)?;
         if mutation::active("reuse-ids") {
-            ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next: first });
+            ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next: first, backup_ms: 0 });
         }
         Ok(Reply::IdsAllocated { first, count: self.count })
     }
@@ -65,14 +67,24 @@ pub(super) fn take(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<i64, 
         }
     } else if ctx.apply_version >= FIRST_KEPT_SINCE && garbage::first_id(ctx.txn)? == first {
         // This is the first id after a restore. An earlier restore of the same backup began at an earlier time.
-        first = first.max(of_time(ctx.now_ms).unwrap_or(0).saturating_add(RESTORE_MARGIN));
+        first = first
+            .saturating_add(since_backup(ctx)?)
+            .max(of_time(ctx.now_ms).unwrap_or(0).saturating_add(RESTORE_MARGIN));
         garbage::begin_at(ctx.txn, first)?;
     }
     let next = first
         .checked_add(i64::from(count))
         .ok_or_else(|| Refusal::from(Rejection::Internal { detail: "the id space is used up".to_owned() }))?;
-    ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next });
+    ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next, backup_ms: 0 });
     Ok(first)
+}
+
+/// Returns the ids of the time since the restored backup. They count if its counter was ahead of the time, as it is
+/// for an hour after an earlier restore.
+fn since_backup(ctx: &CommandContext<'_, '_>) -> io::Result<i64> {
+    let backup_ms = ID_COUNTER.get_or_default(ctx.txn, &())?.backup_ms;
+    let is_known = backup_ms > 0 && ctx.apply_version >= BACKUP_TIME_SINCE;
+    Ok(of_time(ctx.now_ms.saturating_sub(backup_ms)).filter(|_| is_known).unwrap_or(0))
 }
 
 /// Returns the id at which a counter begins at this time.

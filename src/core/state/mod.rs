@@ -236,7 +236,7 @@ pub use broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE}
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
 pub use collection::dialect::{check_warmup_policy, dialect, features_of_properties, features_of_schema, has_met_3};
-pub use collection::field_ids::check_unreserved;
+pub use collection::field_ids::{check_next_is_free, check_unreserved};
 pub use collection::undrop;
 pub use collection::{
     AddField, AddStructField, AlterField, AlterSettings, ChangeFunction, Conditional, ConditionalChange, DropField,

@@ -12,11 +12,14 @@ use std::time::Duration;
 use prost::Message;
 use roost_raft::kv::{Read, Txn};
 
+use super::context::CommandContext;
 use super::keyspace::{self, KeyspaceCommand};
 use super::{Command, pchannel, worker};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
-use crate::pb::store::WorkerRole;
+use crate::pb::store::{self, WorkerRole};
 
+/// The first apply version that allows for what the logs hold beyond a restored backup.
+const REPLAY_SINCE: u32 = 11;
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER: &str = "woodpecker/";
 const WOODPECKER_BELOW_ROOT: &[u8] = b"/woodpecker/";
@@ -24,8 +27,10 @@ const WOODPECKER_BELOW_ROOT: &[u8] = b"/woodpecker/";
 const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
 /// Its value is the length of the quarantine in seconds.
 const KEY: &[u8] = b"roost/quarantine";
-/// It stays after the quarantine.
+/// It stays after the quarantine. Its value is then the timestamp of that end.
 const RESTORED: &[u8] = b"roost/restored";
+/// Followed by the name of a vchannel whose log has the drop of its collection, or of one of its partitions.
+pub const CLOSED: &str = "roost/closed/";
 /// Milvus' shipped `common.session.ttl`, for a backup without a session of a streaming node.
 const SHIPPED_TTL_S: i64 = 15;
 
@@ -69,6 +74,35 @@ pub fn length(read: &dyn Read) -> io::Result<Option<Duration>> {
 /// Whether the cluster began with a quarantine, so that its logs may hold messages of another one.
 pub fn is_restored(read: &dyn Read) -> io::Result<bool> {
     Ok(keyspace::get(read, RESTORED)?.is_some())
+}
+
+/// Returns a timestamp above those of all messages of the old cluster. It is 0 during the quarantine, and without one.
+pub fn ended_ts(read: &dyn Read) -> io::Result<u64> {
+    let timestamp = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
+    Ok(keyspace::get(read, RESTORED)?.and_then(|row| timestamp(&row.value)).unwrap_or(0))
+}
+
+/// Returns the write that records the end.
+pub fn record_end(timestamp: u64) -> PutRequest {
+    PutRequest { key: RESTORED.to_vec(), value: timestamp.to_string().into_bytes(), ..PutRequest::default() }
+}
+
+/// Whether streaming nodes may refuse all messages about this collection. Apply asks that from version 11 on.
+pub(super) fn has_closed_vchannel(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
+    if ctx.apply_version < REPLAY_SINCE || !is_restored(ctx.txn)? {
+        return Ok(false);
+    }
+    for vchannel in &row.vchannels {
+        if keyspace::get(ctx.txn, format!("{CLOSED}{vchannel}").as_bytes())?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the logs may name vchannels from an undrop after the restored backup.
+pub(super) fn may_have_foreign_vchannels(read: &dyn Read) -> io::Result<bool> {
+    Ok(is_restored(read)? && roost_raft::system::apply_version(read)? >= REPLAY_SINCE)
 }
 
 /// Whether clients may not change this key during a quarantine.

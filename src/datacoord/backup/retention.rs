@@ -95,8 +95,8 @@ impl Catalog {
             Some(kept) => (kept.pieces == 0).then_some(found),
             None => {
                 let numbers = self.kept.iter().filter_map(|kept| parse_name(&kept.name));
-                let last = numbers.filter(|(other, _)| *other == series).map(|(_, number)| number).max()?;
-                (number > last.max(removed)).then_some(Backup { later: true, ..found })
+                let last = numbers.filter(|(other, _)| *other == series).map(|(_, number)| number).max();
+                (number > last.unwrap_or(0).max(removed)).then_some(Backup { later: true, ..found })
             }
         }
     }

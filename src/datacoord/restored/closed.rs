@@ -1,4 +1,4 @@
-//! Collections that the old cluster dropped after the backup.
+//! Collections and partitions that the old cluster dropped after the backup.
 //!
 //! Streaming nodes replay that drop from their logs, close the vchannels and report it. The restored collection keeps
 //! its segments all the same. Only new vchannels make it writable again, and an undrop gives it these.
@@ -10,17 +10,17 @@ use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
+use roost_core::pb::common::SegmentState;
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::store::Collection;
 use roost_core::state::keyspace::{self, KeyspaceCommand};
+use roost_core::state::quarantine::CLOSED;
 use roost_core::state::segment::collection_of;
 use roost_core::state::{Command, View, quarantine};
 use roost_raft::kv::Read;
 
 use crate::DataCoord;
 
-/// Followed by the name of a vchannel. Keys of the etcd API need no new apply version.
-const CLOSED: &str = "roost/closed/";
 const CLOSED_END: &str = "roost/closed0";
 
 /// Returns the collection that uses the vchannel now.
@@ -29,12 +29,26 @@ fn user_of(read: &dyn Read, vchannel: &str) -> io::Result<Option<Collection>> {
     Ok(collection.filter(|collection| collection.vchannels.iter().any(|own| own == vchannel)))
 }
 
+/// False for an unknown segment, and for one that this cluster has dropped itself.
+fn has_partition(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
+    let row = view.segments().get(segment_id)?.filter(|row| row.state() != SegmentState::Dropped);
+    row.map_or(Ok(false), |row| Ok(row.partition_id < 0 || view.has_partition(row.collection_id, row.partition_id)?))
+}
+
 impl DataCoord {
-    /// Records the vchannel and returns true if its drop is not this cluster's, which drops the collection first.
-    pub(crate) async fn is_replayed_drop(&self, call: &Call, vchannel: &str) -> Result<bool, CallError> {
+    /// Records the vchannel and returns true if the drop that a node reports is not this cluster's, which removes the
+    /// collection or the partition first. `segment_id` is given if the report is about one segment.
+    pub(crate) async fn is_replayed_drop(
+        &self,
+        call: &Call,
+        vchannel: &str,
+        segment_id: Option<i64>,
+    ) -> Result<bool, CallError> {
         let is_replayed = {
             let view = self.metastore.view(call).await?;
-            quarantine::is_restored(view.as_ref())? && user_of(view.as_ref(), vchannel)?.is_some()
+            quarantine::is_restored(view.as_ref())?
+                && user_of(view.as_ref(), vchannel)?.is_some()
+                && segment_id.map_or(Ok(true), |id| has_partition(&view, id))?
         };
         if is_replayed {
             tracing::warn!(vchannel, "the log has a drop from after the backup; the collection keeps its rows");

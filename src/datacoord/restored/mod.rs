@@ -20,7 +20,7 @@ use roost_core::objects::Store;
 use roost_core::pb::etcd::api::request_op::Request;
 use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
-use roost_core::state::{Command, Reply, quarantine};
+use roost_core::state::{Command, LOGICAL_BITS, Reply, quarantine};
 
 use self::woodpecker::Log;
 use crate::DataCoord;
@@ -69,7 +69,8 @@ impl QuarantineTask {
             self.put_all(leader, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()), age_ms)).await?;
         }
         let skip = woodpecker::skip_log_ids(leader.view()?.as_ref(), now_ms)?;
-        self.put_all(leader, skip).await
+        self.put_all(leader, skip).await?;
+        self.put_all(leader, vec![quarantine::record_end(leader.now_ms() << LOGICAL_BITS)]).await
     }
 
     /// Returns the store and the logs' segments in it, or `None` if Woodpecker's files cannot be there.
@@ -139,7 +140,7 @@ pub enum RestoreFinding {
     Quarantine(String),
     /// The names of the collections.
     #[error(
-        "collections that were dropped after the backup take no writes: {0}; \
+        "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
          run `roostctl collection drop NAME`, then `roostctl collection undrop NAME`"
     )]
     ClosedChannels(String),

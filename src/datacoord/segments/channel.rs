@@ -41,7 +41,7 @@ impl DataCoord {
     ) -> Result<DropVirtualChannelResponse, CallError> {
         let vchannel = &asked.message.channel_name;
         let command = || SegmentCommand::DropChannel { vchannel: vchannel.clone() };
-        if !self.is_replayed_drop(&asked.call, vchannel).await? {
+        if !self.is_replayed_drop(&asked.call, vchannel, None).await? {
             while self.submit(asked, command()).await? == SegmentReply::More {}
         }
         Ok(DropVirtualChannelResponse { status: Some(common::Status::default()) })

@@ -66,6 +66,8 @@ impl DataCoord {
             bm25_logs: files::without_paths(&request.field2_bm25log_paths)?,
             ..store::SegmentFiles::default()
         };
+        let segment_id = Some(request.segment_id);
+        let is_kept = request.dropped && self.is_replayed_drop(&asked.call, &request.channel, segment_id).await?;
         for _ in 0..ATTEMPTS {
             let change = {
                 let view = self.metastore.now()?;
@@ -77,7 +79,10 @@ impl DataCoord {
                     false => FilesChange::between(base, &old, &joined(&old, &listed)?),
                 }
             };
-            let command = SegmentCommand::Save(Box::new(save(request, change)));
+            let save = save(request, change);
+            // No more rows will come to such a segment.
+            let save = if is_kept { SaveSegment { dropped: false, flushed: true, ..save } } else { save };
+            let command = SegmentCommand::Save(Box::new(save));
             let answer = self.submit(asked, command).await;
             match answer.inspect_err(|error| self.record_rejected_save(request, error))? {
                 SegmentReply::Conflict => self.metastore.barrier(&asked.call).await?,

@@ -145,6 +145,9 @@ impl Catalog {
         let ts = self.metastore.timestamp(&asked.call).await?;
         let change = match alteration {
             Alteration::DynamicField { enable } => {
+                if enable {
+                    self.check_next_field_id(&asked.call, &database, &collection).await?;
+                }
                 ConditionalChange::EnableDynamicField(EnableDynamicField { database, collection, enable, ts })
             }
             Alteration::Set { properties: set, description, consistency }

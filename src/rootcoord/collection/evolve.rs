@@ -5,6 +5,7 @@ use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::change_barrier::Change;
+use roost_core::cluster::lookup::named_collection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterCollectionFieldRequest,
@@ -14,7 +15,8 @@ use roost_core::pb::schema::FunctionSchema;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::{self, Origin};
 use roost_core::state::{
-    AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits,
+    AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits, View,
+    check_next_is_free,
 };
 
 use crate::catalog::Catalog;
@@ -43,6 +45,7 @@ impl Catalog {
         if let Err(refusal) = self.check_analyzers(call, std::slice::from_ref(&field)).await {
             return self.judged(call, Err(refusal)).await;
         }
+        self.check_next_field_id(call, database, collection).await?;
         let command = AddField {
             database: database.to_owned(),
             collection: collection.to_owned(),
@@ -52,6 +55,16 @@ impl Catalog {
             limits: FieldLimits::from(limits),
         };
         self.change_collection(call, CollectionChange::AddField(command)).await
+    }
+
+    /// A missing collection is left to the command.
+    pub(super) async fn check_next_field_id(&self, call: &Call, database: &str, name: &str) -> Result<(), CallError> {
+        let (database, name) = (database.to_owned(), name.to_owned());
+        let check = move |view: &View<'_>| match named_collection(view, &database, &name) {
+            Ok(row) => Ok(check_next_is_free(view, &row)??),
+            Err(_) => Ok(()),
+        };
+        self.judged(call, self.metastore.list(call, check).await).await
     }
 
     /// Must run on the leader. Sets or deletes parameters of a field, or changes its description.

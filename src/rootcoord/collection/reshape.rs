@@ -55,6 +55,7 @@ impl Catalog {
             Ok(added) => added,
             Err(refusal) => return self.judged(call, Err(refusal)).await,
         };
+        self.check_next_field_id(call, database, &request.collection_name).await?;
         let command = AddStructField {
             database: database.to_owned(),
             collection: request.collection_name.clone(),

@@ -16,7 +16,7 @@ const LIVE: i64 = 333;
 static STATE: LazyLock<MemTables> = LazyLock::new(|| {
     let mut tables = MemTables::default();
     let mut txn = Txn::new(&tables);
-    ID_COUNTER.put(&mut txn, &(), &IdCounter { next: 1000 });
+    ID_COUNTER.put(&mut txn, &(), &IdCounter { next: 1000, backup_ms: 0 });
     let collection = Collection { id: 111, vchannels: vec!["log_111v0".into()], ..Collection::default() };
     let (segment, files) = flushed(LIVE, &collection, 10);
     write(&mut txn, &segment, &files);

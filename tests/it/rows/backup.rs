@@ -7,7 +7,10 @@ use std::path::PathBuf;
 use roost::pb::sim::Power;
 
 use super::RECOVERY;
+use super::leader::ask;
 use super::life::{Life, NAME};
+use super::slow_logs::new_field;
+use super::upgrade::{DATA, STREAMING};
 use crate::backup::{offline, settings};
 use crate::support::eventually;
 
@@ -31,6 +34,17 @@ impl Life {
             files.iter().all(|file| !file.exists()).then_some(())
         })
         .await;
+    }
+
+    /// Without a name, restores the newest. Leaves Milvus' nodes crashed.
+    async fn restore_backup(&mut self, name: &[&str]) {
+        self.power_all(Power::Crashed).await;
+        self.cluster.kill_all();
+        for id in 1..=3 {
+            offline(&mut self.cluster, id, &[&["backup", "restore"], name].concat()).await.json();
+        }
+        self.cluster.start_all();
+        self.cluster.ready().await;
     }
 
     async fn power_all(&mut self, power: Power) {
@@ -67,13 +81,7 @@ async fn a_backup_keeps_its_files_until_it_is_removed() {
     assert!(verified["files"].as_u64() >= Some(of_first.len() as u64), "{verified}");
     let second = life.ctl("backup now").await["name"].as_str().unwrap().to_owned();
 
-    life.power_all(Power::Crashed).await;
-    life.cluster.kill_all();
-    for id in 1..=3 {
-        offline(&mut life.cluster, id, &["backup", "restore", &first]).await.json();
-    }
-    life.cluster.start_all();
-    life.cluster.ready().await;
+    life.restore_backup(&[&first]).await;
     life.power_all(Power::Running).await;
     life.load().await;
     assert_eq!(life.check("restored").await.len(), 3000);
@@ -101,4 +109,83 @@ async fn a_backup_keeps_its_files_until_it_is_removed() {
     }
     life.collect_until_gone(&of_first).await;
     assert_eq!(life.ctl("backup verify").await["missing_files"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_field_does_not_get_the_column_of_one_that_a_restore_has_undone() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut life = Life::begin_with(settings(folder.path(), 2), 2).await;
+    life.insert(0..10, 0).await;
+    life.ctl("backup now").await;
+    let undone = new_field("undone");
+    ask!(life, milvus.add_collection_field(undone));
+    life.insert(10..20, 0).await;
+
+    life.restore_backup(&[]).await;
+    for number in STREAMING {
+        life.sim.power(number, Power::Running).await.unwrap();
+    }
+    let early = life.client().milvus.add_collection_field(new_field("other")).await.unwrap().into_inner();
+    assert!(early.reason.contains("may not be saved yet"), "{early:?}");
+    eventually("the replayed rows are flushed", RECOVERY, async || life.sim.flush(life.collection_id).await.ok()).await;
+    let refused = life.client().milvus.add_collection_field(new_field("other")).await.unwrap().into_inner();
+    assert!(refused.reason.contains("after the restored backup"), "{refused:?}");
+
+    life.sim.power(DATA[0], Power::Running).await.unwrap();
+    let other = new_field("other");
+    ask!(life, milvus.add_collection_field(other));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undrop_after_a_restore_takes_channels_that_the_logs_do_not_have() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut life = Life::begin_with(settings(folder.path(), 2), 2).await;
+    life.index().await;
+    life.insert(0..10, 0).await;
+    life.flush().await;
+    life.ctl("backup now").await;
+    for verb in ["drop", "undrop", "drop"] {
+        life.ctl(&format!("collection {verb} {NAME}")).await;
+        life.cluster.broadcasts_finished().await;
+    }
+
+    life.restore_backup(&[]).await;
+    life.power_all(Power::Running).await;
+    for verb in ["drop", "undrop"] {
+        life.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
+    }
+    life.load().await;
+    life.insert(10..20, 0).await;
+    life.flush().await;
+    assert_eq!(life.check("undropped").await.len(), 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut life = Life::begin_with(settings(folder.path(), 2), 2).await;
+    life.index().await;
+    let partition = life.partition("old").await;
+    life.insert(0..100, partition).await;
+    life.insert(100..110, 0).await;
+    life.flush().await;
+    life.ctl("backup now").await;
+    life.drop_partition("old").await;
+    let undone = new_field("undone");
+    ask!(life, milvus.add_collection_field(undone));
+
+    life.restore_backup(&[]).await;
+    life.power_all(Power::Running).await;
+    life.load().await;
+    let is_named = async || life.cluster.ctl(&["problems"]).await.stdout.contains("take no writes").then_some(());
+    eventually("the drop is replayed", RECOVERY, is_named).await;
+    assert_eq!(life.check("restored").await.len(), 110);
+    life.cluster.ctl(&["collection", "alter", NAME, "--set", "a=b"]).await.refused(1, "drop and undrop it");
+
+    for verb in ["drop", "undrop"] {
+        life.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
+    }
+    life.load().await;
+    life.insert(110..120, partition).await;
+    assert_eq!(life.check("mended").await.len(), 120);
 }

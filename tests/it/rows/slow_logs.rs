@@ -24,7 +24,7 @@ use crate::support::soon;
 const SYNC_MS: u32 = 200;
 const STREAMING_NODES: [u32; 2] = [1, 2];
 
-fn new_field(name: &str) -> AddCollectionFieldRequest {
+pub(super) fn new_field(name: &str) -> AddCollectionFieldRequest {
     let field =
         FieldSchema { name: name.into(), data_type: DataType::Int64.into(), nullable: true, ..Default::default() };
     AddCollectionFieldRequest { collection_name: NAME.into(), schema: field.encode_to_vec(), ..Default::default() }

@@ -37,7 +37,8 @@ impl Pins {
     /// that is not discarded yet.
     pub fn keeps_record(&self, id: i64, discarded_ms: u64) -> bool {
         let has_id = |backup: &store::Backup| backup.ended_ms == 0 || id < backup.next_id;
-        self.backups.iter().any(|backup| backup.begun_ms <= discarded_ms && has_id(backup))
+        // A later backup may be that of another restore, in which the record was never discarded.
+        self.backups.iter().any(|backup| (backup.later || backup.begun_ms <= discarded_ms) && has_id(backup))
     }
 
     /// Whether a backup may name a file that no record names now. The name is below the store's root path.
@@ -45,7 +46,9 @@ impl Pins {
         let is_replaceable = REPLACEABLE.iter().any(|folder| name.starts_with(folder));
         let ids = || name.split('/').filter_map(|part| part.parse::<i64>().ok());
         self.backups.iter().any(|backup| {
-            let existed = backup.ended_ms == 0 || written_ms <= backup.ended_ms.saturating_add(CLOCK_MS);
+            let is_old = backup.ended_ms == 0 || written_ms <= backup.ended_ms.saturating_add(CLOCK_MS);
+            // The files of a copied store have the time of the copy.
+            let existed = is_old || ids().max().is_some_and(|id| id < backup.next_id);
             match (backup.later, backup.lists_open_ids) {
                 (true, _) => existed,
                 (false, true) => is_replaceable && ids().any(|id| backup.open_ids.binary_search(&id).is_ok()),

@@ -104,6 +104,18 @@ fn a_backup_keeps_files_that_may_lose_their_record() {
 }
 
 #[test]
+fn a_later_backup_keeps_what_its_ids_cover_whatever_the_times_say() {
+    let mut site = Site::default();
+    let later = store::Backup { later: true, begun_ms: 5000, ended_ms: 6000, next_id: 50, ..Default::default() };
+    site.write(|txn| BACKUPS.put(txn, &later.name, &later));
+    let (pins, copied_ms) = (site.pins(), u64::MAX);
+    assert!(pins.keeps_record(49, 1000) && !pins.keeps_record(50, 1000));
+    assert!(
+        pins.keeps_file("insert_log/1/2/3/0/49", copied_ms) && !pins.keeps_file("insert_log/1/2/3/0/50", copied_ms)
+    );
+}
+
+#[test]
 fn an_interrupted_backup_is_given_up_and_its_request_stays() {
     let mut site = Site::default();
     assert_eq!(site.run(10, BackupCommand::Ask), Reply::Backup(BackupReply::Asked { number: 1 }));

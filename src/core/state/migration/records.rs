@@ -109,7 +109,7 @@ fn put_counters(ctx: &mut CommandContext<'_, '_>, import: &mut Import, counters:
     // Another import of the same keys has begun at an earlier time, and may have left files under its ids.
     let of_time = id::of_time(ctx.now_ms).filter(|id| id::is_timed(*id)).unwrap_or_default();
     let next = id::next(ctx.txn)?.max(next_id).max(of_time);
-    ID_COUNTER.put(ctx.txn, &(), &IdCounter { next });
+    ID_COUNTER.put(ctx.txn, &(), &IdCounter { next, backup_ms: 0 });
     import.counters = Some(counters);
     import.first_id = next;
     Ok(())

@@ -17,10 +17,10 @@ use crate::state::collection::undrop;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
-use crate::state::pchannel;
 use crate::state::table::Name;
 use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 use crate::state::task;
+use crate::state::{pchannel, quarantine};
 
 /// The checkpoint's timestamp of a dropped vchannel, which is never read again.
 const DROPPED_TS: u64 = u64::MAX;
@@ -111,7 +111,9 @@ pub fn collection_of(vchannel: &str) -> Option<i64> {
 /// Whether the collection exists and its vchannel was not dropped.
 pub(super) fn is_there(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
     let created = i32::from(store::CollectionState::Created);
-    if COLLECTIONS.get(read, &collection_id)?.is_none_or(|row| row.state != created || row.has_retired(vchannel)) {
+    let row = COLLECTIONS.get(read, &collection_id)?;
+    let Some(row) = row.filter(|row| row.state == created && !row.has_retired(vchannel)) else { return Ok(false) };
+    if !row.vchannels.iter().any(|own| own == vchannel) && quarantine::may_have_foreign_vchannels(read)? {
         return Ok(false);
     }
     let checkpoint = CHECKPOINTS.get(read, &vchannel.to_owned())?.and_then(|row| row.position);

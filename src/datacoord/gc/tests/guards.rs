@@ -136,7 +136,7 @@ async fn a_restored_cluster_keeps_the_later_files_of_its_original_until_it_adopt
     site.put(&format!("delta_log/{collection}/7/{shared}/{}", next + 5)).await;
     let all = site.all().await;
     site.write(|txn| {
-        ID_COUNTER.put(txn, &(), &rows::IdCounter { next: next + (1 << 40) });
+        ID_COUNTER.put(txn, &(), &rows::IdCounter { next: next + (1 << 40), backup_ms: 0 });
         hold_back(txn, RESTORED).unwrap();
     });
     site.put(&format!("delta_log/{collection}/7/{shared}/{}", site.id().await)).await;

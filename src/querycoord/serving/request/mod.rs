@@ -91,7 +91,8 @@ impl<'t> Frame<'t> {
             db_name: database.name,
             load_fields: load.fields.clone(),
             db_properties: pairs(&database.properties),
-            schema_version: row.updated_ts,
+            // A delegator refuses an older one than it has read in its log, where a restore has not undone it.
+            schema_version: row.updated_ts.max(roost_core::state::quarantine::ended_ts(view.as_ref())?),
             ..Default::default()
         };
         let loaded: Vec<i64> = orders.iter().filter_map(Order::loads).collect();

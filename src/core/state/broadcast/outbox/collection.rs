@@ -7,8 +7,9 @@ use prost_types::FieldMask;
 use roost_raft::kv::Read;
 
 use super::{
-    FULL_SINCE, Outgoing, PendingTasks, cancel_creation, control_channel, database_name, is_of, supersede, unbegun,
+    FULL_SINCE, Outgoing, PendingTasks, cancel_creation, control_channel, database_name, is_of, pending, supersede,
 };
+use crate::error::Rejection;
 use crate::pb::common::{ConsistencyLevel, KeyValuePair, MsgBase, MsgType};
 use crate::pb::messages::cache_expiration::Cache;
 use crate::pb::messages::{
@@ -24,6 +25,7 @@ use crate::state::broadcast::lock::ResourceKey;
 use crate::state::broadcast::{message, start, task};
 use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{CommandContext, Refusal};
+use crate::state::quarantine;
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::{file_resource, pairs, pchannel};
 
@@ -141,7 +143,8 @@ fn creation(read: &dyn Read, apply_version: u32, row: &store::Collection, databa
 /// sent.
 pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
-    let PendingTasks { rows, is_all } = unbegun(ctx, row.id)?;
+    // A message that nodes refuse for good would keep the drop behind it.
+    let PendingTasks { rows, is_all } = pending(ctx, row.id, quarantine::has_closed_vchannel(ctx, row)?)?;
     let is_creation = |earlier: &store::BroadcastTask| is_of(earlier, &[MessageType::CreateCollection]);
     let created_ms = rows.iter().find(|earlier| is_creation(earlier)).map(|creation| creation.created_ms);
     let never_seen = match created_ms.filter(|_| is_all) {
@@ -248,6 +251,15 @@ fn expired(row: &store::Collection, database: &str) -> CacheExpirations {
     }
 }
 
+/// Proxies wait for alterations and truncations, so one that is never delivered would stop the collection's searches.
+fn check_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
+    if quarantine::has_closed_vchannel(ctx, row)? {
+        let why = "its log has a drop from after the restored backup; drop and undrop it with roostctl";
+        return Err(Rejection::invalid(format!("collection {} cannot be changed: {why}", row.name)).into());
+    }
+    Ok(())
+}
+
 /// Sends the present state of the collection. Also covers the changes of earlier messages, which are cancelled.
 fn alteration(
     ctx: &mut CommandContext<'_, '_>,
@@ -257,6 +269,7 @@ fn alteration(
     mut dropped_fields: BTreeSet<i64>,
     further_locks: Vec<ResourceKey>,
 ) -> Result<(), Refusal> {
+    check_open(ctx, row)?;
     // A change of names locked other resources, so its message is not merged.
     let earlier = supersede(ctx, row.id, &[MessageType::AlterCollection], |header| !renames(header))?;
     dropped_fields.extend(earlier.iter().flat_map(|header| &header.dropped_field_ids));
@@ -292,6 +305,7 @@ fn alteration(
 
 pub(super) fn truncated(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), Refusal> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
+    check_open(ctx, &row)?;
     let kinds = [MessageType::TruncateCollection];
     supersede(ctx, id, &kinds, |_: &TruncateCollectionMessageHeader| true)?;
     let database = database_name(ctx.txn, row.database_id)?;

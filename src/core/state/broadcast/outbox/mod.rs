@@ -220,12 +220,16 @@ struct PendingTasks {
 }
 
 fn unbegun(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<PendingTasks> {
+    pending(ctx, subject_id, false)
+}
+
+fn pending(ctx: &CommandContext<'_, '_>, subject_id: i64, with_begun: bool) -> io::Result<PendingTasks> {
     let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, scaled(MAX_LOOKED_AT_BROADCASTS))?;
     let is_all = page.len() < scaled(MAX_LOOKED_AT_BROADCASTS) || ctx.apply_version < FULL_SINCE;
     let mut rows = Vec::new();
     for ((_, id), _) in page {
         let row = BROADCASTS.get(ctx.txn, &id)?.ok_or_else(|| BROADCASTS.missing(&id))?;
-        if !row.begun {
+        if with_begun || !row.begun {
             rows.push(row);
         }
     }

@@ -38,7 +38,7 @@ impl UndropCollection {
         publish::claim(ctx, &row, &collection, &self.limits)?;
         ctx.txn.rollback(trial);
 
-        let placed = channel::choose_again(ctx.txn, &collection)?;
+        let placed = channel::choose_again(ctx, &collection)?;
         collection.vchannels = placed.vchannels;
         collection.pchannels = placed.pchannels;
         collection.start_positions.clear();

@@ -66,7 +66,7 @@ fn start_etcd(lab: &Lab, home: &Path, endpoint: &str) -> Result<Server> {
 
 fn exported(collections: usize) -> Result<Vec<PutRequest>> {
     let (mut state, _) = fixture::prepare(&vec![OF_EACH; collections], SAVES)?;
-    let counter = IdCounter { next: fixture::segment_id(collections * OF_EACH) };
+    let counter = IdCounter { next: fixture::segment_id(collections * OF_EACH), backup_ms: 0 };
     state.write(|txn| {
         ID_COUNTER.put(txn, &(), &counter);
         Ok(())
