@@ -18,7 +18,7 @@ const LINEAGE: &[u8] = b"lineage";
 /// The ancestors on a restored disk, until a leader has put them into the log.
 const INHERITED: &[u8] = b"ancestors";
 
-/// A cluster from whose state another one was made.
+/// A cluster that another one, which was made from its state, replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ancestor {
     pub cluster: ClusterId,
@@ -59,19 +59,20 @@ pub(crate) fn are_distinct(one: Option<u64>, other: Option<u64>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
-/// Returns the ancestors that a restore has left on this disk.
-pub(crate) fn inherited(rows: &dyn Read) -> io::Result<Vec<Ancestor>> {
-    rows.get(Space::META, INHERITED)?.map_or_else(|| Ok(Vec::new()), |bytes| codec::decode(&bytes))
+/// Returns the ancestors that a restore has left on this disk, or `None` if it was not restored.
+pub(crate) fn inherited(rows: &dyn Read) -> io::Result<Option<Vec<Ancestor>>> {
+    rows.get(Space::META, INHERITED)?.map(|bytes| codec::decode(&bytes)).transpose()
 }
 
-/// Makes the cluster `parent`, whose state is in `txn`, the ancestor of a new one. The ancestors go into `local`,
-/// outside the state hash, so that all versions of a restore make the same state of an older backup.
+/// Makes the cluster `parent`, whose state is in `txn`, the ancestor of a new one. A mere copy has no parent. The
+/// ancestors go into `local`, outside the state hash, so that all versions of a restore make the same state of an older
+/// backup.
 pub(crate) fn inherit(txn: &mut Txn<'_>, parent: Option<ClusterId>, local: &mut Batch) -> io::Result<()> {
     let former = Lineage::read(txn)?;
     let epoch = former.as_ref().map(|former| former.epoch);
     let mut ancestors = Vec::from_iter(parent.map(|cluster| Ancestor { cluster, epoch }));
     if let Some(former) = former {
-        ancestors.extend(former.ancestors);
+        ancestors.extend(former.ancestors.into_iter().filter(|_| parent.is_some()));
         txn.delete(Space::SYSTEM, LINEAGE);
     }
     ancestors.truncate(ANCESTORS_MAX);

@@ -19,7 +19,7 @@ use crate::codec::corrupt;
 use crate::kv::{Batch, Txn};
 use crate::lineage;
 use crate::log::mark_purged;
-use crate::snapshot::{self, SnapshotData, SnapshotFile};
+use crate::snapshot::{self, SnapshotData, SnapshotFile, SnapshotHeader};
 use crate::storage::engine::Engine;
 use crate::storage::marker::{ClusterId, Marker};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
@@ -47,6 +47,33 @@ pub fn restore(
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<Restored> {
+    make_disk(file, data_dir, (node_id, members), rewrite, |old| takes_most_addresses(old, members))
+}
+
+/// Like [`restore`], for the state of a survivor. The new cluster always replaces the old one.
+pub fn restore_survivor(
+    file: &Path,
+    data_dir: &Path,
+    node_id: NodeId,
+    members: &BTreeMap<NodeId, Member>,
+    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
+) -> io::Result<Restored> {
+    make_disk(file, data_dir, (node_id, members), rewrite, |_| true)
+}
+
+/// Any other restore may be a trial on a spare machine, and must not fence the original.
+fn takes_most_addresses(old: &SnapshotHeader, members: &BTreeMap<NodeId, Member>) -> bool {
+    let voters: Vec<&Member> = old.membership.voter_ids().filter_map(|id| old.membership.get_node(&id)).collect();
+    voters.iter().filter(|voter| members.values().any(|new| new.peer == voter.peer)).count() > voters.len() / 2
+}
+
+fn make_disk(
+    file: &Path,
+    data_dir: &Path,
+    (node_id, members): (NodeId, &BTreeMap<NodeId, Member>),
+    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
+    replaces: impl Fn(&SnapshotHeader) -> bool,
+) -> io::Result<Restored> {
     if !members.contains_key(&node_id) {
         return Err(corrupt(format!("node {node_id} is not one of the members")));
     }
@@ -63,7 +90,8 @@ pub fn restore(
     let staged = snapshot::stage(SnapshotData::File(SnapshotFile { path: copy, ..verified }), &snapshots)?;
     snapshot::install(&engine, &staged)?;
     let cluster_id = new_cluster_id(&staged, members);
-    let index = found_cluster(&engine, staged.header.cluster_id, members, rewrite)?;
+    let parent = staged.header.cluster_id.filter(|_| replaces(&staged.header));
+    let index = found_cluster(&engine, parent, members, rewrite)?;
     let mut marker = Marker::open(&engine, node_id).map_err(io::Error::other)?;
     marker.join(&engine, cluster_id).map_err(io::Error::other)?;
     engine.sync()?;

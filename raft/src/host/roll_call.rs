@@ -101,7 +101,7 @@ fn judge(own: &OwnFacts, answers: &[RollAnswer], voters: usize) -> Option<Dismis
     let most_say = |says: fn(&RollAnswer, &OwnFacts) -> bool| {
         answers.iter().filter(|answer| answer.is_voter && says(answer, own)).count() > voters / 2
     };
-    let descendant = answers.iter().find(|answer| answer.descends_from(own));
+    let descendant = answers.iter().find(|answer| answer.is_voter && answer.descends_from(own));
     if let Some(descendant) = descendant.filter(|_| !own.awaits_lineage || most_say(RollAnswer::descends_from)) {
         return Some(Dismissal::Descendant(descendant.node));
     }
@@ -144,7 +144,7 @@ impl<M: Machine> HostCore<M> {
 
     /// Whether this disk was restored, and its cluster will have a lineage soon.
     pub fn awaits_lineage(&self) -> io::Result<bool> {
-        let is_restored = !lineage::inherited(self.shared.engine.as_ref())?.is_empty();
+        let is_restored = lineage::inherited(self.shared.engine.as_ref())?.is_some();
         Ok(is_restored && self.config.offered_version::<M>() >= LINEAGE_SINCE && self.lineage()?.is_none())
     }
 
@@ -152,7 +152,7 @@ impl<M: Machine> HostCore<M> {
     pub(super) async fn record_lineage(&self) -> io::Result<()> {
         let may_record = self.leadership.borrow().is_self && self.shared.system().apply_version >= LINEAGE_SINCE;
         if may_record && self.lineage()?.is_none() {
-            let ancestors = lineage::inherited(self.shared.engine.as_ref())?;
+            let ancestors = lineage::inherited(self.shared.engine.as_ref())?.unwrap_or_default();
             self.try_submit(&SystemCommand::RecordLineage(Lineage { epoch: random::number(), ancestors })).await;
         }
         Ok(())

@@ -167,12 +167,12 @@ impl PeerClient {
     }
 
     /// Returns why the peer does not answer or refuses this node. The call is one that changes nothing, and for which
-    /// every version checks all claims.
+    /// all claims are checked. Version 0.1.0 lacks it.
     pub(crate) async fn probe(&self) -> Result<(), Status> {
         let mut rpc = self.rpc()?;
         let asked = rpc.state_hash(self.sign(StateHashRequest { at: 0 }));
         match tokio::time::timeout(self.transport.no_progress, asked).await {
-            Ok(Err(status)) if status.code() != Code::NotFound => Err(status),
+            Ok(Err(status)) if !matches!(status.code(), Code::NotFound | Code::Unimplemented) => Err(status),
             Ok(_) => Ok(()),
             Err(_) => Err(Status::unavailable("no answer in time")),
         }

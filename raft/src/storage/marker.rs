@@ -83,8 +83,8 @@ pub enum Refused {
     )]
     Condemned(String),
     #[error(
-        "this disk is fenced: {0}. To join the running cluster, start on an empty directory. To go on with this disk \
-         instead, stop that cluster for good, and run `roostctl cluster recover` or delete the file `fenced`"
+        "this disk is fenced: {0}. To go on with this disk, stop the other cluster for good, and delete the file \
+         `fenced` or run `roostctl cluster recover`. To give it up and join that cluster, start on an empty directory"
     )]
     Fenced(String),
     #[error("the storage marker cannot be read: {0}")]

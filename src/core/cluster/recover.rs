@@ -11,7 +11,7 @@ use roost_raft::recover::{Replayed, replay};
 use roost_raft::types::NodeId;
 
 use super::data_dir::{self, Replaced};
-use super::restore::{Restore, Restored, restore};
+use super::restore::{Restored, rewrite};
 use crate::state::Roost;
 
 /// The folder in the data directory where the log is executed.
@@ -38,6 +38,6 @@ pub fn recover(dir: &Path, node_id: Option<NodeId>) -> io::Result<Replaced<Recov
 fn found_cluster(survivor: Replayed, folder: &Path) -> io::Result<Recovered> {
     let (file, node_id) = (survivor.file.clone(), survivor.node_id);
     let members = BTreeMap::from([(node_id, survivor.member.clone())]);
-    let restored = restore(&Restore { file, data_dir: folder.to_owned(), node_id, members })?;
+    let restored = roost_raft::restore::restore_survivor(&file, folder, node_id, &members, rewrite)?;
     Ok(Recovered { survivor, restored })
 }

@@ -26,7 +26,7 @@ pub use roost_raft::restore::{Restored, in_use};
 use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
-use crate::state::id::RESTORE_MARGIN;
+use crate::state::id::{BACKUP_TIME_SINCE, RESTORE_MARGIN};
 use crate::state::tables::{CLOCK, ID_COUNTER, RETIRED, SESSIONS};
 use crate::state::{View, backup, clear_replies, garbage, journal, keyspace, pchannel, quarantine, worker};
 
@@ -54,7 +54,7 @@ pub fn restore(request: &Restore) -> io::Result<Restored> {
     roost_raft::restore::restore(file, data_dir, *node_id, members, rewrite)
 }
 
-fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
+pub(super) fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
     backup::inherit(txn)?;
     skip_ids(txn)?;
     quarantine::begin(txn)?;
@@ -71,7 +71,9 @@ fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
     let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
-    let backup_ms = View::new(txn).clock_ms()?;
+    // All versions of a restore must make the same state of an older backup.
+    let backup_ms =
+        if roost_raft::system::apply_version(txn)? >= BACKUP_TIME_SINCE { View::new(txn).clock_ms()? } else { 0 };
     ID_COUNTER.put(txn, &(), &IdCounter { next, backup_ms });
     Ok(())
 }
@@ -195,6 +197,8 @@ mod tests {
         let restored_at = |at_ms| {
             let tables = MemTables::default();
             let mut txn = Txn::new(&tables);
+            let raise = roost_raft::system::SystemCommand::RaiseApplyVersion { version: Roost::APPLY_VERSION };
+            roost_raft::system::apply(&raise, &mut txn).unwrap();
             // The backup is one of a cluster that has just been restored itself.
             for _ in 0..2 {
                 allocate(&mut txn, CREATED_MS);

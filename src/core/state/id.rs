@@ -23,7 +23,7 @@ const TIMED_SINCE: u32 = 9;
 /// The first apply version that records the first of these ids, which tells own files from those of other clusters.
 pub(super) const FIRST_KEPT_SINCE: u32 = 10;
 /// The first apply version that reads the time of a restored backup.
-const BACKUP_TIME_SINCE: u32 = 11;
+pub const BACKUP_TIME_SINCE: u32 = 11;
 /// Lower ids are from older versions, whose counter began at [`FIRST_ID`], or the clock is almost at zero.
 pub(super) const LOWEST_TIMED: i64 = 1 << 50;
 /// Ids per millisecond. More than are ever allocated, so the time stays ahead of the counter.

@@ -175,7 +175,6 @@ impl World<'_> {
         let schema = field.encode_to_vec();
         let request = AddCollectionFieldRequest { collection_name: NAME.into(), schema, ..Default::default() };
         let added = answered(self.site.client().milvus.add_collection_field(request)).await;
-        self.backup = None;
         self.describe().await?;
         let has_field =
             self.collection.schema.iter().flat_map(|schema| &schema.fields).any(|one| one.name == field.name);
@@ -213,7 +212,7 @@ impl World<'_> {
         self.check_rows().await
     }
 
-    async fn describe(&mut self) -> Result<()> {
+    pub async fn describe(&mut self) -> Result<()> {
         let describing = async || self.site.client().describe(NAME).await.map_err(|refusal| format!("{refusal:?}"));
         self.collection.schema = insist(Promise::Progress, describing).await?.schema;
         Ok(())
@@ -230,6 +229,10 @@ impl World<'_> {
         }
         self.check_snapshot().await?;
         self.flush().await?;
+        self.renew_channels().await
+    }
+
+    pub async fn renew_channels(&mut self) -> Result<()> {
         self.site.command("gc pause --minutes 10").await?;
         self.site.command(&format!("collection drop {NAME}")).await?;
         self.backup = None;

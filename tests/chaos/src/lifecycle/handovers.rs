@@ -65,7 +65,21 @@ impl World<'_> {
         self.check_keys().await?;
         self.site.expect_problem(&["gc_held"]).await?;
         self.power_workers(Power::Running).await?;
+        self.describe().await?;
         self.check_rows().await
+    }
+
+    /// The logs keep the drop, so the manual says to drop and undrop the collection afterwards.
+    pub async fn restore_dropped(&mut self) -> Result<()> {
+        if !self.may_hand_over() || self.has_troubled_workers {
+            return Ok(());
+        }
+        self.check_snapshot().await?;
+        self.flush().await?;
+        self.back_up().await?;
+        self.site.command(&format!("collection drop {NAME}")).await?;
+        self.restore(None).await?;
+        self.renew_channels().await
     }
 
     /// The others must go on.
@@ -147,6 +161,27 @@ impl World<'_> {
         let deleted: Vec<_> = manifests.iter().filter(|manifest| !manifest.exists()).collect();
         Promise::Backups.require(deleted.is_empty(), || format!("the copy has deleted {deleted:?} of the original"))?;
         self.site.check_files().await
+    }
+
+    /// A trial of one node on the machine of a member that is down. The others must go on.
+    pub async fn drill_on_spare(&mut self, node: usize) -> Result<()> {
+        if !self.may_hand_over() {
+            return Ok(());
+        }
+        let backup = self.usable_backup().await?;
+        self.kill(node).await?;
+        let name = self.model.name();
+        let mut trial = self.site.lone_node(node, &self.home().join(format!("spare-{name}")), &self.tools.program)?;
+        let config = format!("--config={}", trial.config_file().display());
+        let restored = self.site.roostctl(&[]).json(&["--yes", "backup", "restore", &backup.name, &config]).await;
+        restored.map_err(|failed| Promise::Progress.broken(failed.text))?;
+        trial.start()?;
+        insist(Promise::Progress, async || read_keys(&self.site.at(node)).await).await?;
+        // Nothing shows that a roll call has let the nodes be. They make one each second.
+        sleep(CHANCE / 2).await;
+        trial.kill()?;
+        self.check_running()?;
+        self.put().await
     }
 
     /// Returns the manifests of the backups at the original's URL.

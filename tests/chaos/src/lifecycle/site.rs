@@ -69,6 +69,14 @@ impl Site {
         Ok(Site { nodes, impairments: [None; 3], places, has_small_disks, ports, roostd: program.roostd.clone() })
     }
 
+    /// Prepares a cluster of one node with the addresses of this one, and with a store of its own.
+    pub fn lone_node(&self, node: usize, home: &Path, program: &Program) -> Result<Node> {
+        let (at, places) = (self.at(node), SharedPlaces { store: home.join("store"), ..self.places.clone() });
+        fs::create_dir_all(&places.store)?;
+        let config = configuration(0, &data_dir(home), &at, std::slice::from_ref(&at), &places);
+        Node::new(1, home, program.clone(), String::new(), &config, false)
+    }
+
     pub fn at(&self, node: usize) -> Addresses {
         self.ports.of(node as u64 + 1)
     }

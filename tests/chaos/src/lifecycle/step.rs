@@ -69,6 +69,8 @@ pub enum Verb {
     Restore,
     /// Restores the same backup again while the node is down, and then starts all.
     RestoreWithout,
+    /// Drops the collection by mistake, and restores a backup.
+    RestoreDropped,
     /// Restores only this node, while the others run.
     RestoreOnly,
     /// Recovers from this node, and then starts the old machines.
@@ -76,6 +78,8 @@ pub enum Verb {
     /// Restores the last backup at a second site with a copied configuration, and works there. With variant 1 it has
     /// its own copy of the bucket.
     Drill,
+    /// Restores the last backup as a cluster of one node, at the addresses of this one.
+    DrillOnSpare,
     Export,
     /// Follows the remedies of `roostctl problems`, and checks everything.
     Cure,
