@@ -59,8 +59,8 @@ struct State {
     /// Whether the proxy is known to have none of the limits that any leader sent.
     limits_lifted: bool,
     error: Option<String>,
-    /// The time since which some invalidation has been pending.
-    stale_since: Option<Instant>,
+    /// The time since which some invalidation has been pending, and the proxy has not answered.
+    silent_since: Option<Instant>,
 }
 
 /// The invalidations that a proxy had received or was due to receive at some moment.
@@ -71,18 +71,26 @@ pub struct Awaited {
 
 impl Awaited {
     /// Blocks until the proxy has processed the invalidations, or serves no clients. Returns its id if the deadline
-    /// comes first. Gives up a proxy that has not answered for a long time.
+    /// comes first. Gives up a proxy that has not answered any call for a long time.
     pub async fn wait_processed(self, deadline: Instant) -> Option<i64> {
-        let stale_since = self.link.state.lock().stale_since;
-        let given_up = stale_since.unwrap_or_else(Instant::now) + limits::PROXIES_CONFIRM_WAIT;
         let mut processed = self.link.processed.subscribe();
         let mut is_down = self.link.is_down.subscribe();
         tokio::select! {
             biased;
             _ = processed.wait_for(|number| *number >= self.latest) => None,
             _ = is_down.wait_for(|is_down| *is_down) => None,
-            () = tokio::time::sleep_until(given_up.into()) => None,
+            () = self.silence() => None,
             () = tokio::time::sleep_until(deadline.into()) => Some(self.link.session.id),
+        }
+    }
+
+    async fn silence(&self) {
+        loop {
+            let since = self.link.state.lock().silent_since;
+            tokio::time::sleep_until((since.unwrap_or_else(Instant::now) + limits::PROXIES_CONFIRM_WAIT).into()).await;
+            if self.link.state.lock().silent_since == since {
+                return;
+            }
         }
     }
 }
@@ -92,7 +100,7 @@ impl ProxyConnection {
     pub fn new(session: Session) -> Arc<Self> {
         let mut pending = Pending::default();
         pending.add(Invalidation::Everything);
-        let state = State { stale_since: Some(Instant::now()), ..State::default() };
+        let state = State { silent_since: Some(Instant::now()), ..State::default() };
         let (rates, state) = (Mutex::default(), Mutex::new(state));
         let (latest, processed) = (AtomicU64::new(1), watch::Sender::new(0));
         let link = ProxyConnection {
@@ -113,7 +121,7 @@ impl ProxyConnection {
         let mut pending = self.pending.lock();
         things.iter().for_each(|thing| pending.add(thing.clone()));
         self.latest.fetch_add(1, Ordering::Relaxed);
-        self.state.lock().stale_since.get_or_insert_with(Instant::now);
+        self.state.lock().silent_since.get_or_insert_with(Instant::now);
         self.wake.notify_one();
     }
 
@@ -173,7 +181,9 @@ impl ProxyConnection {
             let outcome = match self.send_invalidations(&client, &leader, &shared).await {
                 Err(error) if error.shows_no_service() && error.is_unreachable() => Err(error),
                 // A proxy that rejects or delays an invalidation still needs its rates.
-                sent => self.send_rates(&client).await.and(sent),
+                Err(error) if self.is_alive(&client, &error).await => self.send_rates(&client).await.and(Err(error)),
+                Err(error) => Err(error),
+                Ok(()) => self.send_rates(&client).await,
             };
             self.is_down.send_replace(outcome.as_ref().is_err_and(Error::shows_no_service));
             let failed = outcome.err().map(|error| error.to_string());
@@ -189,6 +199,18 @@ impl ProxyConnection {
             }
             tokio::time::sleep(backoff.pause()).await;
         }
+    }
+
+    /// A proxy that is alive serves clients from its old caches, so no change may succeed without it.
+    async fn is_alive(&self, client: &Client, error: &Error) -> bool {
+        // This call needs no lock that a description holds, and no user has that name.
+        let probe = Invalidation::User(String::new());
+        let has_answered = matches!(error, Error::Refused { .. })
+            || !send(client.clone(), &probe, 0).await.is_err_and(|error| error.is_unreachable());
+        if has_answered {
+            self.state.lock().silent_since = Some(Instant::now());
+        }
+        has_answered
     }
 
     fn client(&self, cluster: &MilvusCluster) -> Result<Client, tonic::transport::Error> {
@@ -253,7 +275,7 @@ impl ProxyConnection {
     /// Records that the proxy has processed all invalidations up to this number.
     fn record_processed(&self, latest: u64) {
         let pending = self.pending.lock();
-        self.state.lock().stale_since = (pending.len() > 0).then(Instant::now);
+        self.state.lock().silent_since = (pending.len() > 0).then(Instant::now);
         // Keeps the maximum that marks an ended session.
         self.processed.send_modify(|processed| *processed = latest.max(*processed));
     }
