@@ -58,6 +58,12 @@ impl Accounts {
         }
         for UserInfo { user, password, roles } in &meta.users {
             names::user(user, &self.metastore.config().limits)?;
+            // Other calls trim the name, so none could remove such a user.
+            if user.trim() != user {
+                return Err(
+                    Rejection::invalid(format!("the name of the user {} has blanks around it", user.trim())).into()
+                );
+            }
             restore.users.push(RestoredUser {
                 name: user.clone(),
                 password_hash: bcrypt_hash(password)?.to_owned(),

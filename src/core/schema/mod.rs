@@ -7,6 +7,7 @@
 
 mod alterations;
 mod analyzers;
+mod bounds;
 mod database;
 mod defaults;
 pub mod embedded_json;
@@ -88,6 +89,7 @@ pub fn declared(
     origin: Origin,
 ) -> Result<Declared, Rejection> {
     let dialect = limits.dialect;
+    bounds::check_schema(&schema, limits)?;
     unsupported::check_schema(&schema, dialect)?;
     unsupported::check_properties(&req.properties, dialect)?;
     // A proxy sends the long names.

@@ -9,7 +9,7 @@ use roost::pb::access::operators_client::OperatorsClient;
 use roost::pb::admin::admin_client::AdminClient;
 use roost::pb::admin::{LogTailRequest, MemberListRequest};
 use roost::pb::milvus::{
-    GrantEntity, GrantorEntity, ObjectEntity, PrivilegeEntity, RbacMeta, RestoreRbacMetaRequest, RoleEntity,
+    GrantEntity, GrantorEntity, ObjectEntity, PrivilegeEntity, RbacMeta, RestoreRbacMetaRequest, RoleEntity, UserEntity,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -152,7 +152,10 @@ async fn grants_for_an_object_type_are_restored_unchanged_and_can_be_removed() {
         role: Some(RoleEntity { name: "helper".into(), ..Default::default() }),
         object: Some(ObjectEntity { name: kind.into() }),
         object_name: object.into(),
-        grantor: Some(GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: privilege.into() }) }),
+        grantor: Some(GrantorEntity {
+            user: Some(UserEntity { name: "root".into() }),
+            privilege: Some(PrivilegeEntity { name: privilege.into() }),
+        }),
         db_name: "default".into(),
     };
     let roles = vec![RoleEntity { name: "helper".into(), ..Default::default() }];

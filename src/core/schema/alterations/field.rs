@@ -139,6 +139,7 @@ pub fn added_struct(
 ) -> Result<StructArrayFieldSchema, Rejection> {
     let bytes = bytes.ok_or_else(|| Rejection::invalid("struct array field schema is nil"))?;
     let mut added: StructArrayFieldSchema = decoded(bytes, "StructArrayFieldSchema", limits.dialect)?;
+    crate::schema::bounds::check_struct(&added, limits)?;
     for member in &mut added.fields {
         unsupported::check_type(member, limits.dialect)?;
         // A proxy sends the long names.
