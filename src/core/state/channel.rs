@@ -144,7 +144,7 @@ pub(super) fn choose_again(ctx: &mut CommandContext<'_, '_>, old: &store::Collec
 /// The logs of a restored cluster may have vchannels that its tables do not know, so it goes on from the time.
 fn first_shard_again(ctx: &CommandContext<'_, '_>, old: &store::Collection) -> io::Result<u64> {
     let next = u64::from(old.vchannels.last().and_then(|vchannel| segment::shard_of(vchannel)).unwrap_or(0)) + 1;
-    if !quarantine::may_have_foreign_vchannels(ctx.txn)? {
+    if !quarantine::allows_for_replay(ctx.txn)? {
         return Ok(next);
     }
     // A vchannel's number modulo their count stays its shard.

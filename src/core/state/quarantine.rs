@@ -12,7 +12,6 @@ use std::time::Duration;
 use prost::Message;
 use roost_raft::kv::{Read, Txn};
 
-use super::context::CommandContext;
 use super::keyspace::{self, KeyspaceCommand};
 use super::{Command, pchannel, worker};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
@@ -87,21 +86,18 @@ pub fn record_end(timestamp: u64) -> PutRequest {
     PutRequest { key: RESTORED.to_vec(), value: timestamp.to_string().into_bytes(), ..PutRequest::default() }
 }
 
-/// Whether streaming nodes may refuse all messages about this collection. Apply asks that from version 11 on.
-pub(super) fn has_closed_vchannel(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
-    if ctx.apply_version < REPLAY_SINCE || !is_restored(ctx.txn)? {
-        return Ok(false);
-    }
-    for vchannel in &row.vchannels {
-        if keyspace::get(ctx.txn, format!("{CLOSED}{vchannel}").as_bytes())?.is_some() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Whether the vchannel's log has a drop from after the restored backup.
+pub(super) fn is_closed(read: &dyn Read, vchannel: &str) -> io::Result<bool> {
+    Ok(allows_for_replay(read)? && keyspace::get(read, format!("{CLOSED}{vchannel}").as_bytes())?.is_some())
 }
 
-/// Whether the logs may name vchannels from an undrop after the restored backup.
-pub(super) fn may_have_foreign_vchannels(read: &dyn Read) -> io::Result<bool> {
+/// Whether streaming nodes may refuse all messages about this collection.
+pub(super) fn has_closed_vchannel(read: &dyn Read, row: &store::Collection) -> io::Result<bool> {
+    row.vchannels.iter().try_fold(false, |found, vchannel| Ok(found || is_closed(read, vchannel)?))
+}
+
+/// Whether commands must expect reports about messages that the tables do not know.
+pub(super) fn allows_for_replay(read: &dyn Read) -> io::Result<bool> {
     Ok(is_restored(read)? && roost_raft::system::apply_version(read)? >= REPLAY_SINCE)
 }
 

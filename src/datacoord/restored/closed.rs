@@ -11,6 +11,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::pb::common::SegmentState;
+use roost_core::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::store::Collection;
 use roost_core::state::keyspace::{self, KeyspaceCommand};
@@ -29,26 +30,30 @@ fn user_of(read: &dyn Read, vchannel: &str) -> io::Result<Option<Collection>> {
     Ok(collection.filter(|collection| collection.vchannels.iter().any(|own| own == vchannel)))
 }
 
-/// False for an unknown segment, and for one that this cluster has dropped itself.
-fn has_partition(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
-    let row = view.segments().get(segment_id)?.filter(|row| row.state() != SegmentState::Dropped);
-    row.map_or(Ok(false), |row| Ok(row.partition_id < 0 || view.has_partition(row.collection_id, row.partition_id)?))
+/// False for a segment that this cluster has dropped itself. Only one of deletes may be unknown.
+fn has_partition(view: &View<'_>, save: &SaveBinlogPathsRequest) -> io::Result<bool> {
+    let partition_id = match view.segments().get(save.segment_id)? {
+        Some(row) if row.state() != SegmentState::Dropped => row.partition_id,
+        None if save.seg_level() == SegmentLevel::L0 => save.partition_id,
+        _ => return Ok(false),
+    };
+    Ok(partition_id < 0 || view.has_partition(collection_of(&save.channel).unwrap_or_default(), partition_id)?)
 }
 
 impl DataCoord {
     /// Records the vchannel and returns true if the drop that a node reports is not this cluster's, which removes the
-    /// collection or the partition first. `segment_id` is given if the report is about one segment.
+    /// collection or the partition first. `save` is given if the report is about one segment.
     pub(crate) async fn is_replayed_drop(
         &self,
         call: &Call,
         vchannel: &str,
-        segment_id: Option<i64>,
+        save: Option<&SaveBinlogPathsRequest>,
     ) -> Result<bool, CallError> {
         let is_replayed = {
             let view = self.metastore.view(call).await?;
             quarantine::is_restored(view.as_ref())?
                 && user_of(view.as_ref(), vchannel)?.is_some()
-                && segment_id.map_or(Ok(true), |id| has_partition(&view, id))?
+                && save.map_or(Ok(true), |save| has_partition(&view, save))?
         };
         if is_replayed {
             tracing::warn!(vchannel, "the log has a drop from after the backup; the collection keeps its rows");

@@ -141,7 +141,7 @@ pub enum RestoreFinding {
     /// The names of the collections.
     #[error(
         "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
-         run `roostctl collection drop NAME`, then `roostctl collection undrop NAME`"
+         flush each if it can be, then run `roostctl collection drop NAME` and `roostctl collection undrop NAME`"
     )]
     ClosedChannels(String),
 }

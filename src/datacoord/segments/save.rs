@@ -66,8 +66,7 @@ impl DataCoord {
             bm25_logs: files::without_paths(&request.field2_bm25log_paths)?,
             ..store::SegmentFiles::default()
         };
-        let segment_id = Some(request.segment_id);
-        let is_kept = request.dropped && self.is_replayed_drop(&asked.call, &request.channel, segment_id).await?;
+        let is_kept = request.dropped && self.is_replayed_drop(&asked.call, &request.channel, Some(request)).await?;
         for _ in 0..ATTEMPTS {
             let change = {
                 let view = self.metastore.now()?;

@@ -136,7 +136,10 @@ pub(super) fn restore(left: &RestoreFinding) -> Draft {
         RestoreFinding::ClosedChannels(names) => degraded(RESTORE_UNFINISHED, "collections")
             .title("Some restored collections take no writes")
             .cause(format!("They or their partitions were dropped after the backup, which closed their logs: {names}."))
-            .remedy("For each, run `roostctl collection drop NAME`, then `roostctl collection undrop NAME`.")
+            .remedy(
+                "Flush each with a client, which fails if all of it was dropped. Then run `roostctl collection drop \
+                 NAME` and `roostctl collection undrop NAME`.",
+            )
             .command("collection list"),
     }
 }

@@ -259,6 +259,10 @@ impl Flusher {
             MessageType::DropCollection => {
                 let DropCollectionMessageHeader { collection_id, .. } = message::header(properties);
                 tracing::debug!(collection_id, vchannel, "a channel ends");
+                let buffered = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved() > 0);
+                for segment_id in buffered.map(|(id, _)| *id).collect::<Vec<_>>() {
+                    self.save(&vchannel, segment_id, &place, Ending::Dropped).await?;
+                }
                 self.channels.remove(&vchannel);
                 let request = DropVirtualChannelRequest {
                     base,

@@ -47,6 +47,14 @@ impl Life {
         self.cluster.ready().await;
     }
 
+    /// Gives the collection new channels, as the manual advises after a restore.
+    async fn mend(&mut self) {
+        for verb in ["drop", "undrop"] {
+            self.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
+            self.cluster.broadcasts_finished().await;
+        }
+    }
+
     async fn power_all(&mut self, power: Power) {
         for node in self.sim.nodes().await.unwrap() {
             self.sim.power(node.number, power).await.unwrap();
@@ -151,9 +159,7 @@ async fn an_undrop_after_a_restore_takes_channels_that_the_logs_do_not_have() {
 
     life.restore_backup(&[]).await;
     life.power_all(Power::Running).await;
-    for verb in ["drop", "undrop"] {
-        life.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
-    }
+    life.mend().await;
     life.load().await;
     life.insert(10..20, 0).await;
     life.flush().await;
@@ -182,9 +188,7 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     assert_eq!(life.check("restored").await.len(), 110);
     life.cluster.ctl(&["collection", "alter", NAME, "--set", "a=b"]).await.refused(1, "drop and undrop it");
 
-    for verb in ["drop", "undrop"] {
-        life.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
-    }
+    life.mend().await;
     life.load().await;
     life.insert(110..120, partition).await;
     assert_eq!(life.check("mended").await.len(), 120);

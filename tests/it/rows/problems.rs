@@ -110,9 +110,11 @@ async fn rows_that_do_not_reach_the_store_are_problems() {
     let etcd = EtcdClient::new(&life.cluster.at(1).client);
     etcd.put("by-dev/config/minio/bucketName", "other", 0).await.unwrap();
     life.cluster.shows_problem("setting_ignored").await;
-    let message_id = Some(MessageId { id: "1".into(), wal_name: WalName::Kafka.into() });
-    let key = "by-dev/meta/streamingnode-meta/wal/by-dev-rootcoord-dml_9/consume-checkpoint";
-    etcd.put(key, RecoveryCheckpoint { message_id, time_tick: 1 }.encode_to_vec(), 0).await.unwrap();
+    for (number, kind) in [(8, WalName::Kafka), (9, WalName::Pulsar)] {
+        let message_id = Some(MessageId { id: "1".into(), wal_name: kind.into() });
+        let key = format!("by-dev/meta/streamingnode-meta/wal/by-dev-rootcoord-dml_{number}/consume-checkpoint");
+        etcd.put(&key, RecoveryCheckpoint { message_id, time_tick: 1 }.encode_to_vec(), 0).await.unwrap();
+    }
     life.cluster.shows_problem("log_mismatch").await;
 
     life.ctl("config set compaction.checkpoint_lag_max_ms=1000").await;

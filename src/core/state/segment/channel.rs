@@ -113,7 +113,7 @@ pub(super) fn is_there(read: &dyn Read, collection_id: i64, vchannel: &str) -> i
     let created = i32::from(store::CollectionState::Created);
     let row = COLLECTIONS.get(read, &collection_id)?;
     let Some(row) = row.filter(|row| row.state == created && !row.has_retired(vchannel)) else { return Ok(false) };
-    if !row.vchannels.iter().any(|own| own == vchannel) && quarantine::may_have_foreign_vchannels(read)? {
+    if !row.vchannels.iter().any(|own| own == vchannel) && quarantine::allows_for_replay(read)? {
         return Ok(false);
     }
     let checkpoint = CHECKPOINTS.get(read, &vchannel.to_owned())?.and_then(|row| row.position);

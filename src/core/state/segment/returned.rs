@@ -4,10 +4,11 @@
 use std::io;
 
 use super::{format, rows};
-use crate::pb::common::SegmentState;
+use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::context::CommandContext;
+use crate::state::quarantine;
 
 /// Returns the last number in the name of a vchannel. Divided by the number of shards, it leaves the shard.
 pub(in crate::state) fn shard_of(vchannel: &str) -> Option<u32> {
@@ -38,7 +39,10 @@ pub(in crate::state) fn revive(
         timestamp: position.timestamp,
         ..MsgPosition::default()
     };
+    // One that was still growing waits for its sort, like every flushed one.
+    let is_unsorted = old.created_by_streaming && !old.sorted && old.level() != SegmentLevel::L0;
     let row = store::Segment {
+        invisible: old.invisible || (is_unsorted && quarantine::allows_for_replay(ctx.txn)?),
         vchannel: vchannel.to_owned(),
         state: SegmentState::Flushed.into(),
         dropped_at_ms: 0,

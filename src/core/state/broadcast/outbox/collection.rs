@@ -144,7 +144,7 @@ fn creation(read: &dyn Read, apply_version: u32, row: &store::Collection, databa
 pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     // A message that nodes refuse for good would keep the drop behind it.
-    let PendingTasks { rows, is_all } = pending(ctx, row.id, quarantine::has_closed_vchannel(ctx, row)?)?;
+    let PendingTasks { rows, is_all } = pending(ctx, row.id, quarantine::has_closed_vchannel(ctx.txn, row)?)?;
     let is_creation = |earlier: &store::BroadcastTask| is_of(earlier, &[MessageType::CreateCollection]);
     let created_ms = rows.iter().find(|earlier| is_creation(earlier)).map(|creation| creation.created_ms);
     let never_seen = match created_ms.filter(|_| is_all) {
@@ -253,7 +253,7 @@ fn expired(row: &store::Collection, database: &str) -> CacheExpirations {
 
 /// Proxies wait for alterations and truncations, so one that is never delivered would stop the collection's searches.
 fn check_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
-    if quarantine::has_closed_vchannel(ctx, row)? {
+    if quarantine::has_closed_vchannel(ctx.txn, row)? {
         let why = "its log has a drop from after the restored backup; drop and undrop it with roostctl";
         return Err(Rejection::invalid(format!("collection {} cannot be changed: {why}", row.name)).into());
     }

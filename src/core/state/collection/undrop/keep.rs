@@ -10,6 +10,7 @@ use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
 use crate::state::broadcast::BroadcastView;
 use crate::state::context::CommandContext;
+use crate::state::quarantine;
 use crate::state::tables::{SEGMENT_SWEEPS, TRUNCATIONS};
 
 /// The first apply version in which a finished truncation excludes no segment from an undrop.
@@ -76,8 +77,10 @@ pub(in crate::state) fn keep_index(txn: &mut Txn<'_>, index: &store::Index) -> i
 pub(in crate::state) fn keep_segment(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<()> {
     let Some(mut row) = keeping(txn, segment.collection_id)? else { return Ok(()) };
     let is_swept = SEGMENT_SWEEPS.get(txn, &(segment.collection_id, segment.partition_id))?.is_some();
-    let is_flushed = segment.state() == SegmentState::Flushed && !segment.importing;
-    if !is_flushed || is_swept || is_truncated(txn, segment, row.truncated_ts)? {
+    // No flush can follow on a closed vchannel, so what is saved of a growing segment counts.
+    let is_final = segment.state() == SegmentState::Flushed
+        || (segment.rows > 0 && quarantine::is_closed(txn, &segment.vchannel)?);
+    if !is_final || segment.importing || is_swept || is_truncated(txn, segment, row.truncated_ts)? {
         return Ok(());
     }
     KEPT_SEGMENTS.put(txn, &(row.id, segment.id), &store::Present {});
