@@ -31,6 +31,8 @@ pub struct Ancestor {
 pub struct Lineage {
     /// A random number.
     pub epoch: u64,
+    /// Whether it was restored or recovered. A trial was, and has no ancestors.
+    pub is_restored: bool,
     /// The parent first.
     pub ancestors: Vec<Ancestor>,
 }

@@ -152,8 +152,10 @@ impl<M: Machine> HostCore<M> {
     pub(super) async fn record_lineage(&self) -> io::Result<()> {
         let may_record = self.leadership.borrow().is_self && self.shared.system().apply_version >= LINEAGE_SINCE;
         if may_record && self.lineage()?.is_none() {
-            let ancestors = lineage::inherited(self.shared.engine.as_ref())?.unwrap_or_default();
-            self.try_submit(&SystemCommand::RecordLineage(Lineage { epoch: random::number(), ancestors })).await;
+            let inherited = lineage::inherited(self.shared.engine.as_ref())?;
+            let (epoch, is_restored, ancestors) =
+                (random::number(), inherited.is_some(), inherited.unwrap_or_default());
+            self.try_submit(&SystemCommand::RecordLineage(Lineage { epoch, is_restored, ancestors })).await;
         }
         Ok(())
     }
@@ -236,7 +238,8 @@ mod tests {
     };
 
     fn answer(node: NodeId, cluster: u128, epoch: u64, ancestors: &[Ancestor]) -> RollAnswer {
-        let lineage = codec::encode(&Lineage { epoch, ancestors: ancestors.to_vec() }).unwrap().into();
+        let lineage =
+            codec::encode(&Lineage { epoch, is_restored: true, ancestors: ancestors.to_vec() }).unwrap().into();
         let cluster_id = ClusterId(cluster).to_string();
         RollAnswer {
             node,

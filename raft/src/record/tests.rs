@@ -134,8 +134,8 @@ fn golden_bytes_of_our_own_facts() {
         crate::system::Enrolment { name: "a".into(), peer: "b".into(), replaces: [1].into(), awaits_vote: true };
     unchanged(SystemCommand::Enrol { node, enrolment }, "01060201610162010101");
     let ancestor = crate::lineage::Ancestor { cluster: crate::storage::marker::ClusterId(7), epoch: Some(5) };
-    let lineage = crate::lineage::Lineage { epoch: 300, ancestors: vec![ancestor] };
-    unchanged(SystemCommand::RecordLineage(lineage), "0107fb2c0101070105");
+    let lineage = crate::lineage::Lineage { epoch: 300, is_restored: true, ancestors: vec![ancestor] };
+    unchanged(SystemCommand::RecordLineage(lineage), "0107fb2c010101070105");
     unchanged(SystemReply::Refused("no".to_owned()), "0101026e6f");
     unchanged(Outcome::Replies(vec![vec![1], vec![2, 3]]), "0103020101020203");
 }

@@ -100,7 +100,7 @@ impl Replica for HostReplica {
 
     fn restore_epoch(&self) -> Option<u64> {
         let lineage = self.host.lineage().ok().flatten()?;
-        (!lineage.ancestors.is_empty()).then_some(lineage.epoch)
+        lineage.is_restored.then_some(lineage.epoch)
     }
 
     fn awaits_epoch(&self) -> bool {
