@@ -33,6 +33,8 @@ pub(super) struct Catalog {
     pub is_held: bool,
     /// An older cluster may still use the inherited backups.
     pub has_elder: bool,
+    /// A copy of this cluster writes the same series.
+    pub has_twin: bool,
 }
 
 /// Whether the backups of ancestors must stay.
@@ -42,7 +44,9 @@ pub(super) fn is_held(read: &dyn Read) -> io::Result<bool> {
 
 impl Catalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        Ok(Catalog { book: backup::book(read)?, kept: backup::kept(read)?, is_held: is_held(read)?, has_elder: false })
+        let held = GarbageView::new(read).status()?.held;
+        let (book, kept, has_twin) = (backup::book(read)?, backup::kept(read)?, held == crate::gc::TWIN);
+        Ok(Catalog { book, kept, is_held: !held.is_empty(), has_elder: false, has_twin })
     }
 
     pub(super) fn is_own(&self, name: &str) -> bool {
@@ -56,7 +60,7 @@ impl Catalog {
 
     /// Returns the backups to remove, the oldest first. Own ones count as the newest, whatever the clocks have done.
     pub(super) fn surplus(&self, keep: usize) -> Vec<&str> {
-        let names = || self.kept.iter().map(|backup| backup.name.as_str());
+        let names = || self.kept.iter().map(|backup| backup.name.as_str()).filter(|_| !self.has_twin);
         let inherited = names().filter(|name| !self.is_own(name) && self.has_taken_over() && self.book.success_ms != 0);
         let mut surplus: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
         surplus.reverse();
@@ -71,7 +75,8 @@ impl Catalog {
         let is_given_up = |name: &str| {
             let Some((series, number)) = parse_name(name) else { return false };
             let is_over = |removed: &u64| number <= *removed || !files.contains(&manifest_file(name));
-            series == self.book.series
+            // A row precedes its files, so a higher number shows that this state is an earlier copy.
+            (series == self.book.series && number <= self.book.number && !self.has_twin)
                 || (self.has_taken_over() && self.book.ancestors.get(series).is_some_and(is_over))
         };
         let is_litter = |file: &&String| backup_of(file).is_some_and(|name| !known.contains(name) && is_given_up(name));

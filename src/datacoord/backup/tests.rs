@@ -22,7 +22,7 @@ fn backup(series: &str, number: u64) -> Backup {
 /// A cluster that was restored from backup 3, and has made 5 and 6.
 fn catalog() -> Catalog {
     let ancestors = [(ANCESTOR.to_owned(), 1)].into();
-    let book = BackupBook { series: OWN.into(), ancestors, success_ms: 6, ..BackupBook::default() };
+    let book = BackupBook { series: OWN.into(), ancestors, number: 7, success_ms: 6, ..BackupBook::default() };
     let kept = vec![backup(OWN, 6), backup(OWN, 5), backup(ANCESTOR, 3), backup(ANCESTOR, 2)];
     Catalog { book, kept, is_held: false, ..Catalog::default() }
 }

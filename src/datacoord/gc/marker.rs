@@ -25,7 +25,22 @@ pub(crate) struct Heartbeat {
     cluster_id: String,
     pub written_ms: u64,
     fresh_until_ms: u64,
+    #[serde(default)]
+    writer: MarkerWriter,
 }
+
+/// Tells the leaders that write one marker apart. A copy of a cluster's disks has the same marker.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct MarkerWriter {
+    /// Random for each term.
+    pub token: u64,
+    /// An index of the log that the leader had reached.
+    pub index: u64,
+}
+
+/// The reason of a hold.
+pub(crate) const TWIN: &str =
+    "another cluster writes this one's marker: one of the two runs on a copy of the other's disks";
 
 impl Heartbeat {
     pub fn now(cluster_id: String, settings: &ObjectStorage) -> Self {
@@ -34,7 +49,12 @@ impl Heartbeat {
 
     fn lasting(cluster_id: String, fresh_ms: u64) -> Self {
         let written_ms = now_ms();
-        Heartbeat { cluster_id, written_ms, fresh_until_ms: written_ms.saturating_add(fresh_ms) }
+        Heartbeat {
+            cluster_id,
+            written_ms,
+            fresh_until_ms: written_ms.saturating_add(fresh_ms),
+            writer: MarkerWriter::default(),
+        }
     }
 
     fn encode(&self) -> Result<Vec<u8>, String> {
@@ -84,8 +104,16 @@ impl<'s> Markers<'s> {
         Ok(Markers { store, cluster_id, own, fresh_ms: fresh_ms(settings) })
     }
 
-    pub(super) async fn renew(&self) -> Result<(), String> {
-        self.store.write(&self.own, Heartbeat::lasting(self.cluster_id.clone(), self.fresh_ms).encode()?).await
+    pub(super) async fn renew(&self, writer: MarkerWriter) -> Result<(), String> {
+        let heartbeat = Heartbeat { writer, ..Heartbeat::lasting(self.cluster_id.clone(), self.fresh_ms) };
+        self.store.write(&self.own, heartbeat.encode()?).await
+    }
+
+    /// Whether the own marker is that of a leader which is no predecessor of the one that began as `first`.
+    pub(super) async fn has_twin(&self, first: MarkerWriter) -> bool {
+        let content = self.store.read(&self.own).await.ok().flatten().unwrap_or_default();
+        Heartbeat::decode(&content)
+            .is_some_and(|Heartbeat { writer, .. }| writer.token != first.token && writer.index > first.index)
     }
 
     /// Returns the latest time that the store's own clock can show, which dates the files. `None` without a marker.

@@ -43,7 +43,7 @@ use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use crate::shared::Shared;
 
-pub(crate) use marker::{Heartbeat, Markers};
+pub(crate) use marker::{Heartbeat, Markers, TWIN};
 pub(crate) use matcher::FOLDERS;
 pub use matcher::is_orphan;
 pub use probe::Fault as StoreFault;

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::collector::propose;
 use super::has_another_coordinator;
-use super::marker::Markers;
+use super::marker::{MarkerWriter, Markers, TWIN};
 use super::metrics::Metrics;
 
 /// A store may start after Roost, and Milvus' nodes create the bucket. The pause doubles between these.
@@ -89,9 +89,15 @@ impl StoreProbe {
         {
             tokio::time::sleep(FOUNDING_LOOK).await;
         }
+        let first = loop {
+            match reached_index(leader).await {
+                Some(index) => break MarkerWriter { token: rand::random(), index },
+                None => tokio::time::sleep(FOUNDING_LOOK).await,
+            }
+        };
         loop {
             let interval = Duration::from_millis(self.config.get().object_storage.gc_heartbeat_ms);
-            let visited = self.visit(leader, &mut store).await;
+            let visited = self.visit(leader, first, &mut store).await;
             if let (Err(fault), RETRY_MIN) = (&visited, retry) {
                 tracing::warn!("{fault}");
             }
@@ -116,7 +122,7 @@ impl StoreProbe {
     }
 
     /// `kept` is the client of the last visit, if that has succeeded.
-    async fn visit(&self, leader: &Leader, kept: &mut Option<Store>) -> Result<(), Fault> {
+    async fn visit(&self, leader: &Leader, first: MarkerWriter, kept: &mut Option<Store>) -> Result<(), Fault> {
         if kept.is_none() && !self.has_store(leader)? {
             return Ok(());
         }
@@ -124,12 +130,12 @@ impl StoreProbe {
             Some(store) => store,
             None => Store::connect(&self.config.get().object_storage).await.map_err(Fault::Unreachable)?,
         };
-        self.exchange_markers(leader, &store).await?;
+        self.exchange_markers(leader, first, &store).await?;
         *kept = Some(store);
         Ok(())
     }
 
-    async fn exchange_markers(&self, leader: &Leader, store: &Store) -> Result<(), Fault> {
+    async fn exchange_markers(&self, leader: &Leader, first: MarkerWriter, store: &Store) -> Result<(), Fault> {
         let markers = Markers::new(store, leader.replica().as_ref(), &self.config.get().object_storage)?;
         // Read before the listing, so that the markers that a release deletes do not undo it.
         let is_held = !leader.view()?.garbage().status()?.held.is_empty();
@@ -140,7 +146,9 @@ impl StoreProbe {
         if has_another_coordinator(leader.replica().as_ref())? {
             return Ok(());
         }
-        let renewed = markers.renew().await.map_err(Fault::ReadOnly);
+        let neighbour = if markers.has_twin(first).await { Some(TWIN.to_owned()) } else { neighbour };
+        let index = reached_index(leader).await.unwrap_or(first.index);
+        let renewed = markers.renew(MarkerWriter { index, ..first }).await.map_err(Fault::ReadOnly);
         if let Some(reason) = neighbour.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
             // The next visit tries again, and every step of a run looks for markers itself.
@@ -150,6 +158,11 @@ impl StoreProbe {
         }
         renewed
     }
+}
+
+/// No earlier leader has reached a later one.
+async fn reached_index(leader: &Leader) -> Option<u64> {
+    leader.replica().read_barrier(Instant::now() + FIRST_WAIT).await.ok()
 }
 
 async fn why_unlisted(markers: &Markers<'_>, error: String) -> Fault {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use roost::pb::sim::Power;
 
@@ -12,7 +13,7 @@ use super::life::{Life, NAME};
 use super::slow_logs::new_field;
 use super::upgrade::{DATA, STREAMING};
 use crate::backup::{offline, settings};
-use crate::support::eventually;
+use crate::support::{Cluster, eventually};
 
 impl Life {
     /// Compacts until no record names one of these files, and returns the files of the results.
@@ -192,4 +193,32 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     life.load().await;
     life.insert(110..120, partition).await;
     assert_eq!(life.check("mended").await.len(), 120);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_on_earlier_disks_deletes_neither_files_nor_later_backups() {
+    let (folder, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut settings = settings(folder.path(), 2);
+    settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
+    settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", store.path().display().to_string()));
+    settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
+    let mut cluster = Cluster::start_with(1, settings).await;
+    cluster.ctl(&["backup", "now"]).await.ok();
+    cluster.stop(1).await;
+    let (data, copy) = (cluster.node(1).data_dir(), cluster.home().join("copy"));
+    assert!(Command::new("cp").arg("--archive").args([&data, &copy]).status().unwrap().success());
+    cluster.node(1).start();
+    cluster.ready().await;
+    for number in 0..50 {
+        cluster.client(1).create(&format!("later_{number}")).await.unwrap();
+    }
+    let later = cluster.ctl(&["-o", "json", "backup", "now"]).await.json()["name"].as_str().unwrap().to_owned();
+
+    cluster.stop(1).await;
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(copy, data).unwrap();
+    cluster.node(1).start();
+    cluster.shows_problem("gc_held").await;
+    cluster.ctl(&["backup", "now"]).await.ok();
+    assert!(folder.path().join(format!("{later}.json")).exists());
 }

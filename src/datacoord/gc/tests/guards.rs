@@ -39,7 +39,7 @@ impl Site {
 
     async fn renew_marker(&self, gc_heartbeat_ms: u64) {
         let settings = ObjectStorage { gc_heartbeat_ms, ..self.settings.clone() };
-        Markers::new(&self.store(), self.replica.as_ref(), &settings).unwrap().renew().await.unwrap();
+        Markers::new(&self.store(), self.replica.as_ref(), &settings).unwrap().renew(Default::default()).await.unwrap();
     }
 
     async fn dismiss_markers(&self) -> Result<(), String> {
