@@ -68,6 +68,11 @@ impl Shards {
         self.by_vchannel.iter()
     }
 
+    /// A dropped one stays in [`Shards::all`] until its drop was reported.
+    pub fn is_dropped(&self, vchannel: &str) -> bool {
+        self.dropped.contains(vchannel)
+    }
+
     pub fn get(&self, vchannel: &str) -> Option<&Shard> {
         self.by_vchannel.get(vchannel)
     }

@@ -64,7 +64,7 @@ impl Proxy {
             let wal = self.world.wals.get(&name).ok()?;
             let shards = wal.shards();
             let found = shards.all().filter(|(_, shard)| shard.collection_id == collection_id);
-            Some(found.map(|(name, _)| name.clone()).collect())
+            Some(found.map(|(name, _)| name.clone()).filter(|name| !shards.is_dropped(name)).collect())
         };
         let channels: Vec<String> =
             self.world.wals.names().into_iter().filter_map(of).flat_map(|found: Vec<_>| found).collect();
