@@ -65,6 +65,11 @@ impl Catalog {
         Ok(found)
     }
 
+    /// Whether [`hidden_partitions`] is at work, so that a list of partitions needs no wait.
+    pub(crate) fn hides_partitions(&self) -> Result<bool, CallError> {
+        Ok(self.metastore.now()?.apply_version()? >= PARTITION_ANNOUNCED_SINCE)
+    }
+
     /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.
     async fn wait_for_logs(&self, collection_id: i64, reader: Reader, until: Instant) -> Result<bool, CallError> {
         let select = |view: &View<'_>| awaited(view, collection_id, reader);

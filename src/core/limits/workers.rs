@@ -18,6 +18,8 @@ pub const PROXY_CALLS_AT_ONCE: usize = 16;
 pub const NODE_COLLECTIONS_MAX: usize = 131_072;
 /// Maximum time for a proxy to connect and to answer. Milvus allows 3 seconds.
 pub const PROXY_CALL_WAIT: Duration = Duration::from_secs(3);
+/// The same for reading all grants again, which takes longer the more there are.
+pub const PROXY_POLICY_WAIT: Duration = Duration::from_secs(12);
 /// Changes do not wait for a proxy that has left an invalidation unconfirmed for this long. It is longer than Milvus'
 /// session of 15 s, so a proxy that hangs is gone by then.
 pub const PROXIES_CONFIRM_WAIT: Duration = Duration::from_secs(20);

@@ -1,6 +1,7 @@
 //! Single calls to a proxy, and what their failures say about it.
 
 use std::io;
+use std::time::Duration;
 
 use tonic::{Code, Response, Status};
 
@@ -74,7 +75,7 @@ pub(super) async fn send(mut client: Client, thing: &Invalidation, timestamp: u6
         Invalidation::Policy => {
             let (base, op_key) = (base(MsgType::Undefined), String::new());
             let request = RefreshPolicyInfoCacheRequest { base, op_type: CACHE_REFRESH, op_key };
-            answered(client.refresh_policy_info_cache(request)).await
+            answered_within(limits::PROXY_POLICY_WAIT, client.refresh_policy_info_cache(request)).await
         }
         // Was expanded before.
         Invalidation::Everything => Ok(()),
@@ -89,9 +90,16 @@ fn is_connection_refused(status: &Status) -> bool {
 pub(super) async fn answered(
     call: impl Future<Output = Result<Response<common::Status>, Status>>,
 ) -> Result<(), Error> {
+    answered_within(limits::PROXY_CALL_WAIT, call).await
+}
+
+async fn answered_within(
+    wait: Duration,
+    call: impl Future<Output = Result<Response<common::Status>, Status>>,
+) -> Result<(), Error> {
     let unreachable = |why: String| Err(Error::Unreachable(why));
-    match tokio::time::timeout(limits::PROXY_CALL_WAIT, call).await {
-        Err(_) => unreachable(format!("no answer within {:?}", limits::PROXY_CALL_WAIT)),
+    match tokio::time::timeout(wait, call).await {
+        Err(_) => unreachable(format!("no answer within {wait:?}")),
         Ok(Err(status)) if is_connection_refused(&status) => Err(Error::Closed(status.to_string())),
         Ok(Err(status)) => match status.code() {
             // An older proxy without this call has no such cache.

@@ -45,8 +45,9 @@ pub struct ProxyConnection {
     /// The first changes only under the lock of `pending`.
     latest: AtomicU64,
     processed: watch::Sender<u64>,
-    /// Whether the last call showed that the proxy serves no clients, so that no change waits for it.
-    is_down: watch::Sender<bool>,
+    /// The latest invalidation after which a call showed that the proxy serves no clients. A later change needs a call
+    /// of its own, because the proxy may be back.
+    excused: watch::Sender<u64>,
     /// The latest rates, if they were not sent yet.
     rates: Mutex<Option<Arc<SetRatesRequest>>>,
     wake: Notify,
@@ -74,11 +75,11 @@ impl Awaited {
     /// comes first. Gives up a proxy that has not answered any call for a long time.
     pub async fn wait_processed(self, deadline: Instant) -> Option<i64> {
         let mut processed = self.link.processed.subscribe();
-        let mut is_down = self.link.is_down.subscribe();
+        let mut excused = self.link.excused.subscribe();
         tokio::select! {
             biased;
             _ = processed.wait_for(|number| *number >= self.latest) => None,
-            _ = is_down.wait_for(|is_down| *is_down) => None,
+            _ = excused.wait_for(|number| *number >= self.latest) => None,
             () = self.silence() => None,
             () = tokio::time::sleep_until(deadline.into()) => Some(self.link.session.id),
         }
@@ -108,7 +109,7 @@ impl ProxyConnection {
             pending: Mutex::new(pending),
             latest,
             processed,
-            is_down: watch::Sender::new(false),
+            excused: watch::Sender::new(0),
             rates,
             wake: Notify::new(),
             state,
@@ -178,6 +179,7 @@ impl ProxyConnection {
         };
         let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
         loop {
+            let latest = self.awaited().latest;
             let outcome = match self.send_invalidations(&client, &leader, &shared).await {
                 Err(error) if error.shows_no_service() && error.is_unreachable() => Err(error),
                 // A proxy that rejects or delays an invalidation still needs its rates.
@@ -185,7 +187,10 @@ impl ProxyConnection {
                 Err(error) => Err(error),
                 Ok(()) => self.send_rates(&client).await,
             };
-            self.is_down.send_replace(outcome.as_ref().is_err_and(Error::shows_no_service));
+            let is_down = outcome.as_ref().is_err_and(Error::shows_no_service);
+            if is_down {
+                self.excused.send_replace(latest);
+            }
             let failed = outcome.err().map(|error| error.to_string());
             let before = std::mem::replace(&mut self.state.lock().error, failed.clone());
             let Some(error) = failed else {
@@ -197,7 +202,10 @@ impl ProxyConnection {
                 let Session { id, address, .. } = &self.session;
                 tracing::warn!(proxy = id, address, %error, "cannot update a proxy");
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::select! {
+                () = tokio::time::sleep(backoff.pause()) => {}
+                () = self.wake.notified(), if is_down => {}
+            }
         }
     }
 

@@ -31,6 +31,10 @@ struct Told {
     unready: AtomicBool,
     /// The proxy does not answer.
     hangs: AtomicBool,
+    /// Invalidations of collections wait for a lock, as in Milvus 3.0 during a description.
+    is_locked: AtomicBool,
+    /// It has so many grants that reading them takes longer than other calls may.
+    has_many_grants: AtomicBool,
     introductions: Mutex<Vec<(String, String)>>,
 }
 
@@ -78,6 +82,9 @@ impl Proxy for FakeProxy {
         let message = request.get_ref();
         let base = message.base.as_ref().unwrap();
         assert!(base.timestamp > 0);
+        if self.0.is_locked.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         let why = base.msg_type().as_str_name();
         let id = if message.collection_id == 0 { "-" } else { "id" };
         let line = format!("{why} {}.{} {id} {}", message.db_name, message.collection_name, message.partition_name);
@@ -102,6 +109,9 @@ impl Proxy for FakeProxy {
         &self,
         request: Request<RefreshPolicyInfoCacheRequest>,
     ) -> Result<Response<common::Status>, Status> {
+        if self.0.has_many_grants.load(Ordering::Relaxed) {
+            tokio::time::sleep(roost_core::limits::PROXY_CALL_WAIT + Duration::from_millis(300)).await;
+        }
         self.0.take(&request, format!("policy {}", request.get_ref().op_type)).await
     }
 
@@ -193,6 +203,7 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
     let nodes = without_quotas().await;
     let mut client = nodes[2].milvus().await;
     done(client.create_collection(new_collection("c"))).await;
+    done(client.create_database(CreateDatabaseRequest { db_name: "other".into(), ..Default::default() })).await;
     let (unready, at) = serving().await;
     unready.unready.store(true, Ordering::Relaxed);
     register(&nodes[1], 11, &at).await;
@@ -238,9 +249,19 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
     assert!(lines[2].error.is_some() && lines[2].stale > 0, "{lines:?}");
     assert_eq!((lines[3].stale, lines[3].error.as_deref(), lines[3].version.as_str()), (0, None, "2.6.18"));
     assert_eq!(unready.lines.lock().len(), 0);
-    // The proxy receives all of them as soon as it answers.
+    // The proxy receives all of them as soon as it answers, and the next change waits for it again.
     unready.unready.store(false, Ordering::Relaxed);
-    unready.hears("DropDatabase default. -").await;
+    done(client.drop_database(DropDatabaseRequest { db_name: "other".into(), ..Default::default() })).await;
+    assert!(unready.count("DropDatabase default. -") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_may_take_long_to_read_all_grants() {
+    let nodes = without_quotas().await;
+    let (told, address) = serving().await;
+    told.has_many_grants.store(true, Ordering::Relaxed);
+    register(&nodes[0], 11, &address).await;
+    told.hears("policy 7").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -258,6 +279,21 @@ async fn a_change_waits_for_a_proxy_that_hangs_until_its_session_ends() {
     let status = client.create_alias(request).await.unwrap().into_inner();
     assert_eq!(status.reason, "proxy 11 has not confirmed it: the change is committed, but cannot be used yet");
     tokio::join!(done(client.create_alias(alias)), leave(&nodes[0], 11));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_answers_other_calls_is_not_given_up() {
+    let nodes = without_quotas().await;
+    let mut client = nodes[0].milvus().await;
+    done(client.create_collection(new_collection("c"))).await;
+    let (locked, address) = serving().await;
+    register(&nodes[0], 11, &address).await;
+    locked.hears("policy 7").await;
+    locked.is_locked.store(true, Ordering::Relaxed);
+    let mut request =
+        Request::new(CreateAliasRequest { alias: "a".into(), collection_name: "c".into(), ..Default::default() });
+    request.set_timeout(roost_core::limits::PROXIES_CONFIRM_WAIT + Duration::from_secs(4));
+    assert_eq!(client.create_alias(request).await.unwrap().into_inner().code, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
