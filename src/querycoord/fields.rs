@@ -1,5 +1,7 @@
 //! Selects the fields of a collection that are loaded: all loadable ones, or the requested ones.
 
+use std::collections::BTreeSet;
+
 use roost_core::error::{Rejection, inserted};
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::schema;
@@ -13,7 +15,9 @@ pub(super) fn to_load(schema: &CollectionSchema, named: &[String], skip_dynamic:
         return Ok(all(schema, skip_dynamic));
     }
     let mut chosen = Vec::new();
-    for name in named {
+    // A repeated struct field would add all its members again.
+    let mut seen = BTreeSet::new();
+    for name in named.iter().filter(|name| seen.insert(*name)) {
         chosen.extend(of_name(schema, name)?);
     }
     if !skip_dynamic {
@@ -26,7 +30,8 @@ pub(super) fn to_load(schema: &CollectionSchema, named: &[String], skip_dynamic:
 /// Returns the fields that a proxy requests by id, or all loadable ones. System fields are always loaded and not
 /// listed.
 pub(super) fn by_id(schema: &CollectionSchema, named: &[i64]) -> Vec<i64> {
-    let named: Vec<i64> = named.iter().copied().filter(|id| *id >= FIRST_USER_ID).collect();
+    let mut seen = BTreeSet::new();
+    let named: Vec<i64> = named.iter().copied().filter(|id| *id >= FIRST_USER_ID && seen.insert(*id)).collect();
     if named.is_empty() { all(schema, false) } else { named }
 }
 
@@ -68,4 +73,20 @@ fn check(schema: &CollectionSchema, named: &[String], chosen: &[&FieldSchema]) -
         return Ok(());
     };
     Err(Rejection::invalid(detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::pb::schema::{DataType, StructArrayFieldSchema};
+
+    use super::*;
+
+    #[test]
+    fn a_field_that_is_named_again_is_listed_once() {
+        let vector = FieldSchema { field_id: 101, data_type: DataType::FloatVector.into(), ..FieldSchema::default() };
+        let parent = StructArrayFieldSchema { name: "s".into(), fields: vec![vector], ..Default::default() };
+        let schema = CollectionSchema { struct_array_fields: vec![parent], ..CollectionSchema::default() };
+        assert_eq!(to_load(&schema, &["s".into(), "s".into()], false).unwrap(), [101]);
+        assert_eq!(by_id(&schema, &[102, 101, 102]), [102, 101]);
+    }
 }

@@ -233,6 +233,7 @@ pub async fn configure_loads(
     settings: Option<LoadSettings>,
 ) -> Result<(), CallError> {
     let wanted = settings.clone().unwrap_or_default();
+    wanted.check_names()?;
     let loaded = metastore.list(call, move |view| {
         let mut loaded = Vec::new();
         for id in collections {

@@ -218,5 +218,7 @@ pub(super) fn replicas(
     cluster: &ClusterReplicas,
 ) -> Result<Vec<String>, Rejection> {
     let given = LoadSettings { replicas: number.max(0), groups: groups.to_vec() };
-    cluster.choose(given, row, database).resolve(&[])
+    let chosen = cluster.choose(given, row, database);
+    chosen.check_names()?;
+    chosen.resolve(&[])
 }

@@ -13,6 +13,8 @@ pub const MAX_PROPERTIES: usize = 256;
 pub const MAX_PROPERTY_BYTES: usize = 64 << 10;
 /// Maximum number of indexes of a collection. A field has one; only a JSON field may have one per path.
 pub const MAX_INDEXES: usize = 1024;
+/// Maximum size of a new index's name and own parameters. Each change of an index reads all those of its collection.
+pub const MAX_INDEX_DEFINITION_BYTES: usize = 64 * 1024;
 /// Maximum number of replicas of a collection. Each replica is on different nodes.
 pub const MAX_REPLICAS: usize = 128;
 /// Maximum number of resource groups (Milvus: quotaAndLimits.limits.maxResourceGroupNumOfQueryNode).

@@ -13,9 +13,10 @@ use roost_core::pb::index::{
     GetSegmentIndexStateRequest, GetSegmentIndexStateResponse, IndexInfo, ListIndexesRequest, ListIndexesResponse,
     SegmentIndexState, SegmentInfo,
 };
-use roost_core::pb::schema::DataType;
+use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::limits::MAX_INDEX_DEFINITION_BYTES;
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::{
     AlterIndex, Command, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH, Properties, Reply, View, pairs,
@@ -27,6 +28,18 @@ use crate::DataCoord;
 
 /// Field parameters that each index sets for itself.
 const OWN: [&str; 2] = ["mmap.enabled", "warmup"];
+
+/// Parameters that repeat the field's do not count, because they may hold an analyzer's word lists.
+fn check_size(request: &CreateIndexRequest, field: &FieldSchema) -> Result<(), Rejection> {
+    let own = request.type_params.iter().filter(|param| !field.type_params.contains(param));
+    let params = own.chain(&request.index_params).chain(&request.user_index_params);
+    let bytes = request.index_name.len() + params.map(|param| param.key.len() + param.value.len()).sum::<usize>();
+    if bytes > MAX_INDEX_DEFINITION_BYTES {
+        let detail = format!("an index's name and parameters have {bytes} bytes, at most {MAX_INDEX_DEFINITION_BYTES}");
+        return Err(Rejection::ParameterTooLarge { detail });
+    }
+    Ok(())
+}
 
 impl DataCoord {
     /// Creates an index. Must run on the leader. Repeating the same request succeeds.
@@ -41,6 +54,7 @@ impl DataCoord {
         let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
         let field = schema.fields.iter().chain(members).find(|field| field.field_id == request.field_id);
         let field = field.ok_or_else(|| Rejection::FieldNotFound { field: request.field_id.to_string() })?;
+        check_size(request, field)?;
         let mut index_params = properties(&request.index_params);
         let mut default_name = field.name.clone();
         if field.data_type == i32::from(DataType::Json) {

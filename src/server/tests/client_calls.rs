@@ -131,6 +131,8 @@ async fn index_calls_check_the_request_in_milvus_order() {
     assert_eq!(verdict!(client.alter_index(alter_index("c", "x", MAPPED))), text(700, "index not found[indexName=x]"));
 
     let params = [("index_type", "INVERTED"), ("json_cast_type", "double"), ("json_path", "color")];
+    let padded = format!("by_color{}", " ".repeat(1 << 20));
+    assert_eq!(verdict!(client.create_index(create_index("c", "color", &padded, &params))).0, 1102);
     assert_eq!(verdict!(client.create_index(create_index("c", "color", "by_color", &params))), done());
     assert_eq!(verdict!(client.create_index(create_index("c", "vector", "", &[]))), done());
     let described = client.describe_index(describe_index("c", "")).await.unwrap().into_inner();
@@ -165,6 +167,9 @@ async fn load_calls_check_the_request_in_milvus_order() {
     assert_eq!(verdict!(client.load_collection(grouped)), elsewhere("call query coordinator LoadCollection: "));
     let grouped = LoadPartitionsRequest { resource_groups: vec!["g".into()], ..load_partitions("c", &["_default"]) };
     assert_eq!(verdict!(client.load_partitions(grouped)), elsewhere(""));
+    // A name that no group can have is refused before the replicas are counted, and copied for each.
+    let grouped = LoadCollectionRequest { resource_groups: vec!["g".repeat(256)], replica_number: 129, ..load("c") };
+    assert_eq!(verdict!(client.load_collection(grouped)).0, 300);
 
     let state = client.get_load_state(load_state("c", &[])).await.unwrap().into_inner();
     assert_eq!((state.status.unwrap().code, state.state), (0, common::LoadState::NotLoad.into()));

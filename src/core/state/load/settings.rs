@@ -7,7 +7,7 @@ use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 use crate::state::context::{CommandContext, Refusal};
-use crate::state::limits::MAX_REPLICAS;
+use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS};
 use crate::state::property::{Properties, switch};
 use crate::state::system_field::FIRST_USER_ID;
 use crate::state::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
@@ -88,6 +88,14 @@ impl LoadSettings {
     /// Whether these properties contain any of the settings.
     pub fn are_in(set: &Properties) -> bool {
         set.iter().any(|(key, _)| REPLICAS.contains(&key.as_str()) || GROUPS.contains(&key.as_str()))
+    }
+
+    /// Refuses a name that no group can have, before [`LoadSettings::resolve`] copies it for each replica.
+    pub fn check_names(&self) -> Result<(), Rejection> {
+        match self.groups.iter().find(|name| name.len() > MAX_NAME_BYTES) {
+            Some(name) => Err(Rejection::ResourceGroupNotFound { group: name.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Returns the resource group of each replica. What is not given stays as in the `present` replicas.
