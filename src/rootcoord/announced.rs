@@ -12,9 +12,12 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::delivery::{self, Delivery, has_streaming_node};
 use roost_core::error::Rejection;
 use roost_core::pb::messages::MessageType;
+use roost_core::pb::milvus::{ShowPartitionsRequest, ShowPartitionsResponse};
 use roost_core::pb::store::BroadcastTask;
+use roost_core::rpc::handler::CallContext;
 use roost_core::state::{PARTITION_ANNOUNCED_SINCE, View, worker};
 
+use crate::Lookup;
 use crate::catalog::Catalog;
 
 /// How long a client's description waits.
@@ -65,9 +68,18 @@ impl Catalog {
         Ok(found)
     }
 
-    /// Whether [`hidden_partitions`] is at work, so that a list of partitions needs no wait.
-    pub(crate) fn hides_partitions(&self) -> Result<bool, CallError> {
-        Ok(self.metastore.now()?.apply_version()? >= PARTITION_ANNOUNCED_SINCE)
+    /// Returns the partitions that a proxy may see. It waits only where [`hidden_partitions`] is not at work.
+    pub(crate) async fn announced_partitions(
+        &self,
+        asked: &CallContext<ShowPartitionsRequest>,
+        which: Lookup,
+    ) -> Result<ShowPartitionsResponse, CallError> {
+        let read = || self.partitions_with_id(asked, which, Reader::Proxy);
+        if self.metastore.now()?.apply_version()? < PARTITION_ANNOUNCED_SINCE {
+            return self.announced(&asked.call, Reader::Proxy, read).await;
+        }
+        // A proxy joins this reply to an earlier description. A wait would let the name pass to another collection.
+        Ok(read().await?.1)
     }
 
     /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.

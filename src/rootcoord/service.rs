@@ -132,12 +132,7 @@ impl RootCoordService {
             // Streaming nodes ask while they open the logs that a broadcast waits for.
             return self.catalog.show_partitions(asked, which).await;
         }
-        let read = || self.catalog.partitions_with_id(asked, which, Reader::Proxy);
-        if self.catalog.hides_partitions()? {
-            // A proxy joins this reply to an earlier description. A wait would let the name pass to another collection.
-            return Ok(read().await?.1);
-        }
-        self.catalog.announced(&asked.call, Reader::Proxy, read).await
+        self.catalog.announced_partitions(asked, which).await
     }
 
     async fn databases(&self, asked: &CallContext<ListDatabasesRequest>) -> Result<ListDatabasesResponse, CallError> {
