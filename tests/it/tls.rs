@@ -97,8 +97,14 @@ async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
     reloaded(&cluster, 3).await;
     restart_under_load(&mut cluster, 1, required).await;
     cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.refused(3, "UnknownIssuer");
-    let health = ["--cacert", &new.path("ca.crt"), "cluster", "health"];
-    soon("the members reach each other", async || (cluster.ctl(&health).await.code == 0).then_some(())).await;
+    let health = ["--cacert", &new.path("ca.crt"), "-o", "json", "cluster", "health"];
+    // An idle node keeps reporting one slow sync on the tests' shared disk.
+    let is_slowness = |reason: &str| reason.contains("syncs its log in") || reason.contains("waits for a processor");
+    soon("the members reach each other", async || {
+        let verdict: serde_json::Value = serde_json::from_str(&cluster.ctl(&health).await.stdout).ok()?;
+        verdict["reasons"].as_array()?.iter().all(|reason| reason.as_str().is_some_and(is_slowness)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
