@@ -157,7 +157,7 @@ async fn slowly_files_that_nodes_cannot_load_are_problems() {
     life.load().await;
     let words = life.store.path().join("words.txt");
     fs::write(&words, "a").unwrap();
-    life.ctl("file-resource add words words.txt").await;
+    life.ctl(&format!("file-resource add words {}", words.display())).await;
     fs::remove_file(words).unwrap();
     life.replace_nodes(&DATA, NEW).await;
     life.cluster.shows_problem("file_resources").await;
