@@ -10,11 +10,12 @@ import clock
 import pytest
 import servers
 import table
+from books import STRONG
 from deployment import ROLES, Milvus, UnderRoost, under_roost
 from life import WAITING, compact
 from local_cluster import NODES
 from processes import eventually
-from pymilvus import MilvusClient
+from pymilvus import MilvusClient, MilvusException
 from table import NAME
 from traffic import Traffic, keys_once_served
 
@@ -163,7 +164,9 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
     table.create(client, shards=SHARDS)
     table.load(client)
     write_and_flush(client, range(100))
+    client.delete(NAME, filter="id < 30", **WAITING)
     ctl(cluster, "backup", "now")
+    table.insert(client, range(1000, 1010))
     client.drop_collection(NAME, **WAITING)
     client.create_collection("later", schema=table.schema(), **WAITING)
 
@@ -171,8 +174,15 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
     client = restart_milvus(cluster)
     eventually("health names it", lambda: "collection undrop" in cluster.roost.command("ctl", "health", check=False))
     assert client.list_collections(**WAITING) == [NAME]
-    assert keys_once_served(client) == set(range(100))
+    # The remedy relies on this: a client can read the writes that only the log has.
+    latest = set(range(30, 100)) | set(range(1000, 1010))
+    assert keys_once_served(client) == latest
+    pages = client.query_iterator(NAME, batch_size=32, output_fields=["*"], **STRONG)
+    assert {row["id"] for page in iter(pages.next, []) for row in page} == latest
+    with pytest.raises(MilvusException):
+        client.flush(NAME, timeout=10)
 
+    # An undrop keeps only what was flushed before the backup.
     ctl(cluster, "collection", "drop", NAME)
     ctl(cluster, "collection", "undrop", NAME)
     assert "collection undrop" not in cluster.roost.command("ctl", "health", check=False)

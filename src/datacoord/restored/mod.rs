@@ -141,7 +141,8 @@ pub enum RestoreFinding {
     /// The names of the collections.
     #[error(
         "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
-         flush each if it can be, then run `roostctl collection drop NAME` and `roostctl collection undrop NAME`"
+         flush each, then run `roostctl collection drop NAME` and `roostctl collection undrop NAME`; \
+         if the flush fails, copy its rows into a new collection instead, because an undrop keeps only flushed writes"
     )]
     ClosedChannels(String),
 }

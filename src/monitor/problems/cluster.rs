@@ -137,8 +137,10 @@ pub(super) fn restore(left: &RestoreFinding) -> Draft {
             .title("Some restored collections take no writes")
             .cause(format!("They or their partitions were dropped after the backup, which closed their logs: {names}."))
             .remedy(
-                "Flush each with a client, which fails if all of it was dropped. Then run `roostctl collection drop \
-                 NAME` and `roostctl collection undrop NAME`.",
+                "Flush each with a client, and if that succeeds, run `roostctl collection drop NAME` and `roostctl \
+                 collection undrop NAME`. If it fails, all of the collection was dropped, and its latest inserts and \
+                 deletes are only in the log. An undrop would lose them: read its rows with a client now, and insert \
+                 them into a new collection.",
             )
             .command("collection list"),
     }
