@@ -44,9 +44,8 @@ pub(super) fn is_held(read: &dyn Read) -> io::Result<bool> {
 
 impl Catalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        let held = GarbageView::new(read).status()?.held;
-        let (book, kept, has_twin) = (backup::book(read)?, backup::kept(read)?, held == crate::gc::TWIN);
-        Ok(Catalog { book, kept, is_held: !held.is_empty(), has_elder: false, has_twin })
+        let (book, kept, has_twin) = (backup::book(read)?, backup::kept(read)?, GarbageView::new(read).has_twin()?);
+        Ok(Catalog { book, kept, is_held: is_held(read)?, has_elder: false, has_twin })
     }
 
     pub(super) fn is_own(&self, name: &str) -> bool {

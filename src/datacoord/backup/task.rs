@@ -77,6 +77,7 @@ impl LeaderTask for Shared {
 
     async fn run(&self, leader: &Leader) {
         *self.findings.lock() = Findings::default();
+        *self.marking.lock().await = None;
         tokio::join!(self.keep_marking(leader), self.keep_leading(leader));
     }
 }

@@ -82,6 +82,7 @@ impl DataCoord {
 
     /// Deletes the stale markers of other clusters. Fails if one of them is fresh.
     async fn dismiss_markers(&self) -> Result<(), String> {
+        self.probe.check_no_twin()?;
         let store = Store::connect(&self.storage).await?;
         let markers = Markers::new(&store, self.metastore.replica().as_ref(), &self.config.get().object_storage);
         markers.map_err(|error| error.to_string())?.dismiss().await

@@ -14,6 +14,8 @@ use roost_core::objects::Store;
 use roost_core::state::migration;
 use serde::{Deserialize, Serialize};
 
+use super::twin::MarkerWriter;
+
 /// Below the root path. Milvus and Woodpecker list and delete only in their own folders.
 pub(super) const FOLDER: &str = "roost_clusters";
 /// A marker is stale after this many intervals, so it outlasts an election or a failed request.
@@ -26,21 +28,8 @@ pub(crate) struct Heartbeat {
     pub written_ms: u64,
     fresh_until_ms: u64,
     #[serde(default)]
-    writer: MarkerWriter,
+    pub writer: MarkerWriter,
 }
-
-/// Tells the leaders that write one marker apart. A copy of a cluster's disks has the same marker.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct MarkerWriter {
-    /// Random for each term.
-    pub token: u64,
-    /// An index of the log that the leader had reached.
-    pub index: u64,
-}
-
-/// The reason of a hold.
-pub(crate) const TWIN: &str =
-    "another cluster writes this one's marker: one of the two runs on a copy of the other's disks";
 
 impl Heartbeat {
     pub fn now(cluster_id: String, settings: &ObjectStorage) -> Self {
@@ -61,7 +50,7 @@ impl Heartbeat {
         serde_json::to_vec(self).map_err(|error| error.to_string())
     }
 
-    fn decode(content: &[u8]) -> Option<Self> {
+    pub(super) fn decode(content: &[u8]) -> Option<Self> {
         serde_json::from_slice(content).ok()
     }
 
@@ -109,11 +98,9 @@ impl<'s> Markers<'s> {
         self.store.write(&self.own, heartbeat.encode()?).await
     }
 
-    /// Whether the own marker is that of a leader which is no predecessor of the one that began as `first`.
-    pub(super) async fn has_twin(&self, first: MarkerWriter) -> bool {
-        let content = self.store.read(&self.own).await.ok().flatten().unwrap_or_default();
-        Heartbeat::decode(&content)
-            .is_some_and(|Heartbeat { writer, .. }| writer.token != first.token && writer.index > first.index)
+    /// Returns the content of the own marker, which is empty if there is none.
+    pub(super) async fn read_own(&self) -> Result<Vec<u8>, String> {
+        Ok(self.store.read(&self.own).await?.unwrap_or_default())
     }
 
     /// Returns the latest time that the store's own clock can show, which dates the files. `None` without a marker.

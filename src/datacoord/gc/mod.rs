@@ -23,6 +23,7 @@ mod scan;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod twin;
 mod unused;
 
 use std::io;
@@ -43,12 +44,13 @@ use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use crate::shared::Shared;
 
-pub(crate) use marker::{Heartbeat, Markers, TWIN};
+pub(crate) use marker::{Heartbeat, Markers};
 pub(crate) use matcher::FOLDERS;
 pub use matcher::is_orphan;
 pub use probe::Fault as StoreFault;
 pub(super) use probe::StoreProbe;
 pub(crate) use records::ORDERS_MS;
+pub(crate) use twin::MarkerWriter;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

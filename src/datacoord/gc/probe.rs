@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::LiveConfig;
@@ -14,8 +15,9 @@ use tokio::sync::watch;
 
 use super::collector::propose;
 use super::has_another_coordinator;
-use super::marker::{MarkerWriter, Markers, TWIN};
+use super::marker::{Markers, fresh_ms};
 use super::metrics::Metrics;
+use super::twin::MarkerWriter;
 
 /// A store may start after Roost, and Milvus' nodes create the bucket. The pause doubles between these.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -52,12 +54,14 @@ pub(crate) struct StoreProbe {
     config: LiveConfig,
     /// The result of this term's last visit.
     visited: watch::Sender<Option<Result<(), Fault>>>,
+    twin_seen: Mutex<Option<Instant>>,
     metrics: Metrics,
 }
 
 impl StoreProbe {
     pub(crate) fn new(config: LiveConfig) -> Arc<Self> {
-        Arc::new(StoreProbe { config, visited: watch::Sender::new(None), metrics: Metrics::default() })
+        let visited = watch::Sender::new(None);
+        Arc::new(StoreProbe { config, visited, twin_seen: Mutex::default(), metrics: Metrics::default() })
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
@@ -66,6 +70,18 @@ impl StoreProbe {
 
     fn is_configured(&self) -> bool {
         self.config.get().object_storage.is_configured()
+    }
+
+    /// Fails while a twin may still be running.
+    pub(super) fn check_no_twin(&self) -> Result<(), String> {
+        let fresh = Duration::from_millis(fresh_ms(&self.config.get().object_storage));
+        match self.twin_seen.lock().and_then(|seen| fresh.checked_sub(seen.elapsed())) {
+            Some(left) => Err(format!(
+                "a copy of this cluster has just written its marker: stop it, and try again in {} s",
+                left.as_secs() + 1
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns what went wrong in the last visit.
@@ -90,9 +106,9 @@ impl StoreProbe {
             tokio::time::sleep(FOUNDING_LOOK).await;
         }
         let first = loop {
-            match reached_index(leader).await {
-                Some(index) => break MarkerWriter { token: rand::random(), index },
-                None => tokio::time::sleep(FOUNDING_LOOK).await,
+            match MarkerWriter::begin(leader).await {
+                Ok(first) => break first,
+                Err(_) => tokio::time::sleep(FOUNDING_LOOK).await,
             }
         };
         loop {
@@ -146,9 +162,11 @@ impl StoreProbe {
         if has_another_coordinator(leader.replica().as_ref())? {
             return Ok(());
         }
-        let neighbour = if markers.has_twin(first).await { Some(TWIN.to_owned()) } else { neighbour };
-        let index = reached_index(leader).await.unwrap_or(first.index);
-        let renewed = markers.renew(MarkerWriter { index, ..first }).await.map_err(Fault::ReadOnly);
+        let own = markers.read_own().await.map_err(Fault::Unreachable)?;
+        if first.notice_twin(leader, &own).await.map_err(|error| Fault::Unreachable(error.to_string()))? {
+            *self.twin_seen.lock() = Some(Instant::now());
+        }
+        let renewed = markers.renew(first.advanced(leader).await).await.map_err(Fault::ReadOnly);
         if let Some(reason) = neighbour.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
             // The next visit tries again, and every step of a run looks for markers itself.
@@ -158,11 +176,6 @@ impl StoreProbe {
         }
         renewed
     }
-}
-
-/// No earlier leader has reached a later one.
-async fn reached_index(leader: &Leader) -> Option<u64> {
-    leader.replica().read_barrier(Instant::now() + FIRST_WAIT).await.ok()
 }
 
 async fn why_unlisted(markers: &Markers<'_>, error: String) -> Fault {

@@ -197,6 +197,11 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_on_earlier_disks_deletes_neither_files_nor_later_backups() {
+    tokio::join!(run_on_earlier_disks(false), run_on_earlier_disks(true));
+}
+
+/// Without its marker in the store, the cluster has only that at the backups' URL to go by.
+async fn run_on_earlier_disks(has_own_bucket: bool) {
     let (folder, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut settings = settings(folder.path(), 2);
     settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
@@ -217,8 +222,13 @@ async fn a_cluster_on_earlier_disks_deletes_neither_files_nor_later_backups() {
     cluster.stop(1).await;
     fs::remove_dir_all(&data).unwrap();
     fs::rename(copy, data).unwrap();
+    if has_own_bucket {
+        fs::remove_dir_all(store.path().join("roost_clusters")).unwrap();
+    }
     cluster.node(1).start();
     cluster.shows_problem("gc_held").await;
     cluster.ctl(&["backup", "now"]).await.ok();
     assert!(folder.path().join(format!("{later}.json")).exists());
+    cluster.stop(1).await;
+    offline(&mut cluster, 1, &["backup", "restore"]).await.refused(1, "name the one you mean");
 }

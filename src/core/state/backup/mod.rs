@@ -201,6 +201,16 @@ pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes the own series an ancestor's, because a copy of this cluster has written to it too.
+pub(super) fn leave_series(txn: &mut Txn<'_>) -> io::Result<()> {
+    let Some(mut book) = BACKUP_BOOK.get(txn, &())?.filter(|book| !book.series.is_empty()) else { return Ok(()) };
+    give_up(txn, &mut book);
+    book.ancestors.insert(std::mem::take(&mut book.series), 0);
+    (book.first_ms, book.success_ms, book.revision) = (0, 0, book.revision.wrapping_add(1));
+    BACKUP_BOOK.put(txn, &(), &book);
+    Ok(())
+}
+
 /// Follows the clock back to `to_ms`. A backup protects what is discarded after its beginning, so that must not stay in
 /// the future. The next scheduled one is due at once.
 pub(super) fn rewind(txn: &mut Txn<'_>, to_ms: u64) -> io::Result<()> {

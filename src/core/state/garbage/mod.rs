@@ -30,7 +30,7 @@ pub(super) use discard::discarded_anew;
 pub use discard::{Discard, Forget, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
 pub(super) use ownership::first_id;
 pub use ownership::{Findings, Origin, Ownership, begin_at};
-pub use run::{Progress, RESTORED, Schedule, Step, hold_back};
+pub use run::{Progress, RESTORED, Schedule, Step, TWIN, hold_back};
 pub(super) use run::{hold_anew, rewind, take_over};
 pub use view::GarbageView;
 

@@ -13,12 +13,15 @@ use serde::{Deserialize, Serialize};
 use super::{GARBAGE, GUARDED_SINCE, GarbageReply, RUNS, ownership, pause};
 use crate::error::Rejection;
 use crate::pb::store::{self, GarbageRunState};
-use crate::state::DEFAULT_DATABASE_ID;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
 use crate::state::tables::{CLOCK, DATABASES};
+use crate::state::{DEFAULT_DATABASE_ID, backup};
 
+/// The reason of a hold that also keeps all backups. It replaces any other reason, and begins a new series.
+pub const TWIN: &str = "another cluster writes this one's marker: one of the two runs on a copy of the other's disks";
+const TWIN_FIRST_SINCE: u32 = 11;
 /// Number of runs that are kept.
 const KEPT_RUNS: i64 = 100;
 /// Maximum number of requested runs that have not ended.
@@ -179,8 +182,12 @@ pub(super) fn hold(ctx: &mut CommandContext<'_, '_>, reason: &str) -> Result<Gar
     }
     let mut row = load(ctx)?;
     let now_ms = ctx.now_ms;
-    if row.held.is_empty() {
+    let outranks = reason == TWIN && row.held != TWIN && ctx.apply_version >= TWIN_FIRST_SINCE;
+    if row.held.is_empty() || outranks {
         set_held(&mut row, reason, now_ms);
+    }
+    if outranks {
+        backup::leave_series(ctx.txn)?;
     }
     save(ctx, &row);
     Ok(GarbageReply::Done)

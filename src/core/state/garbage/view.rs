@@ -35,6 +35,11 @@ impl<'a> GarbageView<'a> {
         GARBAGE.get_or_default(self.read, &())
     }
 
+    /// Whether a copy of this cluster was seen since the last release.
+    pub fn has_twin(&self) -> io::Result<bool> {
+        Ok(self.status()?.held == run::TWIN)
+    }
+
     pub fn ownership(&self) -> io::Result<Ownership> {
         Ownership::read(self.read)
     }

@@ -57,6 +57,21 @@ fn an_operator_releases_deletions_after_a_dry_run() {
 }
 
 #[test]
+fn no_other_hold_hides_a_twin() {
+    let (mut world, _) = world_of_today();
+    let hold = |reason: &str| GarbageCommand::Hold { reason: reason.to_owned() };
+    world.collect(hold("a neighbour"));
+    world.review(Findings::default());
+    world.collect(hold(TWIN));
+    world.collect(hold("a neighbour"));
+    assert!(world.garbage().has_twin().unwrap());
+    world.rejected(Command::Garbage(GarbageCommand::Release));
+    world.review(Findings::default());
+    world.collect(GarbageCommand::Release);
+    assert!(!world.garbage().has_twin().unwrap());
+}
+
+#[test]
 fn missing_files_forbid_a_release() {
     let (mut world, _) = world_of_today();
     let mut findings = Findings::default();
