@@ -8,6 +8,8 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 /// The sizes of a number, and of a `Vec` or a `String` without its content.
 pub(super) const NUMBER_BYTES: usize = 8;
 const LIST_BYTES: usize = 24;
+/// A text is a name if its field has one of these words.
+const NAME_WORDS: [&str; 7] = ["name", "alias", "collection", "database", "field", "group", "role"];
 /// A message that contains itself is boxed, so its size has an end.
 const INLINE_DEPTH_MAX: usize = 4;
 
@@ -24,6 +26,10 @@ pub(super) enum FieldLayout {
         item_bytes: usize,
     },
     Texts,
+    /// A name, or a list of them. Handlers copy names for the items of other lists.
+    Name {
+        item_bytes: usize,
+    },
     /// Numbers of variable length, which may be packed.
     Numbers,
 }
@@ -32,7 +38,7 @@ impl FieldLayout {
     /// Returns what one occurrence with a length adds.
     pub fn item_bytes(self) -> usize {
         match self {
-            FieldLayout::Message { item_bytes, .. } => item_bytes,
+            FieldLayout::Message { item_bytes, .. } | FieldLayout::Name { item_bytes } => item_bytes,
             FieldLayout::Texts => LIST_BYTES,
             FieldLayout::Numbers => 0,
         }
@@ -79,6 +85,11 @@ fn collect<'d>(scope: &str, messages: &'d [DescriptorProto], named: &mut Vec<(St
     }
 }
 
+fn is_name(field: &FieldDescriptorProto) -> bool {
+    let name = field.name().to_ascii_lowercase();
+    NAME_WORDS.iter().any(|word| name.contains(word))
+}
+
 struct Known<'d> {
     ids: HashMap<String, LayoutId>,
     messages: Vec<&'d DescriptorProto>,
@@ -100,6 +111,7 @@ impl Known<'_> {
                 let item_bytes = if is_list { self.size(layout, INLINE_DEPTH_MAX) } else { 0 };
                 Some(FieldLayout::Message { layout, item_bytes })
             }
+            Type::String if is_name(field) => Some(FieldLayout::Name { item_bytes: usize::from(is_list) * LIST_BYTES }),
             Type::String | Type::Bytes => is_list.then_some(FieldLayout::Texts),
             Type::Double | Type::Float | Type::Fixed32 | Type::Fixed64 | Type::Sfixed32 | Type::Sfixed64 => None,
             _ => is_list.then_some(FieldLayout::Numbers),

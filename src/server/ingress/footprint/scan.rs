@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use roost_core::limits::MAX_NAME_BYTES;
+
 use super::layouts::{FieldLayout, LayoutId, Layouts, NUMBER_BYTES};
 
 const HEADER_BYTES: u32 = 5;
@@ -37,13 +39,29 @@ pub(super) struct FootprintScan {
     value_bytes: u32,
     /// The open messages with their ends, the outermost first.
     open: Vec<(LayoutId, u64)>,
-    footprint: usize,
+    footprint: Footprint,
+}
+
+/// What is known of one message.
+#[derive(Clone, Copy, Default)]
+struct Footprint {
+    list_bytes: usize,
+    items: usize,
+    longest_name: usize,
+}
+
+impl Footprint {
+    /// A name that no valid request has counts once for each item, because a handler may copy it before it refuses it.
+    fn bytes(self) -> usize {
+        let copies = self.longest_name.saturating_sub(MAX_NAME_BYTES).saturating_mul(self.items);
+        self.list_bytes.saturating_add(copies)
+    }
 }
 
 impl FootprintScan {
     pub fn new(layouts: Arc<Layouts>, request: LayoutId) -> Self {
-        let expected = Expected::Header;
-        FootprintScan { layouts, request, place: 0, expected, value: 0, value_bytes: 0, open: Vec::new(), footprint: 0 }
+        let (expected, footprint) = (Expected::Header, Footprint::default());
+        FootprintScan { layouts, request, place: 0, expected, value: 0, value_bytes: 0, open: Vec::new(), footprint }
     }
 
     /// Returns the largest footprint so far of the messages that these bytes belong to.
@@ -52,7 +70,7 @@ impl FootprintScan {
         while !data.is_empty() {
             let taken = self.take(data);
             data = data.get(taken..).unwrap_or_default();
-            largest = self.footprint.max(largest);
+            largest = self.footprint.bytes().max(largest);
         }
         largest
     }
@@ -67,8 +85,8 @@ impl FootprintScan {
         let left = usize::try_from(end.saturating_sub(self.place)).unwrap_or(usize::MAX);
         let run = data.get(..left).unwrap_or(data);
         match self.expected {
-            Expected::Packed(_) => self.add(run.iter().filter(|byte| **byte < 0x80).count() * NUMBER_BYTES),
-            Expected::Unreadable(_) => self.add(run.len().saturating_mul(UNREADABLE_FACTOR)),
+            Expected::Packed(_) => self.add(run.iter().filter(|byte| **byte < 0x80).count(), NUMBER_BYTES),
+            Expected::Unreadable(_) => self.add(run.len(), UNREADABLE_FACTOR),
             _ => {}
         }
         self.place += run.len() as u64;
@@ -106,7 +124,7 @@ impl FootprintScan {
         }
         let length = self.take_value() & u64::from(u32::MAX);
         let end = self.place + length;
-        self.footprint = 0;
+        self.footprint = Footprint::default();
         if length <= UNSCANNED_BYTES_MAX {
             self.expected = Expected::Skipped(end);
         } else {
@@ -119,7 +137,7 @@ impl FootprintScan {
         let field = self.open.last().and_then(|(message, _)| self.layouts.field(*message, tag >> 3));
         match tag & 7 {
             0 => {
-                self.add(if matches!(field, Some(FieldLayout::Numbers)) { NUMBER_BYTES } else { 0 });
+                self.add(usize::from(matches!(field, Some(FieldLayout::Numbers))), NUMBER_BYTES);
                 self.expected = Expected::Number;
             }
             1 => self.begin_content(None, 8),
@@ -134,13 +152,19 @@ impl FootprintScan {
         if end > self.innermost_end() || self.open.len() > DEPTH_MAX {
             return self.give_up();
         }
-        self.add(field.map_or(0, FieldLayout::item_bytes));
+        let item_bytes = field.map_or(0, FieldLayout::item_bytes);
+        self.add(usize::from(item_bytes > 0), item_bytes);
         match field {
             Some(FieldLayout::Message { layout, .. }) => {
                 self.open.push((layout, end));
                 self.end_field();
             }
             Some(FieldLayout::Numbers) => self.expected = Expected::Packed(end),
+            Some(FieldLayout::Name { .. }) => {
+                let length = usize::try_from(length).unwrap_or(usize::MAX);
+                self.footprint.longest_name = self.footprint.longest_name.max(length);
+                self.expected = Expected::Skipped(end);
+            }
             Some(FieldLayout::Texts) | None => self.expected = Expected::Skipped(end),
         }
     }
@@ -164,8 +188,9 @@ impl FootprintScan {
         std::mem::take(&mut self.value)
     }
 
-    fn add(&mut self, bytes: usize) {
-        self.footprint = self.footprint.saturating_add(bytes);
+    fn add(&mut self, items: usize, item_bytes: usize) {
+        self.footprint.items = self.footprint.items.saturating_add(items);
+        self.footprint.list_bytes = self.footprint.list_bytes.saturating_add(items.saturating_mul(item_bytes));
     }
 }
 
@@ -211,6 +236,17 @@ mod tests {
         assert_eq!(footprint("AlterCollectionRequest", &pairs, 7), 1000 * size_of::<KeyValuePair>());
         let ids = GetFlushStateRequest { segment_i_ds: (0..1000).collect(), ..Default::default() };
         assert_eq!(footprint("GetFlushStateRequest", &framed(&ids.encode_to_vec()), 7), 1000 * size_of::<i64>());
+    }
+
+    #[test]
+    fn an_overlong_name_counts_for_each_item() {
+        let with = |length: usize| {
+            let (db_name, segment_i_ds) = ("d".repeat(length), (0..1000).collect());
+            let request = GetFlushStateRequest { db_name, segment_i_ds, ..Default::default() };
+            footprint("GetFlushStateRequest", &framed(&request.encode_to_vec()), 7)
+        };
+        assert_eq!(with(MAX_NAME_BYTES), with(0));
+        assert_eq!(with(MAX_NAME_BYTES + 5000), with(0) + 1000 * 5000);
     }
 
     #[test]
