@@ -20,6 +20,9 @@ use super::QueryCoord;
 /// Maximum number of loads that one command changes.
 pub(super) const LOADS_AT_ONCE: usize = 128;
 
+/// What the labels and transfers of one group may take in memory. Every node decodes all groups for each change.
+const CONFIG_BYTES_MAX: usize = 64 << 10;
+
 impl QueryCoord {
     /// Creates a group for a client. A proxy checks the name before it sends this call.
     pub async fn create_named_group(
@@ -274,10 +277,36 @@ fn describe(view: &View<'_>, name: &str) -> Result<query::ResourceGroupInfo, Cal
 
 fn read(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig, Rejection> {
     let known = GroupConfig::from(config);
+    let labels = known.node_labels.iter().flat_map(|(key, value)| [key, value]);
+    let texts = known.transfer_from.iter().chain(&known.transfer_to).chain(labels);
+    let bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
+    if bytes > CONFIG_BYTES_MAX {
+        let detail = format!("the configuration of a resource group takes {bytes} bytes, at most {CONFIG_BYTES_MAX}");
+        return Err(Rejection::ParameterTooLarge { detail });
+    }
     if config.requests.is_none() || config.limits.is_none() {
         let config = known.text(config.requests.is_some(), config.limits.is_some());
         let (group, detail) = (name.to_owned(), "requests or limits is required".to_owned());
         return Err(Rejection::ResourceGroupConfig { group, config, detail });
     }
     Ok(known)
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::pb::rg::{ResourceGroupLimit, ResourceGroupNodeFilter};
+
+    use super::*;
+
+    #[test]
+    fn empty_labels_count_for_the_size_of_a_configuration() {
+        let with = |labels: usize| ResourceGroupConfig {
+            requests: Some(ResourceGroupLimit::default()),
+            limits: Some(ResourceGroupLimit::default()),
+            node_filter: Some(ResourceGroupNodeFilter { node_labels: vec![Default::default(); labels] }),
+            ..Default::default()
+        };
+        assert!(read("g", &with(100)).is_ok());
+        assert!(matches!(read("g", &with(10_000)), Err(Rejection::ParameterTooLarge { .. })));
+    }
 }

@@ -1,5 +1,7 @@
 //! BackupRBAC and RestoreRBAC: everything but root and the built-in roles.
 
+use std::collections::BTreeSet;
+
 use super::groups::{self, custom_groups, member};
 use super::roles::all_roles;
 use super::users::{all_users, bcrypt_hash};
@@ -52,8 +54,9 @@ impl Accounts {
             let members = group.privileges.iter().cloned().map(member).collect();
             restore.groups.push((name.to_owned(), members));
         }
+        let group_names: BTreeSet<&String> = restore.groups.iter().map(|(name, _)| name).collect();
         for entity in &meta.grants {
-            let is_group = restore.groups.iter().any(|(name, _)| *name == grants::privilege_of(entity));
+            let is_group = group_names.contains(&grants::privilege_of(entity));
             restore.grants.push(grants::restored(entity, is_group)?);
         }
         for UserInfo { user, password, roles } in &meta.users {

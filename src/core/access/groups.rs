@@ -1,5 +1,7 @@
 //! Privilege groups: the custom groups of users, and the built-in groups in listings.
 
+use std::collections::BTreeMap;
+
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::Groups;
 use super::privilege::Privilege;
@@ -145,7 +147,7 @@ pub(super) fn members_by_group(
 }
 
 /// Returns the built-in groups whose members are not those of Milvus 2.6.
-fn overrides(settings: &PrivilegeGroups, is_3: bool) -> Groups {
+fn overrides(settings: &PrivilegeGroups, is_3: bool) -> BTreeMap<String, Vec<String>> {
     let newer = if is_3 { milvus_3::groups() } else { Vec::new() };
     newer.into_iter().chain(settings.overrides()).collect()
 }

@@ -5,7 +5,10 @@
 //! any object. A user with many roles gets one merged table, which is built when it is first needed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Deref;
 use std::sync::{Arc, LazyLock, OnceLock};
+
+use parking_lot::Mutex;
 
 use super::built_in::{BuiltInGroup, legacy_group};
 use super::condition::Condition;
@@ -20,7 +23,41 @@ static OF_COLLECTIONS: LazyLock<PrivilegeSet> =
     LazyLock::new(|| PrivilegeSet::of_level(PrivilegeLevel::Collection).union(PrivilegeSet::SIGHT));
 
 /// The members of custom groups, and of the built-in ones that differ from Milvus 2.6's, by the API's name.
-pub type Groups = BTreeMap<String, Vec<String>>;
+#[derive(Debug, Default)]
+pub struct Groups {
+    members: BTreeMap<String, Vec<String>>,
+    /// Many grants may name a group that contains many others.
+    expanded: Mutex<HashMap<String, PrivilegeSet>>,
+}
+
+impl Groups {
+    pub fn new() -> Self {
+        Groups::default()
+    }
+
+    pub fn insert(&mut self, name: String, members: Vec<String>) {
+        self.expanded.get_mut().clear();
+        self.members.insert(name, members);
+    }
+
+    fn expanded(&self, name: &str) -> PrivilegeSet {
+        *self.expanded.lock().entry(name.to_owned()).or_insert_with(|| members(name, self))
+    }
+}
+
+impl Deref for Groups {
+    type Target = BTreeMap<String, Vec<String>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.members
+    }
+}
+
+impl FromIterator<(String, Vec<String>)> for Groups {
+    fn from_iter<I: IntoIterator<Item = (String, Vec<String>)>>(groups: I) -> Self {
+        Groups { members: groups.into_iter().collect(), ..Groups::default() }
+    }
+}
 
 /// A privilege on an object, as a check needs it.
 #[derive(Clone, Copy, Debug)]
@@ -252,7 +289,7 @@ pub fn entries<'a>(key: &'a GrantKey, groups: &Groups) -> Vec<Entry<'a>> {
             (Some(group), _) => by_type(built_in_set(group, groups), database, object),
             (None, Some(one)) => vec![of_type(*object_type, object, one.with_implied())],
             (None, None) => {
-                let mut entries = by_type(members(name, groups), database, object);
+                let mut entries = by_type(groups.expanded(name), database, object);
                 entries.push(of_type(ObjectType::Global, object, PrivilegeSet::SIGHT));
                 entries
             }

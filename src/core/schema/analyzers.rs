@@ -16,7 +16,7 @@ use super::params;
 pub fn analyzers_of(fields: &[FieldSchema]) -> Vec<AnalyzerInfo> {
     let mut found = Vec::new();
     for field in fields.iter().filter(|field| is_text(field) && may_be_analyzed(field)) {
-        let info = |name, params| AnalyzerInfo { field: field.name.clone(), name, params };
+        let info = |name, params| AnalyzerInfo { field: field.name.trim().to_owned(), name, params };
         for pair in &field.type_params {
             match pair.key.as_str() {
                 ANALYZER_PARAMS => found.push(info(String::new(), pair.value.clone())),

@@ -19,10 +19,16 @@ pub(super) fn check_schema(schema: &CollectionSchema, limits: &Limits) -> Result
 
 /// Its name is repeated in each member, with any blanks around it.
 pub(super) fn check_struct(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
-    if parent.name.len() > NAME_BYTES_MAX {
-        return Err(Rejection::invalid(format!("the name of a struct field has {} bytes", parent.name.len())));
-    }
+    check_padded(&parent.name)?;
     check_parts(parent.fields.len(), limits)
+}
+
+/// Milvus' rules ignore blanks around the name of a field, but the name is stored and copied with them.
+pub(super) fn check_padded(name: &str) -> Result<(), Rejection> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Rejection::invalid(format!("the name of a field has {} bytes", name.len())));
+    }
+    Ok(())
 }
 
 fn check_parts(count: usize, limits: &Limits) -> Result<(), Rejection> {
@@ -42,6 +48,7 @@ mod tests {
         let limits = Limits::default();
         let padded = StructArrayFieldSchema { name: format!("s{}", " ".repeat(100_000)), ..Default::default() };
         assert!(check_struct(&padded, &limits).is_err());
+        assert!(crate::schema::names::new_field(&padded.name, &limits).is_err());
         let with = |fields: usize, inputs: usize| CollectionSchema {
             fields: vec![Default::default(); fields],
             functions: vec![FunctionSchema { input_field_names: vec![String::new(); inputs], ..Default::default() }],

@@ -102,8 +102,9 @@ fn field_name(name: &str) -> Result<(), Rejection> {
 
 /// Checks the name of a new field, struct field or member. Milvus 3.0 has one more keyword, in any case.
 pub(super) fn new_field(name: &str, limits: &Limits) -> Result<(), Rejection> {
-    let name = name.trim();
     field_name(name)?;
+    super::bounds::check_padded(name)?;
+    let name = name.trim();
     if limits.dialect.is_3() && name.eq_ignore_ascii_case("null") {
         let detail = format!("Invalid field name: {name}. {name} is keyword in milvus.");
         return Err(Rejection::FieldInvalidName { field: name.to_owned(), detail });

@@ -43,7 +43,10 @@ impl DataCoord {
         let (database, wanted) = (asked.database(db_name).to_owned(), names.iter().map(|name| (*name).clone()));
         let wanted: Vec<String> = wanted.collect();
         let read = move |view: &View<'_>| {
-            let row = |name| named_collection(view, &database, name);
+            // Schemas are large, and many names may be aliases of one collection.
+            let slim =
+                |store::Collection { id, vchannels, .. }| store::Collection { id, vchannels, ..Default::default() };
+            let row = |name| named_collection(view, &database, name).map(slim);
             let rows = wanted.iter().map(|name| Ok((name.clone(), row(name)?)));
             let rows = rows.collect::<Result<Vec<_>, CallError>>()?;
             Ok((rows, view.streaming()?.ever_enabled))

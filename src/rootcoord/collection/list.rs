@@ -1,6 +1,7 @@
 //! Lists all collections of a database, or the loaded ones.
 
-use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 
 use roost_core::access::keep_lines;
 use roost_core::cluster::call_error::CallError;
@@ -83,12 +84,14 @@ impl Catalog {
         let read = move |view: &View<'_>| {
             let database = existing(view, &database)?;
             let mut list = empty();
+            // A name may be repeated, and its row may be large.
+            let mut known = HashMap::new();
             for name in &named {
-                let store::Collection { id, name, shards, created_ts, .. } =
-                    named_collection(view, &database.name, name)?;
-                let missing = || Rejection::CollectionNotLoaded { collection: name.clone(), detail: String::new() };
-                let percent = collection_percent(view, id)?.ok_or_else(missing)?;
-                describe::list_loaded(&mut list, store::CollectionLine { id, name, shards, created_ts }, percent);
+                let (line, percent) = match known.entry(name) {
+                    Entry::Occupied(found) => found.into_mut(),
+                    Entry::Vacant(place) => place.insert(loaded_line(view, &database.name, name)?),
+                };
+                describe::list_loaded(&mut list, line.clone(), *percent);
             }
             if named.is_empty() {
                 each_line(view, &database, |line| {
@@ -104,6 +107,14 @@ impl Catalog {
         };
         self.metastore.list(&asked.call, read).await
     }
+}
+
+/// Returns a loaded collection and the percentage of its load.
+fn loaded_line(view: &View<'_>, database: &str, name: &str) -> Result<(store::CollectionLine, i64), CallError> {
+    let store::Collection { id, name, shards, created_ts, .. } = named_collection(view, database, name)?;
+    let missing = || Rejection::CollectionNotLoaded { collection: name.clone(), detail: String::new() };
+    let percent = collection_percent(view, id)?.ok_or_else(missing)?;
+    Ok((store::CollectionLine { id, name, shards, created_ts }, percent))
 }
 
 fn empty() -> ShowCollectionsResponse {

@@ -1,6 +1,6 @@
 //! The compiled policy: an example of each rule, and a comparison with a direct implementation of the rules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -33,7 +33,7 @@ fn user(roles: Vec<(&str, Grants)>, groups: &Groups) -> UserPolicy {
 
 fn groups() -> Groups {
     let group = |name: &str, members: &[&str]| (name.to_owned(), members.iter().map(ToString::to_string).collect());
-    BTreeMap::from([
+    Groups::from_iter([
         group("g", &["Load", "CollectionReadOnly"]),
         group("outer", &["g", "CreateAlias"]),
         group("one", &["two", "Insert"]),

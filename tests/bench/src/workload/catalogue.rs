@@ -1,7 +1,6 @@
 //! A large catalogue: the effect of many collections on calls, on an idle node and on a node's start, and the cost of a
 //! permission check with many grants. Roost only.
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -152,7 +151,7 @@ struct Checks {
 fn checks() -> Result<Checks> {
     let search = Privilege::named("Search").context("a privilege of Milvus")?;
     let insert = Privilege::named("Insert").context("a privilege of Milvus")?;
-    let groups: Groups = BTreeMap::new();
+    let groups = Groups::new();
     let role = |number: usize| {
         let grant = |object: usize| {
             let key = GrantKey {
