@@ -49,9 +49,7 @@ impl BoundedBody {
     fn admit(&mut self, data: &[u8]) -> Result<(), Status> {
         let footprint = self.scan.feed(data);
         if footprint > FOOTPRINT_MAX {
-            let why = format!(
-                "the request has too many items, or too long a name for them: they would take more than {FOOTPRINT_MAX} bytes"
-            );
+            let why = format!("the request has too many items, or too long a name: more than {FOOTPRINT_MAX} bytes");
             return Err(Status::resource_exhausted(why));
         }
         match self.share.hold(footprint.saturating_sub(UNCOUNTED_MAX)) {
