@@ -4,6 +4,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
 use roost_core::config::LiveConfig;
+use roost_core::pb::store::DroppedState;
 use roost_core::state::undrop::{TendDropped, UndropView};
 use roost_core::state::{CollectionChange, Command, Limits, Reply};
 
@@ -38,7 +39,17 @@ impl Cleanup for DroppedCollections {
 impl DroppedCollections {
     fn due(&self, leader: &Leader) -> Result<Vec<i64>, CallError> {
         let drop_tolerance_ms = self.config.get().object_storage.gc_drop_tolerance_ms;
-        Ok(UndropView::new(leader.view()?.as_ref()).due(drop_tolerance_ms, PAGE)?)
+        let view = leader.view()?;
+        let dropped = UndropView::new(view.as_ref());
+        let mut due = Vec::new();
+        for id in dropped.due(drop_tolerance_ms, PAGE)? {
+            // A pause also keeps a collection that has no files.
+            let is_kept = dropped.get(id)?.is_some_and(|row| row.state() == DroppedState::Kept);
+            if !(is_kept && view.garbage().is_paused(id)?) {
+                due.push(id);
+            }
+        }
+        Ok(due)
     }
 
     /// Returns whether another step follows at once.
