@@ -52,8 +52,8 @@ struct Shared {
     node: OnceLock<Arc<dyn Node>>,
     /// Guards the scratch folder.
     scratch: Arc<tokio::sync::Mutex<()>>,
-    /// The writer of this term. Two writes of the marker in a folder would share their unfinished file.
-    marking: tokio::sync::Mutex<Option<crate::gc::MarkerWriter>>,
+    /// Of this term. Two writes of the marker in a folder would share their unfinished file.
+    marking: tokio::sync::Mutex<Option<crate::gc::TwinWatch>>,
     findings: Mutex<Findings>,
     verifications: Mutex<Vec<service::Verifying>>,
 }

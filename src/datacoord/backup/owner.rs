@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Shared;
 use super::task::Halt;
-use crate::gc::{Heartbeat, MarkerWriter};
+use crate::gc::{Heartbeat, TwinWatch};
 
 /// A marker is named after the cluster's series. A restored cluster has a second one, named after its epoch, because
 /// it inherits backups before it has a series.
@@ -47,21 +47,21 @@ impl Shared {
             return Ok(());
         }
         let mut marking = self.marking.lock().await;
-        let writer = match *marking {
-            Some(writer) => writer,
-            None => *marking.insert(MarkerWriter::begin(leader).await?),
+        let twins = match &mut *marking {
+            Some(twins) => twins,
+            none => none.insert(TwinWatch::begin(leader).await?),
         };
         let vault = Vault::open(&self.config).await?;
         if !series.is_empty() {
             // A twin may have a bucket of its own.
-            writer.notice_twin(leader, &vault.read(&format!("{series}{EXTENSION}")).await?.unwrap_or_default()).await?;
+            twins.notice(leader, &vault.read(&format!("{series}{EXTENSION}")).await?.unwrap_or_default()).await?;
         }
         for (name, first_ms) in [(series, first_ms), (self.epoch_name(), 0)] {
             if name.is_empty() {
                 continue;
             }
             let mut heartbeat = Heartbeat::now(leader.replica().cluster_id(), &self.live.get().object_storage);
-            heartbeat.writer = writer.advanced(leader).await;
+            heartbeat.writer = twins.writer(leader).await;
             let marker = OwnerMarker { family: family.clone(), first_ms, heartbeat };
             let content = serde_json::to_vec(&marker).map_err(|why| why.to_string())?;
             vault.write(&format!("{name}{EXTENSION}"), content).await?;

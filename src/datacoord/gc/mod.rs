@@ -50,7 +50,7 @@ pub use matcher::is_orphan;
 pub use probe::Fault as StoreFault;
 pub(super) use probe::StoreProbe;
 pub(crate) use records::ORDERS_MS;
-pub(crate) use twin::MarkerWriter;
+pub(crate) use twin::TwinWatch;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use super::collector::propose;
 use super::has_another_coordinator;
 use super::marker::{Markers, fresh_ms};
 use super::metrics::Metrics;
-use super::twin::MarkerWriter;
+use super::twin::TwinWatch;
 
 /// A store may start after Roost, and Milvus' nodes create the bucket. The pause doubles between these.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ impl StoreProbe {
         let fresh = Duration::from_millis(fresh_ms(&self.config.get().object_storage));
         match self.twin_seen.lock().and_then(|seen| fresh.checked_sub(seen.elapsed())) {
             Some(left) => Err(format!(
-                "a copy of this cluster has just written its marker: stop it, and try again in {} s",
+                "a copy of this cluster may still be writing its marker: stop it, and try again in {} s",
                 left.as_secs() + 1
             )),
             None => Ok(()),
@@ -105,15 +105,19 @@ impl StoreProbe {
         {
             tokio::time::sleep(FOUNDING_LOOK).await;
         }
-        let first = loop {
-            match MarkerWriter::begin(leader).await {
-                Ok(first) => break first,
+        let mut twins = loop {
+            match TwinWatch::begin(leader).await {
+                Ok(twins) => break twins,
                 Err(_) => tokio::time::sleep(FOUNDING_LOOK).await,
             }
         };
+        // An earlier leader may have seen it a moment ago.
+        if leader.view().and_then(|view| view.garbage().has_twin()).unwrap_or(true) {
+            *self.twin_seen.lock() = Some(Instant::now());
+        }
         loop {
             let interval = Duration::from_millis(self.config.get().object_storage.gc_heartbeat_ms);
-            let visited = self.visit(leader, first, &mut store).await;
+            let visited = self.visit(leader, &mut twins, &mut store).await;
             if let (Err(fault), RETRY_MIN) = (&visited, retry) {
                 tracing::warn!("{fault}");
             }
@@ -138,7 +142,7 @@ impl StoreProbe {
     }
 
     /// `kept` is the client of the last visit, if that has succeeded.
-    async fn visit(&self, leader: &Leader, first: MarkerWriter, kept: &mut Option<Store>) -> Result<(), Fault> {
+    async fn visit(&self, leader: &Leader, twins: &mut TwinWatch, kept: &mut Option<Store>) -> Result<(), Fault> {
         if kept.is_none() && !self.has_store(leader)? {
             return Ok(());
         }
@@ -146,12 +150,12 @@ impl StoreProbe {
             Some(store) => store,
             None => Store::connect(&self.config.get().object_storage).await.map_err(Fault::Unreachable)?,
         };
-        self.exchange_markers(leader, first, &store).await?;
+        self.exchange_markers(leader, twins, &store).await?;
         *kept = Some(store);
         Ok(())
     }
 
-    async fn exchange_markers(&self, leader: &Leader, first: MarkerWriter, store: &Store) -> Result<(), Fault> {
+    async fn exchange_markers(&self, leader: &Leader, twins: &mut TwinWatch, store: &Store) -> Result<(), Fault> {
         let markers = Markers::new(store, leader.replica().as_ref(), &self.config.get().object_storage)?;
         // Read before the listing, so that the markers that a release deletes do not undo it.
         let is_held = !leader.view()?.garbage().status()?.held.is_empty();
@@ -163,10 +167,10 @@ impl StoreProbe {
             return Ok(());
         }
         let own = markers.read_own().await.map_err(Fault::Unreachable)?;
-        if first.notice_twin(leader, &own).await.map_err(|error| Fault::Unreachable(error.to_string()))? {
+        if twins.notice(leader, &own).await.map_err(|error| Fault::Unreachable(error.to_string()))? {
             *self.twin_seen.lock() = Some(Instant::now());
         }
-        let renewed = markers.renew(first.advanced(leader).await).await.map_err(Fault::ReadOnly);
+        let renewed = markers.renew(twins.writer(leader).await).await.map_err(Fault::ReadOnly);
         if let Some(reason) = neighbour.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
             // The next visit tries again, and every step of a run looks for markers itself.

@@ -1,12 +1,14 @@
 //! Notices a twin: a cluster that runs on a copy of this one's disks, or the history that a rollback has left behind.
 //! It has the same identity, so it writes the same markers, in the object store and at `backup.url`.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::state::GarbageCommand;
+use roost_core::state::backup::{self, BackupCommand};
 use roost_core::state::garbage::TWIN;
+use roost_core::state::{Command, GarbageCommand};
 use serde::{Deserialize, Serialize};
 
 use super::collector::propose;
@@ -14,6 +16,8 @@ use super::marker::Heartbeat;
 
 /// How long a read may wait for a majority.
 const READ_WAIT: Duration = Duration::from_secs(2);
+/// A predecessor has made the write that a leader finds, and may have one more under way.
+const PREDECESSOR_WRITES_MAX: usize = 2;
 
 /// Tells the leaders that write one marker apart.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -24,29 +28,79 @@ pub(crate) struct MarkerWriter {
     index: u64,
 }
 
-impl MarkerWriter {
-    /// Returns the writer for the rest of this term.
+/// Follows the writers of one marker for one term.
+pub(crate) struct TwinWatch {
+    /// This leader at the beginning of its term.
+    first: MarkerWriter,
+    /// The token of the last other writer, and the times of its first writes.
+    other: (u64, BTreeSet<u64>),
+}
+
+impl TwinWatch {
     pub async fn begin(leader: &Leader) -> Result<Self, CallError> {
-        let index = leader.replica().read_barrier(Instant::now() + READ_WAIT).await?;
-        Ok(MarkerWriter { token: rand::random(), index })
+        let first = MarkerWriter { token: rand::random(), index: reached_index(leader).await? };
+        Ok(TwinWatch { first, other: Default::default() })
     }
 
-    /// Returns what a marker says of this writer now.
-    pub async fn advanced(self, leader: &Leader) -> Self {
+    /// Returns what a marker says of this leader now.
+    pub async fn writer(&self, leader: &Leader) -> MarkerWriter {
         // A deposed leader would learn the index of its successor.
-        let later = MarkerWriter::begin(leader).await.ok().filter(|_| leader.replica().leadership().borrow().is_self);
-        MarkerWriter { token: self.token, ..later.unwrap_or(self) }
+        let index = reached_index(leader).await.ok().filter(|_| leader.replica().leadership().borrow().is_self);
+        MarkerWriter { index: index.unwrap_or(self.first.index), ..self.first }
     }
 
     /// Returns whether the own marker was last written by a twin, and holds deletions back if so. It must precede the
     /// renewal, which erases what the twin has written.
-    pub async fn notice_twin(self, leader: &Leader, marker: &[u8]) -> Result<bool, CallError> {
-        let last = Heartbeat::decode(marker).map(|heartbeat| heartbeat.writer);
-        let is_twin = last.is_some_and(|last| last.token != self.token && last.index > self.index);
+    pub async fn notice(&mut self, leader: &Leader, marker: &[u8]) -> Result<bool, CallError> {
+        let is_twin = Heartbeat::decode(marker).is_some_and(|last| self.is_twin(last.writer, last.written_ms));
         if is_twin && !leader.view()?.garbage().has_twin()? {
-            tracing::warn!(reason = TWIN, "garbage collection is held back");
-            propose(leader, GarbageCommand::Hold { reason: TWIN.to_owned() }).await?;
+            hold(leader).await?;
         }
         Ok(is_twin)
+    }
+
+    /// A twin with a shorter log looks like a predecessor, except that it goes on writing.
+    fn is_twin(&mut self, writer: MarkerWriter, written_ms: u64) -> bool {
+        if writer.token == self.first.token {
+            return false;
+        }
+        if self.other.0 != writer.token {
+            self.other = (writer.token, BTreeSet::new());
+        }
+        let times = &mut self.other.1;
+        if times.len() <= PREDECESSOR_WRITES_MAX {
+            times.insert(written_ms);
+        }
+        writer.index > self.first.index || times.len() > PREDECESSOR_WRITES_MAX
+    }
+}
+
+async fn reached_index(leader: &Leader) -> Result<u64, CallError> {
+    Ok(leader.replica().read_barrier(Instant::now() + READ_WAIT).await?)
+}
+
+async fn hold(leader: &Leader) -> Result<(), CallError> {
+    tracing::warn!(reason = TWIN, "garbage collection is held back");
+    let has_series = || Ok::<_, CallError>(!backup::book(leader.view()?.as_ref())?.series.is_empty());
+    let had_series = has_series()?;
+    propose(leader, GarbageCommand::Hold { reason: TWIN.to_owned() }).await?;
+    // The twin may remove the backups so far. A new series also has a marker of its own.
+    if had_series && !has_series()? {
+        leader.propose(Command::Backup(BackupCommand::Ask)).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_twin_has_a_longer_log_or_goes_on_writing() {
+        let mut watch = TwinWatch { first: MarkerWriter { token: 1, index: 100 }, other: Default::default() };
+        let mut sees = |token, index, written_ms| watch.is_twin(MarkerWriter { token, index }, written_ms);
+        assert!(!sees(1, 200, 0));
+        assert!(sees(2, 101, 0));
+        assert_eq!([10, 10, 20, 30].map(|written_ms| sees(3, 50, written_ms)), [false, false, false, true]);
     }
 }

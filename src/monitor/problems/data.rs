@@ -216,6 +216,10 @@ fn held(reason: &str, objection: Option<&String>, is_reviewed: bool) -> Draft {
     let dry_run = "gc run --dry-run --wait --timeout 600";
     match objection {
         Some(objection) => draft.remedy(sentence(objection)).command(dry_run),
+        None if reason == roost_core::state::garbage::TWIN => draft
+            .remedy("Stop the copy for good. On the cluster that stays, look at a dry run, then allow deletions.")
+            .command(dry_run)
+            .command("gc release"),
         None if is_reviewed => {
             draft.remedy("If the dry run lists only garbage, allow deletions.").command("gc release")
         }
