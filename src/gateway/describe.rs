@@ -2,7 +2,6 @@
 //! asked, also when they report an error.
 
 use futures::future::try_join_all;
-use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::{Rejection, undescribed_collection};
@@ -14,6 +13,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
+use roost_core::state::memory;
 
 use super::Gateway;
 
@@ -57,7 +57,7 @@ impl Gateway {
         for names in names.chunks(DESCRIBED_AT_ONCE) {
             // Concurrent reads share their barriers.
             let more = try_join_all(names.iter().map(|name| self.described(&asked.call, database, name))).await?;
-            bytes += more.iter().map(Message::encoded_len).sum::<usize>();
+            bytes += more.iter().map(memory::of_description).sum::<usize>();
             if bytes > limits::REPLY_BYTES_MAX {
                 let detail = "the descriptions are too large for one reply; ask for fewer".to_owned();
                 return Err(Rejection::ParameterTooLarge { detail }.into());

@@ -4,6 +4,8 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use tokio::sync::Semaphore;
+
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::change_barrier::{Change, ChangeBarrier};
@@ -20,6 +22,8 @@ use std::time::Duration;
 /// How long a command waits for members that do not support it yet. A new cluster needs a second to query its members.
 /// An operator who upgrades a cluster should not wait for the usual end of a call.
 const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Reads of many rows that may run at once. Each holds what it has decoded.
+const LONG_READS_MAX: usize = 32;
 
 /// Proposes commands and reads the replicated state; cheap to clone.
 #[derive(Clone)]
@@ -29,11 +33,13 @@ pub struct Metastore {
     oracle: Arc<Oracle>,
     change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
     config: LiveConfig,
+    long_reads: Arc<Semaphore>,
 }
 
 impl Metastore {
     pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, config: LiveConfig) -> Self {
-        Metastore { replica, proposer, oracle, change_barrier: Arc::default(), config }
+        let long_reads = Arc::new(Semaphore::new(LONG_READS_MAX));
+        Metastore { replica, proposer, oracle, change_barrier: Arc::default(), config, long_reads }
     }
 
     /// Returns the settings in force. Read them once for each call.
@@ -163,7 +169,11 @@ impl Metastore {
     ) -> Result<T, CallError> {
         self.replica.read_barrier(call.deadline).await?;
         let replica = self.replica.clone();
+        let turn = tokio::time::timeout_at(call.deadline.into(), self.long_reads.clone().acquire_owned()).await;
+        let turn = turn.map_err(|_| Rejection::RateLimited { detail: "too many long reads on this node".into() })?;
         let reading = tokio::task::spawn_blocking(move || {
+            // The read may outlast its caller.
+            let _turn = turn;
             let view = replica.view()?;
             read(&view)
         });

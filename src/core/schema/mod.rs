@@ -181,7 +181,9 @@ pub fn decoded(bytes: &[u8], dialect: Dialect) -> Result<CollectionSchema, Rejec
         let detail = format!("the schema has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    unsupported::decoded(bytes, "CollectionSchema", dialect)
+    let schema = unsupported::decoded(bytes, "CollectionSchema", dialect)?;
+    crate::state::memory::check("the schema", crate::state::memory::of_schema(&schema))?;
+    Ok(schema)
 }
 
 /// Milvus' RootCoord ends when it receives an unknown level.

@@ -14,7 +14,7 @@ use super::limits::{MAX_INDEXES, scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{INDEX_STARTS, INDEX_TOTALS, INDEXES, LOADS};
-use super::{collection, id, index_kind, schema, task, worker};
+use super::{collection, id, index_kind, memory, schema, task, worker};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::param_key::METRIC_TYPE;
@@ -142,6 +142,8 @@ impl CreateIndex {
             let detail = format!("a collection may have {MAX_INDEXES} indexes at most");
             return Err(Rejection::invalid(detail).into());
         }
+        let before: usize = present.iter().map(memory::of_index).sum();
+        memory::check_growth(ctx, "the indexes of the collection", before, before + memory::of_index(&wanted))?;
         index_kind::begin_use(ctx, field, &wanted)?;
         let index_id = id::take(ctx, 1)?;
         INDEXES.put(ctx.txn, &(collection.id, index_id), &store::Index { id: index_id, ..wanted });

@@ -194,6 +194,7 @@ pub mod keyspace;
 pub mod limits;
 mod load;
 mod long;
+pub mod memory;
 pub mod migration;
 pub mod name;
 pub mod operator;

@@ -17,7 +17,7 @@ use roost_core::cluster::replica::{Change, ChangeFeed, Replica};
 use roost_core::pb::milvus::DescribeCollectionResponse;
 use roost_core::pb::store;
 use roost_core::process::shutdown::Shutdown;
-use roost_core::state::{Event, View};
+use roost_core::state::{Event, View, memory};
 use roost_core::{config, schema};
 
 use super::describe;
@@ -262,7 +262,9 @@ impl Described {
 
     fn bytes(&self) -> u32 {
         let encoded = self.client.encoded_len().saturating_add(self.internal.encoded_len());
-        u32::try_from(encoded.saturating_mul(DECODED_FACTOR)).unwrap_or(u32::MAX)
+        // Many short parameters take more than the usual factor.
+        let least = memory::of_description(&self.client) + memory::of_description(&self.internal);
+        u32::try_from(encoded.saturating_mul(DECODED_FACTOR).max(least)).unwrap_or(u32::MAX)
     }
 }
 

@@ -325,6 +325,8 @@ fn the_request_around_the_schema_is_checked_too() {
     assert!(
         reason(CreateCollectionRequest { schema: vec![0xff; 9], ..good.clone() }).contains("not a CollectionSchema")
     );
+    let hollow = CollectionSchema { properties: vec![Default::default(); 100_000], ..Default::default() };
+    assert!(reason(CreateCollectionRequest { schema: hollow.encode_to_vec(), ..good.clone() }).contains("of memory"));
     let large = verdict(CreateCollectionRequest { schema: vec![0; MAX_SCHEMA_BYTES + 1], ..good }).unwrap_err();
     assert_eq!(large.code(), 1102);
 }

@@ -11,9 +11,9 @@ use crate::pb::store;
 use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::event::Event;
-use crate::state::file_resource;
 use crate::state::limits::MAX_SCHEMA_BYTES;
 use crate::state::reply::Reply;
+use crate::state::{file_resource, memory};
 
 /// The collection to change.
 pub(super) struct Target<'a> {
@@ -54,6 +54,7 @@ pub(super) fn with_ids(
     row.schema_version = row.schema_version.saturating_add(1);
     schema.version = row.schema_version;
     row.schema = encoded(&schema)?;
+    memory::check_growth(ctx, "the schema", memory::of_schema(&old), memory::of_schema(&schema))?;
     if records_ids {
         ids.record(&mut row.properties);
     }

@@ -16,7 +16,7 @@ use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, scaled};
 use crate::state::tables::{LOADS, RESOURCE_GROUPS};
-use crate::state::{pairs, worker};
+use crate::state::{memory, pairs, worker};
 
 /// The group that always exists.
 pub const DEFAULT_GROUP: &str = "__default_resource_group";
@@ -168,6 +168,10 @@ pub fn is_unplaced(read: &dyn Read) -> io::Result<bool> {
 /// Writes all groups with their current nodes, after applying `changed`.
 pub(super) fn save(ctx: &mut CommandContext<'_, '_>, changed: Option<Groups>) -> Applied {
     let old = written(ctx.txn)?;
+    if let Some(changed) = &changed {
+        let [before, after] = [&all(ctx.txn)?, changed].map(|groups| groups.values().map(memory::of_group).sum());
+        memory::check_growth(ctx, "the resource groups", before, after)?;
+    }
     let mut groups = changed.unwrap_or_else(|| old.clone());
     place(&mut groups, &worker::all(ctx.txn)?);
     if groups == old {

@@ -76,6 +76,16 @@ fn renamed_groups_keep_their_nodes_together() {
 
 /// The expected replies were recorded from Milvus 2.6.20.
 #[test]
+fn all_groups_together_have_a_bounded_size() {
+    let mut world = World::default();
+    let hollow = || GroupConfig { node_labels: vec![Default::default(); 20_000], ..config(0, 0) };
+    assert_eq!(world.serve(create("a", hollow())), Ok(true));
+    assert_eq!(world.serve(create("b", hollow())).unwrap_err().0, 1102);
+    assert_eq!(world.serve(drop_group("a")), Ok(true));
+    assert_eq!(world.serve(create("b", hollow())), Ok(true));
+}
+
+#[test]
 fn commands_about_groups_get_milvus_replies() {
     let mut world = World::with_workers();
     let refused = [

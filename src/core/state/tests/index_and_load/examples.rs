@@ -271,3 +271,16 @@ fn a_collection_has_a_bounded_number_of_indexes() {
     let text = "a collection may have 1024 indexes at most: invalid parameter";
     assert_eq!(refused(&mut world, at(limits::MAX_INDEXES)), (1100, text.into()));
 }
+
+#[test]
+fn the_indexes_of_a_collection_have_a_bounded_size() {
+    let (mut world, books) = world();
+    let at = |number: usize| {
+        let mut index = index_of(books, 100, &format!("i{number}"));
+        index.index_params.push(("json_path".into(), format!("/{number}")));
+        index.type_params.push(("padding".into(), "x".repeat(60_000)));
+        create(index)
+    };
+    (0..69).for_each(|number| _ = created(world.run(at(number))));
+    assert_eq!(refused(&mut world, at(69)).0, 1102);
+}

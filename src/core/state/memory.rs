@@ -1,0 +1,69 @@
+//! What the definitions that users store take in memory once they are decoded.
+//!
+//! Many calls decode or copy all of a schema, of a collection's indexes or of the resource groups. An empty item has
+//! two bytes in a row and a hundred in memory, so only a limit on this estimate bounds what those calls take.
+
+use prost::Message;
+
+use super::context::CommandContext;
+use crate::error::Rejection;
+use crate::pb::milvus::DescribeCollectionResponse;
+use crate::pb::schema::{CollectionSchema, FieldSchema, FunctionSchema, StructArrayFieldSchema};
+use crate::pb::store;
+
+/// The limit of each of the three.
+const DEFINITION_MEMORY_MAX: usize = 4 << 20;
+const LIMITED_SINCE: u32 = 11;
+/// An item of a list of parameters, with the allocations of its texts.
+const PAIR_BYTES: usize = 112;
+/// A field or a function. It is no `size_of`, because all builds must apply an entry alike.
+const PART_BYTES: usize = 320;
+
+pub fn of_schema(schema: &CollectionSchema) -> usize {
+    let of_function = |function: &FunctionSchema| {
+        let items = function.params.len() + function.input_field_names.len() + function.output_field_names.len();
+        PART_BYTES + items * PAIR_BYTES
+    };
+    let of_struct = |parent: &StructArrayFieldSchema| {
+        PART_BYTES + parent.type_params.len() * PAIR_BYTES + of_fields(&parent.fields)
+    };
+    let functions: usize = schema.functions.iter().map(of_function).sum();
+    let structs: usize = schema.struct_array_fields.iter().map(of_struct).sum();
+    schema.encoded_len() + schema.properties.len() * PAIR_BYTES + of_fields(&schema.fields) + functions + structs
+}
+
+pub fn of_description(description: &DescribeCollectionResponse) -> usize {
+    let decoded = description.schema.as_ref().map_or(0, |schema| of_schema(schema) - schema.encoded_len());
+    description.encoded_len() + decoded + description.properties.len() * PAIR_BYTES
+}
+
+fn of_fields(fields: &[FieldSchema]) -> usize {
+    let pairs: usize = fields.iter().map(|field| field.type_params.len() + field.index_params.len()).sum();
+    fields.len() * PART_BYTES + pairs * PAIR_BYTES
+}
+
+pub(super) fn of_index(index: &store::Index) -> usize {
+    index.encoded_len() + (index.type_params.len() + index.index_params.len() + index.user_params.len()) * PAIR_BYTES
+}
+
+pub(super) fn of_group(group: &store::ResourceGroup) -> usize {
+    group.encoded_len() + (group.node_labels.len() + group.transfer_from.len() + group.transfer_to.len()) * PAIR_BYTES
+}
+
+pub fn check(what: &str, bytes: usize) -> Result<(), Rejection> {
+    if bytes > DEFINITION_MEMORY_MAX {
+        let detail = format!("{what} would take {bytes} bytes of memory, at most {DEFINITION_MEMORY_MAX} are accepted");
+        return Err(Rejection::ParameterTooLarge { detail });
+    }
+    Ok(())
+}
+
+/// What an earlier version has stored beyond the limit may still shrink.
+pub(super) fn check_growth(
+    ctx: &CommandContext<'_, '_>,
+    what: &str,
+    before: usize,
+    after: usize,
+) -> Result<(), Rejection> {
+    if ctx.apply_version >= LIMITED_SINCE && after > before { check(what, after) } else { Ok(()) }
+}
