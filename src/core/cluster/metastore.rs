@@ -25,6 +25,11 @@ const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Reads of many rows that may run at once. Each holds what it has decoded.
 const LONG_READS_MAX: usize = 32;
 
+tokio::task_local! {
+    /// Whether the call has come through the client listener. Its long reads then delay none of Milvus' processes.
+    pub static IS_CLIENT: bool;
+}
+
 /// Proposes commands and reads the replicated state; cheap to clone.
 #[derive(Clone)]
 pub struct Metastore {
@@ -34,12 +39,21 @@ pub struct Metastore {
     change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
     config: LiveConfig,
     long_reads: Arc<Semaphore>,
+    long_reads_of_clients: Arc<Semaphore>,
 }
 
 impl Metastore {
     pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, config: LiveConfig) -> Self {
-        let long_reads = Arc::new(Semaphore::new(LONG_READS_MAX));
-        Metastore { replica, proposer, oracle, change_barrier: Arc::default(), config, long_reads }
+        let [long_reads, long_reads_of_clients] = [(); 2].map(|()| Arc::new(Semaphore::new(LONG_READS_MAX)));
+        Metastore {
+            replica,
+            proposer,
+            oracle,
+            change_barrier: Arc::default(),
+            config,
+            long_reads,
+            long_reads_of_clients,
+        }
     }
 
     /// Returns the settings in force. Read them once for each call.
@@ -169,7 +183,9 @@ impl Metastore {
     ) -> Result<T, CallError> {
         self.replica.read_barrier(call.deadline).await?;
         let replica = self.replica.clone();
-        let turn = tokio::time::timeout_at(call.deadline.into(), self.long_reads.clone().acquire_owned()).await;
+        let is_client = IS_CLIENT.try_with(|is_client| *is_client).unwrap_or(false);
+        let queue = if is_client { &self.long_reads_of_clients } else { &self.long_reads };
+        let turn = tokio::time::timeout_at(call.deadline.into(), queue.clone().acquire_owned()).await;
         let turn = turn.map_err(|_| Rejection::RateLimited { detail: "too many long reads on this node".into() })?;
         let reading = tokio::task::spawn_blocking(move || {
             // The read may outlast its caller.

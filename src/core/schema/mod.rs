@@ -34,6 +34,7 @@ use crate::pb::common::ConsistencyLevel;
 use crate::pb::milvus::CreateCollectionRequest;
 use crate::pb::schema::CollectionSchema;
 use crate::state::check_expiry;
+use crate::state::memory;
 
 pub use alterations::{
     Alteration, Altered, SchemaAction, added_field, added_struct, alteration, altered_field, changed_functions,
@@ -182,7 +183,7 @@ pub fn decoded(bytes: &[u8], dialect: Dialect) -> Result<CollectionSchema, Rejec
         return Err(Rejection::ParameterTooLarge { detail });
     }
     let schema = unsupported::decoded(bytes, "CollectionSchema", dialect)?;
-    crate::state::memory::check("the schema", crate::state::memory::of_schema(&schema))?;
+    memory::SCHEMA.check(memory::of_schema(&schema))?;
     Ok(schema)
 }
 

@@ -143,7 +143,7 @@ impl CreateIndex {
             return Err(Rejection::invalid(detail).into());
         }
         let before: usize = present.iter().map(memory::of_index).sum();
-        memory::check_growth(ctx, "the indexes of the collection", before, before + memory::of_index(&wanted))?;
+        memory::INDEXES.check_growth(ctx.apply_version, before, before + memory::of_index(&wanted))?;
         index_kind::begin_use(ctx, field, &wanted)?;
         let index_id = id::take(ctx, 1)?;
         INDEXES.put(ctx.txn, &(collection.id, index_id), &store::Index { id: index_id, ..wanted });

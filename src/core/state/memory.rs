@@ -5,14 +5,22 @@
 
 use prost::Message;
 
-use super::context::CommandContext;
 use crate::error::Rejection;
 use crate::pb::milvus::DescribeCollectionResponse;
 use crate::pb::schema::{CollectionSchema, FieldSchema, FunctionSchema, StructArrayFieldSchema};
 use crate::pb::store;
 
-/// The limit of each of the three.
-const DEFINITION_MEMORY_MAX: usize = 4 << 20;
+#[derive(Clone, Copy)]
+pub struct MemoryLimit {
+    of: &'static str,
+    most: usize,
+}
+
+/// Enough for 1,024 fields. It is the lowest, because calls hold a schema while they wait.
+pub const SCHEMA: MemoryLimit = MemoryLimit { of: "the schema", most: 3 << 19 };
+pub(super) const INDEXES: MemoryLimit = MemoryLimit { of: "the indexes of the collection", most: 4 << 20 };
+pub(super) const GROUPS: MemoryLimit = MemoryLimit { of: "the resource groups", most: 4 << 20 };
+
 const LIMITED_SINCE: u32 = 11;
 /// An item of a list of parameters, with the allocations of its texts.
 const PAIR_BYTES: usize = 112;
@@ -50,20 +58,18 @@ pub(super) fn of_group(group: &store::ResourceGroup) -> usize {
     group.encoded_len() + (group.node_labels.len() + group.transfer_from.len() + group.transfer_to.len()) * PAIR_BYTES
 }
 
-pub fn check(what: &str, bytes: usize) -> Result<(), Rejection> {
-    if bytes > DEFINITION_MEMORY_MAX {
-        let detail = format!("{what} would take {bytes} bytes of memory, at most {DEFINITION_MEMORY_MAX} are accepted");
-        return Err(Rejection::ParameterTooLarge { detail });
+impl MemoryLimit {
+    pub fn check(self, bytes: usize) -> Result<(), Rejection> {
+        let MemoryLimit { of, most } = self;
+        if bytes > most {
+            let detail = format!("{of} would take {bytes} bytes of memory, at most {most} are accepted");
+            return Err(Rejection::ParameterTooLarge { detail });
+        }
+        Ok(())
     }
-    Ok(())
-}
 
-/// What an earlier version has stored beyond the limit may still shrink.
-pub(super) fn check_growth(
-    ctx: &CommandContext<'_, '_>,
-    what: &str,
-    before: usize,
-    after: usize,
-) -> Result<(), Rejection> {
-    if ctx.apply_version >= LIMITED_SINCE && after > before { check(what, after) } else { Ok(()) }
+    /// What an earlier version has stored beyond the limit may still shrink.
+    pub(super) fn check_growth(self, apply_version: u32, before: usize, after: usize) -> Result<(), Rejection> {
+        if apply_version >= LIMITED_SINCE && after > before { self.check(after) } else { Ok(()) }
+    }
 }

@@ -44,6 +44,7 @@ impl DataCoord {
             user_autoindex_metric_type_specified: !wanted.metric_is_default,
             ..index::CreateIndexRequest::default()
         };
+        drop((row, schema));
         self.create_index_by_id(&asked.about(by_id)).await
     }
 

@@ -228,6 +228,25 @@ async fn a_request_is_kept_whole_up_to_its_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn changes_that_are_held_up_are_few_and_delay_no_read() {
+    const HAS: &str = "/milvus.proto.milvus.MilvusService/HasCollection";
+    let ingress = ingress();
+    let queue =
+        |path| ingress.budgets(Side::Client).queue(Side::Client, &ingress.methods.get(path).unwrap()).unwrap().0;
+    let _held_up = queue(CREATE).try_acquire_many(u32::try_from(super::budgets::EXECUTING_MAX).unwrap()).unwrap();
+    let executed = Arc::new(AtomicUsize::new(0));
+    let counter = executed.clone();
+    let inner = tower::service_fn(move |_: Request<Body>| {
+        counter.fetch_add(1, Ordering::SeqCst);
+        async { Ok(reply(tonic::Response::new(ShowCollectionsResponse::default()))) }
+    });
+    call(&ingress, inner.clone(), CREATE, Body::empty()).await;
+    assert_eq!(executed.load(Ordering::SeqCst), 0);
+    call(&ingress, inner, HAS, Body::empty()).await;
+    assert_eq!(executed.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn few_listings_run_at_once_and_each_counts_until_it_is_sent() {
     let ingress = ingress();
     let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));

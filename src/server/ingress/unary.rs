@@ -11,6 +11,7 @@ use http::{Request, Response};
 use http_body_util::Full;
 use roost_core::cluster::call::{Call, OpenRequest};
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::metastore::IS_CLIENT;
 use roost_core::cluster::proposer::read_reply;
 use roost_core::cluster::retry::{self, Attempt};
 use roost_core::error::Rejection;
@@ -19,13 +20,14 @@ use roost_core::process::backoff::Backoff;
 use roost_core::rpc::body::{BodyError, charged, counted, keep, whole};
 use roost_core::rpc::local;
 use roost_core::trace::{self, Phase};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::body::Body;
 use tower::Service;
 
 use super::audit::{Audited, observed};
 use super::budgets::ListenerBudgets;
 use super::checked::{Authenticated, QuotaCheck};
-use super::dispatch::{Ingress, Stamped};
+use super::dispatch::{Ingress, Side, Stamped};
 use super::forward::Leader;
 use super::methods::{Method, Route};
 
@@ -66,7 +68,10 @@ where
         None => Ok(()),
     };
     let response = match admitted {
-        Ok(()) => repeat(ingress, inner, method, stamped, &parts, &kept.bytes).await,
+        Ok(()) => {
+            let answer = repeat(ingress, inner, method, stamped, &parts, &kept.bytes);
+            IS_CLIENT.scope(stamped.side == Side::Client, answer).await
+        }
         Err(refusal) => method.refuse(&refusal),
     };
     observed(pending, response)
@@ -87,17 +92,10 @@ where
 {
     let deadline = stamped.call.deadline;
     let budgets = ingress.budgets(stamped.side);
-    let queued = method.listing.then(|| trace::enter(Phase::Queue));
-    let _turn = match method.listing {
-        true => match tokio::time::timeout_at(deadline.into(), budgets.listings.acquire()).await {
-            Ok(Ok(turn)) => Some(turn),
-            Ok(Err(_)) | Err(_) => {
-                return method.refuse(&Rejection::RateLimited { detail: "too many listings on this node".into() });
-            }
-        },
-        false => None,
+    let _turn = match turn(budgets.queue(stamped.side, &method), deadline).await {
+        Ok(turn) => turn,
+        Err(refusal) => return method.refuse(&refusal),
     };
-    drop(queued);
     let mut attempts =
         Attempts { ingress, budgets, method, call: stamped.call.clone(), worst: Attempt::NotDone, is_retry: false };
     let mut patience = stamped.patience;
@@ -122,6 +120,19 @@ where
         attempts.worst = Attempt::Unknown;
         unfinished = Some(response);
     }
+}
+
+async fn turn<'q>(
+    queue: Option<(&'q Semaphore, &str)>,
+    deadline: Instant,
+) -> Result<Option<SemaphorePermit<'q>>, Rejection> {
+    let Some((queue, calls)) = queue else { return Ok(None) };
+    if let Ok(turn) = queue.try_acquire() {
+        return Ok(Some(turn));
+    }
+    let _phase = trace::enter(Phase::Queue);
+    let turn = tokio::time::timeout_at(deadline.into(), queue.acquire()).await.ok().and_then(Result::ok);
+    turn.map(Some).ok_or_else(|| Rejection::RateLimited { detail: format!("too many {calls} on this node") })
 }
 
 struct Attempts<'a> {

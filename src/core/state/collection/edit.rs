@@ -54,7 +54,7 @@ pub(super) fn with_ids(
     row.schema_version = row.schema_version.saturating_add(1);
     schema.version = row.schema_version;
     row.schema = encoded(&schema)?;
-    memory::check_growth(ctx, "the schema", memory::of_schema(&old), memory::of_schema(&schema))?;
+    memory::SCHEMA.check_growth(ctx.apply_version, memory::of_schema(&old), memory::of_schema(&schema))?;
     if records_ids {
         ids.record(&mut row.properties);
     }

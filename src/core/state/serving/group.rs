@@ -170,7 +170,7 @@ pub(super) fn save(ctx: &mut CommandContext<'_, '_>, changed: Option<Groups>) ->
     let old = written(ctx.txn)?;
     if let Some(changed) = &changed {
         let [before, after] = [&all(ctx.txn)?, changed].map(|groups| groups.values().map(memory::of_group).sum());
-        memory::check_growth(ctx, "the resource groups", before, after)?;
+        memory::GROUPS.check_growth(ctx.apply_version, before, after)?;
     }
     let mut groups = changed.unwrap_or_else(|| old.clone());
     place(&mut groups, &worker::all(ctx.txn)?);
