@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{Request, Response};
@@ -13,6 +14,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
+use roost_core::access::{Guard, Hasher};
 use roost_core::cluster::call_error::{CallError, answer};
 use roost_core::cluster::replica::{Proposal, Replica};
 use roost_core::cluster::{replica, retry};
@@ -22,6 +24,7 @@ use roost_core::pb::common;
 use roost_core::pb::milvus::ShowCollectionsResponse;
 use roost_core::rpc::body::{BodyError, counted, keep};
 use roost_core::services::Services;
+use roost_core::state::access::{AccessCommand, CreateUser, DropUser};
 use roost_core::state::testing::create_collection;
 use roost_core::state::{Command, Entry};
 use roost_core::testing::SoloReplica;
@@ -244,6 +247,42 @@ async fn changes_that_are_held_up_are_few_and_delay_no_read() {
     assert_eq!(executed.load(Ordering::SeqCst), 0);
     call(&ingress, inner, HAS, Body::empty()).await;
     assert_eq!(executed.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_has_waited_is_authorized_again() {
+    let replica = SoloReplica::new();
+    replica.lead(1);
+    let services = Services::new(replica, &Config::default(), 1);
+    let Services { replica, policy, security, proposer, .. } = &services;
+    let hasher = Hasher::new(4);
+    let (name, password_hash) = ("eve".to_owned(), hasher.hash(b"secret".into()).await.unwrap());
+    let eve = CreateUser { name: name.clone(), password_hash, description: String::new(), max_users: 9 };
+    proposer.propose_internal(1, Command::Access(AccessCommand::CreateUser(eve))).await.unwrap();
+    let guard = Some(Guard::new(replica.clone(), policy.clone(), hasher, security.clone()));
+    let (_trigger, stop) = roost_core::process::shutdown::channel();
+    let ingress = Ingress::new(&services, Methods::known().unwrap(), stop, ForClients { guard, ..Default::default() });
+
+    let attempts = AtomicUsize::new(0);
+    let shared = Arc::new((attempts, proposer.clone(), name));
+    let seen = shared.clone();
+    let inner = tower::service_fn(move |_: Request<Body>| {
+        let shared = shared.clone();
+        async move {
+            let (attempts, proposer, name) = &*shared;
+            attempts.fetch_add(1, Ordering::SeqCst);
+            let drop_eve = AccessCommand::DropUser(DropUser { name: name.clone() });
+            _ = proposer.propose_internal(1, Command::Access(drop_eve)).await;
+            Ok::<_, Infallible>(answered(Err(replica::Error::NotLeader.into())))
+        }
+    });
+    let login = BASE64_STANDARD.encode("eve:secret");
+    let request = Request::builder().version(http::Version::HTTP_2).uri(LIST).header("authorization", login);
+    let request = request.body(Body::new(http_body_util::Full::new(Bytes::from_static(&[0; 5])))).unwrap();
+    let layer = IngressLayer { ingress: ingress.unwrap(), side: Side::Client };
+    let refusal = layer.layer(inner).oneshot(request).await.unwrap();
+    let code = tonic::Status::from_header_map(refusal.headers()).map(|status| status.code());
+    assert_eq!((code, seen.0.load(Ordering::SeqCst)), (Some(tonic::Code::Unauthenticated), 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]

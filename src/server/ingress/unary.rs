@@ -55,11 +55,8 @@ where
         Err(_) => return method.refuse(&too_late(&method, Attempt::NotDone)),
     };
     drop(reading);
-    if let Err(refusal) = ingress.confirm_operator(&parts, method, deadline).await {
-        return refusal.into_http();
-    }
     let request = Audited { method, call: &stamped.call, parts: &parts, body: &kept.bytes };
-    if let Err(refusal) = checks.may_pass(request, &ingress.audit).await {
+    if let Err(refusal) = authorize(ingress, checks, request).await {
         return refusal;
     }
     let pending = method.audited.then(|| ingress.audit.begin(request, checks.asking(request).as_ref())).flatten();
@@ -69,12 +66,18 @@ where
     };
     let response = match admitted {
         Ok(()) => {
-            let answer = repeat(ingress, inner, method, stamped, &parts, &kept.bytes);
+            let answer = repeat(ingress, inner, method, stamped, checks, &parts, &kept.bytes);
             IS_CLIENT.scope(stamped.side == Side::Client, answer).await
         }
         Err(refusal) => method.refuse(&refusal),
     };
     observed(pending, response)
+}
+
+async fn authorize(ingress: &Ingress, checks: &Authenticated<'_>, request: Audited<'_>) -> Result<(), Response<Body>> {
+    let confirmed = ingress.confirm_operator(request.parts, request.method, request.call.deadline).await;
+    confirmed.map_err(tonic::Status::into_http)?;
+    checks.may_pass(request, &ingress.audit).await
 }
 
 /// Repeats the call until it is answered.
@@ -83,6 +86,7 @@ async fn repeat<S>(
     inner: S,
     method: Method,
     stamped: &Stamped,
+    checks: &Authenticated<'_>,
     parts: &Parts,
     bytes: &Bytes,
 ) -> Response<Body>
@@ -92,12 +96,12 @@ where
 {
     let deadline = stamped.call.deadline;
     let budgets = ingress.budgets(stamped.side);
-    let _turn = match turn(budgets.queue(stamped.side, &method), deadline).await {
+    let (_turn, has_waited) = match turn(budgets.queue(stamped.side, &method), deadline).await {
         Ok(turn) => turn,
         Err(refusal) => return method.refuse(&refusal),
     };
-    let mut attempts =
-        Attempts { ingress, budgets, method, call: stamped.call.clone(), worst: Attempt::NotDone, is_retry: false };
+    let (call, worst) = (stamped.call.clone(), Attempt::NotDone);
+    let mut attempts = Attempts { ingress, budgets, method, checks, call, worst, is_retry: false, has_waited };
     let mut patience = stamped.patience;
     // The last answer that said that the change is committed.
     let mut unfinished = None;
@@ -122,28 +126,33 @@ where
     }
 }
 
+/// Returns the call's turn, and whether it had to wait for it.
 async fn turn<'q>(
     queue: Option<(&'q Semaphore, &str)>,
     deadline: Instant,
-) -> Result<Option<SemaphorePermit<'q>>, Rejection> {
-    let Some((queue, calls)) = queue else { return Ok(None) };
+) -> Result<(Option<SemaphorePermit<'q>>, bool), Rejection> {
+    let Some((queue, calls)) = queue else { return Ok((None, false)) };
     if let Ok(turn) = queue.try_acquire() {
-        return Ok(Some(turn));
+        return Ok((Some(turn), false));
     }
     let _phase = trace::enter(Phase::Queue);
     let turn = tokio::time::timeout_at(deadline.into(), queue.acquire()).await.ok().and_then(Result::ok);
-    turn.map(Some).ok_or_else(|| Rejection::RateLimited { detail: format!("too many {calls} on this node") })
+    turn.map(|turn| (Some(turn), true))
+        .ok_or_else(|| Rejection::RateLimited { detail: format!("too many {calls} on this node") })
 }
 
 struct Attempts<'a> {
     ingress: &'a Ingress,
     budgets: &'a ListenerBudgets,
     method: Method,
+    checks: &'a Authenticated<'a>,
     /// Its deadline is that of the present round.
     call: Call,
     /// The greatest effect that any attempt may have had.
     worst: Attempt,
     is_retry: bool,
+    /// Whether the call has waited since it was first authorized.
+    has_waited: bool,
 }
 
 impl Attempts<'_> {
@@ -158,6 +167,9 @@ impl Attempts<'_> {
         loop {
             let mut leadership = self.ingress.replica.leadership();
             leadership.mark_unchanged();
+            if let Err(refusal) = self.authorize_again(parts, bytes).await {
+                return Some(refusal);
+            }
             let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
             match tokio::time::timeout_at(deadline.into(), self.once(inner.clone(), again)).await {
                 Ok(Some(response)) if self.method.listing => {
@@ -180,7 +192,16 @@ impl Attempts<'_> {
             let _phase = trace::enter(Phase::LeaderWait);
             // A change of leader triggers the next attempt at once.
             let _ = tokio::time::timeout(backoff.pause(), leadership.changed()).await;
+            self.has_waited = true;
         }
+    }
+
+    /// A right may have been removed during a wait. A call that may have taken effect must not be refused.
+    async fn authorize_again(&self, parts: &Parts, body: &Bytes) -> Result<(), Response<Body>> {
+        if !self.has_waited || self.worst != Attempt::NotDone {
+            return Ok(());
+        }
+        authorize(self.ingress, self.checks, Audited { method: self.method, call: &self.call, parts, body }).await
     }
 
     /// Returns what is known of a call without an answer. This node's own tables may hold the log's reply.
