@@ -124,7 +124,7 @@ async fn a_failed_backup_is_shown_and_costs_no_good_one() {
 
     fs::rename(&folder, &aside).unwrap();
     fs::write(&folder, "not a folder").unwrap();
-    cluster.ctl(&["backup", "now"]).await.refused(1, "cannot write");
+    cluster.ctl(&["backup", "now"]).await.refused(1, "Not a directory");
     health_says(&cluster, "Degraded", "the last backup has failed").await;
     cluster.shows_problem("backup_failing").await;
     assert_eq!(metric(&cluster, "roost_backup_failures_total").await, 1);

@@ -144,8 +144,11 @@ impl World<'_> {
         // A load follows the end of the job, so the rows may come a little later.
         insist(Promise::Rows, async || {
             let found = self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string())?;
-            let are_there = keys.iter().all(|key| found.binary_search(key).is_ok());
-            if are_there { Ok(()) } else { Err(format!("the rows of the import {} are not found", job.job_id)) }
+            if keys.iter().all(|key| found.binary_search(key).is_ok()) {
+                return Ok(());
+            }
+            let shown = self.site.try_command(&format!("import-job show {}", job.job_id)).await;
+            Err(format!("the rows of this import are not found: {}", shown.map_err(|failed| failed.text)?))
         })
         .await?;
         self.backup.iter_mut().for_each(|backup| backup.later_rows.extend(&keys));

@@ -281,6 +281,6 @@ fn the_indexes_of_a_collection_have_a_bounded_size() {
         index.type_params.push(("padding".into(), "x".repeat(60_000)));
         create(index)
     };
-    (0..69).for_each(|number| _ = created(world.run(at(number))));
-    assert_eq!(refused(&mut world, at(69)).0, 1102);
+    (0..68).for_each(|number| _ = created(world.run(at(number))));
+    assert_eq!(refused(&mut world, at(68)).0, 1102);
 }
