@@ -24,12 +24,10 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
 use roost_core::state::View;
 use roost_core::state::broadcast::message;
+use roost_streamingcoord::broadcast::time_tick;
 
-use super::{in_base_36, is_flushed, seconds, standing};
+use super::{is_flushed, seconds, standing};
 use crate::{DataCoord, recovery};
-
-/// A message property: the message must come after this time, in base 36.
-const BARRIER_TIME_TICK: &str = "_btt";
 
 impl DataCoord {
     /// Flushes collections. Must run on the leader. All collections must exist.
@@ -78,7 +76,7 @@ impl DataCoord {
         let mut properties: BTreeMap<String, String> =
             message::properties(MessageType::ManualFlush, &header).into_iter().collect();
         // Rows that were written before the client's call must come first.
-        properties.insert(BARRIER_TIME_TICK.to_owned(), in_base_36(ts));
+        properties.extend([time_tick::barrier(ts)]);
         let append = |vchannel: &String| {
             let (vchannel, mut properties) = (vchannel.clone(), properties.clone());
             properties.insert(message::VCHANNEL.to_owned(), vchannel.clone());

@@ -16,8 +16,8 @@ use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_core::state::broadcast::{ResourceKey, Submit, message};
+use roost_streamingcoord::broadcast::time_tick::in_base_36;
 
-use super::in_base_36;
 use crate::DataCoord;
 
 /// The flush messages of all logs.

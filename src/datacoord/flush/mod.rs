@@ -61,20 +61,6 @@ fn standing(view: &View<'_>, collection: &store::Collection) -> io::Result<Flush
     Ok(standing)
 }
 
-/// Formats a number as Milvus does in the properties of messages.
-fn in_base_36(mut number: u64) -> String {
-    const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
-    let mut digits = Vec::new();
-    loop {
-        let digit = usize::try_from(number % 36).unwrap_or_default();
-        digits.extend(DIGITS.get(digit).map(|digit| char::from(*digit)));
-        number /= 36;
-        if number == 0 {
-            return digits.into_iter().rev().collect();
-        }
-    }
-}
-
 /// Returns the seconds of a hybrid timestamp.
 fn seconds(ts: u64) -> i64 {
     i64::try_from(physical_ms(ts) / 1000).unwrap_or(i64::MAX)

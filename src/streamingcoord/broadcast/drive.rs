@@ -10,6 +10,7 @@ use prost::Message as _;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::config::{self, LiveConfig};
+use roost_core::pb::messages::MessageType;
 use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::process::backoff::Backoff;
@@ -20,9 +21,9 @@ use roost_raft::mutation;
 use tokio::sync::{Notify, Semaphore};
 
 use super::metrics::BroadcastMetrics;
-use super::producer;
 use super::producers::Producers;
 use super::progress::BroadcastProgress;
+use super::{producer, time_tick};
 use crate::limits;
 
 /// Acknowledgements in one log entry: each has up to 5 KiB.
@@ -174,6 +175,14 @@ impl Shared {
         }
     }
 
+    /// An import whose tick is not above the time of a truncation fails, so later messages must have later ticks.
+    fn barrier(&self, task: &store::BroadcastTask) -> std::io::Result<Option<(String, String)>> {
+        if task.kind() != MessageType::TruncateCollection {
+            return Ok(None);
+        }
+        Ok(self.leader.view()?.collection_by_id(task.subject_id)?.map(|row| time_tick::barrier(row.truncated_ts)))
+    }
+
     /// Appends to these vchannels, and commits the successful appends even if others failed.
     async fn append(
         &self,
@@ -184,13 +193,16 @@ impl Shared {
         let original = message::Original::new(task, carried);
         let share = original.copy_bytes().clamp(1, limits::BROADCAST_COPY_BYTES_AT_ONCE);
         let share = u32::try_from(share).unwrap_or(u32::MAX);
+        let barrier = self.barrier(task).map_err(CallError::from)?;
         let one = |vchannel: String| {
-            let original = &original;
+            let (original, barrier) = (&original, barrier.clone());
             async move {
                 // The semaphore is never closed.
                 let _room = self.bytes.acquire_many(share).await;
                 let started = Instant::now();
-                let outcome = self.producers.append(&vchannel, original.copy_for(&vchannel)).await;
+                let mut copy = original.copy_for(&vchannel);
+                copy.properties.extend(barrier);
+                let outcome = self.producers.append(&vchannel, copy).await;
                 self.metrics.appended(outcome.is_ok(), started.elapsed());
                 (vchannel, outcome)
             }

@@ -30,6 +30,7 @@ mod sweep;
 mod task;
 #[cfg(test)]
 mod tests;
+pub mod time_tick;
 mod writer;
 
 pub use announcer::Announcer;
