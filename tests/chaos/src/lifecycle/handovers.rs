@@ -1,5 +1,6 @@
 //! The steps after which another cluster owns the state: restores, recoveries, drills and exports.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -10,7 +11,7 @@ use roost_core::pb::sim::Power;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::checks::{PAUSE, Promise, insist};
+use super::checks::{PAUSE, Promise, insist, items};
 use super::clients::{read_keys, write_aside};
 use super::disks::copy_folder;
 use super::site::{ALL, Impairment, SharedPlaces, Site};
@@ -145,7 +146,7 @@ impl World<'_> {
         for node in ALL {
             copy.offline(node, &format!("backup restore {}", backup.name)).await?;
         }
-        let manifests = self.manifests()?;
+        let (manifests, listed) = (self.manifests()?, self.listed_manifests().await?);
         copy.start_all()?;
         let keys = insist(Promise::Progress, async || read_keys(&copy.serving()).await).await?;
         Promise::Keys.require(keys == backup.keys, || "the copy has other keys than its backup".to_owned())?;
@@ -158,8 +159,13 @@ impl World<'_> {
         }
         copy.check_backups().await?;
         drop(copy);
-        let deleted: Vec<_> = manifests.iter().filter(|manifest| !manifest.exists()).collect();
-        Promise::Backups.require(deleted.is_empty(), || format!("the copy has deleted {deleted:?} of the original"))?;
+        insist(Promise::Backups, async || {
+            // The original may make a backup meanwhile, and remove one itself.
+            let removed = &listed - &self.listed_manifests().await.map_err(|error| error.to_string())?;
+            let deleted = manifests.iter().find(|manifest| !manifest.exists() && !removed.contains(*manifest));
+            deleted.map_or(Ok(()), |manifest| Err(format!("the copy has deleted {manifest:?} of the original")))
+        })
+        .await?;
         self.site.check_files().await
     }
 
@@ -182,6 +188,13 @@ impl World<'_> {
         trial.kill()?;
         self.check_running()?;
         self.put().await
+    }
+
+    /// Returns the manifests of the backups that the original keeps, even if they are missing.
+    async fn listed_manifests(&self) -> Result<BTreeSet<PathBuf>> {
+        let listed = self.site.command("backup list").await?;
+        let names = items(&listed["backups"]).iter().filter_map(|backup| backup["name"].as_str());
+        Ok(names.map(|name| self.site.places.backups.join(format!("{name}.json"))).collect())
     }
 
     /// Returns the manifests of the backups at the original's URL.
