@@ -137,6 +137,8 @@ async fn cluster_before(
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let replica = SoloReplica::sharing(id, Arc::clone(&tables));
+        // Known from the start, or the first probe of its health would find no leader.
+        replica.follow(0, Some(1));
         let any = "127.0.0.1:0".parse().unwrap();
         let listeners = Listeners::bind(&Listen { client: any, internal: any, peer: any, http: any }).await.unwrap();
         let name = |listener: &Listener| listener.address().unwrap().to_string();
