@@ -61,6 +61,8 @@ class Handler(BaseHTTPRequestHandler):
             return 400, "<Error><Code>AuthorizationHeaderMalformed</Code></Error>"
         if self.command == "PUT":
             return 200, ""
+        if "prefix" not in query:
+            return 404, "<Error><Code>NoSuchKey</Code></Error>"
         cloud.listed += query["prefix"]
         return 200, "<ListBucketResult></ListBucketResult>"
 
