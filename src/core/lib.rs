@@ -1,14 +1,10 @@
-//! What all coordinators share. [`state`] contains the tables and commands of the log, and [`cluster`] the path to the
-//! log and the leader.
+//! What the coordinators of a running node share. [`cluster`] is the path to the log and the leader, and [`state`] the
+//! state machine behind it.
 //!
 //! Modules may use only those above them in this list, which a test checks.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
-pub mod limits;
-pub mod pb;
-
-pub mod error;
-pub mod state;
+pub use roost_state_machine::{error, limits, pb, state};
 
 pub mod config;
 pub mod schema;

@@ -206,7 +206,8 @@ fn module_names_describe_their_content() {
         }
         for (number, line) in source.lines() {
             // A generated module keeps the package name from its .proto file.
-            if declared_module(line).is_some_and(|name| EMPTY_NAMES.contains(&name)) && source.path != "src/core/pb.rs"
+            if declared_module(line).is_some_and(|name| EMPTY_NAMES.contains(&name))
+                && source.path != "src/state_machine/pb.rs"
             {
                 found.push(format!("{}:{number}: {line}", source.path));
             }
@@ -289,7 +290,7 @@ fn only_tests_use_test_support() {
 #[test]
 fn every_file_is_compiled() {
     let sources = sources();
-    let build_scripts = ["src/build.rs", "src/core/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
+    let build_scripts = ["src/build.rs", "src/state_machine/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
     let mut reached = BTreeSet::from(build_scripts.map(str::to_owned));
     let is_root = |path: &str| {
         path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())

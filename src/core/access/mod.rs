@@ -12,7 +12,7 @@
 //! - `operator_guard`: the logins of the admin API
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
 //!
-//! The tables and their rules are in `src/core/state/access`.
+//! The tables and their rules are in `src/state_machine/state/access`.
 
 mod aliases;
 mod backup;

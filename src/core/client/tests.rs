@@ -43,8 +43,20 @@ fn unused<T>() -> Answer<T> {
     Err(Status::unimplemented("nobody asks that here"))
 }
 
+/// A stub that its streams can keep.
+#[derive(Clone)]
+struct SharedStub(Arc<Stub>);
+
+impl std::ops::Deref for SharedStub {
+    type Target = Stub;
+
+    fn deref(&self) -> &Stub {
+        &self.0
+    }
+}
+
 #[tonic::async_trait]
-impl SessionApi for Arc<Stub> {
+impl SessionApi for SharedStub {
     async fn register(&self, request: Request<RegisterRequest>) -> Answer<RegisterResponse> {
         if self.refuses {
             return Err(Status::unavailable("this node has no leader"));
@@ -123,7 +135,7 @@ async fn serve(router: Router) -> String {
 
 async fn node(stub: Stub) -> (Arc<Stub>, String) {
     let stub = Arc::new(stub);
-    let address = serve(Server::builder().add_service(SessionServer::new(stub.clone()))).await;
+    let address = serve(Server::builder().add_service(SessionServer::new(SharedStub(stub.clone())))).await;
     (stub, address)
 }
 

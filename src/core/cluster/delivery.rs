@@ -18,18 +18,6 @@ pub enum Delivery {
     HeldUp(BroadcastTask),
 }
 
-impl BroadcastTask {
-    /// Returns a number that changes with each broadcast and each of its acknowledgements.
-    pub fn step(&self) -> i64 {
-        self.id.wrapping_add(i64::from(u32::try_from(self.left()).unwrap_or(u32::MAX)) << u32::BITS)
-    }
-
-    /// Tells a caller why it has waited in vain.
-    pub fn delay(&self) -> String {
-        format!("broadcast {} ({}) has not reached the streaming nodes", self.id, self.kind().as_str_name())
-    }
-}
-
 /// Without a streaming node, the logs are neither written nor read.
 pub fn has_streaming_node(view: &View<'_>) -> io::Result<bool> {
     Ok(view.workers()?.iter().any(|worker| worker.role() == WorkerRole::StreamingNode))

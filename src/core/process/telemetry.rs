@@ -18,7 +18,8 @@ use crate::config::{Log, LogFormat};
 /// Log targets of released versions, and where their code is now.
 const MOVED: &[(&str, &str)] = &[
     ("roost::server::streaming", "roost_streamingcoord::component"),
-    ("roost_core::state::build", "roost_core::state::task"),
+    ("roost_core::state", "roost_state_machine::state"),
+    ("roost_core::state::build", "roost_state_machine::state::task"),
     ("roost_datacoord::work", "roost_datacoord::task"),
     ("roost_datacoord::work::drive", "roost_datacoord::shared"),
     ("roost_datacoord::work::node", "roost_datacoord::data_nodes"),

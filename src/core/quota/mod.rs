@@ -10,7 +10,7 @@
 //! - `tree`: all limits in the form that proxies receive
 //!
 //! Limits on the number of databases, collections or users are not rates; apply checks them
-//! (`src/core/state/limits.rs`).
+//! (`src/state_machine/state/limits.rs`).
 
 mod bucket;
 pub mod deny;

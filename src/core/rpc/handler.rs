@@ -7,7 +7,6 @@ use tonic::{Request, Status};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
-use crate::pb::common;
 use crate::state::DEFAULT_DATABASE;
 
 /// A call and its message.
@@ -49,31 +48,7 @@ pub async fn not_served<T>(method: &str) -> Result<T, CallError> {
     Err(Rejection::Unimplemented { detail: format!("{method} is not served by Roost yet") }.into())
 }
 
-/// A reply that can report a rejection.
-pub trait Reply: Default {
-    fn refused(status: common::Status) -> Self;
-}
-
-impl Reply for common::Status {
-    fn refused(status: common::Status) -> Self {
-        status
-    }
-}
-
-/// Implements [`Reply`] for replies with a field `status`.
-macro_rules! replies {
-    ($($reply:ty),* $(,)?) => { $(
-        impl Reply for $reply {
-            #[allow(clippy::needless_update, reason = "some replies have no other field")]
-            fn refused(status: common::Status) -> Self {
-                Self { status: Some(status), ..Self::default() }
-            }
-        }
-    )* };
-}
-
-// All replies of the services in `proto/`.
-include!(concat!(env!("OUT_DIR"), "/replies.rs"));
+pub use roost_state_machine::replies::Reply;
 
 /// Defines handlers inside the `impl` of a service: `name(Request) -> Reply = |service, asked| future;`. The future
 /// returns a `Result<impl Into<Reply>, CallError>`. Expands to the same code as an `async fn` with `async_trait`.

@@ -3,7 +3,6 @@
 pub mod body;
 mod cluster_secret;
 pub mod component;
-mod database;
 pub mod encoded;
 pub mod fields;
 mod forwarded_call;

@@ -11,7 +11,7 @@ const SERVICES_IN_CORE: [&str; 5] =
 #[test]
 fn the_state_machine_is_deterministic() {
     let sources = sources();
-    let in_state = |source: &Source| source.is_product() && source.path.starts_with("src/core/state/");
+    let in_state = |source: &Source| source.is_product() && source.path.starts_with("src/state_machine/state/");
     let found =
         search(&sources, in_state, |_, _, line| names(line).into_iter().find(|name| IMPURE.contains(&name.as_str())));
     assert_none(found, "every node must get the same result from a command: use the entry's time, and sorted maps");
@@ -42,7 +42,7 @@ fn core_has_no_limit_of_a_single_other_crate() {
 
 /// Returns the constants of `core/limits` that neither `core` nor two other crates use.
 fn misplaced_limits(sources: &[Source]) -> Vec<String> {
-    let defines = |source: &Source| source.path.starts_with("src/core/limits/");
+    let defines = |source: &Source| source.path.starts_with("src/state_machine/limits/");
     let others = sources.iter().filter(|source| source.is_product() && !defines(source));
     let used: Vec<_> = others.filter_map(|source| Some((source.owner()?, source.names()))).collect();
     search(sources, defines, |_, _, line| {
@@ -56,14 +56,14 @@ fn misplaced_limits(sources: &[Source]) -> Vec<String> {
 fn a_limit_of_a_single_other_crate_is_found() {
     let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
     let sources = [
-        source("src/core/limits/mod.rs", "pub const A: u8 = 1;\npub const B: u8 = 1;\npub const C: u8 = 1;"),
+        source("src/state_machine/limits/mod.rs", "pub const A: u8 = 1;\npub const B: u8 = 1;\npub const C: u8 = 1;"),
         source("src/core/rpc/mod.rs", "limits::A // limits::C"),
         source("src/ctl/main.rs", "limits::B"),
         source("src/ctl/tests.rs", "limits::C"),
         source("src/etcd/kv.rs", "limits::B + limits::C"),
         source("src/server/mod.rs", "limits::C"),
     ];
-    assert_eq!(misplaced_limits(&sources), [r#"src/core/limits/mod.rs:3: C is used by {"roostd"}"#]);
+    assert_eq!(misplaced_limits(&sources), [r#"src/state_machine/limits/mod.rs:3: C is used by {"roostd"}"#]);
 }
 
 #[test]

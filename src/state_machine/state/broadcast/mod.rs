@@ -157,4 +157,14 @@ impl store::BroadcastTask {
     fn goes_to_shards(&self) -> bool {
         self.channels.iter().any(|channel| !message::is_control_channel(&channel.vchannel))
     }
+
+    /// Returns a number that changes with each broadcast and each of its acknowledgements.
+    pub fn step(&self) -> i64 {
+        self.id.wrapping_add(i64::from(u32::try_from(self.left()).unwrap_or(u32::MAX)) << u32::BITS)
+    }
+
+    /// Tells a caller why it has waited in vain.
+    pub fn delay(&self) -> String {
+        format!("broadcast {} ({}) has not reached the streaming nodes", self.id, self.kind().as_str_name())
+    }
 }

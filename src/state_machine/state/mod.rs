@@ -249,7 +249,7 @@ pub use command::{
     CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,
 };
 pub use database::max_collections;
-pub(crate) use dedup::clear_replies;
+pub use dedup::clear_replies;
 pub use entry::{Entry, RequestId};
 pub use event::Event;
 pub use file_resource::FileResourceCommand;
