@@ -16,7 +16,6 @@
 //! - `usage`: counts for metrics and operators.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
-pub mod backup;
 mod collection_snapshot;
 mod compaction;
 mod data_nodes;
@@ -63,7 +62,7 @@ use tonic::service::Routes;
 
 pub use finding::Finding;
 use gc::StoreProbe;
-pub use gc::{StoreFault, is_orphan};
+pub use gc::{Heartbeat, StoreFault, TwinWatch, is_orphan};
 pub use index::{builds, definition, index_problems};
 use loops::Loops;
 pub use operator::task_name;

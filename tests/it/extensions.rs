@@ -1,4 +1,4 @@
-//! A program with its own balancer policy and interceptor, `src/examples/own_policy.rs`, in the place of `roostd`.
+//! Runs `src/roostd/examples/own_policy.rs`, which has its own balancer policy and interceptor, as `roostd`.
 
 use std::fs;
 use std::time::Duration;

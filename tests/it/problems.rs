@@ -49,7 +49,7 @@ fn checkout() -> PathBuf {
 }
 
 fn kinds() -> BTreeSet<String> {
-    let source = fs::read_to_string(checkout().join("src/monitor/problems/mod.rs")).unwrap();
+    let source = fs::read_to_string(checkout().join("src/roostd/monitor/problems/mod.rs")).unwrap();
     let declared = source.lines().skip_while(|line| *line != "kinds! {").take_while(|line| *line != "}");
     declared.filter_map(|line| Some(line.split('"').nth(1)?.to_owned())).collect()
 }
@@ -63,7 +63,7 @@ fn text_below(path: &Path) -> String {
 
 #[test]
 fn some_test_waits_for_each_kind() {
-    let places = ["tests/it", "tests/chaos/src", "tests/monitoring/expected_problems.py", "src/server/tests"];
+    let places = ["tests/it", "tests/chaos/src", "tests/monitoring/expected_problems.py", "src/roostd/server/tests"];
     let tests: String = places.iter().map(|place| text_below(&checkout().join(place))).collect();
     let waits = |line: &&str| ["_problem", "kind ==", "[\"kind\"] =="].iter().any(|call| line.contains(call));
     let waiting: String = tests.lines().filter(waits).collect();

@@ -178,7 +178,7 @@ fn files_have_a_limited_length() {
 fn clippy_limits_the_length_of_functions_in_every_crate() {
     let sources = sources();
     let is_root = |path: &str| {
-        matches!(path, "raft/src/lib.rs" | "src/lib.rs" | "src/ctl/lib.rs")
+        matches!(path, "raft/src/lib.rs" | "src/roostd/lib.rs" | "src/ctl/lib.rs")
             || CRATES.iter().any(|name| path == format!("src/{name}/lib.rs"))
     };
     let lint = "#![cfg_attr(not(test), warn(clippy::too_many_lines))]";
@@ -290,13 +290,14 @@ fn only_tests_use_test_support() {
 #[test]
 fn every_file_is_compiled() {
     let sources = sources();
-    let build_scripts = ["src/build.rs", "src/state_machine/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
+    let build_scripts =
+        ["src/roostd/build.rs", "src/state_machine/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
     let mut reached = BTreeSet::from(build_scripts.map(str::to_owned));
     let is_root = |path: &str| {
         path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())
-            || matches!(path, "src/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")
-            || path.starts_with("src/examples/")
-            || path.starts_with("src/bin/") && path.matches('/').count() == 2
+            || matches!(path, "src/roostd/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")
+            || path.starts_with("src/roostd/examples/")
+            || path.starts_with("src/roostd/bin/") && path.matches('/').count() == 2
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
             || matches!(path, "tests/bench/src/main.rs" | "tests/chaos/src/main.rs" | "tests/chaos/src/lib.rs")
             || matches!(path, "tests/fuzz/src/lib.rs" | "tests/fuzz/src/main.rs")

@@ -17,6 +17,12 @@ use crate::config::{Log, LogFormat};
 
 /// Log targets of released versions, and where their code is now.
 const MOVED: &[(&str, &str)] = &[
+    ("roost::calls", "roost::monitor::calls"),
+    ("roost::dataplane", "roost::gateway::dataplane"),
+    ("roost::inventory", "roost::monitor::inventory"),
+    ("roost::management", "roost::gateway::management"),
+    ("roost::metrics", "roost::monitor::metrics"),
+    ("roost_datacoord::backup", "roost::backup"),
     ("roost::server::streaming", "roost_streamingcoord::component"),
     ("roost_core::state", "roost_state_machine::state"),
     ("roost_core::state::build", "roost_state_machine::state::task"),

@@ -1,4 +1,4 @@
-//! Tests of pending invalidations. `src/server/tests/proxies` tests the calls to proxies with whole servers.
+//! Tests of pending invalidations. `src/roostd/server/tests/proxies` tests the calls to proxies with whole servers.
 
 use super::invalidation::{Invalidation, Pending};
 use crate::limits;

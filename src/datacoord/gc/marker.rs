@@ -23,7 +23,7 @@ const MISSED_HEARTBEATS: u64 = 4;
 
 /// The content of a marker, as JSON. Times are milliseconds since 1970.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Heartbeat {
+pub struct Heartbeat {
     cluster_id: String,
     pub written_ms: u64,
     fresh_until_ms: u64,

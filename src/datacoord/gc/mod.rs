@@ -44,13 +44,14 @@ use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use crate::shared::Shared;
 
-pub(crate) use marker::{Heartbeat, Markers};
+pub use marker::Heartbeat;
+pub(crate) use marker::Markers;
 pub(crate) use matcher::FOLDERS;
 pub use matcher::is_orphan;
 pub use probe::Fault as StoreFault;
 pub(super) use probe::StoreProbe;
 pub(crate) use records::ORDERS_MS;
-pub(crate) use twin::TwinWatch;
+pub use twin::TwinWatch;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

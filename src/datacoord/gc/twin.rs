@@ -21,7 +21,7 @@ const PREDECESSOR_WRITES_MAX: usize = 2;
 
 /// Tells the leaders that write one marker apart.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct MarkerWriter {
+pub struct MarkerWriter {
     /// Random for each term.
     token: u64,
     /// An index of the log that the leader had reached. No earlier leader has reached a later one.
@@ -29,7 +29,7 @@ pub(crate) struct MarkerWriter {
 }
 
 /// Follows the writers of one marker for one term.
-pub(crate) struct TwinWatch {
+pub struct TwinWatch {
     /// This leader at the beginning of its term.
     first: MarkerWriter,
     /// The token of the last other writer, and the times of its first writes.

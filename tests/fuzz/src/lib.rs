@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a check fails")]
 
-#[path = "../../../src/server/authority.rs"]
+#[path = "../../../src/roostd/server/authority.rs"]
 mod authority;
 mod frames;
 mod headers;

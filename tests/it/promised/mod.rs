@@ -33,7 +33,7 @@ fn manual_and_rustdoc_promise_the_paths_that_are_compiled() {
         compiled.extend(items.map(|item| format!("{module}::{item}")));
     }
     assert_eq!(listed("docs/rust.md"), compiled);
-    assert_eq!(listed("src/lib.rs"), compiled);
+    assert_eq!(listed("src/roostd/lib.rs"), compiled);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -60,8 +60,8 @@ fn a_limit_of_a_single_other_crate_is_found() {
         source("src/core/rpc/mod.rs", "limits::A // limits::C"),
         source("src/ctl/main.rs", "limits::B"),
         source("src/ctl/tests.rs", "limits::C"),
-        source("src/etcd/kv.rs", "limits::B + limits::C"),
-        source("src/server/mod.rs", "limits::C"),
+        source("src/roostd/etcd/kv.rs", "limits::B + limits::C"),
+        source("src/roostd/server/mod.rs", "limits::C"),
     ];
     assert_eq!(misplaced_limits(&sources), [r#"src/state_machine/limits/mod.rs:3: C is used by {"roostd"}"#]);
 }
@@ -120,7 +120,7 @@ fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
 fn a_use_of_a_later_module_is_found_by_either_path() {
     let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
     let sources = [
-        source("src/lib.rs", "mod low;\nmod high;"),
+        source("src/roostd/lib.rs", "mod low;\nmod high;"),
         source("src/high/mod.rs", "use crate::low::A;"),
         source("src/low/mod.rs", "use crate::high::A;"),
         source("src/low/near.rs", "use super::high::A;"),

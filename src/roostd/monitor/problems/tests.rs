@@ -1,0 +1,140 @@
+//! Which findings become one problem, and what it says.
+
+use std::collections::BTreeMap;
+
+use roost_core::admin::member_findings;
+use roost_core::pb::admin::{Alarm, ClusterStatusResponse, Disk, Member, MemberReport, NodeStatus, Role};
+use roost_core::pb::serving::Load;
+use roost_core::pb::store::WorkerRole;
+use roost_core::state::testing::World;
+use roost_datacoord::{Finding as Data, StoreFault};
+
+use super::*;
+use crate::monitor::finding::{CollectionFault, WorkerFault};
+
+fn member(id: u64, answers: bool) -> MemberReport {
+    let status = NodeStatus { node_id: id, term: 5, leader: Some(1), ..Default::default() };
+    let member = Some(Member { id, role: Role::Voter.into(), ..Default::default() });
+    MemberReport { member, status: answers.then_some(status), error: format!("host{id}: refused"), took_us: 0 }
+}
+
+fn of_members(reports: Vec<MemberReport>, is_cut_off: bool) -> Vec<Problem> {
+    let cluster = ClusterStatusResponse { asked_node: 2, reports };
+    let contacts_ms = BTreeMap::from([(1, 100), (2, 900), (3, 300), (4, 400), (5, 900)]);
+    Members { cluster: &cluster, contacts_ms: &contacts_ms, is_cut_off }.problems(&member_findings(&cluster))
+}
+
+fn of_leader(findings: &[Finding], workers: &[Worker], roster: &Roster) -> Vec<Problem> {
+    let (world, storage) = (World::default(), ObjectStorage::default());
+    Scene { view: &world.view(), workers, roster, storage: &storage, is_out_of_space: false }.problems(findings)
+}
+
+fn kinds(problems: &[Problem]) -> Vec<&str> {
+    problems.iter().map(|problem| problem.kind.as_str()).collect()
+}
+
+fn query_node(id: i64) -> Worker {
+    Worker { id, role: WorkerRole::QueryNode.into(), address: format!("host{id}:21123"), ..Default::default() }
+}
+
+fn silent(id: i64) -> Finding {
+    Finding::Worker { roles: vec![query_node(id)], fault: WorkerFault::Silent { error: "refused".into() } }
+}
+
+fn unserved(count: usize) -> Finding {
+    let load = Load { database: "shelf".into(), collection: "it's $1".into(), ..Default::default() };
+    Finding::Collections { fault: CollectionFault::Unserved, count, examples: vec![load] }
+}
+
+#[test]
+fn a_lost_quorum_is_one_problem_since_the_majority_last_answered() {
+    let found = of_members((1..=5).map(|id| member(id, id == 2)).collect(), true);
+    assert_eq!(kinds(&found), [NO_QUORUM]);
+    assert_eq!(found[0].since_ms, 400, "nodes 2, 4 and 5 were the last majority");
+    assert!(found[0].cause.contains("node 3 does not answer at host3: refused."), "{}", found[0].cause);
+}
+
+#[test]
+fn one_dead_member_only_degrades() {
+    let found = of_members(vec![member(1, true), member(2, true), member(3, false)], false);
+    assert_eq!((kinds(&found), found[0].since_ms, found[0].state.as_str()), (vec![MEMBER_DOWN], 300, "Degraded"));
+    assert!(found[0].title.contains("one more failure"));
+}
+
+#[test]
+fn members_that_answer_do_not_hide_a_broken_raft() {
+    assert_eq!(kinds(&of_members((1..=3).map(|id| member(id, true)).collect(), true)), [NO_LEADER]);
+}
+
+#[test]
+fn a_full_disk_explains_its_lag_and_is_fatal_without_a_majority() {
+    let problems = |second_answers: bool| {
+        let mut reports = vec![member(1, true), member(2, second_answers), member(3, true)];
+        let leader = reports[0].status.as_mut().unwrap();
+        leader.alarms.push(Alarm { kind: "NOSPACE".into(), node_id: 3, ..Default::default() });
+        (leader.committed_index, leader.applied_index) = (50_000, 50_000);
+        reports[1].status.iter_mut().for_each(|status| status.applied_index = 50_000);
+        let disk =
+            Disk { directory: "/data".into(), free_bytes: 5 << 20, min_free_bytes: 8 << 20, ample_bytes: 12 << 20 };
+        reports[2].status.as_mut().unwrap().disk = Some(disk);
+        of_members(reports, false)
+    };
+    let found = problems(true);
+    assert_eq!((kinds(&found), found[0].state.as_str()), (vec![DISK_FULL], "Degraded"));
+    assert!(found[0].cause.contains("5 MiB are free at /data") && found[0].remedy.contains("12 MiB"), "{found:?}");
+    let found = problems(false);
+    assert_eq!((kinds(&found), found[0].state.as_str()), (vec![DISK_FULL, MEMBER_DOWN], "Unhealthy"));
+}
+
+#[test]
+fn the_only_query_node_is_named_before_and_after_the_end_of_its_session() {
+    let mut roster = Roster::default();
+    roster.update(vec![query_node(7)], 10);
+    roster.answered_ms.insert(7, 20);
+    let before = of_leader(&[unserved(10_000), silent(7)], &[query_node(7)], &roster);
+    roster.update(Vec::new(), 90);
+    for found in [before, of_leader(&[unserved(10_000)], &[], &roster)] {
+        assert_eq!((kinds(&found), found[0].since_ms), (vec![COLLECTION_UNSERVED], 20));
+        assert!(found[0].title.starts_with("No query node is left, so 10000 collections (shelf."), "{found:?}");
+        assert!(found[0].cause.starts_with("Query node 7 (host7:21123)"), "{found:?}");
+        assert_eq!(found[0].commands.last().unwrap(), r"roostctl load explain 'it'\''s $1' --db shelf");
+    }
+}
+
+#[test]
+fn a_dead_query_node_without_effect_is_its_own_problem() {
+    let workers = [query_node(7), query_node(8)];
+    assert_eq!(kinds(&of_leader(&[silent(7)], &workers, &Roster::default())), [WORKER_DOWN]);
+    let found = of_leader(&[silent(7), unserved(1)], &workers, &Roster::default());
+    assert!(found[0].title.starts_with("Searches of") && found[0].cause.contains("Query node 7"), "{found:?}");
+}
+
+#[test]
+fn a_refused_key_explains_a_failed_run() {
+    let run = Finding::Data(Data::GarbageRunFailed { run: 1, error: "403".into(), ended_ms: 5 });
+    let error = "GET ... 403: <Error><Code>InvalidAccessKeyId</Code>\n<Message>No such\nkey</Message></Error>";
+    let findings = [Finding::Data(Data::Store(StoreFault::Refused(error.into()))), run];
+    let found = of_leader(&findings, &[], &Roster::default());
+    assert_eq!(kinds(&found), [OBJECT_STORE]);
+    assert!(found[0].cause.ends_with("answers: InvalidAccessKeyId: No such key."), "{}", found[0].cause);
+    assert_eq!(kinds(&of_leader(&findings[1..], &[], &Roster::default())), [GC_FAILING]);
+}
+
+#[test]
+fn the_worst_comes_first_and_then_the_cause() {
+    let problem = |kind: &str, state: &str| Problem { kind: kind.into(), state: state.into(), ..Default::default() };
+    let mut problems = [
+        problem("of_a_later_version", "Degraded"),
+        problem(INDEX_FAILING, "Degraded"),
+        problem(OBJECT_STORE, "Degraded"),
+        problem(COLLECTION_UNSERVED, "Unhealthy"),
+    ];
+    rank(&mut problems);
+    assert_eq!(kinds(&problems), [COLLECTION_UNSERVED, OBJECT_STORE, INDEX_FAILING, "of_a_later_version"]);
+}
+
+#[test]
+fn the_manual_explains_every_kind() {
+    let manual = include_str!("../../../../docs/operating.md");
+    KINDS.iter().for_each(|kind| assert!(manual.contains(&format!("`{kind}`")), "{kind}"));
+}

@@ -1,0 +1,239 @@
+//! One node. This module puts the services on their listeners, runs the leader's tasks, and shuts down gracefully.
+//!
+//! | listener | who calls               | guard                      | services                                 |
+//! |----------|-------------------------|----------------------------|------------------------------------------|
+//! | client   | Milvus clients          | users' passwords, if set   | MilvusService                            |
+//! | client   | etcd clients, if set    | secret, if required        | the etcd v3 API                          |
+//! | internal | Milvus nodes, roostctl  | secret, or an operator     | RootCoord, StreamingCoord, Timestamp,    |
+//! |          |                         |                            | Access, Catalog, Session, Streaming,     |
+//! |          |                         |                            | Admin, DataCoord, QueryCoord, Data,      |
+//! |          |                         |                            | Migration                                |
+//! | peer     | the other nodes         | secret                     | Raft, and all of the above, forwarded    |
+//! | http     | monitoring              | none                       | metrics and probes                       |
+//! | http     | Milvus' tools           | trusted network, or secret | the routes below `/management`           |
+//! | http     | operators' browsers     | secret, or an operator     | the console at `/webui`                  |
+//!
+//! The first two also serve gRPC health and reflection. The secret is required beyond loopback, and with users on
+//! loopback too.
+
+mod admission;
+mod authority;
+mod components;
+mod config_command;
+mod console;
+mod etcd;
+mod exposition;
+pub mod healing;
+mod http;
+pub mod ingress;
+mod listener;
+mod management;
+mod migration;
+mod node;
+mod operator_service;
+mod process;
+mod services;
+mod startup;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::SocketAddr;
+
+use futures::TryStreamExt;
+use roost_core::config::Listen;
+use roost_core::process::shutdown::{self, Shutdown};
+use roost_core::process::supervisor;
+use roost_core::rpc::ForwardedCallLayer;
+use roost_core::tls::Links;
+use roost_raft::network::{AppendService, demux};
+use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, JoinSet};
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tower::{Layer, ServiceBuilder};
+
+use ingress::{IngressLayer, JsonGateway, JsonLayer, PeerGateLayer, PeerTimingLayer, Side};
+
+pub use etcd::EtcdSettings;
+pub use listener::{Connection, Listener};
+pub use node::Node;
+pub use process::{main, main_with};
+pub use roost_streamingcoord::Extensions;
+
+use std::time::Duration;
+
+use crate::gateway::management::Internal;
+use crate::limits;
+
+/// Maximum number of concurrent calls on one connection. HTTP/2 recommends at least 100, and load generators open few
+/// connections.
+const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
+/// Maximum length of a frame from a client. Large inserts come in few pieces, each of which costs a system call.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
+/// How long a stopping node tries to transfer its leadership.
+const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+
+/// Why the node could not continue.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot listen on {address} (listen.{key}): {source}")]
+    Bind { key: &'static str, address: SocketAddr, source: io::Error },
+    #[error("reflection: {0}")]
+    Reflection(#[from] tonic_reflection::server::Error),
+    #[error("the compiled descriptors are damaged: {0}")]
+    Descriptors(#[from] prost_reflect::DescriptorError),
+    /// The replica cannot continue: its disk failed, or the cluster made this node stop.
+    #[error("this node has stopped itself: {0}")]
+    Fatal(String),
+}
+
+/// The sockets of a node, which are bound before anything else is started.
+pub struct Listeners {
+    pub client: Listener,
+    pub internal: Listener,
+    pub peer: Listener,
+    pub http: Listener,
+}
+
+impl Listeners {
+    pub async fn bind(listen: &Listen) -> Result<Self, Error> {
+        Ok(Listeners {
+            client: bind("client", listen.client).await?,
+            internal: bind("internal", listen.internal).await?,
+            peer: bind("peer", listen.peer).await?,
+            http: bind("http", listen.http).await?,
+        })
+    }
+
+    fn secured(self, tls: &Links) -> Self {
+        Listeners {
+            client: self.client.secured(tls.client.acceptor.clone()),
+            internal: self.internal.secured(tls.internal.acceptor.clone()),
+            peer: self.peer.secured(tls.peer.acceptor.clone()),
+            http: self.http.secured(tls.http.acceptor.clone()),
+        }
+    }
+}
+
+async fn bind(key: &'static str, address: SocketAddr) -> Result<Listener, Error> {
+    Listener::bind(address).await.map_err(|source| Error::Bind { key, address, source })
+}
+
+/// Raft's services on the peer listener.
+pub struct RaftServices {
+    pub calls: Routes,
+    pub appends: AppendService,
+}
+
+/// Serves until `shutdown` is requested or the replica fails. The peer listener runs on `raft_runtime`, separate from
+/// client load.
+pub async fn run(
+    node: Node,
+    listeners: Listeners,
+    raft: RaftServices,
+    raft_runtime: &Handle,
+    shutdown: &Shutdown,
+) -> Result<(), Error> {
+    let replica = node.services.replica.clone();
+    let (stop_calls, calls_stop) = (node.stop_calls.clone(), node.calls_stop.clone());
+    let (stop_peers, peers_stop) = shutdown::channel();
+    let ingress = |side| IngressLayer { ingress: node.ingress.clone(), side };
+    let (health, health_task) = services::health(&node);
+    let mut components: JoinSet<_> = node.components.iter().map(|part| part.serve(calls_stop.clone())).collect();
+
+    let client = services::client(&node, health.clone())?;
+    // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.
+    let json =
+        node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
+    let client_layers = ServiceBuilder::new().layer(JsonLayer(json)).layer(ingress(Side::Client)).into_inner();
+    let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true).layer(client_layers).add_routes(client);
+    let connections = listeners.client.with_lobby(node.ingress.lobby(Side::Client).clone()).incoming();
+    let connections = connections.map_ok(Connection::named_by_url).map_ok(Connection::gathering);
+    let client = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
+
+    let internal = services::internal(&node, health)?;
+    let in_process = Internal::new(ingress(Side::Internal).layer(internal.clone().prepare()));
+    let for_operators = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
+    let checks =
+        ServiceBuilder::new().layer((node.operators.clone(), node.internal_secret.clone(), node.addressee.clone()));
+    let serving = builder().layer(checks.layer(ingress(Side::Internal)).into_inner()).add_routes(internal);
+    let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
+    let connections = connections.map_ok(Connection::gathering);
+    let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
+
+    let stamped = (PeerTimingLayer(node.ingress.clone()), PeerGateLayer(node.ingress.clone()));
+    let forwarded = (ForwardedCallLayer::new(replica.clone(), Handle::current()), stamped);
+    let serving = builder()
+        .http2_keepalive_interval(Some(limits::PEER_KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(limits::PEER_KEEPALIVE_TIMEOUT))
+        .layer(ServiceBuilder::new().layer(node.peer_secret.clone()).layer(forwarded).into_inner())
+        .add_routes(services::peer(&node, raft.calls));
+    let connections = listeners.peer.incoming().inspect_ok(Connection::break_when_dead);
+    // When the peers must stop, this stream is dropped, and with it the service that appends entries.
+    let calls = demux(connections, raft.appends);
+    let peer = raft_runtime.spawn(serving.serve_with_incoming_shutdown(calls, stopped(&peers_stop)));
+
+    let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(for_operators);
+    let router = router.into_make_service_with_connect_info::<management::Ends>();
+    let probes = axum::serve(listeners.http.for_axum(), router).with_graceful_shutdown(stopped(&peers_stop));
+    let http = tokio::spawn(probes.into_future());
+    let tasks = tokio::spawn(migration::run_tasks(&node));
+
+    let outcome = tokio::select! {
+        () = stop_requested(shutdown) => Ok(()),
+        why = replica.failed() => Err(Error::Fatal(why)),
+    };
+    supervisor::notify("STOPPING=1");
+    node.services.health.stopping();
+    if outcome.is_ok() {
+        // Leadership is transferred first, so that remaining callers are sent to the next leader.
+        let _ = tokio::time::timeout(TRANSFER_WAIT, replica.hand_over()).await;
+        stop_calls.fire("shutdown");
+        tokio::join!(drain("client", client), drain("internal", internal));
+        replica.close().await;
+    }
+    // Peers keep their connections open forever, so waiting for them is useless.
+    stop_calls.fire("stopped");
+    stop_peers.fire("stopped");
+    components.abort_all();
+    for task in [tasks.abort_handle(), health_task.abort_handle(), http.abort_handle(), peer.abort_handle()] {
+        task.abort();
+    }
+    outcome
+}
+
+async fn stop_requested(shutdown: &Shutdown) {
+    let reason = shutdown.requested().await;
+    tracing::info!(reason, "shutting down");
+    roost_core::process::telemetry::stopping();
+}
+
+/// Returns a server with the settings that all gRPC listeners share.
+fn builder() -> Server {
+    Server::builder()
+        .http2_keepalive_interval(Some(limits::KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(limits::KEEPALIVE_TIMEOUT))
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .http2_max_header_list_size(limits::HEADER_BYTES_MAX)
+}
+
+fn stopped(shutdown: &Shutdown) -> impl Future<Output = ()> + Send + 'static {
+    let shutdown = shutdown.clone();
+    async move {
+        shutdown.requested().await;
+    }
+}
+
+/// Waits a limited time for open calls to finish.
+async fn drain<E: std::fmt::Display>(listener: &'static str, mut serving: JoinHandle<Result<(), E>>) {
+    match tokio::time::timeout(limits::DRAIN_WAIT, &mut serving).await {
+        Ok(Ok(Ok(()))) => {}
+        Ok(Ok(Err(error))) => tracing::warn!(listener, %error, "listener failed"),
+        Ok(Err(error)) => tracing::error!(listener, %error, "listener task failed"),
+        Err(_) => {
+            tracing::info!(listener, "some calls did not finish in time");
+            serving.abort();
+        }
+    }
+}
