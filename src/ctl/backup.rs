@@ -17,7 +17,7 @@ use super::limits;
 use super::node_config::ConfigFiles;
 use super::output::{Done, Report, facts, table, warn};
 use super::session::Secured;
-use super::snapshot_restore::{self, NodeArgs};
+use super::snapshot::restore::{NodeArgs, Restored as RestoredNode};
 use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
 use roost_core::pb::backup::*;
@@ -279,7 +279,7 @@ impl Report for Verification {
 struct Restored {
     name: String,
     #[serde(flatten)]
-    node: snapshot_restore::Restored,
+    node: RestoredNode,
 }
 
 impl Report for Restored {

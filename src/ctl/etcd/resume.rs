@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::super::exit::Failure;
-use super::super::snapshot_file::sync_parent;
+use crate::snapshot::file::sync_parent;
 
 /// The version of the file format.
 const VERSION: u32 = 1;

@@ -1,11 +1,13 @@
 //! `roostctl channel list|describe|history|plan|balance|move`.
 
+mod plan;
+
 use clap::Subcommand;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use self::plan::PlanView;
 use super::Context;
-use super::channel_plan::PlanView;
 use super::exit::Failure;
 use super::limits;
 use super::output::{Done, Report, facts, or_dash, table};

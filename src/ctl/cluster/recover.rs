@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::Context;
-use super::confirm::confirm;
-use super::exit::Failure;
-use super::node_config::{self, ConfigFiles};
-use super::output::{Report, facts};
+use crate::Context;
+use crate::confirm::confirm;
+use crate::exit::Failure;
+use crate::node_config::{self, ConfigFiles};
+use crate::output::{Report, facts};
 use roost_core::cluster::data_dir::{self, Replaced};
 use roost_core::cluster::recover::{Recovered, recover};
 

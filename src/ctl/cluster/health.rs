@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 
-use super::Context;
-use super::exit::{Failure, one_line};
-use super::output::{Report, facts, or_dash};
-use super::view::{AlarmView, alarm_table, views};
+use crate::Context;
+use crate::exit::{Failure, one_line};
+use crate::output::{Report, facts, or_dash};
+use crate::view::{AlarmView, alarm_table, views};
 use roost_core::pb::admin::{HealthRequest, HealthResponse, Verdict};
 
 pub const HELP: &str = "\

@@ -1,11 +1,14 @@
 //! `roostctl collection list|describe|create|alter|drop`; `undrop` has the commands about dropped ones.
 
+mod create;
+mod report;
+
 use clap::{ArgGroup, Subcommand};
 use serde::Serialize;
 
+use self::create::CreateArgs;
+use self::report::Collection;
 use super::alias::DatabaseArg;
-use super::collection_create::{self, CreateArgs};
-use super::collection_report::Collection;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::output::{Done, Report, table};
@@ -101,7 +104,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::List { place } => list(context, place.db).await,
         Command::Describe { name, id, place } => describe(context, place.db, name, id).await,
         Command::Create(args) => {
-            collection_create::create(context, &args).await?;
+            create::create(context, &args).await?;
             done(context, &args.name, "created")
         }
         Command::Alter { name, set, unset, place, condition } => {

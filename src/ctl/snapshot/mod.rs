@@ -1,18 +1,22 @@
 //! `roostctl snapshot save|restore|status|trigger`. `restore` works offline, on a stopped node's directory.
 
+mod expiry;
+pub(crate) mod file;
+pub(crate) mod restore;
+
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use roost_raft::snapshot::SnapshotFile;
 use serde::Serialize;
 
+use self::expiry::complete_until_ms;
+use self::file::PartialFile;
+use self::restore::NodeArgs;
 use super::Context;
 use super::exit::Failure;
 use super::output::{Report, facts, note, or_dash};
 use super::session::{Feed, Session};
-use super::snapshot_expiry::{self, complete_until_ms};
-use super::snapshot_file::PartialFile;
-use super::snapshot_restore::NodeArgs;
 use super::view::hex;
 use roost_core::pb::admin::snapshot_save_chunk::Part;
 use roost_core::pb::admin::{
@@ -87,7 +91,7 @@ fn restore(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
     let target = args.node.target()?;
     target.confirm(context)?;
     let restored = target.restore(&args.file)?;
-    snapshot_expiry::warn_if_expired(&args.file);
+    expiry::warn_if_expired(&args.file);
     context.output.print(&restored)
 }
 
@@ -177,7 +181,7 @@ impl Report for Saved {
             ("index", self.index.to_string()),
             ("term", self.term.to_string()),
             ("state_hash", self.state_hash.clone()),
-            snapshot_expiry::describe(self.complete_until_ms),
+            expiry::describe(self.complete_until_ms),
         ])
     }
 }
@@ -275,7 +279,7 @@ impl Report for VerifiedSnapshot {
             ("members", members.join(", ")),
             ("rows", self.rows.to_string()),
             ("state_hash", self.state_hash.clone()),
-            snapshot_expiry::describe(self.complete_until_ms),
+            expiry::describe(self.complete_until_ms),
         ])
     }
 }

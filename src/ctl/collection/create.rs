@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-use super::collection::Condition;
-use super::exit::Failure;
-use super::schema_file::{self, Declaration};
-use super::{Context, data, property};
+use super::Condition;
+use crate::exit::Failure;
+use crate::schema_file::{self, Declaration};
+use crate::{Context, data, property};
 use roost_core::client::data::CreateFieldIndexRequest;
 use roost_core::pb::catalog::CreateCollectionRequest;
 use roost_core::pb::common::{ConsistencyLevel, KeyValuePair};

@@ -9,8 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use roost_raft::kv::{Batch, MemTables, Space};
 use roost_raft::snapshot::SnapshotReader;
 
-use super::data::time;
-use super::output::note;
+use crate::data::time;
+use crate::output::note;
 use roost_core::config::ObjectStorage;
 use roost_core::state::View;
 use roost_core::state::backup::{self, BACKUP_BOOK};

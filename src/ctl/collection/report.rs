@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::output::{Report, facts, table};
-use super::tso::given_at;
-use super::{property, schema_file};
+use crate::output::{Report, facts, table};
+use crate::tso::given_at;
+use crate::{property, schema_file};
 use roost_core::pb::catalog::InspectCollectionResponse;
 use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema};
 
@@ -81,7 +81,7 @@ impl From<InspectCollectionResponse> for Collection {
             database_id: found.db_id,
             description: schema.description,
             aliases: found.aliases,
-            created_by: super::data::present(inspected.created_by),
+            created_by: crate::data::present(inspected.created_by),
             revision,
             state,
             load_percent,
@@ -156,7 +156,7 @@ impl Report for Collection {
             ("id", self.id.to_string()),
             ("database", format!("{} ({})", self.database, self.database_id)),
             ("description", self.description.clone()),
-            ("created by", super::output::or_dash(self.created_by.as_deref().map(super::exit::one_line))),
+            ("created by", crate::output::or_dash(self.created_by.as_deref().map(crate::exit::one_line))),
             ("revision", self.revision.to_string()),
             ("state", self.state.clone()),
             ("loaded", self.loaded()),

@@ -1,15 +1,18 @@
 //! `roostctl cluster status|health|init|recover`.
 
+mod health;
+mod recover;
+
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::cluster_recover::{self, RecoverArgs};
+use self::recover::RecoverArgs;
+use super::Context;
 use super::confirm::confirm;
 use super::exit::{Failure, one_line};
 use super::member::MemberArg;
 use super::output::{Report, facts, or_dash, table};
 use super::view::{AlarmView, MemberView, hex, node_state, views};
-use super::{Context, cluster_health};
 use roost_core::pb::admin::{
     ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
 };
@@ -32,7 +35,7 @@ pub enum Command {
     #[command(after_help = STATUS_JSON)]
     Status,
     /// Check the cluster's health; the exit code reflects the result
-    #[command(after_help = cluster_health::HELP)]
+    #[command(after_help = health::HELP)]
     Health {
         /// Treat a degraded cluster as healthy
         #[arg(long)]
@@ -46,16 +49,16 @@ pub enum Command {
         members: Vec<MemberArg>,
     },
     /// Make a stopped node the only voter of a new cluster, after the loss of the majority (offline)
-    #[command(after_help = cluster_recover::HELP)]
+    #[command(after_help = recover::HELP)]
     Recover(RecoverArgs),
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Status => status(context).await,
-        Command::Health { allow_degraded } => cluster_health::run(context, allow_degraded).await,
+        Command::Health { allow_degraded } => health::run(context, allow_degraded).await,
         Command::Init { members } => init(context, &members).await,
-        Command::Recover(args) => cluster_recover::run(context, args),
+        Command::Recover(args) => recover::run(context, args),
     }
 }
 

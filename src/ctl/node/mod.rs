@@ -1,5 +1,7 @@
 //! `roostctl node list|describe|drain|freeze|recoveries|features`.
 
+mod features;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -75,7 +77,7 @@ pub enum Command {
     #[command(after_help = RECOVERIES_JSON)]
     Recoveries,
     /// Show which features of Milvus 3.0 are open, and whether nodes can still go back to 2.6
-    #[command(after_help = super::node_features::JSON)]
+    #[command(after_help = features::JSON)]
     Features,
 }
 

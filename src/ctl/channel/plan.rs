@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use super::channel::some;
-use super::exit::one_line;
-use super::output::{Report, facts, or_dash, table};
+use super::some;
+use crate::exit::one_line;
+use crate::output::{Report, facts, or_dash, table};
 use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 
 #[derive(Debug, Serialize)]

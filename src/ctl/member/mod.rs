@@ -1,15 +1,17 @@
 //! `roostctl member list|add|promote|remove|replace`.
 
+mod replace;
+
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use self::replace::replace;
 use super::Context;
 use super::confirm::confirm;
 use super::connect::Endpoint;
 use super::exit::Failure;
-use super::member_replace::replace;
 use super::output::{Report, facts, note, or_dash};
 use super::view::{MemberView, member_table, views};
 use roost_core::config::HostPort;

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use roost_raft::types::Member;
 use serde::Serialize;
 
-use super::Context;
-use super::confirm::confirm;
-use super::exit::Failure;
-use super::member::{MemberArg, check_distinct};
-use super::node_config::{self, ConfigFiles};
-use super::output::{Report, facts};
+use crate::Context;
+use crate::confirm::confirm;
+use crate::exit::Failure;
+use crate::member::{MemberArg, check_distinct};
+use crate::node_config::{self, ConfigFiles};
+use crate::output::{Report, facts};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::restore::{self, Restore};
 use roost_core::config::{self, Config, HostPort};

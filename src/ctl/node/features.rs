@@ -1,8 +1,8 @@
 //! `roostctl node features`.
 
-use super::data::time;
-use super::exit::one_line;
-use super::output::{Report, or_dash, table};
+use crate::data::time;
+use crate::exit::one_line;
+use crate::output::{Report, or_dash, table};
 use roost_core::pb::session::{Feature, ListFeaturesResponse};
 
 pub const JSON: &str = "\

@@ -2,13 +2,13 @@
 
 use tokio::time::{Instant, sleep};
 
-use super::Context;
-use super::confirm::confirm;
-use super::exit::{Failure, one_line};
-use super::limits;
-use super::member::{Members, ask};
-use super::output::note;
-use super::session::Interrupted;
+use super::{Members, ask};
+use crate::Context;
+use crate::confirm::confirm;
+use crate::exit::{Failure, one_line};
+use crate::limits;
+use crate::output::note;
+use crate::session::Interrupted;
 use roost_core::pb::admin::{MemberReplaceProgress, MemberReplaceRequest, ReplacePhase};
 
 /// The last report, and the time of the last one that showed progress.

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::exit::Failure;
+use crate::exit::Failure;
 
 /// A snapshot file that is being written. Dropping it before [`PartialFile::finish`] removes the data.
 #[derive(Debug)]
