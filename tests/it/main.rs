@@ -39,9 +39,10 @@ mod simulated_nodes;
 mod snapshot;
 mod storage_flags;
 mod streaming;
-mod support;
 mod test_script;
 mod tidy;
 mod tls;
 mod tso;
 mod upgrade;
+
+use roost_test_support as support;

@@ -110,7 +110,7 @@ impl Clients {
         while let Some(done) = self.tasks.join_next().await {
             done.unwrap();
         }
-        println!("{} timestamp calls and {} id calls answered", self.timestamps.len(), self.ids.len());
+        println!("{} timestamp calls and {} id calls answered", self.timestamps.answered(), self.ids.answered());
         self.timestamps.assert_unique();
         self.timestamps.assert_ordered();
         self.ids.assert_unique();

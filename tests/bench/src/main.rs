@@ -24,21 +24,7 @@ mod report;
 mod stand_in;
 mod workload;
 
-/// Shared with the integration tests, which use more of it and panic where this program does not get.
-#[allow(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "shared with the integration tests"
-)]
-#[path = "../../it/support"]
-mod support {
-    pub mod client;
-    pub mod ports;
-    pub mod sim;
-    pub mod streaming;
-}
+use roost_test_support as support;
 
 use std::path::PathBuf;
 

@@ -36,23 +36,7 @@ mod verify;
 mod work;
 mod workers;
 
-/// Shared with the integration tests, which use more of it and panic where this program does not get.
-#[allow(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "shared with the integration tests"
-)]
-#[path = "../../it/support"]
-mod support {
-    pub mod client;
-    pub mod config;
-    pub mod forwarder;
-    pub mod ports;
-    pub mod sim;
-    pub mod streaming;
-}
+use roost_test_support as support;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

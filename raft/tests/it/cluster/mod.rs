@@ -6,7 +6,7 @@ mod intruders;
 mod life;
 mod membership;
 #[allow(dead_code, reason = "shared with the tests of whole nodes, which have more listeners")]
-#[path = "../../../../tests/it/support/ports.rs"]
+#[path = "../../../../tests/support/ports.rs"]
 mod ports;
 mod publishing;
 mod refusals;

@@ -1,4 +1,5 @@
 //! The basis of the cluster tests: processes, their ports and configuration, clients, and waiting with a deadline.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by a panic")]
 
 pub mod client;
 pub mod cluster;

@@ -30,7 +30,7 @@ impl History {
         self.0.lock().unwrap().push(given);
     }
 
-    pub fn len(&self) -> usize {
+    pub fn answered(&self) -> usize {
         self.0.lock().unwrap().len()
     }
 
