@@ -94,7 +94,7 @@ impl DataCoord {
 
     /// Returns a segment in a format that Roost cannot compact.
     pub fn foreign_format(&self) -> Result<Option<Finding>, CallError> {
-        let segment = self.metastore.now()?.segments().of_storage_v3(1)?.pop();
+        let segment = self.metastore.local_view()?.segments().of_storage_v3(1)?.pop();
         Ok(segment.map(|segment| Finding::StorageV3 { segment: segment.id, collection_id: segment.collection_id }))
     }
 }

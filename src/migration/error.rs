@@ -1,4 +1,4 @@
-//! Why a translation cannot go on. What it can go on after is a refusal in its report.
+//! The errors that stop a translation. A key that it can skip is a refusal in its report instead.
 
 use std::fmt::Display;
 use std::io;

@@ -18,12 +18,12 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// Pause after a failure. A missing resource group may be created at any time.
 const RETRY: Duration = Duration::from_secs(5);
 
-pub(super) struct Follower {
+pub(super) struct ReplicaSettingsTask {
     pub config: LiveConfig,
 }
 
 #[tonic::async_trait]
-impl LeaderTask for Follower {
+impl LeaderTask for ReplicaSettingsTask {
     fn name(&self) -> &'static str {
         "cluster replicas"
     }

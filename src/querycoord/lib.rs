@@ -156,7 +156,10 @@ impl Component for QueryCoord {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![self.serving.clone(), Arc::new(cluster_replicas::Follower { config: self.serving.config.clone() })]
+        vec![
+            self.serving.clone(),
+            Arc::new(cluster_replicas::ReplicaSettingsTask { config: self.serving.config.clone() }),
+        ]
     }
 
     fn register(&self, registry: &mut Registry) {

@@ -44,7 +44,7 @@ impl QueryCoord {
     /// the leader, after it has applied the creation.
     pub async fn wait_for_partition(&self, call: &Call, collection: i64, partition: i64) -> Result<(), CallError> {
         let is_missed =
-            || -> Result<bool, CallError> { Ok(searches_miss(&self.metastore.now()?, collection, partition)?) };
+            || -> Result<bool, CallError> { Ok(searches_miss(&self.metastore.local_view()?, collection, partition)?) };
         let is_over = || !self.serving.leads() || !is_missed().unwrap_or(false);
         self.serving.board.wait(call.answer_by().min(Instant::now() + limits::SERVING_CHANGE_WAIT), is_over).await;
         if !is_missed()? {

@@ -63,7 +63,7 @@ impl QueryCoord {
         if let Some(proxy) = self.proxies.wait_processed(call.answer_by()).await {
             return Err(CallError::unfinished(format!("proxy {proxy} has not confirmed the release"), proxy));
         }
-        if !self.metastore.now()?.streaming()?.ever_enabled {
+        if !self.metastore.local_view()?.streaming()?.ever_enabled {
             return Ok(());
         }
         match self.unreleased(call, collection, partitions).await {
@@ -87,7 +87,7 @@ impl QueryCoord {
         let read = move |view: &View<'_>| Ok(ReleasedData::read(view, &board, collection, partitions)?);
         let released = self.metastore.list(call, read).await?;
         let board = &self.serving.board;
-        let count = || -> Result<usize, CallError> { Ok(released.left(&self.metastore.now()?, board)?) };
+        let count = || -> Result<usize, CallError> { Ok(released.left(&self.metastore.local_view()?, board)?) };
         let mut left = count()?;
         while left > 0 {
             let has_advanced = || !count().is_ok_and(|now| now >= left);

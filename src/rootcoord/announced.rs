@@ -75,7 +75,7 @@ impl Catalog {
         which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
         let read = || self.partitions_with_id(asked, which, Reader::Proxy);
-        if self.metastore.now()?.apply_version()? < PARTITION_ANNOUNCED_SINCE {
+        if self.metastore.local_view()?.apply_version()? < PARTITION_ANNOUNCED_SINCE {
             return self.announced(&asked.call, Reader::Proxy, read).await;
         }
         // A proxy joins this reply to an earlier description. A wait would let the name pass to another collection.
@@ -85,7 +85,7 @@ impl Catalog {
     /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.
     async fn wait_for_logs(&self, collection_id: i64, reader: Reader, until: Instant) -> Result<bool, CallError> {
         let select = |view: &View<'_>| awaited(view, collection_id, reader);
-        let cut_off = if reader == Reader::Proxy { hold_ends(&self.metastore.now()?, select)? } else { None };
+        let cut_off = if reader == Reader::Proxy { hold_ends(&self.metastore.local_view()?, select)? } else { None };
         let cut_off = cut_off.filter(|end| *end < until);
         let until = cut_off.unwrap_or(until);
         match delivery::wait_for_logs(self.metastore.replica().as_ref(), until, select).await? {

@@ -40,7 +40,7 @@ impl Catalog {
     /// Returns the version of Milvus that clients are told: in a cluster of 3.0, the lowest among its nodes. It needs
     /// no quorum, because clients ask for it to test their connection.
     pub fn milvus_version(&self) -> Result<String, CallError> {
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         if !view.access().runs_3()? {
             return Ok(roost_core::MILVUS_VERSION.to_owned());
         }

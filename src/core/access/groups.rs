@@ -30,7 +30,7 @@ impl Accounts {
         names::group(name)?;
         crate::schema::new_name("privilege group", name, &self.metastore.config().limits)?;
         let context = (ErrorCode::CreatePrivilegeGroupFailure, "failed to check if privilege group creatable");
-        if is_reserved(name, self.metastore.now()?.access().runs_3()?) {
+        if is_reserved(name, self.metastore.local_view()?.access().runs_3()?) {
             let refusal = Rejection::invalid(format!(
                 "privilege group name [{name}] is defined by built in privileges or privilege groups in system"
             ));

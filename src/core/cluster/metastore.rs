@@ -150,7 +150,7 @@ impl Metastore {
     }
 
     /// Returns a timestamp that is not above any timestamp served from now on. Works on any node.
-    pub fn moment(&self) -> io::Result<u64> {
+    pub fn timestamp_floor(&self) -> io::Result<u64> {
         if let Some(moment) = self.oracle.moment() {
             return Ok(moment);
         }
@@ -161,7 +161,7 @@ impl Metastore {
     /// Returns a consistent view of everything that was acknowledged before the call. Use it for a few rows only.
     pub async fn view(&self, call: &Call) -> Result<View<'_>, CallError> {
         self.barrier(call).await?;
-        self.now()
+        self.local_view()
     }
 
     /// Waits until this node shows everything that was acknowledged before the call.
@@ -170,8 +170,8 @@ impl Metastore {
         Ok(())
     }
 
-    /// Returns this node's current view.
-    pub fn now(&self) -> Result<View<'_>, CallError> {
+    /// Returns this node's current view, without a read barrier.
+    pub fn local_view(&self) -> Result<View<'_>, CallError> {
         Ok(self.replica.view()?)
     }
 

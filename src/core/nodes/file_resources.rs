@@ -61,7 +61,7 @@ pub async fn supply_streaming_nodes(
     until: Instant,
 ) -> Result<SyncFileResourceRequest, CallError> {
     let (list, mut nodes) = {
-        let view = metastore.now()?;
+        let view = metastore.local_view()?;
         (file_resource::list(view.as_ref())?, receivers(view.as_ref())?)
     };
     nodes.retain(Worker::is_embedded);

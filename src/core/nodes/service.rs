@@ -220,7 +220,7 @@ impl Session for SessionService {
 
     async fn list_stale(&self, request: Request<ListRequest>) -> Answer<ListResponse> {
         let read = self.listing(request.into_inner());
-        call_error::grpc(self.metastore.now().and_then(|view| read(&view)))
+        call_error::grpc(self.metastore.local_view().and_then(|view| read(&view)))
     }
 
     async fn list_features(&self, request: Request<ListFeaturesRequest>) -> Answer<ListFeaturesResponse> {

@@ -120,7 +120,7 @@ impl QuotaReports {
         let limits = state::Limits::from(&config.limits);
         let most_users = config.limits.max_users;
         let most_roles = config.limits.max_roles;
-        let mut report = self.without_tables(&*config.quota.in_force(&self.metastore.now()?)?);
+        let mut report = self.without_tables(&*config.quota.in_force(&self.metastore.local_view()?)?);
         let full = self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
         let tables = self.metastore.list(&asked.call, move |view| {
             let mut counts = counts_of_cluster(view, &limits, most_users, most_roles)?;

@@ -109,7 +109,7 @@ impl DataCoord {
     pub(crate) async fn take_snapshot(&self, call: &Call, command: CreateSnapshot) -> Result<(), CallError> {
         let until = call.deadline.checked_sub(ANSWER_MARGIN).unwrap_or(call.deadline);
         let is_taking = || -> Result<bool, CallError> {
-            Ok(SnapshotView::new(self.metastore.now()?.as_ref()).is_taking(command.collection_id)?)
+            Ok(SnapshotView::new(self.metastore.local_view()?.as_ref()).is_taking(command.collection_id)?)
         };
         // One is taken at a time.
         while is_taking()? && Instant::now() < until {
@@ -118,7 +118,7 @@ impl DataCoord {
         let created = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
         let id = self.propose_if_open(call, SnapshotCommand::Create(command), created).await?;
         loop {
-            let row = SnapshotView::new(self.metastore.now()?.as_ref()).get(id)?;
+            let row = SnapshotView::new(self.metastore.local_view()?.as_ref()).get(id)?;
             let why = match row {
                 Some(row) if row.is_ready() => return Ok(()),
                 Some(_) if Instant::now() < until => None,

@@ -97,7 +97,7 @@ impl DataCoord {
             tokio::time::sleep(HELD_INTERVAL).await;
         };
         let orders = portions(orders).into_iter().next().unwrap_or_default();
-        if orders.is_empty() && !self.metastore.now()?.tasks().has_earlier_compaction(collection_id, i64::MAX)? {
+        if orders.is_empty() && !self.metastore.local_view()?.tasks().has_earlier_compaction(collection_id, i64::MAX)? {
             return Ok(NOTHING);
         }
         let command = Command::Task(TaskCommand::BeginCompaction { collection_id, orders });

@@ -85,7 +85,7 @@ impl DataCoord {
     /// Spares a removal right after a collection's drop its refusal.
     async fn wait_for_drops(&self, call: &Call) -> Result<(), CallError> {
         let until = answer_by(call);
-        while Instant::now() < until && file_resource::is_any_drop_unconsumed(self.metastore.now()?.as_ref())? {
+        while Instant::now() < until && file_resource::is_any_drop_unconsumed(self.metastore.local_view()?.as_ref())? {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Ok(())
@@ -99,7 +99,7 @@ impl DataCoord {
     /// Waits for the nodes. The leader's task goes on with those that fail here.
     async fn spread_resources(&self, call: &Call, verb: &str) -> Result<(), CallError> {
         let (list, nodes) = {
-            let view = self.metastore.now()?;
+            let view = self.metastore.local_view()?;
             (file_resource::list(view.as_ref())?, receivers(view.as_ref())?)
         };
         let sent = send_to_all(&self.resources.cluster, &nodes, &list, answer_by(call)).await;

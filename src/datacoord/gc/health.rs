@@ -16,7 +16,7 @@ impl DataCoord {
     pub async fn store_problems(&self) -> Result<Vec<Finding>, CallError> {
         let mut problems = Vec::from_iter(self.probe.fault().await.map(Finding::Store));
         if collects(self.metastore.replica().as_ref(), &self.storage)? {
-            let view = self.metastore.now()?;
+            let view = self.metastore.local_view()?;
             let garbage = view.garbage();
             // During a hold only dry runs begin, so the failure of another run cannot be repaired.
             let (hold, mut runs) = (hold(garbage)?, garbage.runs()?);

@@ -35,7 +35,7 @@ impl DataCoord {
         self.metastore.list(&asked.call, move |view| deletes::check(view, collection_id, &given)).await?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::of_backup(&request.options) {
-            let is_upgraded = self.metastore.now()?.has_old_defaults()?;
+            let is_upgraded = self.metastore.local_view()?.has_old_defaults()?;
             let folders = Folders::of(&self.storage, is_upgraded, &self.tolerated_imports).await;
             files = backup::segments(&self.storage, &folders, &files).await?;
         }
@@ -67,7 +67,7 @@ impl DataCoord {
     ) -> Result<Option<store::ImportJob>, CallError> {
         let mut changes = self.metastore.replica().changes();
         loop {
-            let job = self.metastore.now()?.imports().job(id)?;
+            let job = self.metastore.local_view()?.imports().job(id)?;
             if job.as_ref().is_none_or(|job| job.stage() != stage) {
                 return Ok(job);
             }

@@ -68,7 +68,13 @@ impl DataCoord {
             default_name.push_str(place);
         }
         let config = self.config.get();
-        newer::fit_to_versions(&self.metastore.now()?, &config.index, field, request.is_auto_index, &mut index_params)?;
+        newer::fit_to_versions(
+            &self.metastore.local_view()?,
+            &config.index,
+            field,
+            request.is_auto_index,
+            &mut index_params,
+        )?;
         params::check_unique(&request.index_params, "indexParams")?;
         params::check_unique(&request.user_index_params, "userIndexParams")?;
         params::check_changeable(index_params.iter())?;

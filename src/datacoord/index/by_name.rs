@@ -31,7 +31,7 @@ impl DataCoord {
         let schema = row.decoded_schema()?;
         let field = params::named_field(&schema, &request.field_name)?;
         let config = self.config.get();
-        let is_3 = newer::apply_to(&self.metastore.now()?)?;
+        let is_3 = newer::apply_to(&self.metastore.local_view()?)?;
         let wanted = params::complete(&config.index, &schema, field, &request.field_name, &request.extra_params, is_3)?;
         let by_id = index::CreateIndexRequest {
             collection_id: row.id,
@@ -59,7 +59,7 @@ impl DataCoord {
             return Err(Rejection::invalid(format!("{key} is not a configable index property")).into());
         }
         let set = request.extra_params.iter().cloned().map(|pair| (pair.key, pair.value)).collect();
-        params::check_warmup(&set, newer::apply_to(&self.metastore.now()?)?)?;
+        params::check_warmup(&set, newer::apply_to(&self.metastore.local_view()?)?)?;
         let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
         if request.index_name.is_empty() {
             return Err(Rejection::invalid("index name is empty").into());

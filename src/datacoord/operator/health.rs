@@ -27,7 +27,7 @@ impl DataCoord {
         self.metastore.barrier(call).await?;
         let metastore = self.metastore.clone();
         let reading = tokio::task::spawn_blocking(move || -> Result<Vec<Finding>, CallError> {
-            let view = metastore.now()?;
+            let view = metastore.local_view()?;
             Ok([of_segments(&view)?, of_indexes(&view)?, of_imports(view.as_ref())?].concat())
         });
         let mut problems = reading.await.map_err(io::Error::other)??;

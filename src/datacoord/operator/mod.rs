@@ -62,7 +62,7 @@ impl OperatorService {
             return grpc(Err(error));
         }
         let (metastore, asked) = (self.0.metastore.clone(), request.into_inner());
-        let reading = tokio::task::spawn_blocking(move || read(metastore.now()?.as_ref(), &asked));
+        let reading = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref(), &asked));
         grpc(reading.await.unwrap_or_else(|error| {
             Err(Rejection::Internal { detail: format!("a listing was cut off: {error}") }.into())
         }))

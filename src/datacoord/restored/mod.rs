@@ -150,7 +150,7 @@ pub enum RestoreFinding {
 impl DataCoord {
     /// Must run on the leader.
     pub fn restore_problem(&self) -> Result<Option<RestoreFinding>, CallError> {
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         let Some(length) = quarantine::length(view.as_ref())? else {
             return Ok(closed::collections(view.as_ref())?.map(RestoreFinding::ClosedChannels));
         };

@@ -55,13 +55,13 @@ impl DataCoord {
     /// Returns the latest rejected save of rows, if it is recent and its collection exists.
     pub fn lost_rows(&self) -> Result<Option<Finding>, CallError> {
         let Some(save) = self.rejected_saves.latest.lock().clone() else { return Ok(None) };
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         let is_recent = view.clock_ms()?.saturating_sub(save.at_ms) < REPORTED_MS;
         Ok((is_recent && view.collection_by_id(save.collection_id)?.is_some()).then_some(Finding::SaveRejected(save)))
     }
 
     fn has_channel_of(&self, request: &SaveBinlogPathsRequest) -> Result<bool, CallError> {
-        let collection = self.metastore.now()?.collection_by_id(request.collection_id)?;
+        let collection = self.metastore.local_view()?.collection_by_id(request.collection_id)?;
         Ok(collection.is_some_and(|row| row.vchannels.contains(&request.channel)))
     }
 
@@ -69,7 +69,7 @@ impl DataCoord {
         let rows = entries(&request.field2_binlog_paths);
         if rows > 0 && !request.dropped {
             let SaveBinlogPathsRequest { collection_id, segment_id, .. } = *request;
-            let at_ms = self.metastore.now()?.clock_ms()?;
+            let at_ms = self.metastore.local_view()?.clock_ms()?;
             *self.rejected_saves.latest.lock() = Some(RejectedSave { collection_id, at_ms, segment_id, rows });
         }
         Ok(())

@@ -32,7 +32,7 @@ impl DataCoord {
         };
         let command = self.with_details(command, request.schema_version)?;
         done(&self.submit(asked, command).await?)?;
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         let segments = view.segments();
         let row = segments.get(request.segment_id)?;
         let row = row.ok_or(Rejection::SegmentNotFound { segment: request.segment_id })?;
@@ -52,7 +52,8 @@ impl DataCoord {
             return Ok(SegmentCommand::Alloc(alloc));
         }
         let detailed = SegmentCommand::AllocWithDetails(alloc.clone(), details);
-        let is_known = self.metastore.now()?.apply_version()? >= Command::Segment(detailed.clone()).min_apply_version();
+        let is_known =
+            self.metastore.local_view()?.apply_version()? >= Command::Segment(detailed.clone()).min_apply_version();
         Ok(if is_known { detailed } else { SegmentCommand::Alloc(alloc) })
     }
 
@@ -69,7 +70,7 @@ impl DataCoord {
         let is_kept = request.dropped && self.is_replayed_drop(&asked.call, &request.channel, Some(request)).await?;
         for _ in 0..ATTEMPTS {
             let change = {
-                let view = self.metastore.now()?;
+                let view = self.metastore.local_view()?;
                 let segments = view.segments();
                 let base = segments.get(request.segment_id)?.map_or(0, |row| row.files_revision);
                 let old = segments.files(request.segment_id)?;

@@ -7,7 +7,7 @@ use roost_core::config::Compaction;
 
 use crate::data_nodes::poll::Stopped;
 
-/// The third attempt gets this multiple of the configured time, as it is a compaction's last. So a slow task ends too.
+/// A compaction's third attempt is its last. It gets this multiple of the configured time, so that a slow one can end.
 const FACTOR_MAX: u32 = 8;
 
 pub(crate) struct TimeLimit {

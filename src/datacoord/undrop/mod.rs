@@ -114,7 +114,7 @@ impl DataCoord {
         if !message.skip_file_check && row.state() == DroppedState::Kept {
             self.check_files(row.id).await?;
         }
-        let definition = UndropView::new(self.metastore.now()?.as_ref()).definition(row.id)?;
+        let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
         self.supply_resources_of(call, &definition.unwrap_or_default()).await?;
         let command = UndropCollection {
             collection_id: row.id,
@@ -126,14 +126,14 @@ impl DataCoord {
     }
 
     fn unsettled(&self, row: &store::DroppedCollection) -> Result<Option<&'static str>, CallError> {
-        let why = UndropView::new(self.metastore.now()?.as_ref()).unsettled(row.id)?;
+        let why = UndropView::new(self.metastore.local_view()?.as_ref()).unsettled(row.id)?;
         Ok(why.filter(|_| row.state() == DroppedState::Kept))
     }
 
     /// Waits for the leader's steps, as long as the call may take.
     async fn returned(&self, call: &Call, id: i64) -> Result<UndropCollectionResponse, CallError> {
         loop {
-            let response = outcome(self.metastore.now()?.as_ref(), id)?;
+            let response = outcome(self.metastore.local_view()?.as_ref(), id)?;
             if response.done {
                 self.metastore.wait_until_usable(call, &Change::Collection(id)).await?;
             }
@@ -150,7 +150,7 @@ impl DataCoord {
         read: impl FnOnce(&dyn Read) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
         let metastore = self.metastore.clone();
-        let reading = tokio::task::spawn_blocking(move || read(metastore.now()?.as_ref()));
+        let reading = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref()));
         let cut_off = |error| Rejection::Internal { detail: format!("a listing was cut off: {error}") };
         reading.await.map_err(cut_off)?
     }

@@ -32,11 +32,11 @@ impl Importer<'_> {
             if is_taken {
                 self.refuse(&title, "a collection has the same name: drop the alias in Milvus");
             }
-            if passes(&mut of_collections, collection_id, MAX_ALIASES.into()) {
+            if exceeds(&mut of_collections, collection_id, MAX_ALIASES.into()) {
                 let collection = format!("collection {}.{}", database.name, target.row.name);
                 self.refuse(&collection, &format!("drop all but {MAX_ALIASES} of its aliases in Milvus"));
             }
-            if passes(&mut of_databases, database_id, MAX_ALIASES_OF_DATABASE) {
+            if exceeds(&mut of_databases, database_id, MAX_ALIASES_OF_DATABASE) {
                 let reason = format!("drop all but {MAX_ALIASES_OF_DATABASE} of its aliases in Milvus");
                 self.refuse(&format!("database {}", database.name), &reason);
             }
@@ -74,7 +74,7 @@ impl Importer<'_> {
 }
 
 /// Counts one more, and returns whether it is the first one beyond the limit.
-fn passes(counts: &mut BTreeMap<i64, u64>, id: i64, limit: u64) -> bool {
+fn exceeds(counts: &mut BTreeMap<i64, u64>, id: i64, limit: u64) -> bool {
     let count = counts.entry(id).or_default();
     *count += 1;
     *count == limit + 1

@@ -131,7 +131,7 @@ impl Monitor {
             outcome.message = format!("{}; {sentence}", outcome.message);
             outcome.findings.push(finding);
         };
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         if let Some(disagreement) = wal_kind::disagreement(view.as_ref(), &self.root)? {
             add(disagreement.clone(), Finding::LogKinds(disagreement));
         }
@@ -169,7 +169,7 @@ impl Monitor {
         found.extend_from_slice(&self.survey.failing_tasks(call, wanted).await?);
         let mut sentences = sentences(&found);
         let mut findings: Vec<Finding> = found.into_iter().map(Finding::Data).collect();
-        let has_work = !self.metastore.now()?.tasks().queue(None, 1)?.is_empty();
+        let has_work = !self.metastore.local_view()?.tasks().queue(None, 1)?.is_empty();
         if has_work && workers.iter().all(|worker| worker.role() != WorkerRole::DataNode) {
             sentences.push("tasks wait, and there is no data node".to_owned());
             findings.push(Finding::NoDataNode);

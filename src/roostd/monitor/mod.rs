@@ -61,7 +61,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::monitor::metrics::survey::Survey;
-use crate::settings::Follower;
+use crate::settings::SettingsUpdater;
 
 /// Maximum number of calls that wait for events on one node.
 const WAITING_MAX: usize = 256;
@@ -86,7 +86,7 @@ pub struct Monitor {
     root: String,
     /// Asks the members.
     admin: AdminService,
-    settings: Arc<Follower>,
+    settings: Arc<SettingsUpdater>,
     waiting: Arc<Semaphore>,
     /// Only one call at a time reads all tables.
     checking: Arc<Semaphore>,
@@ -99,7 +99,7 @@ impl Monitor {
         rootcoord: &RootCoordService,
         backups: Backups,
         admin: AdminService,
-        settings: Arc<Follower>,
+        settings: Arc<SettingsUpdater>,
         survey: Arc<Survey>,
     ) -> Self {
         let config = services.config.get();

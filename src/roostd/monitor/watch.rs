@@ -244,7 +244,7 @@ impl Monitor {
             return Err(cut_off("this node no longer leads").into());
         }
         let findings: Vec<Finding> = main.iter().chain(&nodes).flat_map(|part| part.findings.clone()).collect();
-        let (view, config) = (self.metastore.now()?, self.metastore.config());
+        let (view, config) = (self.metastore.local_view()?, self.metastore.config());
         let roster = {
             let mut roster = self.watch.roster.lock();
             roster.update(view.workers()?, now_ms());

@@ -31,12 +31,12 @@ use crate::monitor::calls::CallService;
 use crate::monitor::inventory::Inventory;
 use crate::monitor::metrics::Exporter;
 use crate::monitor::metrics::survey::Survey;
-use crate::settings::{Base, Follower, Settings};
+use crate::settings::{Base, Settings, SettingsUpdater};
 
 /// The parts of a node that serve calls and run tasks.
 pub struct Node {
     pub(super) services: Arc<Services>,
-    pub(super) settings: Arc<Follower>,
+    pub(super) settings: Arc<SettingsUpdater>,
     pub(super) components: Vec<Arc<dyn Component>>,
     /// It also runs during an import, because its task checks a new leader's clock.
     timestamps: Arc<Timestamps>,
@@ -63,7 +63,7 @@ impl Node {
         host: Arc<dyn admin::Node>,
         base: &Base,
     ) -> Result<Self, MethodsError> {
-        let settings = Follower::new(&services, base.clone());
+        let settings = SettingsUpdater::new(&services, base.clone());
         let Services { replica, peers, metrics, .. } = &services;
         let (stop_calls, calls_stop) = shutdown::channel();
         let (mut components, gateway) = coordinators(&services, config, host.clone(), &base.extensions, &settings)?;
@@ -138,7 +138,7 @@ fn coordinators(
     config: &Config,
     host: Arc<dyn admin::Node>,
     extensions: &Extensions,
-    settings: &Arc<Follower>,
+    settings: &Arc<SettingsUpdater>,
 ) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodsError> {
     let streamingcoord = StreamingCoord::new(services, config, extensions);
     let datacoord = DataCoord::new(services, config, streamingcoord.writer());

@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use super::ingress::MethodsError;
 use super::startup::{Startup, raft_services};
 use super::{EtcdSettings, Extensions, Listeners, Node, config_command, healing};
-use crate::settings::{Base, Follower, at_start, check_log, one_line};
+use crate::settings::{Base, SettingsUpdater, at_start, check_log, one_line};
 
 /// Exit code for a configuration that cannot be used.
 pub(super) const EXIT_CONFIG: u8 = 2;
@@ -158,7 +158,7 @@ struct Reloads {
 }
 
 impl Reloads {
-    async fn run(mut self, settings: Arc<Follower>) {
+    async fn run(mut self, settings: Arc<SettingsUpdater>) {
         while self.hangups.recv().await.is_some() {
             let args = self.args.clone();
             let settings = settings.clone();

@@ -1,17 +1,17 @@
 //! Settings that change while a cluster runs (`proto/roost/settings.proto`).
 //!
-//! - `merge`: puts the cluster's values above a node's own; `follower`: keeps the result in force on this node;
+//! - `merge`: puts the cluster's values above a node's own; `updater`: keeps the result in force on this node;
 //! - `change`: checks a change before it is proposed; `members`: asks the other nodes;
 //! - `report`: what operators see; `log_level`: the filter of the log.
 
 mod change;
-mod follower;
 mod log_level;
 mod members;
 mod merge;
 mod report;
 #[cfg(test)]
 mod tests;
+mod updater;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ use tonic::{Request, Response, Status};
 use change::Planner;
 use members::Question;
 
-pub use follower::{Follower, at_start, check_log};
 pub use merge::{Base, one_line};
+pub use updater::{SettingsUpdater, at_start, check_log};
 
 const LOG_LEVEL: &str = "log.level";
 /// How long a node waits for a leader before it shows what it has.
@@ -55,7 +55,7 @@ const LOG_LEVEL_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The service. Cheap to clone.
 #[derive(Clone)]
 pub struct Settings {
-    follower: Arc<Follower>,
+    updater: Arc<SettingsUpdater>,
     metastore: Metastore,
     peers: Arc<Peers>,
     readiness: Arc<Health>,
@@ -75,9 +75,9 @@ impl Settings {
         ],
     };
 
-    pub fn new(services: &Services, follower: Arc<Follower>) -> Self {
+    pub fn new(services: &Services, updater: Arc<SettingsUpdater>) -> Self {
         let (metastore, readiness) = (services.metastore.clone(), services.health.clone());
-        Settings { follower, metastore, peers: services.peers.clone(), readiness, changing: Arc::default() }
+        Settings { updater, metastore, peers: services.peers.clone(), readiness, changing: Arc::default() }
     }
 
     fn node_id(&self) -> u64 {
@@ -96,10 +96,10 @@ impl Settings {
     async fn own_settings(&self, call: &Call) -> Result<NodeSettings, CallError> {
         let current = self.catch_up(call).await;
         let (settings, ignored) = self
-            .follower
+            .updater
             .with_state(|state, running| (report::settings(state, running), state.merged.ignored.clone()))
             .await?;
-        let log_directives = self.follower.log_level.added();
+        let log_directives = self.updater.log_level.added();
         Ok(NodeSettings { node: self.node_id(), current, settings, ignored, log_directives })
     }
 
@@ -115,7 +115,7 @@ impl Settings {
     async fn change(&self, call: &Call, request: ChangeSettingsRequest) -> Result<ChangeSettingsResponse, CallError> {
         let turn = self.changing.lock().await;
         self.metastore.barrier(call).await?;
-        let planning = self.follower.with_state(move |state, running| {
+        let planning = self.updater.with_state(move |state, running| {
             let root = &running.etcd.root_path;
             Planner { base: &state.base, stored: &state.stored, ignored: &state.merged.ignored, root }.plan(&request)
         });
@@ -137,7 +137,7 @@ impl Settings {
             return Err(Rejection::invalid(format!("name at most {MAX_CHANGES} keys")).into());
         }
         self.catch_up(call).await;
-        let values = self.follower.with_state(|state, running| report::milvus_values(state, running, keys)).await?;
+        let values = self.updater.with_state(|state, running| report::milvus_values(state, running, keys)).await?;
         Ok(GetMilvusValuesResponse { values })
     }
 
@@ -156,7 +156,7 @@ impl Settings {
         }
         let mut confirmed = Vec::new();
         if is_meant(own) {
-            self.follower.log_level.add(directives, duration);
+            self.updater.log_level.add(directives, duration);
             confirmed.push(own);
         }
         let (answers, unconfirmed) =
@@ -172,7 +172,7 @@ impl Settings {
             return Ok(String::new());
         }
         let overrides = Overrides { own: BTreeMap::from([(LOG_LEVEL.to_owned(), directives)]), ..Default::default() };
-        let resolving = self.follower.with_state(move |state, _| state.base.resolve(&overrides));
+        let resolving = self.updater.with_state(move |state, _| state.base.resolve(&overrides));
         let resolved = resolving.await?.map_err(|error| Rejection::invalid(merge::one_line(&error)))?;
         match resolved.warnings.iter().find(|warning| warning.key == LOG_LEVEL) {
             Some(doubt) => Err(Rejection::invalid(doubt.to_string()).into()),
@@ -226,6 +226,6 @@ impl Component for Settings {
     }
 
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        Box::pin(self.follower.clone().run(shutdown))
+        Box::pin(self.updater.clone().run(shutdown))
     }
 }

@@ -8,8 +8,8 @@ use roost_core::config::{Config, Origin, Scope, Secret};
 use roost_core::pb::settings::{ChangeSettingsResponse, MilvusValue, Setting, ShowSettingsResponse, Unconfirmed};
 use roost_core::state::settings::Value;
 
-use super::follower::State;
 use super::merge::label;
+use super::updater::State;
 
 /// Returns the settings that have another value in `next`, with that value.
 pub fn differences(running: &Config, next: &Config) -> BTreeMap<String, String> {

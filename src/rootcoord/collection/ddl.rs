@@ -55,9 +55,12 @@ impl Catalog {
             self.require_database(&asked.call, database).await?;
             return self.judged(&asked.call, Err(refusal)).await;
         }
-        // A described schema has them. The log finds them anew.
+        // A schema from DescribeCollection has the ids of its file resources. The state machine looks them up again.
         if !wanted.schema.file_resource_ids.is_empty() {
-            state::worker::check_open(self.metastore.now()?.as_ref(), state::worker::Feature::FileResourcesInSchema)?;
+            state::worker::check_open(
+                self.metastore.local_view()?.as_ref(),
+                state::worker::Feature::FileResourcesInSchema,
+            )?;
         }
         self.set_channels(&asked.call, &config.streaming).await?;
         let command = CreateCollection {
@@ -88,7 +91,7 @@ impl Catalog {
     /// The first collection fixes the channels, and may come before the balancer has set them.
     async fn set_channels(&self, call: &Call, settings: &Streaming) -> Result<(), CallError> {
         let Some(command) = settings.channel_change(&store::Streaming::default()) else { return Ok(()) };
-        if self.metastore.now()?.channels_are_fixed()? {
+        if self.metastore.local_view()?.channels_are_fixed()? {
             return Ok(());
         }
         self.metastore.propose(call, Command::PChannel(command), reply!(Reply::PChannel(_) => ())).await

@@ -43,7 +43,7 @@ impl Catalog {
     ) -> Result<DescribeCollectionResponse, CallError> {
         let DescribeCollectionRequest { db_name, collection_name: name, collection_id: id, time_stamp, .. } =
             &asked.message;
-        let request_time = self.metastore.moment()?.saturating_sub(1);
+        let request_time = self.metastore.timestamp_floor()?.saturating_sub(1);
         let database = asked.database(db_name);
         let (found, missing) = match name.is_empty() {
             true => (self.described_by_id(&asked.call, *id, which).await?, Rejection::CollectionIdNotFound { id: *id }),
@@ -93,7 +93,7 @@ impl Catalog {
             return Ok(known);
         }
         let reading = self.cache.reading();
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         let read = Arc::new(described(&view, database, name)?);
         self.cache.keep(&reading, name, &read);
         Ok(read)
@@ -104,7 +104,7 @@ impl Catalog {
         if let Some(known) = self.cache.of_id(id) {
             return Ok(known);
         }
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         let row = which.by_id(&view, id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
         // A database can be dropped while data of its last collections is left.
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();

@@ -48,7 +48,7 @@ impl Catalog {
         let limits = self.metastore.config().limits.in_dialect(Dialect::Milvus3);
         let checked = async {
             let row = self.find(call, database, &request.collection_name).await?;
-            worker::check_open(self.metastore.now()?.as_ref(), Feature::AddStructField)?;
+            worker::check_open(self.metastore.local_view()?.as_ref(), Feature::AddStructField)?;
             Ok(schema::added_struct(request.struct_array_field_schema.as_deref(), &row.name, &limits)?)
         };
         let added = match checked.await {
@@ -68,7 +68,7 @@ impl Catalog {
 
     /// Must run on the leader. Returns the version of Milvus whose rules apply.
     pub(crate) fn dialect(&self) -> Result<Dialect, CallError> {
-        Ok(state::dialect(self.metastore.now()?.as_ref())?)
+        Ok(state::dialect(self.metastore.local_view()?.as_ref())?)
     }
 
     /// Must run on the leader. Returns the limits and rules for declarations.
@@ -83,7 +83,7 @@ impl Catalog {
         if features.is_empty() {
             return Ok(());
         }
-        let view = self.metastore.now()?;
+        let view = self.metastore.local_view()?;
         if state::has_met_3(view.as_ref())? {
             features.iter().try_for_each(|feature| worker::check_open(view.as_ref(), *feature))?;
         }

@@ -1,5 +1,5 @@
 //! All commands of the log. Each command's data, display and execution are in the file of its subject. Its
-//! properties are in `properties` and `long`.
+//! properties are in `command_properties` and `long`.
 
 use std::fmt;
 

@@ -2,11 +2,11 @@
 //!
 //! - this file: the quotas that settings and properties set, and how much an import may still add
 //! - `usage`: the sizes of all scopes, and the scopes that are full
-//! - `follower`: keeps the usage up to date on the leader, from the events of the log
+//! - `tracker`: keeps the usage up to date on the leader, from the events of the log
 
-mod follower;
 #[cfg(test)]
 mod tests;
+mod tracker;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-pub use follower::Follower;
+pub use tracker::DiskUsageTracker;
 pub use usage::Usage;
 
 use crate::config::{Protections, Quota};

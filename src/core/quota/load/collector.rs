@@ -25,7 +25,7 @@ use crate::nodes::proxy::SessionFolder;
 use crate::pb::common;
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use crate::pb::store::{Worker, WorkerRole};
-use crate::quota::disk::Follower;
+use crate::quota::disk::DiskUsageTracker;
 use crate::state::physical_ms;
 use crate::state::worker::role_name;
 
@@ -73,7 +73,7 @@ impl Collector {
         let _shown = ClearOnDrop(&self.loads);
         let mut nodes = Nodes::new();
         let mut last = Factors::new();
-        let mut disk = Follower::new(leader.replica().clone());
+        let mut disk = DiskUsageTracker::new(leader.replica().clone());
         loop {
             let config = self.config.get();
             if !config.quota.lowers_rates() {
@@ -93,7 +93,7 @@ impl Collector {
         leader: &Leader,
         quota: &Quota,
         nodes: &mut Nodes,
-        disk: &mut Follower,
+        disk: &mut DiskUsageTracker,
         before: &Factors,
     ) -> io::Result<Factors> {
         self.find(leader, nodes)?;

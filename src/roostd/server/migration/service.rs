@@ -62,7 +62,7 @@ impl MigrationService {
     }
 
     fn import(&self) -> Result<Import, CallError> {
-        Ok(migration::import(self.metastore.now()?.as_ref())?)
+        Ok(migration::import(self.metastore.local_view()?.as_ref())?)
     }
 
     async fn get(&self, call: &Call) -> Result<Import, CallError> {

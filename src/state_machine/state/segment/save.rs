@@ -129,8 +129,8 @@ impl SaveSegment {
                 continue;
             }
             let Some(mut row) = SEGMENTS.get(ctx.txn, segment_id)? else { continue };
-            let is_later = |known: &crate::pb::msg::MsgPosition| known.timestamp <= position.timestamp;
-            if row.vchannel != self.vchannel || row.start_position.as_ref().is_some_and(is_later) {
+            let is_not_later = |known: &crate::pb::msg::MsgPosition| known.timestamp <= position.timestamp;
+            if row.vchannel != self.vchannel || row.start_position.as_ref().is_some_and(is_not_later) {
                 continue;
             }
             row.start_position = Some(position.on(&row.vchannel));

@@ -306,26 +306,26 @@ async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
 #[tokio::test]
 async fn missed_changes_are_read_again() {
     let (replica, quota) = (site(), settings("collection: 5"));
-    let mut follower = Follower::new(replica.clone());
-    follower.update(&quota.protections).await.unwrap();
-    assert!(follower.usage().full().is_empty());
+    let mut tracker = DiskUsageTracker::new(replica.clone());
+    tracker.update(&quota.protections).await.unwrap();
+    assert!(tracker.usage().full().is_empty());
     // More changes than a subscriber may fall behind.
     for mib in 0..200 {
         apply(&replica, &size(10, 100, mib));
     }
-    follower.during(ready(())).await;
-    follower.update(&quota.protections).await.unwrap();
-    assert_eq!(follower.usage(), &usage(&replica, &quota));
-    assert!(follower.usage().full().collections.contains(&10));
+    tracker.during(ready(())).await;
+    tracker.update(&quota.protections).await.unwrap();
+    assert_eq!(tracker.usage(), &usage(&replica, &quota));
+    assert!(tracker.usage().full().collections.contains(&10));
     // A snapshot replaces rows without their events.
     replica.write(|txn| {
         SEGMENT_TOTALS.delete(txn, &(10, 100));
         vec![Event::GarbageChanged]
     });
     replica.installed();
-    follower.during(ready(())).await;
-    follower.update(&quota.protections).await.unwrap();
-    assert!(follower.usage().full().is_empty());
+    tracker.during(ready(())).await;
+    tracker.update(&quota.protections).await.unwrap();
+    assert!(tracker.usage().full().is_empty());
 }
 
 #[test]

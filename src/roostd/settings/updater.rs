@@ -26,7 +26,7 @@ use super::report;
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The only writer of a node's [`LiveConfig`].
-pub struct Follower {
+pub struct SettingsUpdater {
     replica: Arc<dyn Replica>,
     config: LiveConfig,
     keyring: Arc<Keyring>,
@@ -74,11 +74,11 @@ fn read(replica: &dyn Replica, config: &Config) -> io::Result<Stored> {
     settings::read(view.as_ref(), &config.etcd.root_path)
 }
 
-impl Follower {
+impl SettingsUpdater {
     pub fn new(services: &Services, base: Base) -> Arc<Self> {
         let running = services.config.get();
         let merged = Merged { config: Config::clone(&running), ..Merged::default() };
-        let follower = Follower {
+        let updater = SettingsUpdater {
             replica: services.replica.clone(),
             config: services.config.clone(),
             keyring: services.keyring.clone(),
@@ -86,12 +86,12 @@ impl Follower {
             log_level: LogLevel::new(services.config.clone()),
             state: Mutex::new(State { base, stored: Stored::default(), merged }),
         };
-        follower.operations.know(running.shown());
-        follower.log_level.apply();
+        updater.operations.know(running.shown());
+        updater.log_level.apply();
         // After an error the next read tries again, and reports it.
-        let stored = read(follower.replica.as_ref(), &running).unwrap_or_default();
-        follower.merge(&mut follower.state.lock(), stored);
-        Arc::new(follower)
+        let stored = read(updater.replica.as_ref(), &running).unwrap_or_default();
+        updater.merge(&mut updater.state.lock(), stored);
+        Arc::new(updater)
     }
 
     /// Follows the tables until `shutdown` is requested.
@@ -117,14 +117,14 @@ impl Follower {
         self: &Arc<Self>,
         work: impl FnOnce(&State, &Config) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        let follower = self.clone();
+        let updater = self.clone();
         let working = tokio::task::spawn_blocking(move || -> io::Result<T> {
-            let mut state = follower.state.lock();
-            let stored = read(follower.replica.as_ref(), &follower.config.get())?;
+            let mut state = updater.state.lock();
+            let stored = read(updater.replica.as_ref(), &updater.config.get())?;
             if stored != state.stored {
-                follower.merge(&mut state, stored);
+                updater.merge(&mut state, stored);
             }
-            Ok(work(&state, &follower.config.get()))
+            Ok(work(&state, &updater.config.get()))
         });
         let cut_off = |error| Rejection::Internal { detail: format!("the settings were not read: {error}") };
         Ok(working.await.map_err(cut_off)??)

@@ -10,7 +10,7 @@ use crate::cluster::replica::{Change, ChangeFeed, Replica};
 use crate::config::Protections;
 
 /// The usage of disk space during one term.
-pub struct Follower {
+pub struct DiskUsageTracker {
     replica: Arc<dyn Replica>,
     /// The settings from which the usage was calculated.
     protections: Protections,
@@ -19,13 +19,13 @@ pub struct Follower {
     usage: Usage,
 }
 
-impl Follower {
+impl DiskUsageTracker {
     /// The first update reads everything.
     pub fn new(replica: Arc<dyn Replica>) -> Self {
         // Subscribes before reading the tables, so that no event is missed.
         let changes = replica.changes();
         let stale = Stale { everything: true, ..Stale::default() };
-        Follower { replica, protections: Protections::default(), changes, stale, usage: Usage::default() }
+        DiskUsageTracker { replica, protections: Protections::default(), changes, stale, usage: Usage::default() }
     }
 
     pub fn usage(&self) -> &Usage {
