@@ -19,10 +19,15 @@ pub type Gaps = [i128; 2];
 /// acknowledgements look fresh.
 const HIDES_PAUSES: &str = "kvm-clock";
 
-/// Returns whether this machine's clocks show that a hypervisor paused it.
+#[cfg(target_os = "linux")]
+const SINCE_BOOT: ClockId = ClockId::Boottime;
+#[cfg(not(target_os = "linux"))]
+const SINCE_BOOT: ClockId = ClockId::Monotonic;
+
+/// Returns whether this machine's clocks show that a hypervisor paused it. Only those of Linux can.
 pub fn shows_pauses() -> bool {
     let source = std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/current_clocksource");
-    source.map_or(true, |source| source.trim() != HIDES_PAUSES)
+    cfg!(target_os = "linux") && source.map_or(true, |source| source.trim() != HIDES_PAUSES)
 }
 
 fn read(clock: ClockId) -> i128 {
@@ -33,7 +38,7 @@ fn read(clock: ClockId) -> i128 {
 /// Returns the gaps between this machine's clocks.
 pub fn gaps() -> Gaps {
     let monotonic = read(ClockId::Monotonic);
-    [read(ClockId::Boottime) - monotonic, read(ClockId::Realtime) - monotonic]
+    [read(SINCE_BOOT) - monotonic, read(ClockId::Realtime) - monotonic]
 }
 
 struct State {

@@ -23,6 +23,7 @@ pub enum Purpose {
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_millis(1000);
 /// Unacknowledged bytes older than this break the connection.
+#[cfg(target_os = "linux")]
 const USER_TIMEOUT_MS: u32 = 2000;
 
 /// How long a connection is idle before the kernel probes it, and the interval between probes. Whole seconds.
@@ -107,6 +108,7 @@ pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
 
 /// Lets the kernel close a connection whose other end acknowledges neither data nor the probes of an idle connection.
 pub fn break_when_dead(stream: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT_MS)?;
     sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, PROBE_INTERVAL)?;
@@ -123,6 +125,7 @@ mod tests {
         let stream = connect_tcp(listener.local_addr().unwrap().to_string()).await.unwrap();
         assert!(stream.nodelay().unwrap() && sockopt::socket_keepalive(&stream).unwrap());
         assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), PROBE_INTERVAL);
+        #[cfg(target_os = "linux")]
         assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), USER_TIMEOUT_MS);
     }
 }

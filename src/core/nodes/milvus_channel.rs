@@ -18,6 +18,7 @@ use crate::tls::{Connector, open_socket};
 use crate::trace::{self, TRACEPARENT};
 
 /// How long the kernel repeats bytes of an order. A leader that is cut off may not learn that its term has ended.
+#[cfg(target_os = "linux")]
 const UNDELIVERED_MS_MAX: u32 = 10_000;
 
 /// A connection to one process of Milvus.
@@ -76,6 +77,7 @@ fn endpoint(address: &str) -> Result<Endpoint, Error> {
 
 async fn open_resetting_socket(address: String) -> io::Result<TcpStream> {
     let socket = open_socket(address).await?;
+    #[cfg(target_os = "linux")]
     rustix::net::sockopt::set_tcp_user_timeout(&socket, UNDELIVERED_MS_MAX)?;
     socket.set_zero_linger()?;
     Ok(socket)
