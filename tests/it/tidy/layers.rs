@@ -40,7 +40,7 @@ fn core_has_no_limit_of_a_single_other_crate() {
     );
 }
 
-/// Returns the constants of `core/limits` that neither `core` nor two other crates use.
+/// Returns the constants of `state_machine/limits` that neither the two lowest crates nor two other crates use.
 fn misplaced_limits(sources: &[Source]) -> Vec<String> {
     let defines = |source: &Source| source.path.starts_with("src/state_machine/limits/");
     let others = sources.iter().filter(|source| source.is_product() && !defines(source));
@@ -48,7 +48,8 @@ fn misplaced_limits(sources: &[Source]) -> Vec<String> {
     search(sources, defines, |_, _, line| {
         let (name, _) = line.strip_prefix("pub const ")?.split_once(':')?;
         let users: BTreeSet<&str> = used.iter().filter(|(_, all)| all.contains(name)).map(|(user, _)| *user).collect();
-        (users.len() < 2 && !users.contains("core")).then(|| format!("{name} is used by {users:?}"))
+        (users.len() < 2 && !users.contains("core") && !users.contains("state_machine"))
+            .then(|| format!("{name} is used by {users:?}"))
     })
 }
 
@@ -71,7 +72,7 @@ fn the_other_programs_do_not_wait_for_the_server() {
     let mut found = Vec::new();
     for folder in ["src/ctl", "tests/fake_milvus"] {
         let manifest = fs::read_to_string(checkout().join(folder).join("Cargo.toml")).unwrap();
-        let upper = CRATES[1..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
+        let upper = CRATES[2..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
         let used = upper.filter(|name| manifest.lines().any(|line| line.starts_with(name.as_str())));
         found.extend(used.map(|name| format!("{folder} uses {name}")));
     }
@@ -81,7 +82,9 @@ fn the_other_programs_do_not_wait_for_the_server() {
 #[test]
 fn modules_use_only_those_above_them() {
     let sources = sources();
-    let found = ["src/core/", "src/"].map(|folder| uses_of_later_modules(&sources, folder)).concat();
+    let found = ["src/state_machine/", "src/core/", "src/roostd/"]
+        .map(|folder| uses_of_later_modules(&sources, folder))
+        .concat();
     assert_none(found, "lib.rs lists the modules so that each uses only those above it");
 }
 
@@ -120,7 +123,7 @@ fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
 fn a_use_of_a_later_module_is_found_by_either_path() {
     let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
     let sources = [
-        source("src/roostd/lib.rs", "mod low;\nmod high;"),
+        source("src/lib.rs", "mod low;\nmod high;"),
         source("src/high/mod.rs", "use crate::low::A;"),
         source("src/low/mod.rs", "use crate::high::A;"),
         source("src/low/near.rs", "use super::high::A;"),
