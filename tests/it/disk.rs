@@ -1,6 +1,7 @@
 //! Disks that fill up. One node withdraws, and the others continue. Without a majority that has space, the cluster
 //! rejects writes with Milvus' disk code before anything breaks. It recovers by itself when space is free again.
 
+use std::env;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -44,11 +45,11 @@ impl SmallDisk {
         match mounting {
             Ok(output) if output.status.success() => Some(SmallDisk(at.to_owned())),
             Ok(output) => {
-                eprintln!("SKIPPED: cannot mount a small disk: {}", String::from_utf8_lossy(&output.stderr).trim());
+                eprintln!("cannot mount a small disk: {}", String::from_utf8_lossy(&output.stderr).trim());
                 None
             }
             Err(error) => {
-                eprintln!("SKIPPED: cannot mount a small disk: {error}");
+                eprintln!("cannot mount a small disk: {error}");
                 None
             }
         }
@@ -80,12 +81,26 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Starts three nodes. Node 2 is on a small disk.
-async fn start() -> Option<(Cluster, SmallDisk)> {
+/// Runs a test of this file once more in a user namespace, in which any user may mount.
+fn pass_in_namespace(test: &str) {
+    const INSIDE: &str = "IS_IN_USER_NAMESPACE";
+    assert!(env::var_os(INSIDE).is_none(), "cannot mount a small disk, not even in a user namespace");
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--map-root-user", "--mount"]).arg(env::current_exe().unwrap());
+    let ran = unshare.args(["--exact", &format!("disk::{test}")]).env(INSIDE, "yes").output().unwrap();
+    let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
+    assert!(said.contains("test result: ok. 1 passed"), "this test needs root or user namespaces:\n{said}");
+}
+
+/// Starts three nodes. Node 2 is on a small disk. Returns `None` if the test has passed in another process.
+async fn start(test: &str) -> Option<(Cluster, SmallDisk)> {
     let mut settings = enabled();
     settings.push(("ROOST_STORAGE_MIN_FREE_BYTES", (WATERMARK_MIB * MIB).to_string()));
     let mut cluster = Cluster::prepare(3, settings);
-    let disk = SmallDisk::mount(&cluster.node(2).data_dir())?;
+    let Some(disk) = SmallDisk::mount(&cluster.node(2).data_dir()) else {
+        pass_in_namespace(test);
+        return None;
+    };
     cluster.start_all();
     cluster.ready().await;
     assert!(disk.free_mib() > WATERMARK_MIB * 2, "the empty node leaves free space: {} MiB", disk.free_mib());
@@ -117,7 +132,7 @@ async fn last_log_index(cluster: &Cluster, id: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_full_disk_fails_no_call() {
-    let Some((mut cluster, disk)) = start().await else { return };
+    let Some((mut cluster, disk)) = start("one_full_disk_fails_no_call").await else { return };
     cluster.transfer_to(2).await;
     let writers = Writers::start(&cluster, &[1, 2, 3], 1);
     disk.fill_until(SHORT_MIB);
@@ -165,7 +180,9 @@ async fn one_full_disk_fails_no_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_beside_a_dead_node_refuses_writes_and_recovers() {
-    let Some((mut cluster, disk)) = start().await else { return };
+    let Some((mut cluster, disk)) = start("a_full_disk_beside_a_dead_node_refuses_writes_and_recovers").await else {
+        return;
+    };
     cluster.client(1).create("before").await.unwrap();
     let mut milvus = cluster.client(1).milvus.clone();
     accepted(answered(milvus.create_index(new_index("before"))).await.ok()).unwrap();

@@ -1,12 +1,9 @@
 //! One test binary for the whole crate, because every further one would link RocksDB again.
-//!
-//! Crash tests need the failpoints: `cargo test -p roost-raft --release --features failpoints`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed test panics")]
 
 mod bitrot;
 mod cluster;
-#[cfg(feature = "failpoints")]
 mod crash;
 mod engines;
 mod logs;
