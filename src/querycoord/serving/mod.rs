@@ -5,7 +5,8 @@
 //! - `replica_nodes`: each replica's nodes;
 //! - `plan`: derives the next orders from these; `layout`: the balance policies; `explain`: a plan in words;
 //! - `order`, `request`, `inherit`: an order, and its gRPC call; `sources`: reads segments from DataCoord's state;
-//! - `node`: the client of a node; `runs`: open orders; `recovery`: the replacement of nodes;
+//! - `node`: the client of a node; `switch`: its one call that must not come late;
+//! - `runs`: open orders; `recovery`: the replacement of nodes;
 //! - `control_loop`: the main loop; `board`: its data for other calls.
 //!
 //! The data on the nodes is not in the log: each leader requests it again before it decides anything. The delegators of
@@ -29,6 +30,7 @@ mod request;
 mod runs;
 mod seek;
 pub mod sources;
+mod switch;
 mod target;
 #[cfg(test)]
 mod tests;

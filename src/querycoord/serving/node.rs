@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
+use roost_core::cluster::leader::Leader;
 use roost_core::error::code::INTERNAL;
 use roost_core::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial, dial_for_term};
 use roost_core::pb::common::{self, MsgBase};
@@ -20,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::report::{self, Report, Summary, Undecoded};
 use super::request::Call;
+use super::switch;
 use crate::limits;
 
 /// How long a node may take to report its data (Milvus: queryCoord.distRequestTimeout).
@@ -187,8 +189,13 @@ pub async fn open_searches(channel: NodeChannel) -> Option<usize> {
 }
 
 /// Executes a call and waits for its end. Loading may take minutes.
-pub async fn carry_out(channel: NodeChannel, call: Call) -> Result<(), NodeError> {
-    let mut client = client(channel);
+pub async fn carry_out(leader: &Leader, channel: NodeChannel, call: Call) -> Result<(), NodeError> {
+    // Query nodes obey any caller. A leader that was paused would undo the work of its successor.
+    let confirm = || leader.replica().confirm_leader(leader.term());
+    if !matches!(call, Call::Sync(_)) {
+        confirm().await.map_err(|error| NodeError::Unreachable(error.to_string()))?;
+    }
+    let mut client = client(channel.clone());
     let status = match call {
         Call::Watch(request) => {
             within(limits::QUERY_NODE_LOAD_WAIT, client.watch_dm_channels(Request::new(*request))).await?
@@ -197,7 +204,8 @@ pub async fn carry_out(channel: NodeChannel, call: Call) -> Result<(), NodeError
             within(limits::QUERY_NODE_LOAD_WAIT, client.load_segments(Request::new(*request))).await?
         }
         Call::Sync(request) => {
-            within(limits::QUERY_NODE_CALL_WAIT, client.sync_distribution(Request::new(*request))).await?
+            let confirm = async { confirm().await.map_err(|error| Status::aborted(error.to_string())) };
+            within(limits::QUERY_NODE_CALL_WAIT, switch::send(channel, *request, confirm)).await?
         }
         // The nodes read the segment's deletes and bloom filters, or wait for searches that use the old route.
         Call::Route(request) => {

@@ -43,6 +43,7 @@ use super::plan::NodeView;
 use super::recovery::{Recoveries, State};
 use super::report::Report;
 use super::runs::Runs;
+use super::switch::LateSwitches;
 use crate::limits;
 use agenda::Agenda;
 use collection::Known;
@@ -68,6 +69,7 @@ pub struct LeaderState<'t> {
     /// The settings as of their last change.
     config: Arc<Config>,
     began: Instant,
+    late_switches: LateSwitches,
     nodes: BTreeMap<i64, Node>,
     /// The same for the planner, as of this turn.
     views: LiteMap<i64, NodeView>,
@@ -175,6 +177,7 @@ impl<'t> LeaderState<'t> {
             leader,
             config: task.config.get(),
             began: now,
+            late_switches: LateSwitches::since(now),
             nodes: BTreeMap::new(),
             views: LiteMap::new(),
             homes: LiteMap::new(),

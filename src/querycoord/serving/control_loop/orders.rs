@@ -172,12 +172,12 @@ impl LeaderState<'_> {
         };
         tracing::debug!(collection, %order, "sending an order to a query node");
         let leader = self.leader.clone();
+        let held_until = self.late_switches.holds(collection, &order);
         let task = self.calls.spawn(async move {
-            // Query nodes obey any caller. A leader that was paused would undo the work of its successor.
-            let outcome = match leader.replica().confirm_leader(leader.term()).await {
-                Ok(()) => node::carry_out(channel, call).await,
-                Err(error) => Err(NodeError::Unreachable(error.to_string())),
-            };
+            if let Some(until) = held_until {
+                tokio::time::sleep_until(until.into()).await;
+            }
+            let outcome = node::carry_out(&leader, channel, call).await;
             Ended::Ordered { collection, order, outcome }
         });
         self.runs.sent(&key, task);

@@ -1,12 +1,13 @@
 //! Orders and reports that arrive late.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use roost_core::pb::common::SegmentLevel;
 use roost_core::pb::store::WorkerRole;
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::TcpListener;
 
+use super::super::switch::SWITCH_DEADLINE;
 use super::bench::{Bench, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,6 +21,32 @@ async fn the_end_of_a_term_resets_the_connections() {
     // An ordinary close, after which the kernel delivers all queued bytes, is no error.
     let reset = tokio::time::timeout(Duration::from_secs(20), socket.ready(Interest::ERROR)).await;
     assert!(reset.expect("the connection was not reset").unwrap().is_error());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_deposed_while_it_opens_a_switch_sends_no_target() {
+    let bench = Bench::loaded_with(1001).await;
+    let held = bench.nodes.states.lock().await;
+    let asked = *bench.nodes.states_asked.lock();
+    bench.flush(1002, 5);
+    until("a switch is open", || *bench.nodes.states_asked.lock() > asked).await;
+    *bench.replica.deposed.lock() = Some(0);
+    drop(held);
+    until("a refusal", || *bench.replica.deposed.lock() >= Some(2)).await;
+    assert_eq!(bench.search(), Some(10));
+    *bench.replica.deposed.lock() = None;
+    until("all rows", || bench.search() == Some(15)).await;
+}
+
+/// Regression: a paused leader's switch arrived after that of its successor, and searches missed imported rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_switches_only_after_the_deadline_of_the_previous_one() {
+    let mut bench = Bench::loaded_with(1001).await;
+    let elected = Instant::now();
+    bench.lead_anew();
+    bench.flush(1002, 5);
+    until("new rows", || bench.search() == Some(15)).await;
+    assert!(elected.elapsed() >= SWITCH_DEADLINE);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,6 +28,9 @@ pub struct Nodes {
     pub loads: tokio::sync::Mutex<()>,
     /// The same for switches, and for the end of delegators.
     pub syncs: tokio::sync::Mutex<()>,
+    /// The same for the question that precedes a switch.
+    pub states: tokio::sync::Mutex<()>,
+    pub states_asked: Mutex<usize>,
     pub unwatches: tokio::sync::Mutex<()>,
     pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
     /// Nodes that answer neither requests for reports nor those about analyzers.
@@ -205,6 +208,15 @@ macro_rules! uncalled {
 
 #[tonic::async_trait]
 impl QueryNode for Node {
+    async fn get_component_states(
+        &self,
+        _: Request<milvus::GetComponentStatesRequest>,
+    ) -> Answer<milvus::ComponentStates> {
+        *self.nodes.states_asked.lock() += 1;
+        drop(self.nodes.states.lock().await);
+        Ok(Response::new(milvus::ComponentStates::default()))
+    }
+
     async fn get_data_distribution(
         &self,
         request: Request<GetDataDistributionRequest>,
@@ -340,6 +352,10 @@ impl QueryNode for Node {
 
     async fn sync_distribution(&self, request: Request<SyncDistributionRequest>) -> Answer<common::Status> {
         self.check(&request, format!("{} sync", self.id))?;
+        let switches = request.get_ref().actions.iter().any(|action| action.r#type() == SyncType::UpdateVersion);
+        if switches && !request.metadata().contains_key("grpc-timeout") {
+            return Err(Status::invalid_argument("a switch without a deadline can come late"));
+        }
         let request = request.into_inner();
         drop(self.nodes.syncs.lock().await);
         let answer = self.nodes.change(self.id, |distribution| {
@@ -375,7 +391,6 @@ impl QueryNode for Node {
     }
 
     uncalled! {
-        get_component_states(milvus::GetComponentStatesRequest) -> milvus::ComponentStates;
         get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse;
         release_collection(query::ReleaseCollectionRequest) -> common::Status;
         load_partitions(query::LoadPartitionsRequest) -> common::Status;
