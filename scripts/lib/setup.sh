@@ -69,7 +69,8 @@ setup_install() {
     local missing=("$@") as_root=()
     ((${#missing[@]})) || return 0
     command -v apt-get >/dev/null ||
-        die "missing: ${missing[*]} (Debian's names). This is not Debian: install them by hand, then run this again."
+        die "missing: ${missing[*]} (Debian's names). This is not Debian: install them by hand, then run this again." \
+            'If libclang is installed, set LIBCLANG_PATH to its folder.'
     if ((EUID != 0)); then
         command -v sudo >/dev/null || die "missing: ${missing[*]}. As root: apt-get install ${missing[*]}"
         as_root=(sudo)
