@@ -43,7 +43,8 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
     raise TimeoutError(f"waited in vain until {what}") from failure
 
 
-def from_manual(start: str) -> str:
-    """Returns the one line of the page on installing that begins so."""
-    [line] = re.findall(f"^{re.escape(start)}.*", (CHECKOUT / "docs/install.md").read_text(), re.MULTILINE)
+def from_manual(start: str, page: str = "install.md") -> str:
+    """Returns the one command of the page that begins so, with its continuation lines joined."""
+    text = re.sub(r" \\\n +", " ", (CHECKOUT / "docs" / page).read_text())
+    [line] = re.findall(f"^{re.escape(start)}.*", text, re.MULTILINE)
     return str(line)

@@ -52,7 +52,7 @@ def test_three_machines_form_a_cluster(network: Network, deb: Path) -> None:
         machine.shell(from_manual("systemctl enable --now roost"))
     wait_for_three_voters(first)
     for machine in machines:
-        machine.shell(from_manual("systemctl restart roost"))
+        machine.shell(from_manual("systemctl restart roost", "maintenance.md"))
     check_login_of_milvus(others[0], first.shell("cat /etc/roost/milvus-password"))
 
 

@@ -21,8 +21,9 @@ def pods(chart: Path, bundle: Path, network: Network) -> Pods:
 
 
 def certificates(folder: Path) -> dict[str, str]:
-    run(PROGRAMS / "roostctl", *shlex.split(from_manual("roostctl cert create"))[1:], cwd=folder)
-    sources = from_manual("kubectl create secret generic roost-tls").split(" --from-file=")[1:]
+    page = "reference/packages.md"
+    run(PROGRAMS / "roostctl", *shlex.split(from_manual("roostctl cert create", page))[1:], cwd=folder)
+    sources = from_manual("kubectl create secret generic roost-tls", page).split(" --from-file=")[1:]
     files = [source.rpartition("=") for source in sources]
     return {key or Path(file).name: (folder / file).read_text() for key, _, file in files}
 
@@ -71,7 +72,7 @@ def test_pods_in_maintenance_are_restored(pods: Pods, tmp_path: Path) -> None:
     pods.running["roost-0"].shell("roostctl db create early; roostctl backup now; roostctl db create later")
     pods.deploy(*values, "--set=maintenance=true")
     for pod in pods.running.values():
-        pod.shell(from_manual("for pod in").split(" -- ")[1].removesuffix("; done"))
+        pod.shell(from_manual("for pod in", "backup.md").split(" -- ")[1].removesuffix("; done"))
     pods.deploy(*values)
     pods.wait_until_ready()
     databases = pods.running["roost-2"].shell("roostctl db list")

@@ -52,7 +52,7 @@ def kafka(home: Path) -> Process:
         "log.cleaner.enable": "false",
         "offsets.topic.replication.factor": "1",
         "offsets.topic.num.partitions": "1",
-        # As docs/milvus.md requires.
+        # As docs/reference/milvus.md requires.
         "message.max.bytes": "10485760",
     }
     home.mkdir()

@@ -1,4 +1,4 @@
-"""A visitor's first steps: the quick start, the example in README.md as it is printed there, and Milvus' tutorial."""
+"""A visitor's first steps: the quick start, the example as docs/try-it.md prints it, and Milvus' tutorial."""
 
 import json
 import re
@@ -86,9 +86,9 @@ def test_the_steps_of_milvus_first_tutorial_work(started):
     assert not client.has_collection(name)
 
 
-def test_the_example_of_the_readme_prints_what_it_says(started):
-    readme = (CHECKOUT / "README.md").read_text()
-    [example] = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+def test_the_example_of_the_guide_prints_what_it_says(started):
+    page = (CHECKOUT / "docs/try-it.md").read_text()
+    [example] = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     own = re.sub(r"(127\.0\.0\.1):(\d+)", lambda found: f"{found[1]}:{int(found[2]) + started.offset}", example)
     promised = re.findall(r"# (\[.*\])", example)
     assert len(promised) == 2

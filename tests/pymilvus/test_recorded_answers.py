@@ -5,7 +5,8 @@ other. `recorded/exceptions.json` lists the answers that differ on purpose, each
 
 `recorded/generated.jsonl.xz` has the same form. Its calls combine random values and faults. They were answered by
 Milvus' Go code without its C++ engine. Calls are left out if the engine decides them, if two runs disagreed, or if
-`docs/milvus.md` lists their difference. `recorded/engine.jsonl.xz` has those of the engine: see `index_requests.py`.
+`docs/reference/milvus.md` lists their difference. `recorded/engine.jsonl.xz` has those of the engine: see
+`index_requests.py`.
 """
 
 import json

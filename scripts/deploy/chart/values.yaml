@@ -10,7 +10,7 @@ image:
 # Delete their claims afterwards. A pod that was removed returns only by `roostctl member add`.
 replicas: 3
 
-# Roost's settings, as in docs/configuration.md. The chart adds names, addresses and the files of secrets.
+# Roost's settings, as in docs/reference/settings.md. The chart adds names, addresses and the files of secrets.
 config:
   cluster:
     # The network of the pods. Milvus cannot call its coordinators without it.

@@ -1,5 +1,5 @@
 # This file and the three files of secrets are the same on all nodes.
-# /usr/share/doc/roost/manual has the next steps in install.md, and all settings in configuration.md.
+# /usr/share/doc/roost/manual has the next steps in install.md, and all settings in reference/settings.md.
 cluster:
   # The names or addresses of all nodes, such as [roost-1, roost-2, roost-3]. Only this machine: a single node.
   join: []
