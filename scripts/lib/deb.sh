@@ -39,11 +39,24 @@ deb_files() {
     cp -a "$PREFIX" "$1/usr"
     mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
     install -D -m 644 -t "$1/lib/systemd/system" "$DEPLOY/debian/roost.service"
-    install -D -m 644 -t "$doc/manual" "$CHECKOUT"/docs/*.{md,png,svg}
-    install -D -m 644 -t "$doc/manual/design" "$CHECKOUT"/docs/design/*.md
-    sed 's|(docs/|(manual/|g' "$CHECKOUT/README.md" | install -m 644 /dev/stdin "$doc/README.md"
+    deb_manual "$doc"
     install -m 644 "$DEPLOY/debian/copyright" "$2" "$doc"
     install -D -m 644 "$DEPLOY/debian/lintian-overrides" "$share/lintian/overrides/roost"
     rm "$doc/LICENSE"
     gzip -9 --no-name "$doc"/{changelog,NOTICES} "$share"/man/man1/*
 }
+
+# deb_manual DIRECTORY: installs the README, docs/ as manual/, which is where alerts point, and the files that the pages
+# link to. Those keep their paths, so that the links work. Debian's name for the licence is copyright.
+deb_manual() (
+    local file
+    cd "$CHECKOUT" || exit
+    {
+        find README.md docs -type f
+        grep -rhoP '\]\((\.\./)+\K(raft|scripts|src|tests)/[^)#]+' docs
+    } | sort -u | while read -r file; do
+        install -D -m 644 "$file" "$1/${file/#docs/manual}"
+    done
+    find "$1" -name '*.md' -exec sed -i -E -e 's|\]\(((\.\./)*)docs/|](\1manual/|g' \
+        -e 's|\]\(((\.\./)*)LICENSE\)|](\1copyright)|g' {} +
+)

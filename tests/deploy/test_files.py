@@ -17,7 +17,8 @@ def test_all_files_have_checksums(dist: Path) -> None:
 def test_sources_and_manual_name_this_version() -> None:
     chart = yaml.safe_load((DEPLOY / "chart/Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION
-    for file in (DEPLOY / "compose.yaml", CHECKOUT / "docs/install.md"):
+    pages = [CHECKOUT / "docs" / page for page in ("install.md", "backup.md", "reference/packages.md")]
+    for file in (DEPLOY / "compose.yaml", *pages):
         assert set(re.findall(r"roost[-_:](\d+\.\d+\.\d+)", file.read_text())) == {VERSION}
 
 
@@ -55,6 +56,16 @@ def test_the_image_knows_the_public_authorities(bundle: Path) -> None:
 def test_the_deb_names_its_dependencies(deb: Path) -> None:
     names = {entry.split()[0] for entry in run("dpkg-deb", "--field", deb, "Depends").split(",")}
     assert names == {"adduser", "ca-certificates", "libc6", "libgcc-s1", "libstdc++6"}
+
+
+def test_the_deb_has_the_manual_and_all_that_it_links_to(deb: Path, tmp_path: Path) -> None:
+    run("dpkg-deb", "--extract", deb, tmp_path)
+    doc = tmp_path / "usr/share/doc/roost"
+    pages = {page.relative_to(CHECKOUT / "docs") for page in (CHECKOUT / "docs").rglob("*.md")}
+    assert {page.relative_to(doc / "manual") for page in (doc / "manual").rglob("*.md")} == pages
+    links = [(page, link) for page in doc.rglob("*.md") for link in re.findall(r"\]\(([^)#:]+)[)#]", page.read_text())]
+    assert (doc / "README.md", "manual/install.md") in links
+    assert [(page.name, link) for page, link in links if not (page.parent / link).exists()] == []
 
 
 def test_the_unit_is_hardened() -> None:
