@@ -28,7 +28,7 @@ use watching::Delivered;
 /// The number of requests per test in CI.
 const REQUESTS: usize = 1500;
 /// Some other seeds use revision -1 before the first compaction. etcd 3.4 then opens a watch that stays silent, and
-/// accepts a transaction that Roost rejects (docs/etcd.md).
+/// accepts a transaction that Roost rejects (docs/reference/etcd.md).
 const SEED: u64 = 1;
 /// The maximum length of a sequence.
 const ASKS_MAX: usize = 60;

@@ -32,7 +32,7 @@ fn manual_and_rustdoc_promise_the_paths_that_are_compiled() {
         let items = items.trim_matches(['{', '}', ';']).split(", ");
         compiled.extend(items.map(|item| format!("{module}::{item}")));
     }
-    assert_eq!(listed("docs/rust.md"), compiled);
+    assert_eq!(listed("docs/reference/rust.md"), compiled);
     assert_eq!(listed("src/roostd/lib.rs"), compiled);
 }
 

@@ -1,4 +1,4 @@
-//! Runs the examples of `docs/roostctl.md` in their order, as an operator would type them.
+//! Runs the examples of `docs/reference/commands.md` in their order, as an operator would type them.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -90,7 +90,7 @@ async fn the_examples_of_roostctl_work() {
     std::fs::write(life.cluster.home().join("alice.txt"), "a long password\n").unwrap();
     let counterparts = life.counterparts().await;
     let here = |word: &str| counterparts.iter().find(|(example, _)| *example == word).map(|(_, real)| real.as_str());
-    let examples = Page::read(Path::new("docs/roostctl.md")).commands();
+    let examples = Page::read(Path::new("docs/reference/commands.md")).commands();
     let examples: Vec<_> = examples.iter().filter(|(whole, line)| *whole && !line.contains(OTHER_HOST)).collect();
     assert!(examples.len() > 60, "{examples:?}");
     for (_, example) in examples {

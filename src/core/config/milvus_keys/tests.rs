@@ -230,7 +230,7 @@ fn table_of_the_manual() -> String {
 #[test]
 fn the_manual_has_the_table() {
     const HEAD: &str = "| Milvus' key | In Roost |\n| --- | --- |\n";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/milvus-yaml.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/milvus-yaml.md");
     let page = fs::read_to_string(&path).unwrap();
     let (rules, table) = page.split_once(HEAD).unwrap();
     if std::env::var_os("UPDATE_MANUAL").is_some() {

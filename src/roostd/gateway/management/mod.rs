@@ -79,7 +79,7 @@ async fn route(asked: &Asked<'_>) -> Answer {
         "querycoord/transfer/segment" => balance::transfer_segment_by_form(asked).await,
         "querycoord/transfer/channel" => balance::transfer_channel_by_form(asked).await,
         _ => {
-            let message = format!("{} is not a route of Milvus 2.6; docs/milvus.md lists the routes", asked.path);
+            let message = format!("{} is not a route of Milvus 2.6; docs/reference/milvus.md lists them", asked.path);
             Err(Failure::new(StatusCode::NOT_FOUND, message))
         }
     }

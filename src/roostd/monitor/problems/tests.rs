@@ -135,6 +135,6 @@ fn the_worst_comes_first_and_then_the_cause() {
 
 #[test]
 fn the_manual_explains_every_kind() {
-    let manual = include_str!("../../../../docs/operating.md");
+    let manual = include_str!("../../../../docs/reference/problems.md");
     KINDS.iter().for_each(|kind| assert!(manual.contains(&format!("`{kind}`")), "{kind}"));
 }
