@@ -1,6 +1,7 @@
 """What /metrics and `roostctl storage list` say about a real cluster, and the dashboard's queries."""
 
 import json
+import os
 import re
 import ssl
 import subprocess
@@ -18,6 +19,8 @@ from watched_cluster import COLLECTION, ROWS, WatchedCluster, wait_for
 REMARKED = {"roost_tso_bound_ms", "milvus_rootcoord_ddl_req_count"}
 # Only a node with TLS has it.
 EXPIRY = "roost_tls_certificate_expiry_timestamp_seconds"
+PAGE = CHECKOUT / "docs/reference/metrics.md"
+HEAD = "| Metric | Type | Labels | Meaning |\n| --- | --- | --- | --- |\n"
 VARIABLES = {"$job": JOB, "$cluster": ".*", "$namespace": ".*", "$__rate_interval": "1m"}
 
 
@@ -59,12 +62,42 @@ def test_promtool_remarks_only_on_names_that_must_stay(cluster: WatchedCluster) 
 
 def test_the_rules_the_dashboard_and_the_manual_name_real_metrics(cluster: WatchedCluster) -> None:
     texts = [file.read_text() for file in (RULES, DASHBOARD, CHECKOUT / "docs/monitoring.md")]
+    texts.append(PAGE.read_text().partition(HEAD)[0])
     named = {name.removesuffix("_bucket") for name in re.findall(r"\b(?:roost|process)_\w*[a-z]\b", "".join(texts))}
 
     def missing() -> set[str]:
         return named - set(re.findall(r"# TYPE (\w+)", scrape(cluster, cluster.leader())))
 
     wait_for(lambda: missing() == {EXPIRY}, missing)
+
+
+def described(text: str) -> dict[str, str]:
+    """Returns the manual's row for each metric of a scrape that has samples."""
+    rows = {}
+    for name, about, kind, lines in re.findall(r"^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n((?:\w.*\n)+)", text, re.M):
+        labels = ", ".join(sorted(set(re.findall(r'[{,](\w+)="', lines)) - {"le"}))
+        rows[name] = f"| `{name}` | {kind} | {labels} | {about.removesuffix('.')} |\n"
+    return rows
+
+
+def meaning(row: str) -> str:
+    return row.split("|")[4].strip()
+
+
+def test_the_manual_has_every_metric(cluster: WatchedCluster) -> None:
+    wait_for(lambda: "roost_rows" in scrape(cluster, cluster.leader()), "the leader has no figures")
+    prose, table = PAGE.read_text().split(HEAD)
+    scraped = described("".join(scrape(cluster, node) for node in NODES))
+    source = "".join(file.read_text() for folder in ("src", "raft/src") for file in (CHECKOUT / folder).rglob("*.rs"))
+    # A metric that has no samples now keeps its row while the source has its help text, unless it was renamed.
+    helps = set(map(meaning, scraped.values()))
+    listed = {row.split("`")[1]: row for row in table.splitlines(keepends=True)}
+    kept = {name: row for name, row in listed.items() if meaning(row) not in helps and f'"{meaning(row)}' in source}
+    wanted = "".join(row for _, row in sorted((kept | scraped).items()))
+    if "UPDATE_MANUAL" in os.environ:
+        PAGE.write_text(prose + HEAD + wanted)
+    else:
+        assert table == wanted, f"run this test with UPDATE_MANUAL=1 to rewrite {PAGE}"
 
 
 def test_every_panel_has_data(cluster: WatchedCluster, prometheus: Prometheus) -> None:
