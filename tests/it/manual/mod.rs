@@ -1,7 +1,7 @@
 //! Compares the manual with the program: scripts and their options, settings and their defaults, ports, links, files
-//! and figures. `src/ctl/tests.rs` parses the command lines, and `rows/manual.rs` runs those of roostctl's page.
+//! and figures. `src/ctl/tests.rs` parses the command lines, and `rows/manual.rs` runs those of the page of commands.
 
-mod history;
+#[allow(dead_code, reason = "the tests of the two programs use the rest")]
 pub mod page;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +9,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use roost::config::{Args, Config, ConfigError};
+use roost::config::milvus_keys::{self, Effect, Key};
+use roost::config::{Args, Config, ConfigError, Scope};
 use serde_json::Value;
 
-use page::{Page, assert_true_to_the_program, is_placeholder, pages, root, words};
+use page::{Page, assert_generated, assert_true_to_the_program, is_placeholder, pages, root, words};
 
-const SETTINGS: &str = "docs/configuration.md";
+const SETTINGS: &str = "docs/reference/settings.md";
 /// Settings of Milvus, and its settings file, whose names resemble those of Roost.
 const OF_MILVUS: [&str; 5] = ["etcd.auth", "etcd.auth.enabled", "etcd.auth.password", "etcd.endpoints", "milvus.yaml"];
 /// The folders of the repository. A word that begins with one of them is a path.
@@ -139,6 +140,30 @@ fn every_setting_is_listed_with_its_default() {
     assert_true_to_the_program(wrong);
 }
 
+/// Returns a row of settings with its scopes and Milvus' keys from the code. Other lines stay as they are.
+fn completed(line: &str) -> String {
+    let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+    let ["", names, default, _, meaning, _, ""] = cells[..] else { return line.to_owned() };
+    let own = keys(names);
+    if own.is_empty() {
+        return line.to_owned();
+    }
+    let mut scopes: Vec<&str> = own.iter().map(|key| Scope::of(key).unwrap().name()).collect();
+    scopes.dedup();
+    let sets = |key: &Key, name: &str| matches!(key.effect, Effect::Taken { setting, .. } if setting == name);
+    let of_milvus = own.iter().flat_map(|name| milvus_keys::all().filter(move |key| sets(key, name)));
+    let of_milvus: Vec<String> = of_milvus.map(|key| key.name.replace('*', "\\*")).collect();
+    format!("| {names} | {default} | {} | {meaning} | {} |", scopes.join(", "), of_milvus.join(", "))
+}
+
+#[test]
+fn the_manual_has_the_scopes_of_settings_and_their_keys_in_milvus() {
+    assert_generated(SETTINGS, |page| page.lines().map(|line| completed(line) + "\n").collect());
+    let page = Page::read(Path::new(SETTINGS));
+    let incomplete = page.tables().into_iter().filter(|(head, row)| head[0] == "Key" && row.len() != 5);
+    assert_true_to_the_program(incomplete.map(|(_, row)| format!("{} needs five cells", row[0])).collect());
+}
+
 #[test]
 fn settings_exist_wherever_they_are_named() {
     let (defaults, mut wrong) = (defaults(), Vec::new());
@@ -235,7 +260,7 @@ fn links_and_files_exist() {
 
 #[test]
 fn figures_of_the_readme_are_those_of_the_page_about_performance() {
-    let performance = fs::read_to_string(root().join("docs/performance.md")).unwrap();
+    let performance = fs::read_to_string(root().join("docs/reference/performance.md")).unwrap();
     let readme = Page::read(Path::new("README.md"));
     let mut figures = Vec::new();
     for (_, row) in readme.tables().into_iter().filter(|(head, _)| head.contains(&"Roost")) {

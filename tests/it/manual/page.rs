@@ -1,4 +1,4 @@
-//! The pages of the manual, parsed for the tests. The tests of `roostctl` use this file too.
+//! The pages of the manual, parsed for the tests. The tests of `roostctl` and `roostd` use this file too.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -85,10 +85,16 @@ pub fn root() -> &'static Path {
 
 pub fn pages() -> Vec<Page> {
     let mut paths = vec![PathBuf::from("README.md"), PathBuf::from("raft/OVERVIEW.md")];
-    for folder in ["docs", "docs/design"] {
-        let files = fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().file_name());
-        let named = files.map(|name| Path::new(folder).join(name));
-        paths.extend(named.filter(|path| path.extension().is_some_and(|extension| extension == "md")));
+    let mut folders = vec![PathBuf::from("docs")];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(root().join(&folder)).unwrap() {
+            let path = folder.join(entry.unwrap().file_name());
+            if root().join(&path).is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "md") {
+                paths.push(path);
+            }
+        }
     }
     assert!(paths.len() > 10);
     paths.iter().map(|path| Page::read(path)).collect()
@@ -97,6 +103,24 @@ pub fn pages() -> Vec<Page> {
 #[track_caller]
 pub fn assert_true_to_the_program(wrong: Vec<String>) {
     assert!(wrong.is_empty(), "the manual differs from the program:\n  {}", wrong.join("\n  "));
+}
+
+/// Compares a page with what `wanted` makes of its text. With `UPDATE_MANUAL` it rewrites the page instead.
+#[track_caller]
+pub fn assert_generated(path: &str, wanted: impl FnOnce(&str) -> String) {
+    let text = fs::read_to_string(root().join(path)).unwrap();
+    let wanted = wanted(&text);
+    if std::env::var_os("UPDATE_MANUAL").is_some() {
+        return fs::write(root().join(path), wanted).unwrap();
+    }
+    let first = text.lines().zip(wanted.lines()).find(|(has, needs)| has != needs);
+    assert!(text == wanted, "run this test with UPDATE_MANUAL=1 to rewrite {path}; first difference: {first:#?}");
+}
+
+/// Returns a page with a new generated end.
+pub fn with_end(page: &str, end: &str) -> String {
+    const MARK: &str = "<!-- A test generates the rest of this page from the code. -->\n";
+    format!("{}{MARK}{end}", page.split_once(MARK).unwrap().0)
 }
 
 /// Splits a command line into words like a shell, up to a comment, a pipe or a redirection. Leading variable
