@@ -32,6 +32,7 @@ mod gc;
 mod grant;
 mod group;
 mod health;
+mod help;
 mod import_job;
 mod index;
 mod leader;
@@ -73,7 +74,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use connect::{ConnectArgs, Dialer};
@@ -156,7 +157,7 @@ enum Noun {
     /// Show and change the settings of the running cluster
     #[command(subcommand)]
     Config(config::Command),
-    /// Show committed log entries, or change what the nodes log
+    /// Show the entries of the Raft log, or change what the nodes log
     #[command(subcommand)]
     Log(log::Command),
     /// List and clear alarms
@@ -240,7 +241,7 @@ enum Noun {
     /// Move the cluster back to Milvus' coordinators, or export keys to an etcd
     #[command(subcommand)]
     Export(etcd::Export),
-    /// Make an authority and certificates for TLS
+    /// Make a CA and certificates for TLS
     #[command(subcommand)]
     Cert(cert::Command),
     /// Write manual pages and shell completions into a folder, for packages
@@ -263,7 +264,8 @@ struct Context {
 
 /// Runs a command line, and prints its result.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::try_parse_from(args) {
+    let matches = help::grouped(Cli::command()).try_get_matches_from(args);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(mut answer) => {
             option::hide_credentials(&mut answer);

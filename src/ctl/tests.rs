@@ -6,12 +6,12 @@ mod page;
 
 use std::collections::BTreeMap;
 
-use clap::CommandFactory;
 use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Command, CommandFactory};
 use roost_core::admin::testing;
 
 use super::*;
-use page::{assert_true_to_the_program, is_placeholder, pages, words};
+use page::{assert_generated, assert_true_to_the_program, is_placeholder, pages, with_end, words};
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("roostctl").chain(line.split_whitespace()))
@@ -419,4 +419,82 @@ fn command_lines_of_the_manual_parse() {
     }
     assert!(seen > 50, "{seen}");
     assert_true_to_the_program(wrong);
+}
+
+#[test]
+fn the_help_lists_every_command_in_one_group() {
+    let mut program = help::grouped(Cli::command());
+    let help = program.render_help().to_string();
+    let lines = help.split("\n\n").filter(|part| part.starts_with("Commands to")).flat_map(|part| part.lines().skip(1));
+    let mut shown: Vec<&str> = lines.filter_map(|line| line.split_whitespace().next()).collect();
+    assert_eq!(shown, help::GROUPS.map(|(_, names)| names).concat());
+    let mut all: Vec<&str> =
+        program.get_subcommands().filter(|one| !one.is_hide_set()).map(Command::get_name).collect();
+    shown.sort_unstable();
+    all.sort_unstable();
+    assert_eq!(shown, all);
+    assert!(help.contains("--endpoint") && help.contains("Exit codes:"), "{help}");
+}
+
+/// Returns a help text as Markdown. Only the parts outside backticks need escapes.
+fn markdown(text: impl ToString) -> String {
+    let escaped = |part: &str| part.replace('<', "\\<").replace('*', "\\*");
+    let text = text.to_string();
+    let parts = text.split('`').enumerate().map(|(at, part)| if at % 2 == 0 { escaped(part) } else { part.to_owned() });
+    parts.collect::<Vec<_>>().join("`")
+}
+
+/// Returns `--db DATABASE`, `--force` or `NAME...`.
+fn spelled(arg: &Arg) -> String {
+    let value = arg.get_value_names().filter(|_| arg.get_action().takes_values()).map(|names| names.join(" "));
+    let more = if arg.is_positional() && matches!(arg.get_action(), ArgAction::Append) { "..." } else { "" };
+    let (short, long) = (arg.get_short().map(|it| format!("-{it},")), arg.get_long().map(|it| format!("--{it}")));
+    [short, long, value].into_iter().flatten().collect::<Vec<_>>().join(" ") + more
+}
+
+/// Returns an item for each option, and for each other argument that has a help text.
+fn arguments(command: &Command, indent: &str) -> String {
+    let mut text = String::new();
+    let has_item = |arg: &&Arg| !arg.is_hide_set() && (!arg.is_positional() || arg.get_help().is_some());
+    for arg in command.get_arguments().filter(has_item) {
+        let mut notes = Vec::from_iter(arg.get_help().map(markdown));
+        let choices: Vec<String> = arg.get_possible_values().iter().map(|it| it.get_name().to_owned()).collect();
+        if arg.get_action().takes_values() && !choices.is_empty() {
+            notes.push(format!("One of {}", choices.join(", ")));
+        }
+        notes.extend(arg.get_default_values().iter().map(|it| format!("Default: `{}`", it.to_string_lossy())));
+        notes.extend(arg.get_env().map(|it| format!("Variable: `{}`", it.to_string_lossy())));
+        text += format!("{indent}- `{}` {}", spelled(arg), notes.join(". ")).trim_end();
+        text += "\n";
+    }
+    text
+}
+
+/// Returns an item for each command at or below this one, with its arguments.
+fn verbs(before: &str, command: &Command) -> String {
+    let words = format!("{before}{} ", command.get_name());
+    if command.has_subcommands() {
+        return command.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| verbs(&words, one)).collect();
+    }
+    let shown = |arg: &Arg| match arg.is_required_set() {
+        true => Some(spelled(arg)),
+        false => arg.is_positional().then(|| format!("[{}]", spelled(arg))),
+    };
+    let usage = words + &command.get_arguments().filter_map(shown).collect::<Vec<_>>().join(" ");
+    let about = markdown(command.get_about().unwrap());
+    format!("- **`{}`** {about}\n{}", usage.trim_end(), arguments(command, "  "))
+}
+
+#[test]
+fn the_manual_has_every_command() {
+    let (program, server) = (Cli::command(), roost_core::config::Args::command());
+    let mut text = format!("\n## Options of all commands\n\n{}", arguments(&program, ""));
+    text += &format!("\n## Exit codes\n\n```text\n{}\n```\n", exit::EXIT_CODES);
+    for (task, names) in help::GROUPS {
+        text += &format!("\n## Commands to {task}\n\n");
+        text.extend(names.iter().map(|name| verbs("", program.find_subcommand(name).unwrap())));
+    }
+    text += &format!("\n## Options and commands of roostd\n\n{}", arguments(&server, ""));
+    text.extend(server.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| verbs("", one)));
+    assert_generated("docs/reference/commands.md", |page| with_end(page, &text));
 }

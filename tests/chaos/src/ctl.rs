@@ -37,7 +37,7 @@ impl Roostctl {
     pub fn subcommands(&self, words: &[&str]) -> std::io::Result<Vec<String>> {
         let help = std::process::Command::new(&self.program).args(words).arg("--help").output()?.stdout;
         let help = String::from_utf8_lossy(&help);
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        let listed = help.split("\n\n").filter(|part| part.starts_with("Commands")).flat_map(str::lines);
         let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         Ok(names.filter(|name| !["", "help"].contains(name)).map(str::to_owned).collect())
     }
