@@ -1,11 +1,13 @@
 //! Turns findings into problems: what is wrong, why, and what to do. Effects are joined to their cause.
 //!
 //! - `members`, `vitals`: Roost's own nodes; `serving`: Milvus' processes, channels and loaded collections;
-//! - `data`: tasks and the object store; `cluster`: everything else; `draft`: builds one problem.
+//! - `data`: tasks and the object store; `cluster`: everything else;
+//! - `kinds`: their names and meanings; `draft`: builds one problem.
 
 mod cluster;
 mod data;
 mod draft;
+mod kinds;
 mod members;
 mod serving;
 #[cfg(test)]
@@ -22,72 +24,10 @@ use roost_core::state::View;
 use super::finding::{Finding, State};
 use super::workers::Roster;
 use draft::Draft;
+use kinds::*;
 
+pub(super) use kinds::KINDS;
 pub(super) use members::{Members, voters};
-
-/// Defines a constant for each kind, and their list.
-macro_rules! kinds {
-    ($($constant:ident = $name:literal,)*) => {
-        $(const $constant: &str = $name;)*
-        /// Causes come before their possible effects.
-        pub(super) const KINDS: [&str; [$($name),*].len()] = [$($name),*];
-    };
-}
-
-kinds! {
-    UNINITIALIZED = "uninitialized",
-    NO_QUORUM = "no_quorum",
-    NO_LEADER = "no_leader",
-    CORRUPT_STATE = "corrupt_state",
-    DISK_FULL = "disk_full",
-    MEMBER_DOWN = "member_down",
-    MEMBER_REMOVED = "member_removed",
-    MEMBER_FOREIGN = "member_foreign",
-    SLOW_DISK = "slow_disk",
-    STARVED_CPU = "starved_cpu",
-    FREQUENT_ELECTIONS = "frequent_elections",
-    FEW_VOTERS = "few_voters",
-    MEMBER_BEHIND = "member_behind",
-    BROKEN_INVARIANT = "broken_invariant",
-    MIGRATION_OPEN = "migration_open",
-    EXPORTED = "exported",
-    NO_TIMESTAMPS = "no_timestamps",
-    LEADER_NOT_READY = "leader_not_ready",
-    CLOCK_AHEAD = "clock_ahead",
-    OBJECT_STORE = "object_store",
-    RESTORE_UNFINISHED = "restore_unfinished",
-    LOG_MISMATCH = "log_mismatch",
-    CHANNEL_UNSERVED = "channel_unserved",
-    CHANNEL_WAITING = "channel_waiting",
-    BROADCAST_LATE = "broadcast_late",
-    SAVE_REJECTED = "save_rejected",
-    COLLECTION_UNSERVED = "collection_unserved",
-    WORKER_DOWN = "worker_down",
-    NO_DATA_NODE = "no_data_node",
-    WORKER_MEMORY = "worker_memory",
-    REQUESTS_DENIED = "requests_denied",
-    COLLECTION_STALE = "collection_stale",
-    COLLECTION_DEGRADED = "collection_degraded",
-    INDEX_FAILING = "index_failing",
-    TASKS_FAILING = "tasks_failing",
-    IMPORT_FAILING = "import_failing",
-    FILE_RESOURCES = "file_resources",
-    CHECKPOINT_LAG = "checkpoint_lag",
-    BACKUP_FAILING = "backup_failing",
-    GC_HELD = "gc_held",
-    GC_FAILING = "gc_failing",
-    STORAGE_FORMAT = "storage_format",
-    WORKER_VERSION = "worker_version",
-    WORKER_WITHDRAWN = "worker_withdrawn",
-    COLLECTION_LOADING = "collection_loading",
-    SETTING_IGNORED = "setting_ignored",
-    SETTINGS_DIFFER = "settings_differ",
-    CERTIFICATE_ENDS = "certificate_ends",
-    OPEN_ACCESS = "open_access",
-    REPLICATION_UNSUPPORTED = "replication_unsupported",
-    LEADER_STARTING = "leader_starting",
-    CHECK_FAILED = "check_failed",
-}
 
 /// Puts the worst and most fundamental problem first.
 pub(super) fn rank(problems: &mut [Problem]) {

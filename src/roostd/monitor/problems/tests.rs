@@ -1,5 +1,9 @@
 //! Which findings become one problem, and what it says.
 
+#[path = "../../../../tests/it/manual/page.rs"]
+#[allow(dead_code, reason = "the other tests of the manual use more of it")]
+mod page;
+
 use std::collections::BTreeMap;
 
 use roost_core::admin::member_findings;
@@ -135,6 +139,7 @@ fn the_worst_comes_first_and_then_the_cause() {
 
 #[test]
 fn the_manual_explains_every_kind() {
-    let manual = include_str!("../../../../docs/reference/problems.md");
-    KINDS.iter().for_each(|kind| assert!(manual.contains(&format!("`{kind}`")), "{kind}"));
+    let rows = EXPLAINED.map(|[kind, meaning, remedy]| format!("| `{kind}` |{meaning} |{remedy} |\n"));
+    let table = format!("\n| Kind | Meaning | What to do |\n| --- | --- | --- |\n{}", rows.concat());
+    page::assert_generated("docs/reference/problems.md", |text| page::with_end(text, &table));
 }
