@@ -96,7 +96,7 @@ fn crates_use_only_those_above_them() {
         let used = CRATES[place + 1..].iter().filter(|later| manifest.contains(&format!("roost-{later}")));
         found.extend(used.map(|later| format!("{name} uses {later}")));
     }
-    assert_none(found, "docs/architecture.md lists the crates so that each uses only those above it");
+    assert_none(found, "docs/internals/architecture.md lists the crates so that each uses only those above it");
 }
 
 fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
