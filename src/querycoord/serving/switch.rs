@@ -37,7 +37,7 @@ impl LateSwitches {
         LateSwitches { until: elected + SWITCH_DEADLINE, own: BTreeSet::new() }
     }
 
-    /// Notes an order that is about to be sent, and returns the time before which it must not be.
+    /// Notes a planned order, and returns the time before which it must not be given.
     pub fn holds(&mut self, collection: i64, order: &Order) -> Option<Instant> {
         if Instant::now() >= self.until {
             return None;

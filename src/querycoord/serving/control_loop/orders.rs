@@ -23,6 +23,11 @@ impl LeaderState<'_> {
     pub(super) fn give(&mut self, id: i64, version: i64, orders: &[Order]) {
         let mut direct = Vec::new();
         for order in orders {
+            // It is planned again then, because a late order may remove a route meanwhile.
+            if let Some(until) = self.late_switches.holds(id, order) {
+                self.agenda.schedule(id, until);
+                continue;
+            }
             // These orders may not change the nodes' reports, for example while a worker is missing.
             let is_repeatable = matches!(order, Order::Sync { .. } | Order::Unroute { .. });
             if is_repeatable && self.runs.is_repeated((id, order.key()), version) {
@@ -172,11 +177,7 @@ impl LeaderState<'_> {
         };
         tracing::debug!(collection, %order, "sending an order to a query node");
         let leader = self.leader.clone();
-        let held_until = self.late_switches.holds(collection, &order);
         let task = self.calls.spawn(async move {
-            if let Some(until) = held_until {
-                tokio::time::sleep_until(until.into()).await;
-            }
             let outcome = node::carry_out(&leader, channel, call).await;
             Ended::Ordered { collection, order, outcome }
         });
