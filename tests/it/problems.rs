@@ -49,7 +49,7 @@ fn checkout() -> PathBuf {
 }
 
 fn kinds() -> BTreeSet<String> {
-    let source = fs::read_to_string(checkout().join("src/roostd/monitor/problems/mod.rs")).unwrap();
+    let source = fs::read_to_string(checkout().join("src/roostd/monitor/problems/kinds.rs")).unwrap();
     let declared = source.lines().skip_while(|line| *line != "kinds! {").take_while(|line| *line != "}");
     declared.filter_map(|line| Some(line.split('"').nth(1)?.to_owned())).collect()
 }
