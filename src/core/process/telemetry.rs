@@ -169,8 +169,8 @@ mod tests {
             assert!(enabled!(target: "roost_datacoord::task::drive", Level::DEBUG));
             assert!(enabled!(target: "roost_datacoord::data_nodes::poll", Level::DEBUG));
             assert!(!enabled!(target: "roost_datacoord::gc", Level::DEBUG));
-            assert!(!enabled!(target: "roost_core::state::task::queue", Level::ERROR));
-            assert!(enabled!(target: "roost_core::state::task::order", Level::INFO));
+            assert!(!enabled!(target: "roost_state_machine::state::task::queue", Level::ERROR));
+            assert!(enabled!(target: "roost_state_machine::state::task::order", Level::INFO));
         });
     }
 }
