@@ -3,21 +3,19 @@
 import os
 import socket
 import subprocess
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
+
+from waiting import wait_for
 
 # Generous, because the engine may be unoptimised and the machine busy.
 PATIENCE_SECONDS = 300.0
 
 
 def eventually(what: str, holds: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, f"not within {seconds:.0f} s: {what}"
-        time.sleep(0.1)
+    wait_for(holds, f"not within {seconds:.0f} s: {what}", seconds)
 
 
 def listens(port: int) -> bool:

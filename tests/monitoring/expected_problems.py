@@ -16,7 +16,8 @@ from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 from troubles import FULL_NODE, UNINDEXED
-from watched_cluster import BUCKET, COLLECTION, WatchedCluster, data_dir, wait_for
+from waiting import wait_for
+from watched_cluster import BUCKET, COLLECTION, WatchedCluster, data_dir
 
 # From the last contact before a trouble, and from its start, to the call of `check_problem`.
 ONSET_MS_MAX = 120_000

@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from local_cluster import CHECKOUT, NODES
-from watched_cluster import WatchedCluster, wait_for
+from waiting import wait_for
+from watched_cluster import WatchedCluster
 
 RULES = CHECKOUT / "scripts/deploy/monitoring/alerts.yaml"
 DASHBOARD = CHECKOUT / "scripts/deploy/monitoring/dashboard.json"

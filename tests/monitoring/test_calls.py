@@ -22,7 +22,8 @@ from local_cluster import NODES, LocalCluster
 from neighbours import Collector, Proxy, Span, http_server
 from object_stores import place
 from pymilvus.grpc_gen import common_pb2, milvus_pb2, milvus_pb2_grpc
-from watched_cluster import PATIENCE_SECONDS, wait_for
+from waiting import wait_for
+from watched_cluster import PATIENCE_SECONDS
 
 MILVUS = "milvus.proto.milvus.MilvusService"
 PASSWORD = "of-the-root"

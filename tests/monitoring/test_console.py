@@ -9,7 +9,8 @@ import pytest
 from browser import PAGES, PHONE, address, console, visit
 from local_cluster import NODES
 from playwright.sync_api import Browser, Page, expect
-from watched_cluster import COLLECTION, ROWS, WatchedCluster, wait_for
+from waiting import wait_for
+from watched_cluster import COLLECTION, ROWS, WatchedCluster
 
 NEW_LEADER_SECONDS = 3.0
 MARKUP = "<img src=x onerror=alert(1)><b id=injected>'\"$(reboot)"

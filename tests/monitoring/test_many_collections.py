@@ -10,7 +10,8 @@ import pytest
 from browser import PAGES, address, console, visit
 from playwright.sync_api import Browser, expect
 from pymilvus import DataType, MilvusClient
-from watched_cluster import PATIENCE_SECONDS, WatchedCluster, running, wait_for
+from waiting import wait_for
+from watched_cluster import PATIENCE_SECONDS, WatchedCluster, running
 
 pytestmark = pytest.mark.long
 

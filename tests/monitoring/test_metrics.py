@@ -13,7 +13,8 @@ from pathlib import Path
 from local_cluster import CHECKOUT, NODES, LocalCluster
 from object_stores import place
 from prometheus import DASHBOARD, JOB, RULES, Prometheus, get, promtool
-from watched_cluster import COLLECTION, ROWS, WatchedCluster, wait_for
+from waiting import wait_for
+from watched_cluster import COLLECTION, ROWS, WatchedCluster
 
 # Released names, and Milvus' own.
 REMARKED = {"roost_tso_bound_ms", "milvus_rootcoord_ddl_req_count"}

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 
 from object_stores import element
-from watched_cluster import BUCKET, MIN_FREE_BYTES, WatchedCluster, data_dir, wait_for
+from waiting import wait_for
+from watched_cluster import BUCKET, MIN_FREE_BYTES, WatchedCluster, data_dir
 
 KILLED_NODES = (2, 3)
 FULL_NODE = 3

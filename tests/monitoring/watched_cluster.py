@@ -10,17 +10,15 @@ import csv
 import json
 import os
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from local_cluster import CHECKOUT, NODES, OTHER_PORTS, LocalCluster
 from object_stores import Moto, place
 from pymilvus import DataType, MilvusClient
-
-T = TypeVar("T")
+from waiting import wait_for
 
 PATIENCE_SECONDS = 90.0
 BUCKET = "milvus"
@@ -30,15 +28,6 @@ ROWS = 2000  # smaller segments get no index
 MIB = 1 << 20
 DISK_BYTES = 640 * MIB
 MIN_FREE_BYTES = 128 * MIB
-
-
-def wait_for(find: Callable[[], T | None], what: str | Callable[[], object]) -> T:
-    """Returns the first true result of `find`. `what` explains a failure."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not (found := find()):
-        assert time.monotonic() < deadline, what if isinstance(what, str) else what()
-        time.sleep(0.2)
-    return found
 
 
 class SmallDisks:

@@ -9,14 +9,14 @@ import re
 import socket
 import subprocess
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
+from waiting import wait_for
 
 PATIENCE_SECONDS = 60
 ADDRESSES = {"client": "127.0.0.1:19530", "internal": "127.0.0.1:22125", "peer": "127.0.0.1:23125"}
@@ -122,17 +122,10 @@ def health() -> str:
     return next((line for line in ctl("health").stdout.splitlines() if "datacoord" in line), "")
 
 
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, health()
-        time.sleep(0.05)
-
-
 def test_the_store_tells_its_region_and_is_listed_from_the_top(tmp_path: Path, cloud: Cloud) -> None:
     cloud.region = "eu-west-3"
     with roost(tmp_path, cloud, {"AWS_REGION": "ap-south-1"}, root_path=""):
-        wait_for(lambda: cloud.listed)
+        wait_for(lambda: cloud.listed, health)
     assert set(cloud.listed) == {"roost_clusters/"}
 
 
@@ -140,7 +133,7 @@ def test_region_and_key_come_from_the_environment(tmp_path: Path, cloud: Cloud) 
     cloud.region, cloud.tells_region, cloud.key_id = "eu-west-3", False, "exported"
     environment = {"AWS_REGION": "eu-west-3", "AWS_ACCESS_KEY_ID": "exported", "AWS_SECRET_ACCESS_KEY": "a secret"}
     with roost(tmp_path, cloud, environment, iam=True, root_path="/./tenant/"):
-        wait_for(lambda: cloud.listed)
+        wait_for(lambda: cloud.listed, health)
     assert set(cloud.listed) == {"tenant/roost_clusters/"}
 
 
@@ -151,7 +144,7 @@ def test_a_pod_has_an_identity_of_aws(tmp_path: Path, cloud: Cloud, token: str) 
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": token,
     }
     with roost(tmp_path, cloud, environment, iam=True):
-        wait_for(lambda: cloud.listed)
+        wait_for(lambda: cloud.listed, health)
 
 
 def test_a_pod_has_an_identity_of_azure(tmp_path: Path, cloud: Cloud, token: str) -> None:
@@ -162,24 +155,24 @@ def test_a_pod_has_an_identity_of_azure(tmp_path: Path, cloud: Cloud, token: str
         "AZURE_FEDERATED_TOKEN_FILE": token,
     }
     with roost(tmp_path, cloud, environment, iam=True, cloud_provider="Azure"):
-        wait_for(lambda: cloud.listed)
+        wait_for(lambda: cloud.listed, health)
 
 
 def test_a_connection_string_names_the_account_of_azure(tmp_path: Path, cloud: Cloud) -> None:
     connection = f"AccountName=connected;AccountKey=YSBrZXk=;BlobEndpoint={cloud.url}/connected"
     with roost(tmp_path, cloud, {"AZURE_STORAGE_CONNECTION_STRING": connection}, cloud_provider="azure"):
-        wait_for(lambda: cloud.listed)
+        wait_for(lambda: cloud.listed, health)
 
 
 def test_health_shows_a_refusing_store_and_a_failed_run_until_they_are_repaired(tmp_path: Path, cloud: Cloud) -> None:
     cloud.key_id = "another"
     with roost(tmp_path, cloud, {}):
-        wait_for(lambda: "InvalidAccessKeyId" in health())
+        wait_for(lambda: "InvalidAccessKeyId" in health(), health)
         assert re.search("Degraded.*the object store cannot be listed", health())
-        wait_for(lambda: ctl("gc", "run").returncode == 0)
-        wait_for(lambda: "garbage collection has failed" in health())
+        wait_for(lambda: ctl("gc", "run").returncode == 0, health)
+        wait_for(lambda: "garbage collection has failed" in health(), health)
         cloud.key_id = "minioadmin"
-        wait_for(lambda: "cannot be listed" not in health())
+        wait_for(lambda: "cannot be listed" not in health(), health)
         assert "Degraded" in health()
         assert ctl("gc", "run", "--wait").returncode == 0
         assert "Healthy" in health()

@@ -12,6 +12,7 @@ import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS, NODES, RECONNECT_SECONDS, LocalCluster
 from pymilvus import DataType, MilvusClient, MilvusException, connections, utility
+from waiting import wait_for
 
 ROWS = 300
 UNAVAILABLE, QUOTA_EXCEEDED, UNIMPLEMENTED = 2, 9, 10
@@ -129,7 +130,7 @@ def test_a_client_goes_on_inserting_after_a_field_is_added(served):
 
 
 def test_a_sound_cluster_is_healthy(served, books):
-    until(lambda: json.loads(served.command("ctl", "-o", "json", "health", check=False))["state"] == "Healthy")
+    wait_for(lambda: json.loads(served.command("ctl", "-o", "json", "health", check=False))["state"] == "Healthy")
 
 
 def test_a_database_that_denies_writes_gets_none(served):
@@ -147,7 +148,7 @@ def test_a_database_that_denies_writes_gets_none(served):
 
     for denies, code in [("true", QUOTA_EXCEEDED), ("false", 0)]:
         client.alter_database_properties("archive", {"database.force.deny.writing": denies}, timeout=CALL_SECONDS)
-        until(lambda code=code: code_of_insert() == code)
+        wait_for(lambda code=code: code_of_insert() == code)
     client.close()
 
 
@@ -156,14 +157,7 @@ def test_an_import_shows_its_rows(served):
     client.create_collection("imported", schema=book_schema(), timeout=CALL_SECONDS)
     connections.connect("import", uri=served.uri(3))
     task = utility.do_bulk_insert("imported", ["/import/1-500.json"], using="import", timeout=CALL_SECONDS)
-    until(lambda: utility.get_bulk_insert_state(task, using="import").state_name == "Completed")
+    wait_for(lambda: utility.get_bulk_insert_state(task, using="import").state_name == "Completed")
     assert utility.get_bulk_insert_state(task, using="import").row_count == 500
     connections.disconnect("import")
     assert client.get_collection_stats("imported", timeout=CALL_SECONDS)["row_count"] == 500
-
-
-def until(holds):
-    deadline = time.monotonic() + RECONNECT_SECONDS
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)

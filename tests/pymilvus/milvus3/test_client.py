@@ -1,12 +1,12 @@
 """Methods of the newest MilvusClient that no test of a feature calls."""
 
-import time
 
 import grpc
 import pytest
 from local_cluster import CALL_SECONDS, RECONNECT_SECONDS
 from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
 from pymilvus.client.types import CompactionTaskState, CompactionType, ResourceGroupConfig, SegmentState, State
+from waiting import wait_for
 
 UNIMPLEMENTED = 10
 SOON = {"timeout": CALL_SECONDS}
@@ -50,14 +50,6 @@ def test_replication_is_refused(client, refused):
     refused(UNIMPLEMENTED, lambda: client.update_replicate_configuration(clusters, [edge], **SOON))
 
 
-def until(condition):
-    deadline = time.monotonic() + RECONNECT_SECONDS
-    while not (found := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-    return found
-
-
 @pytest.fixture
 def books(client, name):
     schema = MilvusClient.create_schema()
@@ -76,14 +68,14 @@ def test_segments_by_their_state_and_the_compactions_of_a_collection(client, ref
     refused(100, lambda: client.list_compaction_tasks("nothing", **SOON))
     for row in range(2):
         client.insert(books, [{"id": row, "vector": [row, 0]}], **SOON)
-        until(lambda: segments(SegmentState.Growing))
+        wait_for(lambda: segments(SegmentState.Growing))
         client.flush(books, timeout=RECONNECT_SECONDS)
-    until(lambda: [one.is_sorted for one in segments(SegmentState.Flushed)] == [True, True])
+    wait_for(lambda: [one.is_sorted for one in segments(SegmentState.Flushed)] == [True, True])
     assert segments(SegmentState.Growing) == []
     sources = sorted(one.segment_id for one in segments(SegmentState.Flushed))
 
     request = client.compact(books, **SOON)
-    until(lambda: client.list_compaction_tasks(books, **SOON).state == State.Completed)
+    wait_for(lambda: client.list_compaction_tasks(books, **SOON).state == State.Completed)
     (task,) = client.list_compaction_tasks(books, **SOON).plans
     (merged,) = segments(SegmentState.Flushed)
     assert (sorted(task.sources), task.targets, task.trigger_id) == (sources, [merged.segment_id], request)
@@ -109,7 +101,7 @@ def test_calls_about_a_loaded_collection(client, refused, books):
     index.add_index("vector", index_type="FLAT", metric_type="L2")
     client.create_index(books, index, timeout=RECONNECT_SECONDS)
     client.load_collection(books, timeout=RECONNECT_SECONDS)
-    until(lambda: [one.num_rows for one in client.list_loaded_segments(books, **SOON)] == [3])
+    wait_for(lambda: [one.num_rows for one in client.list_loaded_segments(books, **SOON)] == [3])
     assert client.get_flush_all_state(flush_all_ts=1, **SOON)
     refused(300, lambda: client.transfer_replica("__default_resource_group", "nothing", books, 1, **SOON))
     with pytest.raises(MilvusException, match="nothing"):

@@ -1,7 +1,6 @@
 """Fields that are added and dropped, and rows that expire by a field, on loaded collections."""
 
 import json
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -13,19 +12,12 @@ from local_cluster import CALL_SECONDS, LocalCluster
 from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
 from pymilvus.client.prepare import Prepare
 from pymilvus.grpc_gen import common_pb2, milvus_pb2, schema_pb2
+from waiting import wait_for
 
 Refused = Callable[[int, Callable[[], object]], str]
 Ctl = Callable[..., Any]
-WAIT_SECONDS = 90
 # Enough for a data node to build an index.
 ROWS = 1100
-
-
-def wait_for(what: str, is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not is_done():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.1)
 
 
 def books(dynamic: bool = False) -> Any:
@@ -97,10 +89,10 @@ def test_the_index_files_of_a_dropped_field_are_collected(tmp_path: Path) -> Non
         client.insert("books", [{"id": key, "vector": [key, 0], "year": 1900} for key in range(ROWS)])
         client.flush("books")
         folder = cluster.home / "storage/index_files"
-        wait_for("the index has files", lambda: any(path.is_file() for path in folder.rglob("*")))
+        wait_for(lambda: any(path.is_file() for path in folder.rglob("*")), "the index has files")
         client.drop_collection_field("books", "year")
         # FLAT has no files.
-        wait_for("they are collected", lambda: not any(path.is_file() for path in folder.rglob("*")))
+        wait_for(lambda: not any(path.is_file() for path in folder.rglob("*")), "they are collected")
         assert len(client.get("books", [0, 1])) == 2
     finally:
         cluster.command("down", "--wipe")
@@ -243,7 +235,7 @@ def test_a_segment_is_rewritten_when_a_fifth_of_its_rows_has_expired(client: Mil
             # A segment was replaced during the call.
             return []
 
-    wait_for("the segment is sorted before its rows expire", lambda: sorted_rows() == [100])
-    wait_for("the expired rows are gone", lambda: sorted_rows() == [70])
+    wait_for(lambda: sorted_rows() == [100], "the segment is sorted before its rows expire")
+    wait_for(lambda: sorted_rows() == [70], "the expired rows are gone")
     assert [row["id"] for row in client.get(name, [29, 30])] == [30]
     client.drop_collection(name)

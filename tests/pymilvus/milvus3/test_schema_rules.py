@@ -11,7 +11,8 @@ from local_cluster import CALL_SECONDS, LocalCluster
 from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
 from pymilvus.client.prepare import Prepare
 from pymilvus.grpc_gen import milvus_pb2_grpc, schema_pb2
-from test_fields import Refused, books, ids_of_fields, pages, wait_for
+from test_fields import Refused, books, ids_of_fields, pages
+from waiting import wait_for
 
 
 def with_min_hash(dim: int = 64, **params: object) -> Any:
@@ -158,7 +159,7 @@ def test_the_privilege_to_add_a_field_allows_no_drop(tmp_path: Path) -> None:
     try:
         cluster.command("up")
         cluster.wait_for_apply_version()
-        wait_for("root exists", lambda: login("root"))
+        wait_for(lambda: login("root"), "root exists")
         root = login("root")
         assert root is not None
         root.create_collection("books", schema=books())

@@ -1,7 +1,6 @@
 """Snapshots of collections: through pymilvus, and through roostctl."""
 
 import json
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -9,18 +8,10 @@ from typing import Any
 import pytest
 from local_cluster import NODES, LocalCluster
 from pymilvus import DataType, MilvusClient, MilvusException
+from waiting import wait_for
 
-PATIENCE_SECONDS = 60.0
 # Enough rows for index files in both shards.
 ROWS = 2400
-
-
-def until(what: str, probe: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not (found := probe()):
-        assert time.monotonic() < deadline, f"never: {what}"
-        time.sleep(0.05)
-    return found
 
 
 def failure(call: Callable[..., object], *arguments: object, **options: object) -> tuple[int, str]:
@@ -66,11 +57,11 @@ def ended(client: MilvusClient, job: int) -> Any:
         found = client.get_restore_snapshot_state(job)
         return found.state in ("RestoreSnapshotCompleted", "RestoreSnapshotFailed") and found
 
-    return until("the restore ends", state)
+    return wait_for(state, "the restore ends")
 
 
 def settled(ctl: Callable[..., Any], books: str) -> None:
-    until("no task is left", lambda: not ctl("task", "list", "--collection", books)["tasks"])
+    wait_for(lambda: not ctl("task", "list", "--collection", books)["tasks"], "no task is left")
 
 
 def files_of(storage: Path, folder: str, collection_id: int) -> list[Path]:
@@ -93,7 +84,7 @@ def test_a_restore_has_the_rows_partitions_and_indexes_of_its_snapshot(client, c
     described = client.describe_snapshot(snapshot_name="before", collection_name=books)
     assert (described.description, described.partition_names) == ("all books", ["_default", "rare"])
     assert client.list_snapshots(collection_name=books) == ["before"]
-    until("storage counts the files", lambda: ctl("storage", "list", "--match", books)["total"]["snapshot_bytes"])
+    wait_for(lambda: ctl("storage", "list", "--match", books)["total"]["snapshot_bytes"], "storage counts the files")
 
     copy = f"{books}_copy"
     job = ended(client, client.restore_snapshot("before", books, copy))
@@ -131,7 +122,7 @@ def test_a_pin_keeps_its_snapshot_until_it_ends(client, ctl, books):
     lasting = client.pin_snapshot_data(**named)
     client.pin_snapshot_data(**named, ttl_seconds=1)
     assert failure(client.drop_snapshot, **named)[0] == 2601
-    until("a pin expires", lambda: len(ctl("collection-snapshot", "show", books, "kept")["pins"]) == 1)
+    wait_for(lambda: len(ctl("collection-snapshot", "show", books, "kept")["pins"]) == 1, "a pin expires")
 
     collection = str(client.describe_collection(books)["collection_id"])
     client.drop_collection(books)
@@ -205,7 +196,7 @@ def test_old_rows_return_after_their_files_were_garbage_and_the_leader_died(eage
     client.flush("books")
     settled(ctl, "books")
     inserts = eager.home / "storage/insert_log"
-    until("the unsorted segments are collected", lambda: files() and len(ctl("segment", "list")["segments"]) == 2)
+    wait_for(lambda: files() and len(ctl("segment", "list")["segments"]) == 2, "the unsorted segments are collected")
     old = files()
     assert any(inserts in file.parents for file in old)
     client.create_snapshot(snapshot_name="before", collection_name="books")
@@ -214,7 +205,7 @@ def test_old_rows_return_after_their_files_were_garbage_and_the_leader_died(eage
     assert ctl("compaction", "run", "books")["parts"] > 0
     settled(ctl, "books")
     client.truncate_collection("books")
-    until("only the snapshot's files are left", lambda: files() == old)
+    wait_for(lambda: files() == old, "only the snapshot's files are left")
 
     # The restore waits for the data node, which returns under another leader.
     eager.command("sim", "switch", "5", "pause")
@@ -224,5 +215,5 @@ def test_old_rows_return_after_their_files_were_garbage_and_the_leader_died(eage
     eager.command("sim", "switch", "5", "run")
     assert ended(client, job).state == "RestoreSnapshotCompleted"
     assert keys_of(client, "copy") == list(range(ROWS))
-    until("the snapshot's files have gone with it", lambda: files().isdisjoint(old))
+    wait_for(lambda: files().isdisjoint(old), "the snapshot's files have gone with it")
     assert ctl("doctor")["findings"] == []

@@ -3,7 +3,7 @@
 import pytest
 from local_cluster import CALL_SECONDS, LocalCluster
 from pymilvus import MilvusClient
-from test_client import until
+from waiting import wait_for
 
 SOON = {"timeout": CALL_SECONDS}
 PROXY = 6
@@ -34,7 +34,7 @@ def own(tmp_path):
 def test_privileges_follow_the_nodes_to_3_0_and_back(own, refused):
     # Before there are nodes of 3.0, its names are free for groups.
     root = own.client(1)
-    until(lambda: "root" in root.list_users(**SOON))
+    wait_for(lambda: "root" in root.list_users(**SOON))
     root.create_role("keeper", **SOON)
     refused(1100, lambda: root.grant_privilege_v2("keeper", "CreateSnapshot", "*", "default", **SOON))
     root.create_privilege_group("Expr", **SOON)
@@ -64,7 +64,7 @@ def test_privileges_follow_the_nodes_to_3_0_and_back(own, refused):
         ann.restore_snapshot("none", "second", "copy", target_db_name="other", **SOON)
 
     own.replace_simulated(PROXY, "2.6.20")
-    until(lambda: root.get_server_version(**SOON) == "2.6.20")
+    wait_for(lambda: root.get_server_version(**SOON) == "2.6.20")
     assert "CreateSnapshot" not in members(root, "CollectionAdmin")
     with pytest.raises(Exception, match="PrivilegeRenameCollection: permission deny"):
         ann.rename_collection("second", "third", **SOON)
