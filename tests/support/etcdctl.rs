@@ -1,6 +1,7 @@
 //! Debian's `etcdctl` as a process.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -9,6 +10,9 @@ use tokio::process::{Child, ChildStdout, Command};
 use super::Ran;
 use super::ctl::PATIENCE;
 use super::etcd::INSTALL;
+
+/// `check datascale` writes 10 MB, which takes minutes on a busy machine. Each single request has its own limit.
+const RUN_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// An etcdctl for these client addresses.
 pub struct Etcdctl {
@@ -39,7 +43,8 @@ impl Etcdctl {
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).await.unwrap();
         drop(stdin);
-        let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await.expect("etcdctl exits").unwrap();
+        let output =
+            tokio::time::timeout(RUN_TIME_MAX, child.wait_with_output()).await.expect("etcdctl exits").unwrap();
         Ran::new(output)
     }
 

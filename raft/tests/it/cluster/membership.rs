@@ -94,7 +94,7 @@ async fn a_dead_member_is_replaced_by_a_new_node_at_its_address_while_writes_go_
     cluster.propose(&Op::put("after", "1")).await;
     let applied = ghost.status().unwrap();
     assert!(!ghost.leadership().borrow().is_self, "{applied:?}");
-    assert!(cluster.leader().await.leadership().borrow().term >= term);
+    assert_eq!(cluster.leader().await.leadership().borrow().term, term);
     cluster.kill(old);
 }
 
