@@ -122,7 +122,7 @@ impl Report for Created {
         let row = |holder: &Holder| vec![holder.certificate.display().to_string(), holder.names.join(",")];
         let table = output::table(&["CERTIFICATE", "NAMES"], self.certificates.iter().map(row));
         let age = if self.authority_is_new { "new" } else { "existing" };
-        format!("{table}\nThe {age} authority {} has signed them for {} days.", self.authority.display(), self.days)
+        format!("{table}\nThe {age} CA {} has signed them for {} days.", self.authority.display(), self.days)
     }
 }
 

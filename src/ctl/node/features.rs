@@ -19,7 +19,7 @@ impl Report for ListFeaturesResponse {
         };
         let verdict = match self.way_back {
             true => "Nodes can still go back to Milvus 2.6.",
-            false => "Nodes cannot go back to Milvus 2.6: a feature that ends the way back was used.",
+            false => "Nodes cannot go back to Milvus 2.6: a feature that prevents the rollback was used.",
         };
         let header = ["FEATURE", "ENDS_WAY_BACK", "FIRST_USED", "OPEN"];
         format!("{}\n{verdict}", table(&header, self.features.iter().map(row)))
