@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
-use openraft_rand::SeedableRng;
-use openraft_rand::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use crate::random;
 

@@ -6,7 +6,7 @@
 source "$(dirname "${BASH_SOURCE[0]}")/rocksdb.sh"
 
 # The oldest compiler that can build Roost, as in rust-version of Cargo.toml.
-RUST_MINOR_MIN=88
+RUST_MINOR_MIN=95
 
 # This Azurite runs on Debian 12's Node.js 18. Its dependencies are pinned by a date, so no lock file is needed.
 AZURITE_VERSION=3.34.0
@@ -242,6 +242,7 @@ setup_build() {
     # Build as cargo has built the tests: other features of the dependencies would compile Roost once more.
     [[ -z ${BUILD_AS_TESTED:-} ]] || packages=(--workspace --all-targets)
     [[ -z ${BUILD_FEATURES:-} ]] || features=(--features "$BUILD_FEATURES")
+    [[ $ROOST_PROFILE != dev || -n ${BUILD_AS_TESTED:-} ]] || features+=(--features roostd/like-tests)
     setup_rocksdb
     step 'Building roostd, roostctl and roost-sim'
     (cd "$CHECKOUT" && with_progress building cargo build --profile "$ROOST_PROFILE" --locked --bins "${packages[@]}" \

@@ -260,3 +260,18 @@ pub fn call() -> Call {
     let deadline = Instant::now() + Duration::from_secs(20);
     Call { request: None, principal: String::new(), source: "test".into(), deadline }
 }
+
+/// Waits until the condition holds, and returns false if it does not within a minute.
+pub async fn holds_soon(mut holds: impl AsyncFnMut() -> bool) -> bool {
+    let waiting = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), waiting).await.is_ok()
+}
+
+/// Waits until the condition holds, and fails with `what` if it does not.
+pub async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
+    assert!(holds_soon(async || holds()).await, "timed out: {what}");
+}

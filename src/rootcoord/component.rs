@@ -12,13 +12,16 @@ use roost_core::pb::rootcoord::root_coord_server::RootCoordServer;
 use roost_core::process::series::{Series, on_scrape};
 use roost_core::process::shutdown::Shutdown;
 use roost_core::proxies::QuotaReports;
+use roost_core::rpc::Middleware;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::service::Routes;
 
-use crate::{CacheGauges, Catalog, CatalogService, DroppedCollectionGc, MetadataCache, RootCoordService, WithListings};
+use crate::{
+    Catalog, CatalogService, DroppedCollectionGc, ListingLayer, MetadataCache, RootCoordService, cache_series,
+};
 
 impl RootCoordService {
     pub fn new(services: &Services, config: &Config, datacoord: DataCoord, querycoord: QueryCoord) -> Self {
@@ -57,7 +60,7 @@ impl Component for RootCoordService {
 
     fn add_to(&self, routes: Routes) -> Routes {
         routes
-            .add_service(WithListings::new(limited!(RootCoordServer<_>, self.clone()), self.clone()))
+            .add_service(ListingLayer(Arc::new(self.clone())).around(limited!(RootCoordServer<_>, self.clone())))
             .add_service(limited!(CatalogServer<_>, CatalogService { catalog: self.catalog.clone() }))
     }
 
@@ -70,6 +73,7 @@ impl Component for RootCoordService {
     }
 
     fn register(&self, registry: &mut Registry) {
-        registry.register_collector(Box::new(CacheGauges(self.cache.clone())));
+        let cache = self.cache.clone();
+        on_scrape(registry, move || cache_series(&cache));
     }
 }

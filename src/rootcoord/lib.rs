@@ -17,10 +17,10 @@ mod operator;
 mod partition;
 mod service;
 
-pub use cache::{CacheGauges, Listing, MetadataCache};
+pub use cache::{Listing, MetadataCache, cache_series};
 pub use catalog::Catalog;
 pub use clock::allocate_after;
 pub use collection::{DroppedCollectionGc, Lookup};
-pub use listings::{Lister, WithListings};
+pub use listings::{Lister, ListingLayer};
 pub use operator::CatalogService;
 pub use service::RootCoordService;

@@ -12,18 +12,19 @@ use roost_core::config::Config;
 use roost_core::nodes::streaming::Nodes;
 use roost_core::pb::roost_streaming::streaming_server::StreamingServer;
 use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastServiceServer;
+use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
 use tonic::service::Routes;
 
 use crate::Extensions;
-use crate::balancer::{Balancer, ChannelGauges, Parts};
+use crate::balancer::{Balancer, Parts, channel_series};
 use crate::broadcast::{
     Announcer, BroadcastMetrics, BroadcastProgress, BroadcastService, Broadcaster, CatalogBarrier, LogWriter,
     Replication, Sweeper,
 };
-use crate::discovery::{Assignments, DiscoveryService, ListenerGauges, Reports};
+use crate::discovery::{Assignments, DiscoveryService, Reports, listener_series};
 use crate::service::{PolicyApi, StreamingService};
 
 /// One node's part in streaming and in broadcasts.
@@ -133,7 +134,8 @@ impl Component for StreamingCoord {
     fn register(&self, registry: &mut Registry) {
         let DiscoveryService { replica, assignments, balancer, .. } = &self.discovery;
         balancer.metrics().register(registry);
-        registry.register_collector(Box::new(ChannelGauges(replica.clone())));
-        registry.register_collector(Box::new(ListenerGauges(assignments.clone())));
+        let (replica, assignments) = (replica.clone(), assignments.clone());
+        on_scrape(registry, move || channel_series(replica.as_ref()));
+        on_scrape(registry, move || listener_series(&assignments));
     }
 }

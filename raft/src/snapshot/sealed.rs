@@ -53,12 +53,13 @@ pub(crate) fn content(path: &Path) -> io::Result<io::Take<BufReader<File>>> {
     let before = bytes.saturating_sub(DIGEST_BYTES as u64);
     // Only a file of such a length can be sealed, and is read twice.
     if before > 0 && before.is_multiple_of(BLOCK_BYTES as u64) {
-        let mut hasher = Sha256::new();
-        io::copy(&mut file.by_ref().take(before), &mut hasher)?;
+        let mut nowhere = io::sink();
+        let mut sealing = Sealing::new(&mut nowhere);
+        io::copy(&mut file.by_ref().take(before), &mut sealing)?;
         let mut digest = [0; DIGEST_BYTES];
         file.read_exact(&mut digest)?;
         file.seek(SeekFrom::Start(0))?;
-        if *hasher.finalize() == digest {
+        if *sealing.hasher.finalize() == digest {
             return Ok(file.take(before));
         }
     }

@@ -1,16 +1,13 @@
 //! The alarms about broken invariants, as operators see them.
 
-use std::sync::Arc;
-use std::{fmt, io};
+use std::io;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::gauge::ConstGauge;
 use roost_raft::kv::Read;
 
 use crate::cluster::replica::Replica;
 use crate::pb::admin::Alarm;
 use crate::pb::store::BrokenInvariant;
+use crate::process::series::Series;
 use crate::state::invariant;
 
 /// Returns the raised alarms.
@@ -26,21 +23,9 @@ fn alarm((command, row): (String, BrokenInvariant)) -> Alarm {
     Alarm { kind: invariant::ALARM.to_owned(), node_id: 0, message, command }
 }
 
-/// The metric of these alarms.
-pub struct InvariantGauge(pub Arc<dyn Replica>);
-
-impl fmt::Debug for InvariantGauge {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("InvariantGauge")
-    }
-}
-
-impl Collector for InvariantGauge {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Ok(raised) = self.0.view().and_then(|view| invariant::alarms(view.as_ref())) else { return Ok(()) };
-        let count = raised.iter().map(|(_, row)| row.count).fold(0, u64::saturating_add);
-        let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
-        let help = "Commands that were rolled back because of a broken invariant, until their alarm is disarmed";
-        gauge.encode(encoder.encode_descriptor("broken_invariants", help, None, gauge.metric_type())?)
-    }
+/// Returns the metric of these alarms.
+pub fn invariant_series(replica: &dyn Replica) -> Vec<Series> {
+    let Ok(raised) = replica.view().and_then(|view| invariant::alarms(view.as_ref())) else { return Vec::new() };
+    let help = "Commands that were rolled back because of a broken invariant, until their alarm is disarmed";
+    vec![Series::gauge("broken_invariants", help, raised.iter().fold(0.0, |sum, (_, row)| sum + row.count as f64))]
 }

@@ -4,7 +4,7 @@
 use super::leader::{require, step_aside};
 use super::status::{is_voter, member};
 use super::{AskMember, Error, Node};
-use crate::limits;
+use crate::cluster::peers::MemberAddress;
 use crate::pb::admin::{
     Address, InitRequest, InitResponse, Member, MemberAddRequest, MemberChangeResponse, MemberListResponse,
     MemberMoveRequest, MemberPromoteRequest, MemberRemoveRequest, NodeStatus,
@@ -54,7 +54,7 @@ pub async fn add(
 async fn add_at(node: &dyn Node, others: &dyn AskMember, peer: &str) -> Result<MemberChangeResponse, Error> {
     let status = node.status()?;
     require(&status)?;
-    let Ok(Ok(there)) = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.peer_status(peer)).await else {
+    let Ok(there) = others.status(MemberAddress::Peer(peer)).await else {
         node.invite(peer).await?;
         return node.status().map(unchanged);
     };
@@ -92,15 +92,13 @@ pub async fn relocate(
         return Ok(unchanged(status));
     }
     let Address { peer, internal, .. } = &address;
-    for (name, at, asking) in
-        [("peer", peer, others.peer_status(peer)), ("internal", internal, others.status(internal))]
-    {
-        let asked = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, asking).await;
-        let unlike = match asked {
-            Ok(Ok(there)) if there.node_id == id && there.cluster_id == status.cluster_id => continue,
-            Ok(Ok(there)) => format!("node {} answers there", there.node_id),
-            Ok(Err(why)) => why,
-            Err(_) => "no answer in time".to_owned(),
+    let listeners =
+        [("peer", peer, MemberAddress::Peer(peer)), ("internal", internal, MemberAddress::Internal(internal))];
+    for (name, at, listener) in listeners {
+        let unlike = match others.status(listener).await {
+            Ok(there) if there.node_id == id && there.cluster_id == status.cluster_id => continue,
+            Ok(there) => format!("node {} answers there", there.node_id),
+            Err(why) => why,
         };
         return Err(Error::Invalid(format!("node {id} is not at {at}, its new {name} address: {unlike}")));
     }

@@ -32,12 +32,12 @@ pub mod testing;
 mod tests;
 mod vitals;
 
-pub use ask::{AskMember, MemberCalls};
+pub use ask::AskMember;
 pub use chunks::{Chunks, stream};
 pub use error::{Error, REASON_KEY};
 pub use health::{MemberFinding, findings as member_findings};
 pub use host::HostNode;
-pub use invariant::InvariantGauge;
+pub use invariant::invariant_series;
 pub use node::{Node, SnapshotSource};
 pub use service::AdminService;
 pub use vitals::VitalsSource;

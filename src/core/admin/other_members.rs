@@ -3,10 +3,9 @@
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::operations::SYSTEM_INFO;
-use crate::cluster::peers::Peers;
+use crate::cluster::peers::{MemberAddress, Peers};
 use crate::cluster::replica::{Peer, Replica};
 use crate::limits;
 use crate::pb::milvus::GetMetricsRequest;
@@ -38,12 +37,10 @@ fn node(member: &Peer, answer: Result<Value, String>) -> Value {
 
 /// Returns an object. An older version answers with its whole topology, which also begins with itself.
 async fn ask(peers: &Peers, member: &Peer) -> Result<Value, String> {
-    let channel = peers.internal_channel(&member.internal).map_err(|error| error.to_string())?;
-    let mut client = RootCoordClient::new(peers.authenticated(channel));
     let request = json!({ "metric_type": SYSTEM_INFO, "in": ALONE }).to_string();
-    let asking = client.get_metrics(GetMetricsRequest { request, ..Default::default() });
-    let answer = timeout(limits::PROXY_CALL_WAIT, asking).await.map_err(|_| "no answer in time".to_owned())?;
-    let reply = answer.map_err(|status| status.message().to_owned())?.into_inner();
+    let request = GetMetricsRequest { request, ..Default::default() };
+    let call = |channel| async move { RootCoordClient::new(channel).get_metrics(request).await };
+    let reply = peers.ask(MemberAddress::Internal(&member.internal), limits::PROXY_CALL_WAIT, call).await?;
     let topology: Value = serde_json::from_str(&reply.response).unwrap_or_default();
     let infos = &topology["nodes_info"][0]["infos"];
     if infos.is_object() { Ok(infos.clone()) } else { Err(reply.status.unwrap_or_default().reason) }

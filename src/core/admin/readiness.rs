@@ -9,7 +9,7 @@ use roost_raft::host::Withdrawal;
 use tokio::sync::watch;
 use tonic::Request;
 
-use crate::cluster::peers::Peers;
+use crate::cluster::peers::{MemberAddress, Peers};
 use crate::cluster::replica::Replica;
 use crate::config::{LiveConfig, Security};
 use crate::pb::common::{self, StateCode};
@@ -181,12 +181,10 @@ impl Health {
         let leader = self.replica.leadership().borrow().leader?;
         let known = self.replica.members().into_iter().find(|member| member.id == leader);
         let address = known.filter(|_| leader != self.replica.node_id())?.peer;
-        let channel = self.peers.channel(&address).ok()?;
-        let mut client = RootCoordClient::new(self.peers.authenticated(channel));
         let mut request = Request::new(CheckHealthRequest {});
         request.metadata_mut().insert(OWN_ONLY, tonic::metadata::AsciiMetadataValue::from_static("1"));
-        let asked = tokio::time::timeout(HEALTH_CONFIRM_WAIT, client.check_health(request)).await;
-        Some(asked.ok()?.ok()?.into_inner())
+        let call = |channel| async move { RootCoordClient::new(channel).check_health(request).await };
+        self.peers.ask(MemberAddress::Peer(&address), HEALTH_CONFIRM_WAIT, call).await.ok()
     }
 
     /// Returns the kinds of requests that are denied in the whole cluster. Only the leader knows all of them.

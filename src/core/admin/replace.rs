@@ -9,6 +9,7 @@ use super::leader::{require, step_aside};
 use super::member::{caught_up, checked, free};
 use super::status::{is_voter, member};
 use super::{AskMember, Error, Node};
+use crate::cluster::peers::MemberAddress;
 use crate::limits;
 use crate::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
 
@@ -132,16 +133,15 @@ fn progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberRepla
 /// Asks the new node why it is not there yet.
 async fn explain(progress: &mut MemberReplaceProgress, others: &dyn AskMember, at: &Address, new: u64, cluster: &str) {
     let peer = &at.peer;
-    let why = match tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.peer_status(peer)).await {
-        Ok(Ok(there)) if there.node_id != new => format!("{peer}: node {} answers there", there.node_id),
-        Ok(Ok(there)) if !["", cluster].contains(&there.cluster_id.as_str()) => "it belongs to another cluster".into(),
-        Ok(Ok(there)) if there.receives_snapshot => {
+    let why = match others.status(MemberAddress::Peer(peer)).await {
+        Ok(there) if there.node_id != new => format!("{peer}: node {} answers there", there.node_id),
+        Ok(there) if !["", cluster].contains(&there.cluster_id.as_str()) => "it belongs to another cluster".into(),
+        Ok(there) if there.receives_snapshot => {
             progress.receives_snapshot = true;
             "it receives a snapshot".to_owned()
         }
-        Ok(Ok(_)) => return,
-        Ok(Err(why)) => why,
-        Err(_) => format!("{peer}: no answer in time"),
+        Ok(_) => return,
+        Err(why) => format!("{peer}: {why}"),
     };
     progress.text = format!("waiting for node {new}: {why}");
 }

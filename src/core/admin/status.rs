@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::{AskMember, Error, Node};
-use crate::limits;
+use crate::cluster::peers::MemberAddress;
 use crate::pb::admin::{Address, ClusterStatusResponse, Member, MemberReport, NodeStatus, Role};
 
 /// Queries all members that `node` has in its membership, concurrently and for at most a second each.
@@ -29,13 +29,12 @@ pub async fn of_cluster(node: &dyn Node, others: &dyn AskMember) -> Result<Clust
 async fn report(member: Member, others: &dyn AskMember) -> MemberReport {
     let internal = member.address.as_ref().map(|address| address.internal.clone()).unwrap_or_default();
     let started = Instant::now();
-    let answer = tokio::time::timeout(limits::MEMBER_STATUS_TIMEOUT, others.status(&internal)).await;
+    let answer = others.status(MemberAddress::Internal(&internal)).await;
     let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
     let (status, error) = match answer {
-        Ok(Ok(status)) if status.node_id == member.id => (Some(status), String::new()),
-        Ok(Ok(status)) => (None, format!("{internal}: node {} answers there", status.node_id)),
-        Ok(Err(error)) => (None, error),
-        Err(_) => (None, format!("{internal}: no answer within {} ms", limits::MEMBER_STATUS_TIMEOUT.as_millis())),
+        Ok(status) if status.node_id == member.id => (Some(status), String::new()),
+        Ok(status) => (None, format!("{internal}: node {} answers there", status.node_id)),
+        Err(why) => (None, format!("{internal}: {why}")),
     };
     MemberReport { member: Some(member), status, error, took_us }
 }

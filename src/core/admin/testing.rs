@@ -11,6 +11,7 @@ use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use tonic::transport::Server;
 
 use crate::admin::{AdminService, AskMember, Error, Node, SnapshotSource};
+use crate::cluster::peers::MemberAddress;
 use crate::pb::admin::*;
 
 /// A node whose membership changes as requested and whose learners catch up at once.
@@ -179,7 +180,7 @@ struct Alone;
 
 #[tonic::async_trait]
 impl AskMember for Alone {
-    async fn status(&self, _: &str) -> Result<NodeStatus, String> {
+    async fn status(&self, _: MemberAddress<'_>) -> Result<NodeStatus, String> {
         Err("refused".into())
     }
 }

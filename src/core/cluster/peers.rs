@@ -1,13 +1,17 @@
 //! Calls to the other nodes, and the proof of the secret that they carry.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::HeaderValue;
+use roost_raft::host::innermost_cause;
 use roost_raft::network::Secret;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
 
 use super::channels::Channels;
 use crate::tls::Connector;
@@ -26,6 +30,13 @@ pub const OPERATOR_LOGIN: &str = "roost-operator";
 /// Returns the proof that a caller has `secret`: 64 hexadecimal digits.
 pub fn secret_proof(secret: &str) -> String {
     Secret::derive(secret).token()
+}
+
+/// A listener of another member, with its `host:port`.
+#[derive(Clone, Copy)]
+pub enum MemberAddress<'a> {
+    Peer(&'a str),
+    Internal(&'a str),
 }
 
 /// Connects to peers and authenticates with the cluster's secret.
@@ -87,6 +98,26 @@ impl Peers {
     pub fn authenticated(&self, channel: Channel) -> InterceptedService<Channel, Authenticate> {
         InterceptedService::new(channel, Authenticate { secret: self.secret.clone(), operator: self.operator.clone() })
     }
+
+    /// Makes one call to a member, and returns its answer or the reason why there is none.
+    pub async fn ask<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        member: MemberAddress<'_>,
+        wait: Duration,
+        call: impl FnOnce(InterceptedService<Channel, Authenticate>) -> F,
+    ) -> Result<T, String> {
+        let channel = match member {
+            MemberAddress::Peer(address) => self.channel(address),
+            MemberAddress::Internal(address) => self.internal_channel(address),
+        };
+        let channel = self.authenticated(channel.map_err(|error| format!("bad address: {error}"))?);
+        match tokio::time::timeout(wait, call(channel)).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Err("it is starting, or too old".to_owned()),
+            Ok(Err(status)) => Err(innermost_cause(&status)),
+            Err(_) => Err("no answer in time".to_owned()),
+        }
+    }
 }
 
 /// Adds the proof of the secret to a call.
@@ -97,7 +128,7 @@ pub struct Authenticate {
 }
 
 impl Interceptor for Authenticate {
-    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
         if let Some(proof) = self.secret.as_ref().and_then(|secret| secret.token().try_into().ok()) {
             request.metadata_mut().insert(SECRET, proof);
         }

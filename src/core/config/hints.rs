@@ -78,7 +78,7 @@ fn similar(name: &str) -> Option<&'static str> {
     let most = if name.len() < 4 { 1 } else { 2 };
     let distances = schema::keys().filter_map(|key| {
         let known = letters(key);
-        (known.len().abs_diff(name.len()) <= most).then(|| (distance(&name, &known), key))
+        (known.len().abs_diff(name.len()) <= most).then(|| (strsim::generic_levenshtein(&name, &known), key))
     });
     distances.filter(|(distance, _)| *distance <= most).min().map(|(_, key)| key)
 }
@@ -96,18 +96,4 @@ fn completed(name: &str, last: &str) -> Option<&'static str> {
 
 fn letters(name: &str) -> Vec<u8> {
     name.bytes().filter(u8::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()
-}
-
-/// The Levenshtein distance.
-pub(super) fn distance(from: &[u8], to: &[u8]) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (done, letter) in from.iter().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], done + 1);
-        for (position, other) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(letter != other);
-            diagonal = row[position + 1];
-            row[position + 1] = replaced.min(diagonal + 1).min(row[position] + 1);
-        }
-    }
-    row[to.len()]
 }

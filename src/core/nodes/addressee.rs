@@ -3,21 +3,18 @@
 //! the error that Milvus would return, and then looks up the coordinator again. Calls that name no coordinator are
 //! served.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::task::{Context, Poll};
 
-use futures::future::{Either, Ready, ready};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request};
 use tonic::body::Body;
 use tonic::{Code, Status};
-use tower::{Layer, Service};
 
 use super::streaming_error::refusal;
 use crate::cluster::replica::Replica;
 use crate::pb::streaming::StreamingCode;
+use crate::rpc::{Handling, HttpService, Middleware};
 use crate::state::keyspace;
 use crate::state::worker::{SessionValue, folder};
 
@@ -74,40 +71,14 @@ impl Identity {
     }
 }
 
-impl<S> Layer<S> for AddresseeLayer {
-    type Service = Addressee<S>;
-
-    fn layer(&self, inner: S) -> Addressee<S> {
-        Addressee { own: self.own.clone(), inner }
-    }
-}
-
-/// A service behind the layer.
-#[derive(Clone)]
-pub struct Addressee<S> {
-    own: Arc<Identity>,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for Addressee<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, Infallible>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let Some(why) = self.own.objection(request.headers()) else { return Either::Left(self.inner.call(request)) };
+impl Middleware for AddresseeLayer {
+    fn handle(&self, _inner: &impl HttpService, request: Request<Body>) -> Handling {
+        let Some(why) = self.own.objection(request.headers()) else { return Handling::Pass(request) };
         let status = match request.uri().path().starts_with(STREAMING) {
             true => refusal(StreamingCode::IgnoredOperation, why),
             false => Status::new(Code::Unknown, why),
         };
-        Either::Right(ready(Ok(status.into_http())))
+        Handling::Answer(Box::pin(std::future::ready(status.into_http())))
     }
 }
 

@@ -32,7 +32,7 @@ mod watch;
 mod wire;
 
 pub use addressee::AddresseeLayer;
-pub use metrics::WorkerGauges;
+pub use metrics::worker_series;
 pub use publish::Publish;
 pub use service::SessionService;
 pub use task::SessionTask;

@@ -27,7 +27,7 @@ use crate::process::metrics::Metrics;
 use crate::state::keyspace::{self, KeyspaceCommand};
 use crate::state::worker::{Capacity, SessionValue};
 use crate::state::{Command, PChannelCommand, RegisterWorker, Reply, View, WorkerCommand, WorkerReply};
-use crate::testing::{SoloReplica, call};
+use crate::testing::{SoloReplica, call, holds_soon};
 
 struct Solo {
     replica: Arc<SoloReplica>,
@@ -64,12 +64,7 @@ async fn solo_on(replica: Arc<SoloReplica>, publish: Publish, settings: Milvus) 
 
 impl Solo {
     async fn until(&self, what: &str, holds: impl Fn(&View<'_>) -> bool) {
-        let waiting = async {
-            while !holds(&self.replica.view().unwrap()) {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        assert!(tokio::time::timeout(Duration::from_secs(30), waiting).await.is_ok(), "{what}");
+        assert!(holds_soon(async || holds(&self.replica.view().unwrap())).await, "{what}");
     }
 
     /// Returns the server id and the lease.

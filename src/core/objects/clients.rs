@@ -76,7 +76,12 @@ pub(super) fn secrets(settings: &ObjectStorage) -> Vec<Secret> {
 
 pub(super) fn options(settings: &ObjectStorage) -> Result<ClientOptions, String> {
     let wait = Duration::from_millis(settings.request_timeout_ms.max(1).into());
+    // The client takes the process' provider, and panics without one. Only the first call installs it.
+    #[allow(deprecated, reason = "ring has no post-quantum algorithms, but all other TLS here uses it too")]
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let options = ClientOptions::new().with_allow_http(!settings.ssl).with_timeout(wait).with_connect_timeout(wait);
+    // The client fails on a machine without CAs, even if it needs none.
+    let options = options.with_no_system_certificates(speaks_s3(settings) && !settings.ssl && !settings.iam);
     let Some(file) = settings.ca_file() else { return Ok(options) };
     let unusable = |error: &dyn std::fmt::Display| format!("object_storage.ssl_ca_cert: {file}: {error}");
     let text = std::fs::read(file).map_err(|error| unusable(&error))?;
@@ -127,6 +132,8 @@ pub(super) fn s3(settings: &ObjectStorage) -> Result<AmazonS3Builder, String> {
         // Only means that the library does not append the bucket to the URL.
         .with_virtual_hosted_style_request(true)
         .with_bucket_name(&settings.bucket)
+        // Google's form of S3 deletes one file with each request.
+        .with_disable_bulk_delete(settings.provider() == Some(CloudProvider::Gcp))
         .with_region(region(settings));
     if !settings.iam {
         let builder = builder.with_access_key_id(settings.access_key_id.expose());
@@ -187,6 +194,7 @@ fn google(settings: &ObjectStorage) -> Result<GoogleCloudStorageBuilder, String>
     let builder = GoogleCloudStorageBuilder::new()
         .with_client_options(options(settings)?)
         .with_retry(retries(settings))
+        .with_disable_bulk_delete(true)
         .with_bucket_name(&settings.bucket);
     match (settings.gcp_credential.expose(), variable("GOOGLE_APPLICATION_CREDENTIALS")) {
         ("", _) if !settings.iam => Err("gcpnative needs object_storage.gcp_credential or object_storage.iam".into()),

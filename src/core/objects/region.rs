@@ -13,7 +13,7 @@ pub(super) async fn discover(settings: &ObjectStorage) -> Option<String> {
     let credential = store.credentials().get_credential().await.ok()?;
     let mut request = HttpRequest::new(HttpRequestBody::empty());
     *request.uri_mut() = format!("{}/?location=", clients::bucket_url(settings)).parse().ok()?;
-    AwsAuthorizer::new(&credential, "s3", &clients::region(settings)).authorize(&mut request, None);
+    AwsAuthorizer::new(&credential, "s3", &clients::region(settings)).try_authorize(&mut request, None).ok()?;
     let client = ReqwestConnector::default().connect(&clients::options(settings).ok()?).ok()?;
     let (head, body) = client.execute(request).await.ok()?.into_parts();
     let in_header = head.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());

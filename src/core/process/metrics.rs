@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
 
 use crate::process::host_stats;
+use crate::process::series::{Series, on_scrape};
 
 /// A method and its result. Only existing methods are counted, so the number of series is bounded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -36,8 +35,12 @@ pub struct Metrics {
     seconds: Family<MethodLabel, Histogram>,
     forwarded: Counter,
     retried: Counter,
-    auth_failures: Family<[(&'static str, &'static str); 1], Counter>,
+    auth_failures: ByListener,
+    received: ByListener,
+    sent: ByListener,
 }
+
+type ByListener = Family<[(&'static str, &'static str); 1], Counter>;
 
 impl Metrics {
     pub fn new() -> Self {
@@ -52,10 +55,16 @@ impl Metrics {
         let auth_failures = Family::default();
         let help = "Calls that were refused for a missing or wrong password, token or secret";
         registry.register("auth_failures", help, auth_failures.clone());
+        let [received, sent] = ["received", "sent"].map(|way| {
+            let family = ByListener::default();
+            let help = format!("Bytes {way} on the connections that a listener has accepted, without those of TLS");
+            registry.register(format!("network_{way}_bytes"), help, family.clone());
+            family
+        });
         let mut process = Registry::default();
-        process.register_collector(Box::new(ProcessGauges));
+        on_scrape(&mut process, resident_memory);
         let (registry, unprefixed) = (Mutex::new(registry), Mutex::new(process));
-        Metrics { registry, unprefixed, calls, seconds, forwarded, retried, auth_failures }
+        Metrics { registry, unprefixed, calls, seconds, forwarded, retried, auth_failures, received, sent }
     }
 
     /// Registers the metrics of other modules.
@@ -79,6 +88,14 @@ impl Metrics {
     /// Returns the counter of missing and wrong passwords at `client`, `internal`, `peer` or `http`.
     pub fn auth_failures(&self, listener: &'static str) -> Counter {
         self.auth_failures.get_or_create_owned(&[("listener", listener)])
+    }
+
+    pub fn received(&self, listener: &'static str) -> Counter {
+        self.received.get_or_create_owned(&[("listener", listener)])
+    }
+
+    pub fn sent(&self, listener: &'static str) -> Counter {
+        self.sent.get_or_create_owned(&[("listener", listener)])
     }
 
     pub fn forwarded(&self) {
@@ -123,17 +140,10 @@ impl Default for Metrics {
     }
 }
 
-/// Metrics of this process from the kernel. `etcdctl check datascale` reads them.
-#[derive(Debug)]
-struct ProcessGauges;
-
-impl Collector for ProcessGauges {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Some(bytes) = host_stats::resident_bytes() else { return Ok(()) };
-        let gauge = ConstGauge::new(i64::try_from(bytes).unwrap_or(i64::MAX));
-        let (name, help) = ("process_resident_memory", "Resident memory of this process");
-        gauge.encode(encoder.encode_descriptor(name, help, Some(&Unit::Bytes), gauge.metric_type())?)
-    }
+/// `etcdctl check datascale` reads this.
+fn resident_memory() -> Vec<Series> {
+    let gauge = |bytes| Series::gauge("process_resident_memory_bytes", "Resident memory of this process", bytes as f64);
+    host_stats::resident_bytes().map(gauge).into_iter().collect()
 }
 
 /// Buckets from 100 microseconds, for a local read, to 13 seconds, for a call that waited for an election.

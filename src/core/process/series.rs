@@ -62,9 +62,10 @@ impl Series {
         }
     }
 
-    /// Whole numbers are printed without a fraction, like those of other gauges.
+    /// Whole numbers are printed without a fraction, like those of other metrics.
     fn encode_value(&self, value: f64, encoder: MetricEncoder<'_>) -> fmt::Result {
         match self.kind {
+            MetricType::Counter if value.fract() == 0.0 => ConstCounter::new(value as u64).encode(encoder),
             MetricType::Counter => ConstCounter::new(value).encode(encoder),
             _ if value.fract() == 0.0 => ConstGauge::new(value as i64).encode(encoder),
             _ => ConstGauge::new(value).encode(encoder),

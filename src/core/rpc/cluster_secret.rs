@@ -1,20 +1,16 @@
 //! The shared secret, with which the caller of a guarded listener proves that it belongs to the cluster. Only a value
 //! derived from the secret is sent, and it is compared in constant time.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use futures::future::{BoxFuture, Either};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request};
 use roost_raft::network::Secret;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
-use tower::{Layer, Service};
 
-use super::local;
+use super::{Handling, HttpService, Middleware, local};
 use crate::cluster::peers::SECRET;
 
 /// What a caller has shown to get in. It is an extension of the request.
@@ -77,50 +73,24 @@ pub fn source<B>(request: &Request<B>) -> Option<SocketAddr> {
     request.extensions().get::<TcpConnectInfo>()?.remote_addr()
 }
 
-impl<S> Layer<S> for ClusterSecretLayer {
-    type Service = ClusterSecretCheck<S>;
-
-    fn layer(&self, inner: S) -> ClusterSecretCheck<S> {
-        ClusterSecretCheck { layer: self.clone(), inner }
-    }
-}
-
-#[derive(Clone)]
-pub struct ClusterSecretCheck<S> {
-    layer: ClusterSecretLayer,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for ClusterSecretCheck<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(proof) = self.layer.proof(&request) {
+impl Middleware for ClusterSecretLayer {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
+        if let Some(proof) = self.proof(&request) {
             request.extensions_mut().insert(proof);
-            return Either::Left(self.inner.call(request));
+            return Handling::Pass(request);
         }
-        let (exemptions, inner) = (self.layer.exemptions.clone(), self.inner.clone());
+        let (exemptions, inner) = (self.exemptions.clone(), inner.clone());
         let (uri, source) = (request.uri().clone(), source(&request));
-        Either::Right(Box::pin(async move {
+        Handling::Answer(Box::pin(async move {
             let admitted = match exemptions {
                 Some(exemptions) => exemptions.admit(uri.path(), source).await,
                 None => Err(Status::unauthenticated("the cluster's shared secret is missing or wrong")),
             };
             match admitted {
                 Ok(proof) => request.extensions_mut().insert(proof),
-                Err(refusal) => return Ok(refusal.into_http()),
+                Err(refusal) => return refusal.into_http(),
             };
-            Ok(local(inner, request).await)
+            local(inner, request).await
         }))
     }
 }

@@ -1,17 +1,14 @@
 //! The peer listener's side of forwarding. It reads the stamp of a call that another node forwarded. It never forwards
 //! a call again, so a call takes one hop at most.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use futures::future::BoxFuture;
 use http::{Request, Response};
 use roost_raft::network::proto::peer_server::SERVICE_NAME as RAFT;
 use tokio::runtime::Handle;
 use tonic::body::Body;
-use tower::{Layer, Service, ServiceExt};
 
+use super::{Handling, HttpService, Middleware, local};
 use crate::cluster::call::Call;
 use crate::cluster::peers::CLUSTER;
 use crate::cluster::replica::{self, Replica};
@@ -48,59 +45,21 @@ fn is_raft(path: &str) -> bool {
     method.is_some_and(|rest| rest.starts_with('/'))
 }
 
-impl<S> Layer<S> for ForwardedCallLayer {
-    type Service = ForwardedCall<S>;
-
-    fn layer(&self, inner: S) -> ForwardedCall<S> {
-        ForwardedCall { layer: self.clone(), inner }
-    }
-}
-
-#[derive(Clone)]
-pub struct ForwardedCall<S> {
-    layer: ForwardedCallLayer,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for ForwardedCall<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let inner = self.inner.clone();
+impl Middleware for ForwardedCallLayer {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
         if is_raft(request.uri().path()) {
-            return Box::pin(async move { Ok(local(inner, request).await) });
+            return Handling::Pass(request);
         }
-        if let Err(elsewhere) = self.layer.attach_stamp(&mut request) {
-            return Box::pin(std::future::ready(Ok(retry::status(&elsewhere).into_http())));
+        if let Err(elsewhere) = self.attach_stamp(&mut request) {
+            return Handling::Answer(Box::pin(std::future::ready(retry::status(&elsewhere).into_http())));
         }
-        let running = CutOff(self.layer.runtime.spawn(local(inner, request)));
-        Box::pin(async move {
+        let running = CutOff(self.runtime.spawn(local(inner.clone(), request)));
+        Handling::Answer(Box::pin(async move {
             let mut running = running;
             // The task panicked, or the node is stopping. The log may have the entry.
             let broken = |_| retry::status(&replica::Error::Unknown("the call was cut off".into())).into_http();
-            Ok((&mut running.0).await.unwrap_or_else(broken))
-        })
-    }
-}
-
-/// Runs the call on this node.
-pub async fn local<S>(inner: S, request: Request<Body>) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
-    match inner.oneshot(request).await {
-        Ok(response) => response,
-        Err(impossible) => match impossible {},
+            (&mut running.0).await.unwrap_or_else(broken)
+        }))
     }
 }
 
@@ -116,6 +75,10 @@ impl Drop for CutOff {
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
+
+    use std::convert::Infallible;
+
+    use tower::ServiceExt;
 
     use super::*;
     use crate::testing::SoloReplica;
@@ -134,7 +97,7 @@ mod tests {
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("clients").build().unwrap();
         let raft = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let layer = ForwardedCallLayer::new(SoloReplica::new(), clients.handle().clone());
-        let service = layer.layer(tower::service_fn(thread));
+        let service = layer.around(tower::service_fn(thread));
         let ran_on_clients = |path: &str| {
             let request = Request::builder().uri(path).body(Body::empty()).unwrap();
             let response = raft.block_on(service.clone().oneshot(request)).unwrap();

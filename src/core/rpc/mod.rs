@@ -9,6 +9,8 @@ mod forwarded_call;
 pub mod gather;
 pub mod handler;
 pub mod json;
+mod middleware;
 
 pub use cluster_secret::{ClusterSecretLayer, Exemptions, Proof, source};
-pub use forwarded_call::{ForwardedCallLayer, local};
+pub use forwarded_call::ForwardedCallLayer;
+pub use middleware::{Handling, HttpService, Middleware, WithMiddleware, local};

@@ -29,8 +29,12 @@ impl RoundMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("compaction_round");
         registry.register("seconds", "Duration of the last planning round over all collections", self.seconds.clone());
-        registry.register("end_timestamp_seconds", "Unix time at which that round ended", self.ended.clone());
-        registry.register("segments", "Segments that were candidates in that round", self.segments.clone());
+        registry.register(
+            "end_timestamp_seconds",
+            "Unix time at which the last planning round ended",
+            self.ended.clone(),
+        );
+        registry.register("segments", "Candidates of the last planning round", self.segments.clone());
     }
 
     pub(super) fn record(&self, took: Duration, segments: usize) {

@@ -15,7 +15,7 @@ use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_of};
 use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply};
-use roost_core::testing::SoloReplica;
+use roost_core::testing::{SoloReplica, holds_soon};
 
 use super::picture::{ClusteringKey, Collection, NEVER};
 use super::*;
@@ -90,12 +90,7 @@ impl Solo {
     }
 
     async fn until(&self, expected: &[(TaskKind, Vec<i64>)]) {
-        let waiting = async {
-            while self.compactions() != expected {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        assert!(tokio::time::timeout(Duration::from_secs(60), waiting).await.is_ok(), "{:?}", self.compactions());
+        assert!(holds_soon(async || self.compactions() == expected).await, "{:?}", self.compactions());
     }
 
     /// Plans as the leader does. Without data nodes, all compactions wait.

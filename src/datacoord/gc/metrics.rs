@@ -46,7 +46,7 @@ impl Metrics {
             ("held", "1 while deletions wait for an operator's release", &self.held),
             ("store_unreachable", "1 while the object store cannot be listed", &self.unreachable),
             ("failed_runs", "Runs that have failed since the last complete one", &self.failed_runs),
-            ("last_complete_timestamp_seconds", "Unix time at which that run ended", &self.completed),
+            ("last_complete_timestamp_seconds", "Unix time at which the last complete run ended", &self.completed),
             ("missing_files", "Recorded files that the last scan did not find", &self.missing_files),
             ("foreign_files", "Files of other clusters that the last scan has found", &self.foreign_files),
         ]

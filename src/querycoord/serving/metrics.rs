@@ -62,7 +62,7 @@ impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("serving");
         registry.register("rounds", "Rounds that planned all loaded collections", self.rounds.clone());
-        registry.register("round_seconds", "Duration of the last of these rounds", self.round_seconds.clone());
+        registry.register("round_seconds", "Duration of the last round over all loads", self.round_seconds.clone());
         registry.register("orders", "Orders to query nodes that are not complete", self.orders.clone());
     }
 

@@ -27,6 +27,7 @@ use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::{BackupSchedule, Config, LiveConfig};
 use roost_core::pb::backup::backups_server::BackupsServer;
+use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
@@ -123,6 +124,7 @@ impl Component for Backups {
     }
 
     fn register(&self, registry: &mut Registry) {
-        registry.register_collector(Box::new(status::BackupMetrics(self.shared.replica.clone())));
+        let replica = self.shared.replica.clone();
+        on_scrape(registry, move || status::series(replica.as_ref()));
     }
 }

@@ -1,16 +1,10 @@
 //! Tells operators whether backups work: in `roostctl health`, and in metrics.
 
-use std::fmt;
-use std::sync::Arc;
-
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::BackupSchedule;
 use roost_core::pb::store::BackupBook;
+use roost_core::process::series::Series;
 use roost_core::state::View;
 use roost_core::state::backup;
 
@@ -82,23 +76,12 @@ impl Backups {
 }
 
 /// The metrics are read from the state, so all nodes have the same.
-pub(super) struct BackupMetrics(pub Arc<dyn Replica>);
-
-impl fmt::Debug for BackupMetrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("BackupMetrics")
-    }
-}
-
-impl Collector for BackupMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        // A node that cannot read its tables stops, and the other metrics say more about that.
-        let Ok(book) = self.0.view().and_then(|view| backup::book(view.as_ref())) else { return Ok(()) };
-        let success = ConstGauge::new(i64::try_from(book.success_ms / 1000).unwrap_or(i64::MAX));
-        let (name, help) = ("backup_last_success_timestamp_seconds", "When the last kept backup began; 0: never");
-        success.encode(encoder.encode_descriptor(name, help, None, success.metric_type())?)?;
-        let failures = ConstCounter::new(book.failures);
-        let (name, help) = ("backup_failures", "Backups of this cluster that have failed");
-        failures.encode(encoder.encode_descriptor(name, help, None, failures.metric_type())?)
-    }
+pub(super) fn series(replica: &dyn Replica) -> Vec<Series> {
+    // A node that cannot read its tables stops, and the other metrics say more about that.
+    let Ok(book) = replica.view().and_then(|view| backup::book(view.as_ref())) else { return Vec::new() };
+    let success = (book.success_ms / 1000) as f64;
+    vec![
+        Series::gauge("backup_last_success_timestamp_seconds", "When the last kept backup began; 0: never", success),
+        Series::gauge("backup_failures", "Backups of this cluster that have failed", book.failures as f64).counter(),
+    ]
 }

@@ -7,6 +7,7 @@ use std::time::Instant;
 use roost_core::admin::AskMember;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::peers::MemberAddress;
 use roost_core::cluster::replica::{Peer, Replica};
 use roost_core::config::{LinkKind, Tls, TlsMode};
 use roost_core::limits;
@@ -52,13 +53,12 @@ impl ClusterService {
     }
 
     /// Returns the id and the addresses of the node that answers at this peer address.
-    async fn discover(&self, address: &str, deadline: Instant) -> Result<admin::MemberAddRequest, Status> {
+    async fn discover(&self, address: &str) -> Result<admin::MemberAddRequest, Status> {
         let unknown = |why: String| {
             let advice = "start the new node first (without cluster.initial_members), because its id is read from it";
             Status::failed_precondition(format!("etcdserver: no node answers at http://{address}: {why}; {advice}"))
         };
-        let asked = tokio::time::timeout_at(deadline.into(), self.others.status(address)).await;
-        let status = asked.map_err(|_| unknown("no answer in time".to_owned()))?.map_err(unknown)?;
+        let status = self.others.status(MemberAddress::Peer(address)).await.map_err(unknown)?;
         let cluster = self.replica.cluster_id();
         if !status.cluster_id.is_empty() && status.cluster_id != cluster {
             let (node, other) = (status.node_id, &status.cluster_id);
@@ -126,7 +126,7 @@ impl Cluster for ClusterService {
         if self.replica.members().iter().any(|member| member.peer == address) {
             return Err(PEER_URL_EXISTS.into());
         }
-        let new = self.discover(&address, deadline).await?;
+        let new = self.discover(&address).await?;
         if self.known(new.id).is_ok() {
             return Err(MEMBER_EXISTS.into());
         }

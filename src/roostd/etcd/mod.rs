@@ -33,5 +33,5 @@ pub use lease::LeaseService;
 pub use lock::LockService;
 pub use lock_queue::LockQueue;
 pub use maintenance::{CLUSTER_VERSION, MaintenanceService, VERSION};
-pub use metrics::EtcdGauges;
+pub use metrics::key_space_series;
 pub use operator::Operator;

@@ -3,15 +3,12 @@
 use std::time::Instant;
 
 use roost_core::cluster::call::Call;
-use roost_core::cluster::peers::Authenticate;
+use roost_core::cluster::peers::MemberAddress;
 use roost_core::limits;
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{ReadDiagnosticsRequest, ReadDiagnosticsResponse};
 use roost_core::process::recent_log;
-use roost_raft::host::innermost_cause;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::Monitor;
 
@@ -29,27 +26,22 @@ impl Monitor {
     }
 
     async fn diagnostics_of(&self, call: &Call, node: u64) -> Result<ReadDiagnosticsResponse, Status> {
-        let mut client = self.client_of(node)?;
+        let address = self.address_of(node).ok_or_else(|| Status::not_found(format!("there is no member {node}")))?;
         // The caller must still learn why there is no answer.
         let wait = call.deadline.saturating_duration_since(Instant::now()) / 4 * 3;
-        let why = match tokio::time::timeout(wait, client.read_diagnostics(ReadDiagnosticsRequest { node: 0 })).await {
-            Ok(Ok(answer)) if answer.get_ref().node == node => return Ok(answer.into_inner()),
-            Ok(Ok(answer)) => format!("node {} answers at its address", answer.get_ref().node),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => "its version is too old".to_owned(),
-            Ok(Err(status)) => innermost_cause(&status).to_string(),
-            Err(_) => "no answer in time".to_owned(),
+        let asking = self.peers.ask(MemberAddress::Internal(&address), wait, |channel| async move {
+            let mut client = MonitorClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX);
+            client.read_diagnostics(ReadDiagnosticsRequest { node: 0 }).await
+        });
+        let why = match asking.await {
+            Ok(answer) if answer.node == node => return Ok(answer),
+            Ok(answer) => format!("node {} answers at its address", answer.node),
+            Err(why) => why,
         };
         Err(Status::failed_precondition(format!("node {node}: {why}")))
     }
 
-    pub(super) fn client_of(
-        &self,
-        node: u64,
-    ) -> Result<MonitorClient<InterceptedService<Channel, Authenticate>>, Status> {
-        let member = self.replica.members().into_iter().find(|member| member.id == node);
-        let member = member.ok_or_else(|| Status::not_found(format!("there is no member {node}")))?;
-        let channel = self.peers.internal_channel(&member.internal);
-        let channel = channel.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        Ok(MonitorClient::new(self.peers.authenticated(channel)).max_decoding_message_size(limits::REPLY_BYTES_MAX))
+    pub(super) fn address_of(&self, node: u64) -> Option<String> {
+        self.replica.members().into_iter().find(|member| member.id == node).map(|member| member.internal)
     }
 }

@@ -49,6 +49,7 @@ use roost_core::pb::monitor::{
     ReadEventsResponse, ReadLeaderReportRequest,
 };
 use roost_core::process::metrics::Metrics;
+use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
@@ -203,6 +204,7 @@ impl Component for Monitor {
     }
 
     fn register(&self, registry: &mut Registry) {
-        registry.register_collector(Box::new(health_gauges::HealthGauges(self.watch.clone())));
+        let watch = self.watch.clone();
+        on_scrape(registry, move || health_gauges::series(&watch));
     }
 }

@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 use roost_core::admin::{MemberFinding, member_findings};
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::peers::MemberAddress;
 use roost_core::error::Rejection;
 use roost_core::pb::admin::ClusterStatusResponse;
+use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{Check, LeaderReport, ListProblemsResponse, Problem, ReadLeaderReportRequest};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -198,10 +200,13 @@ impl Monitor {
     }
 
     async fn report_of(&self, node: u64, wait: Duration) -> Option<LeaderReport> {
-        let mut client = self.client_of(node).ok()?;
+        let address = self.address_of(node)?;
         let request = ReadLeaderReportRequest { watched: self.watch.is_watched() };
-        let answer = timeout(wait, client.read_leader_report(request)).await.ok()?;
-        Some(answer.ok()?.into_inner()).filter(|report| report.checked_ms != 0)
+        let asking = self.peers.ask(MemberAddress::Internal(&address), wait, |channel| async move {
+            let mut client = MonitorClient::new(channel).max_decoding_message_size(roost_core::limits::REPLY_BYTES_MAX);
+            client.read_leader_report(request).await
+        });
+        asking.await.ok().filter(|report| report.checked_ms != 0)
     }
 
     /// Runs until it is cancelled.

@@ -13,7 +13,7 @@ use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::replica::Replica;
 use roost_core::config::Config;
 use roost_core::nodes::proxy::SessionFolder;
-use roost_core::nodes::{Publish, SessionService, SessionTask, VersionGate, WorkerGauges, WorkerHub};
+use roost_core::nodes::{Publish, SessionService, SessionTask, VersionGate, WorkerHub, worker_series};
 use roost_core::pb::access::access_server::AccessServer;
 use roost_core::pb::access::operators_server::OperatorsServer;
 use roost_core::pb::session::session_server::SessionServer;
@@ -161,7 +161,8 @@ impl Component for Workers {
 
     fn register(&self, registry: &mut Registry) {
         self.service.counts().register(registry);
-        registry.register_collector(Box::new(WorkerGauges { replica: self.replica.clone(), hub: self.hub.clone() }));
+        let (replica, hub) = (self.replica.clone(), self.hub.clone());
+        on_scrape(registry, move || worker_series(replica.as_ref(), &hub));
     }
 }
 

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::admin::{MemberCalls, Node as OperatedNode};
+use roost_core::admin::Node as OperatedNode;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lessor::Lessor;
 use roost_core::cluster::method_table::MethodTable;
-use roost_core::cluster::replica::Replica;
 use roost_core::config::Config;
 use roost_core::nodes::Publish;
 use roost_core::pb::etcd::api::auth_server::AuthServer;
@@ -19,6 +18,7 @@ use roost_core::pb::etcd::api::lease_server::LeaseServer;
 use roost_core::pb::etcd::api::maintenance_server::MaintenanceServer;
 use roost_core::pb::etcd::election::election_server::ElectionServer;
 use roost_core::pb::etcd::lock::lock_server::LockServer;
+use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::Component;
 use roost_core::services::Services;
@@ -28,8 +28,8 @@ use tonic::service::interceptor::InterceptedService;
 use crate::etcd::access::Guard;
 use crate::etcd::watch::{Hub, WatchService};
 use crate::etcd::{
-    AuthService, ClusterService, ElectionService, EtcdGauges, Headers, HistoryTask, Keyspace, KvService, LeaseService,
-    LockQueue, LockService, MaintenanceService, Operator,
+    AuthService, ClusterService, ElectionService, Headers, HistoryTask, Keyspace, KvService, LeaseService, LockQueue,
+    LockService, MaintenanceService, Operator, key_space_series,
 };
 use crate::gateway::dataplane::ProxyAddresses;
 use crate::limits;
@@ -132,8 +132,8 @@ impl Component for Etcd {
         let Some(api) = &self.api else { return };
         api.hub.counts().register(registry);
         registry.register("lease_keep_alives", "Renewals of leases answered by this node", api.lease.renewed().clone());
-        let gauges = EtcdGauges { hub: api.hub.clone(), replica: api.replica.clone(), lessor: self.lessor.clone() };
-        registry.register_collector(Box::new(gauges));
+        let (hub, lessor) = (api.hub.clone(), self.lessor.clone());
+        on_scrape(registry, move || key_space_series(&hub, &lessor));
     }
 }
 
@@ -149,7 +149,6 @@ pub(super) struct EtcdServices {
     auth: AuthService,
     cluster: ClusterService,
     maintenance: MaintenanceService,
-    replica: Arc<dyn Replica>,
 }
 
 /// Creates a server with the message limits of the API.
@@ -169,7 +168,6 @@ impl EtcdServices {
         let keyspace = Keyspace::new(replica.clone(), relay.clone(), headers.clone());
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
         let operator = Operator::new(replica.clone(), peers.clone());
-        let others = Arc::new(MemberCalls::at_peer_addresses(peers.clone()));
         EtcdServices {
             kv: KvService::new(keyspace.clone()),
             watch: WatchService::new(hub.clone(), headers.clone()),
@@ -182,12 +180,11 @@ impl EtcdServices {
                 replica.clone(),
                 headers,
                 operator.clone(),
-                others,
+                peers.clone(),
                 &services.config.get().tls,
             ),
             maintenance: MaintenanceService::new(host, keyspace, operator),
             guard,
-            replica: replica.clone(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use prometheus_client::metrics::counter::Counter;
 use roost_core::rpc::gather::Gather;
 use roost_core::tls::{self, Acceptor, PlainCount};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -39,13 +40,22 @@ pub struct Listener {
     slots: Arc<Semaphore>,
     acceptor: Option<Arc<Acceptor>>,
     lobby: Option<Arc<Lobby>>,
+    traffic: TrafficCounters,
+}
+
+/// The bytes of a listener's connections, without those that TLS adds.
+#[derive(Clone, Default)]
+pub(super) struct TrafficCounters {
+    pub received: Counter,
+    pub sent: Counter,
 }
 
 impl Listener {
     /// Binds `address`. Port 0 selects any free port.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = Arc::new(TcpListener::bind(address).await?);
-        Ok(Listener { socket, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)), acceptor: None, lobby: None })
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Ok(Listener { socket, slots, acceptor: None, lobby: None, traffic: TrafficCounters::default() })
     }
 
     /// Accepts connections with TLS, if there is an acceptor.
@@ -56,6 +66,10 @@ impl Listener {
     /// Keeps each connection in the lobby until a call on it is authenticated.
     pub(super) fn with_lobby(self, lobby: Arc<Lobby>) -> Self {
         Listener { lobby: Some(lobby), ..self }
+    }
+
+    pub(super) fn counted(self, traffic: TrafficCounters) -> Self {
+        Listener { traffic, ..self }
     }
 
     pub fn address(&self) -> io::Result<SocketAddr> {
@@ -84,6 +98,7 @@ impl Listener {
                         authorities: None,
                         gather: None,
                         ticket,
+                        traffic: self.traffic.clone(),
                         _plain: None,
                         _slot: slot,
                     };
@@ -146,6 +161,7 @@ pub struct Connection {
     authorities: Option<Authorities>,
     gather: Option<Gather>,
     ticket: Option<Ticket>,
+    traffic: TrafficCounters,
     _plain: Option<PlainCount>,
     _slot: OwnedSemaphorePermit,
 }
@@ -171,6 +187,13 @@ impl Connection {
             true => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many connections without a password")),
             false => Ok(()),
         }
+    }
+
+    fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.traffic.sent.inc_by(bytes as u64);
+        }
+        written
     }
 
     /// Accepts HTTP/2 calls that name this server by a URL.
@@ -206,6 +229,7 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_ticket(context)?;
+        let had = buffer.filled().len();
         let Connection { stream, authorities, .. } = &mut *self;
         let polled = match authorities {
             Some(authorities) => authorities.poll_read(stream, context, buffer),
@@ -214,6 +238,7 @@ impl AsyncRead for Connection {
         match polled {
             Poll::Ready(done) => {
                 self.silence = None;
+                self.traffic.received.inc_by((buffer.filled().len() - had) as u64);
                 Poll::Ready(done)
             }
             Poll::Pending => {
@@ -232,10 +257,11 @@ impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check_ticket(context)?;
         let Connection { stream, gather, .. } = &mut *self;
-        match gather {
+        let written = match gather {
             Some(gather) => gather.poll_write(stream, context, bytes),
             None => Pin::new(stream).poll_write(context, bytes),
-        }
+        };
+        self.count_sent(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -254,10 +280,11 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         self.check_ticket(context)?;
         let Connection { stream, gather, .. } = &mut *self;
-        match gather {
+        let written = match gather {
             Some(gather) => gather.poll_write_vectored(stream, context, slices),
             None => Pin::new(stream).poll_write_vectored(context, slices),
-        }
+        };
+        self.count_sent(written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -42,18 +42,19 @@ use std::net::SocketAddr;
 
 use futures::TryStreamExt;
 use roost_core::config::Listen;
+use roost_core::process::metrics::Metrics;
 use roost_core::process::shutdown::{self, Shutdown};
 use roost_core::process::supervisor;
-use roost_core::rpc::ForwardedCallLayer;
+use roost_core::rpc::{ForwardedCallLayer, Middleware};
 use roost_core::tls::Links;
 use roost_raft::network::{AppendService, demux};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tower::{Layer, ServiceBuilder};
 
 use ingress::{IngressLayer, JsonGateway, JsonLayer, PeerGateLayer, PeerTimingLayer, Side};
+use listener::TrafficCounters;
 
 pub use etcd::EtcdSettings;
 pub use listener::{Connection, Listener};
@@ -114,6 +115,16 @@ impl Listeners {
             http: self.http.secured(tls.http.acceptor.clone()),
         }
     }
+
+    fn counted(self, metrics: &Metrics) -> Self {
+        let counters = |name| TrafficCounters { received: metrics.received(name), sent: metrics.sent(name) };
+        Listeners {
+            client: self.client.counted(counters("client")),
+            internal: self.internal.counted(counters("internal")),
+            peer: self.peer.counted(counters("peer")),
+            http: self.http.counted(counters("http")),
+        }
+    }
 }
 
 async fn bind(key: &'static str, address: SocketAddr) -> Result<Listener, Error> {
@@ -135,6 +146,7 @@ pub async fn run(
     raft_runtime: &Handle,
     shutdown: &Shutdown,
 ) -> Result<(), Error> {
+    let listeners = listeners.counted(&node.services.metrics);
     let replica = node.services.replica.clone();
     let (stop_calls, calls_stop) = (node.stop_calls.clone(), node.calls_stop.clone());
     let (stop_peers, peers_stop) = shutdown::channel();
@@ -146,33 +158,32 @@ pub async fn run(
     // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.
     let json =
         node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
-    let client_layers = ServiceBuilder::new().layer(JsonLayer(json)).layer(ingress(Side::Client)).into_inner();
-    let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true).layer(client_layers).add_routes(client);
+    let client = JsonLayer(json).around(ingress(Side::Client).around(client.prepare()));
+    let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true);
     let connections = listeners.client.with_lobby(node.ingress.lobby(Side::Client).clone()).incoming();
     let connections = connections.map_ok(Connection::named_by_url).map_ok(Connection::gathering);
-    let client = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
+    let client = tokio::spawn(serving.serve_with_incoming_shutdown(client, connections, stopped(&calls_stop)));
 
-    let internal = services::internal(&node, health)?;
-    let in_process = Internal::new(ingress(Side::Internal).layer(internal.clone().prepare()));
+    let internal = ingress(Side::Internal).around(services::internal(&node, health)?.prepare());
+    let in_process = Internal::new(internal.clone());
     let for_operators = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
-    let checks =
-        ServiceBuilder::new().layer((node.operators.clone(), node.internal_secret.clone(), node.addressee.clone()));
-    let serving = builder().layer(checks.layer(ingress(Side::Internal)).into_inner()).add_routes(internal);
+    let internal = node.internal_secret.clone().around(node.addressee.clone().around(internal));
+    let internal = node.operators.clone().around(internal);
     let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
     let connections = connections.map_ok(Connection::gathering);
-    let internal = tokio::spawn(serving.serve_with_incoming_shutdown(connections, stopped(&calls_stop)));
+    let internal = tokio::spawn(builder().serve_with_incoming_shutdown(internal, connections, stopped(&calls_stop)));
 
-    let stamped = (PeerTimingLayer(node.ingress.clone()), PeerGateLayer(node.ingress.clone()));
-    let forwarded = (ForwardedCallLayer::new(replica.clone(), Handle::current()), stamped);
+    let peer = PeerGateLayer(node.ingress.clone()).around(services::peer(&node, raft.calls).prepare());
+    let peer = PeerTimingLayer(node.ingress.clone()).around(peer);
+    let peer = ForwardedCallLayer::new(replica.clone(), Handle::current()).around(peer);
+    let peer = node.peer_secret.clone().around(peer);
     let serving = builder()
         .http2_keepalive_interval(Some(limits::PEER_KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(limits::PEER_KEEPALIVE_TIMEOUT))
-        .layer(ServiceBuilder::new().layer(node.peer_secret.clone()).layer(forwarded).into_inner())
-        .add_routes(services::peer(&node, raft.calls));
+        .http2_keepalive_timeout(Some(limits::PEER_KEEPALIVE_TIMEOUT));
     let connections = listeners.peer.incoming().inspect_ok(Connection::break_when_dead);
     // When the peers must stop, this stream is dropped, and with it the service that appends entries.
     let calls = demux(connections, raft.appends);
-    let peer = raft_runtime.spawn(serving.serve_with_incoming_shutdown(calls, stopped(&peers_stop)));
+    let peer = raft_runtime.spawn(serving.serve_with_incoming_shutdown(peer, calls, stopped(&peers_stop)));
 
     let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(for_operators);
     let router = router.into_make_service_with_connect_info::<management::Ends>();

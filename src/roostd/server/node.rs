@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use crate::backup::Backups;
 use roost_core::access::{Guard, Hasher};
-use roost_core::admin::{self, AdminService, InvariantGauge, MemberCalls};
+use roost_core::admin::{self, AdminService};
 use roost_core::cluster::leader::clock::SystemClock;
 use roost_core::cluster::method_table::{Api, MethodTable};
 use roost_core::cluster::relay::RelayService;
 use roost_core::config::Config;
 use roost_core::nodes::AddresseeLayer;
+use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::{self, Shutdown, Trigger};
 use roost_core::quota::Gate;
 use roost_core::rpc::ClusterSecretLayer;
@@ -82,7 +83,8 @@ impl Node {
         ];
         components.extend(others);
         metrics.register(|registry| {
-            registry.register_collector(Box::new(InvariantGauge(replica.clone())));
+            let replica = replica.clone();
+            on_scrape(registry, move || admin::invariant_series(replica.as_ref()));
             components.iter().for_each(|component| component.register(registry));
         });
         let clients = ForClients {
@@ -146,7 +148,7 @@ fn coordinators(
     let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());
     let backups = Backups::new(services, config);
     backups.take_from(host.clone());
-    let admin = AdminService::new(host, Arc::new(MemberCalls::new(services.peers.clone())));
+    let admin = AdminService::new(host, services.peers.clone());
     let survey = Survey::new(services, datacoord.clone(), querycoord.clone());
     let monitor = Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), survey.clone());
     let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), gate(services)?);

@@ -1,12 +1,15 @@
 //! The services of each listener, with their message limits.
 
+use std::sync::Arc;
+
 use roost_core::cluster::method_table::Api;
 use roost_core::limits;
 use roost_core::pb::DOCUMENTED_DESCRIPTOR_SET;
 use roost_core::pb::milvus::milvus_service_server::MilvusServiceServer;
 use roost_core::pb::relay::relay_server::RelayServer;
+use roost_core::rpc::Middleware;
 use roost_core::rpc::component::limited;
-use roost_rootcoord::WithListings;
+use roost_rootcoord::ListingLayer;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health as HealthApi, HealthServer};
@@ -23,7 +26,7 @@ const HEALTH: &str = "grpc.health.v1.Health";
 
 pub(super) fn client(node: &Node, health: HealthServer<impl HealthApi>) -> Result<Routes, ReflectionError> {
     let milvus = limited!(MilvusServiceServer<_>, node.gateway.clone());
-    let mut routes = Routes::new(WithListings::new(milvus, node.gateway.clone())).add_service(health);
+    let mut routes = Routes::new(ListingLayer(Arc::new(node.gateway.clone())).around(milvus)).add_service(health);
     let guard = node.etcd.api.as_ref().map(|etcd| etcd.guard().clone());
     let router = routes.axum_router_mut();
     *router = std::mem::take(router).merge(http::for_clients(

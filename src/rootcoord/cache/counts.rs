@@ -1,13 +1,7 @@
 //! The metrics of the cache.
 
-use std::fmt;
-use std::sync::Arc;
-
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Unit;
+use prometheus_client::metrics::counter::Counter;
+use roost_core::process::series::Series;
 
 use super::MetadataCache;
 
@@ -24,38 +18,21 @@ pub(super) struct Counts {
     pub(super) warm_up_ms: Counter,
 }
 
-/// Collects the metrics when `/metrics` is read.
-pub struct CacheGauges(pub Arc<MetadataCache>);
-
-impl fmt::Debug for CacheGauges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("CacheGauges")
-    }
-}
-
-impl Collector for CacheGauges {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let MetadataCache { counts, collections, .. } = self.0.as_ref();
-        for (name, help, counter) in [
-            ("cache_hits", "Collection descriptions found in the cache", &counts.hits),
-            ("cache_misses", "Collection descriptions read from the tables", &counts.misses),
-            ("cache_sets", "Collection descriptions added to the cache", &counts.sets),
-            ("cache_invalidations", "Evictions after changes, of one description or of all", &counts.invalidations),
-            ("cache_listing_hits", "Database listings found in the cache", &counts.listing_hits),
-            ("cache_listing_misses", "Database listings read from the tables", &counts.listing_misses),
-            ("cache_warmed", "Collection descriptions cached when the node started", &counts.warmed),
-        ] {
-            let counter = ConstCounter::new(counter.get());
-            counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
-        }
-        let bytes = ConstGauge::new(i64::try_from(collections.weighted_size()).unwrap_or(i64::MAX));
-        let help = "Estimated memory of the cached descriptions";
-        bytes.encode(encoder.encode_descriptor("cache_size", help, Some(&Unit::Bytes), bytes.metric_type())?)?;
-        let bytes = ConstGauge::new(i64::try_from(self.0.listing_bytes()).unwrap_or(i64::MAX));
-        let help = "Memory of the cached listings";
-        bytes.encode(encoder.encode_descriptor("cache_listings", help, Some(&Unit::Bytes), bytes.metric_type())?)?;
-        let took = ConstGauge::new(counts.warm_up_ms.get() as f64 / 1000.0);
-        let help = "Time to fill the cache when the node started";
-        took.encode(encoder.encode_descriptor("cache_warm_up", help, Some(&Unit::Seconds), took.metric_type())?)
-    }
+pub fn cache_series(cache: &MetadataCache) -> Vec<Series> {
+    let counts = &cache.counts;
+    let counter = |name, help, counter: &Counter| Series::gauge(name, help, counter.get() as f64).counter();
+    let size = cache.collections.weighted_size() as f64;
+    let warm_up = counts.warm_up_ms.get() as f64 / 1000.0;
+    vec![
+        counter("cache_hits", "Collection descriptions found in the cache", &counts.hits),
+        counter("cache_misses", "Collection descriptions read from the tables", &counts.misses),
+        counter("cache_sets", "Collection descriptions added to the cache", &counts.sets),
+        counter("cache_invalidations", "Evictions after changes, of one description or of all", &counts.invalidations),
+        counter("cache_listing_hits", "Database listings found in the cache", &counts.listing_hits),
+        counter("cache_listing_misses", "Database listings read from the tables", &counts.listing_misses),
+        counter("cache_warmed", "Collection descriptions cached when the node started", &counts.warmed),
+        Series::gauge("cache_size_bytes", "Estimated memory of the cached descriptions", size),
+        Series::gauge("cache_listings_bytes", "Memory of the cached listings", cache.listing_bytes() as f64),
+        Series::gauge("cache_warm_up_seconds", "Time to fill the cache when the node started", warm_up),
+    ]
 }

@@ -26,8 +26,8 @@ mod counts;
 mod listings;
 mod warm_up;
 
-pub use counts::CacheGauges;
 use counts::Counts;
+pub use counts::cache_series;
 pub use listings::Listing;
 use listings::Listings;
 

@@ -1,19 +1,16 @@
 //! Metrics of the balancer.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use roost_core::cluster::replica::Replica;
 use roost_core::pb::store::PChannelState;
+use roost_core::process::series::Series;
 
 /// Why the balancer plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,33 +143,15 @@ impl BalancerMetrics {
     }
 }
 
-/// The number of channels in each state, according to this node.
-pub struct ChannelGauges(pub Arc<dyn Replica>);
-
-impl fmt::Debug for ChannelGauges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ChannelGauges")
-    }
-}
-
-impl Collector for ChannelGauges {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        const STATES: [(PChannelState, &str); 4] = [
-            (PChannelState::Uninitialized, "uninitialized"),
-            (PChannelState::Assigning, "assigning"),
-            (PChannelState::Assigned, "assigned"),
-            (PChannelState::Unavailable, "unavailable"),
-        ];
-        let rows = self.0.view().and_then(|view| view.pchannels());
-        let Ok(rows) = rows else { return Ok(()) };
-        let (name, help) = ("streaming_channels", "Physical channels by state");
-        let counted = |state| rows.iter().filter(|row| row.state() == state).count();
-        let sample = ConstGauge::new(0_i64);
-        let mut family = encoder.encode_descriptor(name, help, None, sample.metric_type())?;
-        for (state, name) in STATES {
-            let gauge = ConstGauge::new(i64::try_from(counted(state)).unwrap_or(i64::MAX));
-            gauge.encode(family.encode_family(&[("state", name)])?)?;
-        }
-        Ok(())
-    }
+/// Returns the number of channels in each state, according to this node.
+pub fn channel_series(replica: &dyn Replica) -> Vec<Series> {
+    const STATES: [(PChannelState, &str); 4] = [
+        (PChannelState::Uninitialized, "uninitialized"),
+        (PChannelState::Assigning, "assigning"),
+        (PChannelState::Assigned, "assigned"),
+        (PChannelState::Unavailable, "unavailable"),
+    ];
+    let Ok(rows) = replica.view().and_then(|view| view.pchannels()) else { return Vec::new() };
+    let counts = STATES.map(|(state, name)| (name, rows.iter().filter(|row| row.state() == state).count() as f64));
+    vec![Series::by("streaming_channels", "Physical channels by state", "state", counts)]
 }

@@ -37,7 +37,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use control_loop::{LeaderState, PlanOrder};
 pub use interceptor::{Audit, Intended, Interceptor, Interceptors, RateLimit};
-pub use metrics::{BalancerMetrics, ChannelGauges};
+pub use metrics::{BalancerMetrics, channel_series};
 pub use operation::Outcome;
 
 use roost_core::cluster::call::Call;

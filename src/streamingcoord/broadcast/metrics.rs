@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use roost_core::cluster::replica::Replica;
 use roost_core::process::metrics::Metrics;
+use roost_core::process::series::{Series, on_scrape};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Outcome {
@@ -43,7 +43,7 @@ impl BroadcastMetrics {
             registry.register("broadcast_seconds", whole, own.seconds.clone());
             let waiting = "Broadcasts that wait for an earlier one, on the leader";
             registry.register("broadcasts_waiting", waiting, own.waiting.clone());
-            registry.register_collector(Box::new(Counts(replica)));
+            on_scrape(registry, move || totals(replica.as_ref()));
         });
         Arc::new(own)
     }
@@ -63,29 +63,13 @@ impl BroadcastMetrics {
     }
 }
 
-/// Counters of the replicated state, which are the same on every node.
-struct Counts(Arc<dyn Replica>);
-
-impl std::fmt::Debug for Counts {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Counts")
-    }
-}
-
-impl Collector for Counts {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Ok(totals) = self.0.view().and_then(|view| view.broadcasts().totals()) else {
-            return Ok(());
-        };
-        let counts = [
-            ("broadcasts_pending", "Broadcasts that some vchannel has not acknowledged", totals.pending),
-            ("broadcasts_pending_bytes", "Bytes of their messages", totals.pending_bytes),
-            ("broadcasts_finished", "Finished broadcasts that are not deleted yet", totals.tombstones),
-        ];
-        for (name, help, count) in counts {
-            let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
-        Ok(())
-    }
+/// Returns the counts of the replicated state, which are the same on every node.
+fn totals(replica: &dyn Replica) -> Vec<Series> {
+    let Ok(totals) = replica.view().and_then(|view| view.broadcasts().totals()) else { return Vec::new() };
+    let counts = [
+        ("broadcasts_pending", "Broadcasts that some vchannel has not acknowledged", totals.pending),
+        ("broadcasts_pending_bytes", "Bytes of the messages of pending broadcasts", totals.pending_bytes),
+        ("broadcasts_finished", "Finished broadcasts that are not deleted yet", totals.tombstones),
+    ];
+    counts.map(|(name, help, count)| Series::gauge(name, help, count as f64)).into()
 }

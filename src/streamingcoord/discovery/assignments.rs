@@ -1,15 +1,11 @@
 //! The latest assignments of channels to nodes, as this node publishes them to clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::gauge::ConstGauge;
 use prost::Message;
 use roost_core::cluster::replica::Replica;
 use roost_core::pb::store::{self, PChannelState, WorkerRole};
@@ -18,6 +14,7 @@ use roost_core::pb::streaming::{
     AssignmentDiscoverResponse, CChannelAssignment, CChannelMeta, FullStreamingNodeAssignmentWithVersion, PChannelInfo,
     StreamingNodeAssignment, StreamingNodeInfo, StreamingVersion, VersionPair,
 };
+use roost_core::process::series::Series;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::{Event, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -145,26 +142,14 @@ impl Published {
     }
 }
 
-/// Metrics of the listeners on this node.
-pub struct ListenerGauges(pub Arc<Assignments>);
-
-impl fmt::Debug for ListenerGauges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ListenerGauges")
-    }
-}
-
-impl Collector for ListenerGauges {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let mut gauge = |name: &str, help: &str, value: i64| {
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)
-        };
-        let listeners = i64::try_from(self.0.listeners()).unwrap_or(i64::MAX);
-        gauge("streaming_assignment_listeners", "Streams that receive channel assignments", listeners)?;
-        let version = i64::try_from(self.0.latest.borrow().version).unwrap_or(i64::MAX);
-        gauge("streaming_assignment_version", "Version of the assignments that were published last", version)
-    }
+/// Returns the metrics of the listeners on this node.
+pub fn listener_series(assignments: &Assignments) -> Vec<Series> {
+    let listeners = assignments.listeners() as f64;
+    let version = assignments.latest.borrow().version as f64;
+    vec![
+        Series::gauge("streaming_assignment_listeners", "Streams that receive channel assignments", listeners),
+        Series::gauge("streaming_assignment_version", "Version of the assignments that were published last", version),
+    ]
 }
 
 /// Whether an event may change the assignments.

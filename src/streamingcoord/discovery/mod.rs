@@ -12,6 +12,6 @@ mod reports;
 mod service;
 mod stream;
 
-pub use assignments::{Assignments, ListenerGauges, Published};
+pub use assignments::{Assignments, Published, listener_series};
 pub use reports::Reports;
 pub use service::DiscoveryService;

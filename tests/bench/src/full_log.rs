@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use rand::Rng;
+use rand::RngExt;
 use roost_core::pb::admin::StatusRequest;
 use roost_core::pb::admin::admin_client::AdminClient;
 use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};

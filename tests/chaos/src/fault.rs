@@ -4,7 +4,7 @@ mod describe;
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// The target of a fault. The leader is determined when the fault happens.

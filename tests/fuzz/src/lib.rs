@@ -30,7 +30,7 @@ pub static PARSERS: [Parser; 5] = [
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -40,7 +40,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost::config::SegmentPolicy;
 use roost::pb::milvus::TruncateCollectionRequest;
 use roost::pb::sim::{Power, WriteRequest};

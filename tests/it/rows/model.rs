@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost::client::data::{
     AbortImportJobRequest, DescribeCompactionRequest, DescribeGarbageRunRequest, DescribeImportJobRequest, Filter,
     ListGarbageRunsRequest, PauseGarbageCollectionRequest, ResumeGarbageCollectionRequest, RunCompactionRequest,

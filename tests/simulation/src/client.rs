@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost::cluster::call::Requests;
 use roost::state::{Command, Reply};
 use tokio::time::{Instant, sleep, timeout};

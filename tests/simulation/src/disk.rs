@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use roost_raft::kv::{Batch, KeyRange, Read, Space, Visit};
 use roost_raft::storage::engine::Engine;

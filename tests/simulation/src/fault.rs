@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// A place in the cluster, counted from 0, or the leader, which is determined when the fault begins.

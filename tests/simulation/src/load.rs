@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use roost::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, TxnResponse};
 use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost::state::keyspace::{KeyspaceCommand, KeyspaceReply};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::stream;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost::cluster::leader;
 use roost::cluster::leader::clock::{Clock, GuardedClock};
 use roost::cluster::leader::tso::{Oracle, VoterClocks, WindowExtender};

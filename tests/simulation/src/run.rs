@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost_chaos::check::hash::{self, Hashes};
 use roost_chaos::history::{Checker, Violation};
 use turmoil::Sim;

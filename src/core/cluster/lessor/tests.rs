@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::cluster::leader::clock::fake::FakeClock;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
 use crate::cluster::proposer::Proposer;
 use crate::pb::etcd::api::PutRequest;
-use crate::testing::{SoloReplica, Tables};
+use crate::testing::{SoloReplica, Tables, holds_soon};
 
 struct Bench {
     replica: Arc<SoloReplica>,
@@ -98,13 +98,8 @@ impl Bench {
     }
 }
 
-async fn until(mut what: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !what().await {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.unwrap();
+async fn until(what: impl AsyncFnMut() -> bool) {
+    assert!(holds_soon(what).await);
 }
 
 fn renewed(ttl_s: i64) -> Result<Option<LeaseTime>, CallError> {

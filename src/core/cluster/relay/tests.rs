@@ -9,7 +9,6 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Handle, Runtime};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
-use tower::ServiceBuilder;
 
 use super::*;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
@@ -19,9 +18,9 @@ use crate::cluster::retry;
 use crate::pb::relay::SubmitBatch;
 use crate::pb::relay::relay_client::RelayClient;
 use crate::pb::relay::relay_server::RelayServer;
-use crate::rpc::{ClusterSecretLayer, ForwardedCallLayer};
+use crate::rpc::{ClusterSecretLayer, ForwardedCallLayer, Middleware};
 use crate::state::AllocId;
-use crate::testing::SoloReplica;
+use crate::testing::{SoloReplica, holds_soon};
 
 const SECRET: &str = "one for all";
 
@@ -38,8 +37,8 @@ impl TestNode {
     async fn serve(&mut self) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let arrival = ForwardedCallLayer::new(self.replica.clone(), Handle::current());
-        let layers = ServiceBuilder::new().layer(ClusterSecretLayer::new(Some(SECRET))).layer(arrival).into_inner();
-        let routes = Server::builder().layer(layers).add_service(RelayServer::new(self.relay.service()));
+        let relay = arrival.around(RelayServer::new(self.relay.service()));
+        let routes = Server::builder().add_service(ClusterSecretLayer::new(Some(SECRET)).around(relay));
         let address = self.address;
         let bound = runtime.spawn(TcpListener::bind(address)).await.unwrap().unwrap();
         self.address = bound.local_addr().unwrap();
@@ -122,13 +121,8 @@ fn elect(nodes: &[TestNode], term: u64, leader: u64) {
     }
 }
 
-async fn until(mut what: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !what().await {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(LONG, waiting).await.unwrap();
+async fn until(what: impl AsyncFnMut() -> bool) {
+    assert!(holds_soon(what).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,6 @@ use super::read::Entry;
 use super::translate::{OF_THE_CLUSTER, member_name, problem, quoted, spelling};
 use super::{Effect, Form, Key, MilvusConfig, all, find, group_prefix, normalized};
 use crate::config::Problem;
-use crate::config::hints::distance;
 
 /// A name with more wrong letters is another name.
 const TYPOS_MAX: usize = 2;
@@ -148,7 +147,7 @@ fn similar(name: &str) -> Option<&'static str> {
     let wanted = normalized(name);
     let names = all().map(|key| (key.name, normalized(key.name)));
     let near = names.filter(|(_, known)| known.len().abs_diff(wanted.len()) <= TYPOS_MAX);
-    let closest = near.map(|(name, known)| (distance(wanted.as_bytes(), known.as_bytes()), name)).min();
+    let closest = near.map(|(name, known)| (strsim::levenshtein(&wanted, &known), name)).min();
     if let Some((_, name)) = closest.filter(|(typos, _)| *typos <= TYPOS_MAX) {
         return Some(name);
     }

@@ -4,12 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
-    Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMultipartOptions,
-    PutOptions, PutPayload, PutResult, Result,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use roost_core::cluster::leader::clock::GuardedClock;
 use roost_core::cluster::replica::Replica;
@@ -60,15 +61,16 @@ impl ObjectStore for Faulty {
         self.inner.get_opts(location, options).await
     }
 
-    async fn delete(&self, location: &Path) -> Result<()> {
+    /// Roost deletes one file with each call, because this is not S3.
+    fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
         if count_down(&self.until_deposed) == Some(1) {
             let term = self.replica.leadership().borrow().term + 1;
             self.clock.settled_for(term);
             self.replica.lead(term);
         }
         match count_down(&self.failures) {
-            Some(_) => Err(Error::Generic { store: "faulty", source: "it is down".into() }),
-            None => self.inner.delete(location).await,
+            Some(_) => locations.map(|_| Err(Error::Generic { store: "faulty", source: "it is down".into() })).boxed(),
+            None => self.inner.delete_stream(locations),
         }
     }
 
@@ -80,11 +82,7 @@ impl ObjectStore for Faulty {
         self.inner.list_with_delimiter(prefix).await
     }
 
-    async fn copy(&self, from: &Path, to: &Path) -> Result<()> {
-        self.inner.copy(from, to).await
-    }
-
-    async fn copy_if_not_exists(&self, from: &Path, to: &Path) -> Result<()> {
-        self.inner.copy_if_not_exists(from, to).await
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.inner.copy_opts(from, to, options).await
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicU32;
 use futures::TryStreamExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{ObjectStore, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use parking_lot::Mutex;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};

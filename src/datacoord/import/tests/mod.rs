@@ -8,7 +8,6 @@ mod space;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use prost::Message;
 use roost_core::cluster::leader::Leader;
@@ -26,7 +25,7 @@ use roost_core::state::testing::{TS, create_collection};
 use roost_core::state::{
     Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, TaskCommand, WorkerCommand,
 };
-use roost_core::testing::SoloReplica;
+use roost_core::testing::{SoloReplica, holds_soon};
 use tokio::task::JoinHandle;
 
 use super::{progress, run};
@@ -159,12 +158,7 @@ impl Solo {
     }
 
     async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let waiting = async {
-            while !holds(self) {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        assert!(tokio::time::timeout(Duration::from_secs(60), waiting).await.is_ok(), "{what}");
+        assert!(holds_soon(async || holds(self)).await, "{what}");
     }
 
     async fn at(&self, job: i64, stage: ImportStage) {

@@ -25,7 +25,7 @@ use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::{
     Command, CreateIndex, IndexCommand, RegisterWorker, Reply, TaskCommand, TaskReply, WorkerCommand, WorkerReply,
 };
-use roost_core::testing::SoloReplica;
+use roost_core::testing::{SoloReplica, holds_soon};
 
 use crate::data_nodes::testing::FakeNode;
 use crate::loops::Loops;
@@ -172,12 +172,7 @@ impl Solo {
     }
 
     async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let waiting = async {
-            while !holds(self) {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        assert!(tokio::time::timeout(Duration::from_secs(60), waiting).await.is_ok(), "{what}: {:?}", self.segments());
+        assert!(holds_soon(async || holds(self)).await, "{what}: {:?}", self.segments());
     }
 
     /// Waits until `count` segments exist, and all of them are sorted and indexed.

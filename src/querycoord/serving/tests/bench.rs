@@ -24,6 +24,7 @@ use roost_core::state::testing::{create_collection, index_of, load_of};
 use roost_core::state::worker::{SessionValue, role_name};
 use roost_core::state::*;
 use roost_core::testing::SoloReplica;
+pub use roost_core::testing::soon as until;
 use tokio::task::JoinHandle;
 
 use super::node::{Nodes, Running};
@@ -48,15 +49,6 @@ impl Drop for Bench {
         self.leading.abort();
         self.running.values().for_each(Running::kill);
     }
-}
-
-pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let waited = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(20), waited).await.is_ok(), "timed out: {what}");
 }
 
 impl Bench {

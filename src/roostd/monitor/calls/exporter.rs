@@ -180,7 +180,7 @@ fn connect(settings: &Trace) -> Result<Client, BoxError> {
     let mut connector = Connector::default();
     if settings.tls {
         let path = settings.authority.clone().or_else(system_authorities);
-        let path = path.ok_or("the system has no file of authorities; set trace.authority")?;
+        let path = path.ok_or("the system has no file of CAs; set trace.authority")?;
         connector = Connector::new(PemFile { path, setting: "trace.authority".to_owned() }, None, None)?;
     }
     let is_grpc = settings.protocol == TraceProtocol::Grpc;

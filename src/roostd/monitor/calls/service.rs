@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
-use roost_core::cluster::peers::Peers;
+use roost_core::cluster::peers::{MemberAddress, Peers};
 use roost_core::cluster::replica::{Peer, Replica};
 use roost_core::config::LiveConfig;
 use roost_core::limits;
@@ -56,9 +56,10 @@ impl CallService {
 
     /// Returns `None` if the member is down, slow, or of a version without this service.
     async fn part_of(&self, member: &Peer, request: ListCallsRequest) -> Option<ListCallsResponse> {
-        let channel = self.peers.authenticated(self.peers.internal_channel(&member.internal).ok()?);
-        let mut client = CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-        let part = tokio::time::timeout(ANSWER_WAIT, client.list_calls(request)).await.ok()?.ok()?.into_inner();
+        let call = |channel| async move {
+            CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).list_calls(request).await
+        };
+        let part = self.peers.ask(MemberAddress::Internal(&member.internal), ANSWER_WAIT, call).await.ok()?;
         // Another node may answer at its address.
         (part.nodes == [member.id] && part.step_ms == STEP_MS).then_some(part)
     }

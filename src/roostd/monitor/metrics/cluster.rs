@@ -103,6 +103,6 @@ fn tasks(figures: &Figures, work: &Work) -> [Series; 2] {
     let ages = work.iter().map(|(kind, backlog)| (kind, figures.age(backlog.created_ms)));
     [
         Series::gauges("tasks", "Unfinished tasks of data nodes, and imports", counts),
-        Series::by("task_oldest_seconds", "Age of the oldest of them", "kind", ages),
+        Series::by("task_oldest_seconds", "Age of the oldest unfinished task", "kind", ages),
     ]
 }

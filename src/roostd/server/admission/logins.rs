@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
-use roost_core::cluster::peers::Peers;
+use roost_core::cluster::peers::{MemberAddress, Peers};
 use roost_core::cluster::replica::Replica;
 use roost_core::config::Network;
 use roost_core::pb::access::logins_client::LoginsClient;
@@ -143,11 +143,9 @@ impl Logins {
 
     /// A node that does not answer, or that is too old for the call, names no address.
     async fn ask(&self, peer: &str) {
-        let Ok(channel) = self.shared.peers.channel(peer) else { return };
-        let mut client = LoginsClient::new(self.shared.peers.authenticated(channel));
-        let asked = tokio::time::timeout(ANSWER_WAIT, client.list_addresses(ListAddressesRequest {})).await;
-        let Ok(Ok(answer)) = asked else { return };
-        let addresses = answer.get_ref().addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+        let call = |channel| async move { LoginsClient::new(channel).list_addresses(ListAddressesRequest {}).await };
+        let Ok(answer) = self.shared.peers.ask(MemberAddress::Peer(peer), ANSWER_WAIT, call).await else { return };
+        let addresses = answer.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
         let now = Instant::now();
         self.shared.elsewhere.send_modify(|heard| heard.named_at.extend(addresses.map(|address| (address, now))));
     }

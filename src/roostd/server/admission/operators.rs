@@ -1,23 +1,19 @@
 //! Lets operators into the internal listener by their passwords, before a request's body is read. The ingress then
 //! checks their roles.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures::future::{BoxFuture, Either};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request};
 use roost_core::access::{Credential, Operator, OperatorGuard};
 use roost_core::cluster::call::{OPERATOR_PREFIX, time_asked};
 use roost_core::cluster::peers::OPERATOR_LOGIN;
 use roost_core::cluster::replica::Replica;
 use roost_core::process::metrics::Metrics;
-use roost_core::rpc::{Proof, local, source};
+use roost_core::rpc::{Handling, HttpService, Middleware, Proof, local, source};
 use tonic::Status;
 use tonic::body::Body;
-use tower::{Layer, Service};
 
 use crate::server::ingress::Denials;
 
@@ -80,42 +76,14 @@ pub fn deduct_wait(headers: &mut HeaderMap, began: Instant) {
     }
 }
 
-impl<S> Layer<S> for OperatorLayer {
-    type Service = OperatorLogin<S>;
-
-    fn layer(&self, inner: S) -> OperatorLogin<S> {
-        OperatorLogin { layer: self.clone(), inner }
-    }
-}
-
-#[derive(Clone)]
-pub struct OperatorLogin<S> {
-    layer: OperatorLayer,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for OperatorLogin<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let Some(login) = request.headers_mut().remove(OPERATOR_LOGIN) else {
-            return Either::Left(self.inner.call(request));
-        };
-        let OperatorLogin { layer, inner } = self.clone();
-        Either::Right(Box::pin(async move {
+impl Middleware for OperatorLayer {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
+        let Some(login) = request.headers_mut().remove(OPERATOR_LOGIN) else { return Handling::Pass(request) };
+        let (layer, inner) = (self.clone(), inner.clone());
+        Handling::Answer(Box::pin(async move {
             match layer.admit(Credential::of_basic(login.as_bytes()), &mut request).await {
-                Ok(()) => Ok(local(inner, request).await),
-                Err(refusal) => Ok(refusal.into_http()),
+                Ok(()) => local(inner, request).await,
+                Err(refusal) => refusal.into_http(),
             }
         }))
     }

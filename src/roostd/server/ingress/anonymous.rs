@@ -1,19 +1,17 @@
 //! Calls that need no password: logins at the etcd API, health and reflection. They are small and use no budget of
 //! other calls. While their requests arrive, they wait in a lobby.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use roost_core::rpc::body::held;
-use roost_core::rpc::{local, source};
+use roost_core::rpc::{HttpService, local, source};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
-use tower::Service;
 
 use super::dispatch::{Ingress, Side, grpc_code, plain};
 use super::{etcd, inflate};
@@ -27,10 +25,7 @@ pub(super) const LOGINS: [&str; 2] = [AUTHENTICATE, "/etcdserverpb.Auth/AuthStat
 const LOGIN_BYTES_MAX: usize = 8 << 10;
 
 /// Serves one of [`LOGINS`].
-pub(super) async fn login<S>(ingress: &Ingress, inner: S, request: Request<Body>) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
+pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
     if etcd::leader_required(ingress, request.headers()).is_some_and(|health| health.without_quorum()) {
         return NO_LEADER.status().into_http();
     }
@@ -80,10 +75,7 @@ async fn copy(mut body: Limited<Body>) -> Result<Bytes, Status> {
 }
 
 /// Serves health and reflection, and returns UNIMPLEMENTED for unknown methods.
-pub(super) async fn other<S>(ingress: &Ingress, inner: S, request: Request<Body>) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
+pub(super) async fn other(ingress: &Ingress, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
     let (is_grpc, source) = (is_grpc(&request), source(&request));
     let path = request.uri().path().to_owned();
     // Nothing can end a stream that its caller does not read, so new ones are refused.

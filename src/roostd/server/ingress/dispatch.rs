@@ -1,7 +1,6 @@
 //! The entry point of calls. It removes metadata that only peers may send, stamps each call, and limits the calls in
 //! progress. Then it sends the call to the node that must execute it.
 
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -16,11 +15,11 @@ use roost_core::error::Rejection;
 use roost_core::process::metrics::{MethodSeries, Metrics};
 use roost_core::process::shutdown::Shutdown;
 use roost_core::quota::Gate;
+use roost_core::rpc::HttpService;
 use roost_core::services::Services;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
-use tower::Service;
 
 use super::audit::{Audit, Audited, Denials, observed};
 use super::budgets::{CALLS_IN_FLIGHT_MAX, ListenerBudgets};
@@ -170,18 +169,14 @@ impl Ingress {
     }
 
     /// This future is copied for every call. The long branches are boxed, so that it stays small.
-    pub(super) async fn serve<S>(
+    pub(super) async fn serve(
         &self,
         side: Side,
-        inner: S,
+        inner: impl HttpService,
         mut request: Request<Body>,
         method: Option<Method>,
         record: Option<&Record>,
-    ) -> Response<Body>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-        S::Future: Send,
-    {
+    ) -> Response<Body> {
         if request.headers().contains_key(RELAYED) {
             let why = "this is a Roost node, not a Milvus proxy, but its address is listed among the proxies";
             return tonic::Status::failed_precondition(why).into_http();
@@ -216,18 +211,14 @@ impl Ingress {
     }
 
     /// Executes the call under the verified name of its caller, or rejects it.
-    async fn checked<S>(
+    async fn checked(
         &self,
         side: Side,
-        inner: S,
+        inner: impl HttpService,
         mut request: Request<Body>,
         method: Method,
         record: Option<&Record>,
-    ) -> Result<Response<Body>, tonic::Status>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-        S::Future: Send,
-    {
+    ) -> Result<Response<Body>, tonic::Status> {
         let mut call = self.stamp(&request, method);
         let patience = Patience::until(call::time_asked(request.headers()).map(answer_deadline));
         let (checks, quota) = (self.checks(side, request.uri().path()), self.quota(side, request.uri().path()));

@@ -2,7 +2,6 @@
 //! request ids and retries. So the ingress repeats no call here. It only checks the token, stamps and counts each
 //! call, and limits the number, bytes and time of calls.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -11,11 +10,10 @@ use http_body_util::Full;
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call;
 use roost_core::rpc::body::{BodyError, HeldRoom, held, keep_up_to};
-use roost_core::rpc::{Proof, local, source};
+use roost_core::rpc::{HttpService, Proof, local, source};
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
-use tower::Service;
 
 use super::anonymous::{self, LOGINS};
 use super::audit::{Audited, observed};
@@ -42,16 +40,13 @@ const ANSWER_GRACE: Duration = Duration::from_millis(20);
 const API: &str = "the etcd API";
 
 /// Serves a call at the client listener. Nothing of it is read or counted before its token is checked.
-pub(super) async fn guarded<S>(
+pub(super) async fn guarded(
     ingress: &Ingress,
     guard: &Guard,
-    inner: S,
+    inner: impl HttpService,
     mut request: Request<Body>,
     (method, kind): (Method, EtcdCall),
-) -> Result<Response<Body>, Status>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
+) -> Result<Response<Body>, Status> {
     if LOGINS.contains(&request.uri().path()) {
         return Ok(anonymous::login(ingress, inner, request).await);
     }
@@ -115,16 +110,13 @@ pub(super) fn leader_required<'a>(ingress: &'a Ingress, headers: &HeaderMap) -> 
     ingress.health().filter(|_| headers.get(REQUIRE_LEADER).is_some_and(|asked| asked == "true"))
 }
 
-pub(super) async fn serve<S>(
+pub(super) async fn serve(
     ingress: &Ingress,
-    inner: S,
+    inner: impl HttpService,
     mut request: Request<Body>,
     method: Method,
     kind: EtcdCall,
-) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-{
+) -> Response<Body> {
     let health = leader_required(ingress, request.headers());
     if health.is_some_and(|health| health.without_quorum()) {
         return NO_LEADER.status().into_http();

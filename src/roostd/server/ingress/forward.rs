@@ -1,15 +1,14 @@
 //! Finds the leader, and passes calls on to its peer listener.
 
-use std::convert::Infallible;
 use std::time::Instant;
 
 use http::{HeaderValue, Request, Response};
 use roost_core::cluster::call::Call;
 use roost_core::cluster::peers::{CLUSTER, SECRET};
-use roost_core::rpc::{body, local};
+use roost_core::rpc::{HttpService, body, local};
 use roost_core::trace::{self, Phase};
 use tonic::body::Body;
-use tower::{Service, ServiceExt};
+use tower::ServiceExt;
 
 use super::dispatch::{Ingress, Stamped};
 use super::methods::{Method, Route};
@@ -18,17 +17,13 @@ use crate::monitor::calls::ForwardedRecord;
 
 impl Ingress {
     /// Forwards a streaming call unchanged. The call is never repeated once its body may have been read.
-    pub(super) async fn stream<S>(
+    pub(super) async fn stream(
         &self,
-        inner: S,
+        inner: impl HttpService,
         mut request: Request<Body>,
         method: Method,
         stamped: &Stamped,
-    ) -> Response<Body>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
-        S::Future: Send,
-    {
+    ) -> Response<Body> {
         request.extensions_mut().insert(stamped.call.clone());
         if method.route == Route::Here {
             return local(inner, request).await.map(|body| self.lasting(body));

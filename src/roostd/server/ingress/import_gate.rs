@@ -1,23 +1,19 @@
 //! Keeps calls out while an import from Milvus is open, because the state is incomplete, and after an export, because
 //! it is Milvus' then. At all other times a call costs the read of one flag. `apply` has a gate of its own.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use futures::future::{BoxFuture, Either};
 use http::{Request, Response};
 use roost_core::cluster::replica::{Change, Replica};
 use roost_core::error::Rejection;
 use roost_core::pb::migration::Import;
-use roost_core::rpc::local;
+use roost_core::rpc::{Handling, HttpService, Middleware, local};
 use roost_core::state::migration;
 use tokio::sync::watch;
 use tonic::body::Body;
-use tower::{Layer, Service};
 
 use super::dispatch::Ingress;
 use super::rest;
@@ -128,43 +124,17 @@ impl Ingress {
 #[derive(Clone)]
 pub struct PeerGateLayer(pub Arc<Ingress>);
 
-impl<S> Layer<S> for PeerGateLayer {
-    type Service = PeerGate<S>;
-
-    fn layer(&self, inner: S) -> PeerGate<S> {
-        PeerGate { ingress: self.0.clone(), inner }
-    }
-}
-
-#[derive(Clone)]
-pub struct PeerGate<S> {
-    ingress: Arc<Ingress>,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for PeerGate<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if !self.ingress.import_gate.is_closed() {
-            return Either::Left(self.inner.call(request));
+impl Middleware for PeerGateLayer {
+    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Handling {
+        if !self.0.import_gate.is_closed() {
+            return Handling::Pass(request);
         }
-        let PeerGate { ingress, inner } = self.clone();
-        Either::Right(Box::pin(async move {
+        let (ingress, inner) = (self.0.clone(), inner.clone());
+        Handling::Answer(Box::pin(async move {
             let uri = request.uri().clone();
             match ingress.kept_out(uri.path()).await {
-                Some(refusal) => Ok(refusal),
-                None => Ok(local(inner, request).await),
+                Some(refusal) => refusal,
+                None => local(inner, request).await,
             }
         }))
     }

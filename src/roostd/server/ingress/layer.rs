@@ -1,15 +1,12 @@
 //! The ingress as a layer of a listener.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use futures::future::BoxFuture;
 use http::{Request, Response};
 use roost_core::access::Operator;
+use roost_core::rpc::{Handling, HttpService, Middleware};
 use roost_core::trace;
 use tonic::body::Body;
-use tower::{Layer, Service};
 
 use super::dispatch::{Ingress, Side, grpc_code};
 use super::methods::Method;
@@ -22,62 +19,31 @@ pub struct IngressLayer {
     pub side: Side,
 }
 
-impl<S> Layer<S> for IngressLayer {
-    type Service = IngressService<S>;
-
-    fn layer(&self, inner: S) -> IngressService<S> {
-        IngressService { layer: self.clone(), inner }
-    }
-}
-
-#[derive(Clone)]
-pub struct IngressService<S> {
-    layer: IngressLayer,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for IngressService<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        // Each attempt waits until its own clone is ready.
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let (IngressLayer { ingress, side }, inner) = (self.layer.clone(), self.inner.clone());
+impl Middleware for IngressLayer {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
+        let (IngressLayer { ingress, side }, inner) = (self.clone(), inner.clone());
         let method = ingress.method(side, request.uri().path());
         let (recorded, timeline) = ingress.record(side, method, &mut request);
-        Box::pin(trace::scope(timeline, async move {
+        Handling::Answer(Box::pin(trace::scope(timeline, async move {
             let record = recorded.as_ref().map(|recorded| &recorded.record);
             let response = ingress.answer(side, inner, request, method, record).await;
-            Ok(match recorded {
+            match recorded {
                 Some(recorded) => recorded.answered(response),
                 None => response,
-            })
-        }))
+            }
+        })))
     }
 }
 
 impl Ingress {
-    async fn answer<S>(
+    async fn answer(
         &self,
         side: Side,
-        inner: S,
+        inner: impl HttpService,
         mut request: Request<Body>,
         method: Option<Method>,
         record: Option<&Record>,
-    ) -> Response<Body>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-        S::Future: Send,
-    {
+    ) -> Response<Body> {
         let uri = request.uri().clone();
         if let Some(refusal) = self.kept_out(uri.path()).await {
             return refusal;

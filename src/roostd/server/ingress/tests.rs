@@ -23,13 +23,14 @@ use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::milvus::ShowCollectionsResponse;
 use roost_core::rpc::body::{BodyError, counted, keep};
+use roost_core::rpc::{HttpService, Middleware};
 use roost_core::services::Services;
 use roost_core::state::access::{AccessCommand, CreateUser, DropUser};
 use roost_core::state::testing::create_collection;
 use roost_core::state::{Command, Entry};
 use roost_core::testing::SoloReplica;
 use tonic::body::Body;
-use tower::{Layer, Service, ServiceExt};
+use tower::ServiceExt;
 
 use super::*;
 use crate::limits;
@@ -52,15 +53,11 @@ fn ingress_of(services: &Services) -> Arc<Ingress> {
     Ingress::new(services, methods, stop, ForClients::default()).unwrap()
 }
 
-async fn call<S>(ingress: &Arc<Ingress>, inner: S, path: &str, body: Body) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
+async fn call(ingress: &Arc<Ingress>, inner: impl HttpService, path: &str, body: Body) -> Response<Body> {
     let layer = IngressLayer { ingress: ingress.clone(), side: Side::Client };
     let request = Request::builder().version(http::Version::HTTP_2).uri(path).header("grpc-timeout", "400m");
     let request = request.body(body).unwrap();
-    layer.layer(inner).oneshot(request).await.unwrap()
+    layer.around(inner).oneshot(request).await.unwrap()
 }
 
 /// A gRPC reply that carries `message`.
@@ -143,7 +140,7 @@ async fn create_in_steps(steps: &[i64]) -> common::Status {
     });
     let request = Request::builder().version(http::Version::HTTP_2).uri(CREATE).body(Body::empty()).unwrap();
     let layer = IngressLayer { ingress: ingress(), side: Side::Client };
-    status(layer.layer(inner).oneshot(request).await.unwrap()).await
+    status(layer.around(inner).oneshot(request).await.unwrap()).await
 }
 
 #[tokio::test]
@@ -280,7 +277,7 @@ async fn a_call_that_has_waited_is_authorized_again() {
     let request = Request::builder().version(http::Version::HTTP_2).uri(LIST).header("authorization", login);
     let request = request.body(Body::new(http_body_util::Full::new(Bytes::from_static(&[0; 5])))).unwrap();
     let layer = IngressLayer { ingress: ingress.unwrap(), side: Side::Client };
-    let refusal = layer.layer(inner).oneshot(request).await.unwrap();
+    let refusal = layer.around(inner).oneshot(request).await.unwrap();
     let code = tonic::Status::from_header_map(refusal.headers()).map(|status| status.code());
     assert_eq!((code, seen.0.load(Ordering::SeqCst)), (Some(tonic::Code::Unauthenticated), 1));
 }
@@ -348,7 +345,7 @@ async fn time_given(path: &str, timeout: Option<&str>) -> Duration {
         request.headers_mut().insert("grpc-timeout", timeout.parse().unwrap());
     }
     let layer = IngressLayer { ingress: ingress(), side: Side::Client };
-    layer.layer(inner).oneshot(request).await.unwrap();
+    layer.around(inner).oneshot(request).await.unwrap();
     let given = given.lock().take();
     given.unwrap()
 }
@@ -420,7 +417,7 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
 async fn old_http_reaches_no_method() {
     let ingress = ingress();
     let layer = IngressLayer { ingress, side: Side::Client };
-    let served = layer.layer(tower::service_fn(reader));
+    let served = layer.around(tower::service_fn(reader));
     for (path, expected) in [(CREATE, 505), ("/etcdserverpb.KV/Put", 505), ("/metrics", 200)] {
         let request = Request::builder().version(http::Version::HTTP_11).uri(path).body(Body::empty()).unwrap();
         assert_eq!(served.clone().oneshot(request).await.unwrap().status(), expected, "{path}");

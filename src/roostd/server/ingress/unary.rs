@@ -2,7 +2,6 @@
 //! request id, until an answer is known or the time is up. A change that is committed and unfinished is awaited in
 //! further rounds.
 
-use std::convert::Infallible;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,11 +17,10 @@ use roost_core::error::Rejection;
 use roost_core::limits;
 use roost_core::process::backoff::Backoff;
 use roost_core::rpc::body::{BodyError, charged, counted, keep, whole};
-use roost_core::rpc::local;
+use roost_core::rpc::{HttpService, local};
 use roost_core::trace::{self, Phase};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::body::Body;
-use tower::Service;
 
 use super::audit::{Audited, observed};
 use super::budgets::ListenerBudgets;
@@ -32,19 +30,15 @@ use super::forward::Leader;
 use super::methods::{Method, Route};
 
 /// Checks and executes the call. Returns an error if there is no answer in time.
-pub(super) async fn serve<S>(
+pub(super) async fn serve(
     ingress: &Ingress,
-    inner: S,
+    inner: impl HttpService,
     request: Request<Body>,
     method: Method,
     stamped: &Stamped,
     checks: &Authenticated<'_>,
     quota: Option<QuotaCheck<'_>>,
-) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
+) -> Response<Body> {
     let deadline = stamped.call.deadline;
     let (parts, body) = request.into_parts();
     let reading = trace::enter(Phase::Request);
@@ -81,19 +75,15 @@ async fn authorize(ingress: &Ingress, checks: &Authenticated<'_>, request: Audit
 }
 
 /// Repeats the call until it is answered.
-async fn repeat<S>(
+async fn repeat(
     ingress: &Ingress,
-    inner: S,
+    inner: impl HttpService,
     method: Method,
     stamped: &Stamped,
     checks: &Authenticated<'_>,
     parts: &Parts,
     bytes: &Bytes,
-) -> Response<Body>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
+) -> Response<Body> {
     let deadline = stamped.call.deadline;
     let budgets = ingress.budgets(stamped.side);
     let (_turn, has_waited) = match turn(budgets.queue(stamped.side, &method), deadline).await {
@@ -157,11 +147,7 @@ struct Attempts<'a> {
 
 impl Attempts<'_> {
     /// Makes attempts until one is answered. Returns `None` at the deadline.
-    async fn round<S>(&mut self, inner: S, parts: &Parts, bytes: &Bytes) -> Option<Response<Body>>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-        S::Future: Send,
-    {
+    async fn round(&mut self, inner: impl HttpService, parts: &Parts, bytes: &Bytes) -> Option<Response<Body>> {
         let deadline = self.call.deadline;
         let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
         loop {
@@ -215,11 +201,7 @@ impl Attempts<'_> {
     }
 
     /// Makes one attempt. Returns `None` if the call must be repeated.
-    async fn once<S>(&mut self, inner: S, mut request: Request<Body>) -> Option<Response<Body>>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
-        S::Future: Send,
-    {
+    async fn once(&mut self, inner: impl HttpService, mut request: Request<Body>) -> Option<Response<Body>> {
         // A node that has paused its log answers what it can. The leader answers the reads that it had to refuse.
         let is_local = self.method.route == Route::Here && !(self.is_retry && self.ingress.replica.is_paused());
         let leader = if is_local { Some(Leader::Here) } else { self.ingress.leader() };

@@ -155,6 +155,23 @@ async fn watchers_leases_and_revisions_are_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_listener_counts_its_bytes_in_both_directions() {
+    let nodes = cluster().await;
+    let hundreds_of_kb = async |way: &str, listener: &str| {
+        let series = format!("roost_network_{way}_bytes_total{{listener=\"{listener}\"}}");
+        metric(&nodes[0].http, &series).await / 100_000
+    };
+    let mut client = kv(&nodes[0]).await;
+    client.put(PutRequest { key: "a".into(), value: vec![1; 300_000], ..Default::default() }).await.unwrap();
+    assert_eq!([hundreds_of_kb("received", "client").await, hundreds_of_kb("sent", "client").await], [3, 0]);
+    for _ in 0..2 {
+        client.range(RangeRequest { key: "a".into(), ..Default::default() }).await.unwrap();
+    }
+    assert_eq!([hundreds_of_kb("received", "client").await, hundreds_of_kb("sent", "client").await], [3, 6]);
+    assert_eq!([hundreds_of_kb("received", "internal").await, hundreds_of_kb("sent", "internal").await], [0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_reads_history_is_counted_as_behind() {
     let nodes = cluster().await;
     let mut client = kv(&nodes[0]).await;

@@ -13,6 +13,7 @@ use roost_core::pb::store;
 use roost_core::state::migration::MAX_BATCH_BYTES;
 use roost_core::state::testing::migration::Prepared;
 use roost_core::state::{physical_ms, tables};
+use roost_core::testing::holds_soon;
 
 use super::access::by;
 use super::etcd::kv;
@@ -87,11 +88,7 @@ async fn abort(node: &Running) {
 }
 
 async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    assert!(holds_soon(holds).await, "{what}");
 }
 
 async fn databases(node: &Running) -> Result<usize, common::Status> {

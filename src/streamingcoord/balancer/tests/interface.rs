@@ -15,7 +15,7 @@ use roost_core::pb::streaming::PChannelInfo;
 use roost_core::process::metrics::Metrics;
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{AssignOrder, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name};
-use roost_core::testing::{SoloReplica, call};
+use roost_core::testing::{SoloReplica, call, holds_soon};
 
 use super::*;
 use crate::balancer::{Balancer, Parts};
@@ -97,12 +97,7 @@ impl Leader {
 }
 
 async fn until(holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.unwrap();
+    assert!(holds_soon(async || holds()).await);
 }
 
 #[tokio::test]

@@ -29,7 +29,7 @@ use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
     AssignOrder, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, WorkerCommand, WorkerReply,
 };
-use roost_core::testing::{SoloReplica, call};
+use roost_core::testing::{SoloReplica, call, soon};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -208,14 +208,4 @@ fn carrying(header: BroadcastHeader) -> Message {
     let own = message::properties(MessageType::CreateCollection, &header);
     let header = (message::BROADCAST_HEADER.to_owned(), message::encoded(&header));
     Message { payload: vec![1, 2, 3], properties: own.into_iter().chain([header]).collect() }
-}
-
-/// Waits until the condition holds.
-async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(30), waiting).await.is_ok(), "{what}");
 }

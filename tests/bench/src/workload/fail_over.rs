@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost_core::pb::etcd::api::PutRequest;
 use roost_core::pb::etcd::api::kv_client::KvClient;
 use tokio::sync::mpsc;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost_core::pb::etcd::api::RangeRequest;
 use roost_core::pb::etcd::api::kv_client::KvClient;
 use roost_core::pb::milvus::DescribeCollectionRequest;

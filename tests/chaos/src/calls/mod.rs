@@ -17,7 +17,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roost_core::pb::FILE_DESCRIPTOR_SET;
 use roost_core::pb::etcd::api::AuthenticateRequest;
 use roost_core::pb::etcd::api::auth_client::AuthClient;

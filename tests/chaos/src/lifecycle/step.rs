@@ -4,7 +4,7 @@ use std::fmt;
 
 use anyhow::{Result, anyhow};
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
@@ -125,7 +125,7 @@ pub fn parse(text: &str) -> Result<Vec<Step>> {
 
 /// Draws a run. It uses only some of the verbs, so that these meet each other often.
 pub fn draw(dice: &mut StdRng, count: usize) -> Vec<Step> {
-    let mut verbs: Vec<Verb> = Verb::value_variants().choose_multiple(dice, 9).copied().collect();
+    let mut verbs: Vec<Verb> = Verb::value_variants().sample(dice, 9).copied().collect();
     verbs.extend([Verb::Put, Verb::Insert, Verb::Flush]);
     let is_upgrade = verbs.contains(&Verb::BeginOlder);
     verbs.retain(|verb| ![Verb::BeginOlder, Verb::Upgrade, Verb::Downgrade].contains(verb));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
 use super::{LEADER_IN, REPLACED_IN, Strike};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 use roost::pb::milvus::{DropCollectionRequest, LoadCollectionRequest};
 use serde_json::Value;
 

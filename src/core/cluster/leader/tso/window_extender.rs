@@ -10,7 +10,7 @@ use super::oracle::Oracle;
 use super::window::Window;
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::cluster::peers::Peers;
+use crate::cluster::peers::{MemberAddress, Peers};
 use crate::cluster::replica::Replica;
 use crate::limits;
 use crate::pb::tso::ClockRequest;
@@ -234,10 +234,8 @@ impl PeerClocks {
     }
 
     async fn ask(&self, address: &str) -> Option<u64> {
-        let channel = self.peers.channel(address).ok()?;
-        let mut client = TimestampClient::new(self.peers.authenticated(channel));
-        let answer = tokio::time::timeout(CLOCK_ANSWER_WAIT, client.clock(ClockRequest {})).await;
-        Some(answer.ok()?.ok()?.into_inner().now_ms)
+        let call = |channel| async move { TimestampClient::new(channel).clock(ClockRequest {}).await };
+        Some(self.peers.ask(MemberAddress::Peer(address), CLOCK_ANSWER_WAIT, call).await.ok()?.now_ms)
     }
 }
 

@@ -4,7 +4,6 @@ mod order;
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::*;
 use crate::cluster::leader::LeaderTask;
@@ -21,7 +20,7 @@ use crate::quota::tree::{self, TreeInput};
 use crate::quota::{DISK_QUOTA_USED, Level};
 use crate::state::Event;
 use crate::state::tables::{COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES, DATABASES};
-use crate::testing::SoloReplica;
+use crate::testing::{SoloReplica, soon};
 
 const MIB: i64 = 1 << 20;
 
@@ -224,15 +223,6 @@ fn texts_are_those_of_milvus() {
     let status = DISK_QUOTA_USED.rejection().to_status();
     let text = "quota exceeded[reason=disk quota exceeded, please allocate more resources]";
     assert_eq!((status.code, status.reason.as_str()), (9, text));
-}
-
-async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(30), waiting).await.is_ok(), "{what}");
 }
 
 /// The leader's task publishes what follows from segments and properties, also without any node of Milvus.

@@ -8,20 +8,18 @@ mod reply;
 mod request;
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 
-use futures::future::{BoxFuture, Either};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use prost_reflect::{DescriptorError, DescriptorPool};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use roost_core::pb;
 use roost_core::rpc::json::JsonMethod;
+use roost_core::rpc::{Handling, HttpService, Middleware};
 use tonic::body::Body;
 use tonic::{Code, Status};
-use tower::{Layer, Service, ServiceExt};
+use tower::ServiceExt;
 
 use super::anonymous::{LOGINS, read_login};
 use super::dispatch::Ingress;
@@ -64,10 +62,7 @@ impl JsonGateway {
         Ok(Arc::new(JsonGateway { methods, ingress, guard, converter: Converter::default() }))
     }
 
-    async fn serve<S>(self: Arc<Self>, inner: S, request: Request<Body>) -> Response<Body>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    {
+    async fn serve(self: Arc<Self>, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path();
         let found = match path.strip_prefix(OLD_PREFIX) {
             Some(rest) => self.methods.get(format!("{PREFIX}{rest}").as_str()),
@@ -155,44 +150,18 @@ fn text(status: StatusCode) -> Response<Body> {
 #[derive(Clone)]
 pub struct JsonLayer(pub Option<Arc<JsonGateway>>);
 
-impl<S> Layer<S> for JsonLayer {
-    type Service = JsonService<S>;
-
-    fn layer(&self, inner: S) -> JsonService<S> {
-        JsonService { gateway: self.0.clone(), inner }
-    }
-}
-
-#[derive(Clone)]
-pub struct JsonService<S> {
-    gateway: Option<Arc<JsonGateway>>,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for JsonService<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+impl Middleware for JsonLayer {
+    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Handling {
         let path = request.uri().path();
         if !path.starts_with(PREFIX) && !path.starts_with(OLD_PREFIX) {
-            return Either::Left(self.inner.call(request));
+            return Handling::Pass(request);
         }
-        let (gateway, inner) = (self.gateway.clone(), self.inner.clone());
-        Either::Right(Box::pin(async move {
-            Ok(match gateway {
+        let (gateway, inner) = (self.0.clone(), inner.clone());
+        Handling::Answer(Box::pin(async move {
+            match gateway {
                 Some(gateway) => gateway.serve(inner, request).await,
                 None => reply::refusal(&Status::new(Code::Unimplemented, OFF)),
-            })
+            }
         }))
     }
 }

@@ -16,6 +16,7 @@ use roost_core::pb::proxy::*;
 use roost_core::proxies::ProxyLine;
 use roost_core::proxies::report::Report;
 use roost_core::state::access::ROOT;
+use roost_core::testing::soon;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Status};
@@ -125,15 +126,6 @@ impl Proxy for FakeProxy {
         *self.0.rates.lock() = tree;
         answer
     }
-}
-
-async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(30), waiting).await.is_ok(), "{what}");
 }
 
 /// Starts a proxy and returns it with its address.

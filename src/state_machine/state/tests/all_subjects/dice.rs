@@ -3,7 +3,7 @@
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::pb::store;
 use crate::state::table::Key;
@@ -50,7 +50,7 @@ impl<'a> Dice<'a> {
     /// Returns up to `most` of these.
     pub fn some<T: Clone>(&mut self, all: &[T], most: u32) -> Vec<T> {
         let count = 1 + self.below(most) as usize;
-        all.choose_multiple(self.random, count).cloned().collect()
+        all.sample(self.random, count).cloned().collect()
     }
 
     pub fn rows<K: Key, V: Message + Default>(&self, table: &Table<K, V>) -> Vec<(K, V)> {
