@@ -94,23 +94,112 @@ def test_filters_read_declared_and_dynamic_fields(served, books, condition, expe
     assert [row["id"] for row in served.client(1).query(books, filter=condition, **STRONG)] == expected
 
 
-def test_a_constant_of_another_type_is_refused(served, books):
-    with pytest.raises(MilvusException, match="another type"):
-        served.client(1).query(books, filter="title == 5", **STRONG)
+@pytest.mark.parametrize(
+    ("condition", "reason"),
+    [
+        ("title == 5", "another type"),
+        ("id > 1.5", "another type"),
+        ("id like '1%'", "non-string"),
+        ("title['a'] == 'b'", "no such key"),
+        ("array_contains(title, 'a')", "neither an array nor JSON"),
+    ],
+)
+def test_a_filter_that_does_not_suit_its_field_is_refused(served, books, condition, reason):
+    with pytest.raises(MilvusException, match=reason):
+        served.client(1).query(books, filter=condition, **STRONG)
+
+
+BIRDS: list[dict[str, object]] = [
+    {"name": "wren", "kg": 0.01, "sings": True, "tags": ["small"], "nest": {"eggs": [5, 8]}, "year": 2020},
+    {"name": "heron", "kg": 1.2, "sings": False, "tags": [], "nest": {"in": "tree"}, "year": "unknown"},
+    {"name": "robin", "kg": None, "sings": True, "tags": ["red", "small"], "nest": {"in": "hedge"}, "year": 2022},
+    {"name": "Émeu", "kg": 40.0, "sings": False, "tags": ["tall"], "nest": {}},
+]
+BIRD_FILTERS = {
+    "name != ''": ["heron", "robin", "wren", "Émeu"],
+    "name like '%r_n' or name > 'z'": ["heron", "wren", "Émeu"],
+    "kg == 1.2": ["heron"],
+    "not (0 < kg <= 1.2)": ["Émeu"],
+    "kg is null || sings == false && kg < 2": ["heron", "robin"],
+    "array_contains(tags, 'small') and tags[0] != 'red'": ["wren"],
+    "nest['in'] not in ['tree'] or nest['eggs'][1] > 7.5": ["robin", "wren"],
+    "year != 2020": ["robin"],
+    "$meta['year'] is null": ["Émeu"],
+}
+
+
+def create_birds(client, name, **key):
+    schema = MilvusClient.create_schema(enable_dynamic_field=True)
+    schema.add_field("name", DataType.VARCHAR, is_primary=True, max_length=20, **key)
+    schema.add_field("kg", DataType.FLOAT, nullable=True)
+    schema.add_field("sings", DataType.BOOL)
+    schema.add_field("tags", DataType.ARRAY, element_type=DataType.VARCHAR, max_capacity=4, max_length=10)
+    schema.add_field("nest", DataType.JSON)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    index = MilvusClient.prepare_index_params()
+    index.add_index("vector", index_type="FLAT", metric_type="L2")
+    client.create_collection(name, schema=schema, index_params=index, num_shards=2, timeout=CALL_SECONDS)
+
+
+def test_rows_with_varchar_keys_are_filtered_and_outlive_a_compaction(served, books):
+    client, soon = served.client(1), {"timeout": CALL_SECONDS}
+    create_birds(client, "birds")
+
+    def names(condition, **more):
+        return [row["name"] for row in client.query("birds", filter=condition, **more, **STRONG)]
+
+    def segments():
+        return {segment.segment_id for segment in client.list_persistent_segments("birds", **soon)}
+
+    rows = [bird | {"vector": [1, 0]} for bird in [*BIRDS, BIRDS[0] | {"name": "dodo"}]]
+    assert list(client.insert("birds", rows, **soon)["ids"]) == [row["name"] for row in rows]
+    client.upsert("birds", [BIRDS[0] | {"vector": [0, 1]}], **soon)
+    client.delete("birds", ids=["dodo"], **soon)
+    assert {condition: names(condition) for condition in BIRD_FILTERS} == BIRD_FILTERS
+
+    client.flush("birds", **soon)
+    flushed = segments()
+
+    def are_all_replaced():
+        for kind in [{"is_l0": True}, {}]:
+            job = client.compact("birds", **kind, **soon)
+            wait_for(lambda: job < 0 or client.get_compaction_state(job, **soon) == "Completed")
+        return not flushed & segments()
+
+    wait_for(are_all_replaced)
+    client.release_collection("birds", **soon)
+    client.load_collection("birds", **soon)
+    assert {condition: names(condition) for condition in BIRD_FILTERS} == BIRD_FILTERS
+    assert names("name in {some} and kg > {kg}", filter_params={"some": ["wren", "heron"], "kg": 0.5}) == ["heron"]
+    assert [row["vector"] for row in client.get("birds", ["wren", "dodo"], **STRONG)] == [[0, 1]]
+    # Hits with the same distance are in the order of their keys.
+    hits = client.search("birds", [[0, 1]], limit=5, **STRONG)[0]
+    assert [(hit["name"], hit["distance"]) for hit in hits] == [("wren", 0), ("heron", 2), ("robin", 2), ("Émeu", 2)]
+    assert client.delete("birds", filter="sings == true or name like 'h%'", **soon)["delete_count"] == 3
+    assert names("", limit=5) == ["Émeu"]
+
+
+def test_varchar_keys_are_generated(served, books):
+    client = served.client(1)
+    create_birds(client, "unnamed", auto_id=True)
+    row = {"sings": True, "tags": [], "nest": {}, "vector": [1, 0]}
+    keys = list(client.insert("unnamed", [row, row], timeout=CALL_SECONDS)["ids"])
+    assert all(key.isdigit() for key in keys)
+    assert [row["name"] for row in client.get("unnamed", keys, **STRONG)] == keys
 
 
 @pytest.mark.parametrize(
     "ask",
     [
-        lambda client, name: client.query(name, filter="title like 'book%'", **STRONG),
-        lambda client, name: client.delete(name, filter="id == 1 or id == 2", timeout=CALL_SECONDS),
+        lambda client, name: client.query(name, filter="id % 2 == 0", **STRONG),
+        lambda client, name: client.delete(name, filter="id == 1 or id == shelf", timeout=CALL_SECONDS),
         lambda client, name: client.search(name, [[1.0] * 8], group_by_field="title", **STRONG),
     ],
     ids=["filter", "delete", "grouping"],
 )
 def test_what_the_simulated_proxy_lacks_is_refused(served, books, ask):
     """An answer that ignored a part of the question would be wrong."""
-    with pytest.raises(MilvusException, match="the simulated proxy does not serve") as error:
+    with pytest.raises(MilvusException, match="the simulated proxy does not serve .* docs/install.md") as error:
         ask(served.client(2), books)
     assert error.value.code == UNIMPLEMENTED
     assert served.client(2).query(books, output_fields=["count(*)"], **STRONG)[0]["count(*)"] == ROWS

@@ -1,31 +1,13 @@
 //! Creates and copies columns in Milvus' format.
 
+use serde_json::Value as Json;
+
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::field_data::Field;
 use roost_core::pb::schema::scalar_field::Data as Scalars;
 use roost_core::pb::schema::value_field::Data as Value;
 use roost_core::pb::schema::vector_field::Data as Vectors;
 use roost_core::pb::schema::{ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField};
-
-/// A value that filters can compare.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scalar {
-    Integer(i64),
-    Text(String),
-}
-
-impl Scalar {
-    pub fn is_text(&self) -> bool {
-        matches!(self, Scalar::Text(_))
-    }
-
-    pub fn integer(&self) -> Option<i64> {
-        match self {
-            Scalar::Integer(integer) => Some(*integer),
-            Scalar::Text(_) => None,
-        }
-    }
-}
 
 /// Creates an empty column for a field; `None` if its type is not supported.
 pub fn empty(schema: &FieldSchema) -> Option<FieldData> {
@@ -151,35 +133,31 @@ pub fn add(to: &mut FieldData, value: &ValueField) -> bool {
     true
 }
 
-/// Returns the integer at `index`; `None` if it is null.
-pub fn integer(column: &FieldData, index: usize) -> Option<i64> {
-    if column.valid_data.get(index) == Some(&false) {
-        return None;
-    }
+/// Returns the value at `index` as JSON, which has a form for all scalars. A vector counts as null.
+pub fn value(column: &FieldData, index: usize) -> Json {
     match &column.field {
-        Some(Field::Scalars(ScalarField { data: Some(Scalars::LongData(longs)) })) => longs.data.get(index).copied(),
-        Some(Field::Scalars(ScalarField { data: Some(Scalars::IntData(ints)) })) => {
-            ints.data.get(index).map(|value| (*value).into())
+        Some(Field::Scalars(scalars)) if column.valid_data.get(index) != Some(&false) => {
+            item(scalars, index).unwrap_or_default()
         }
-        _ => None,
+        _ => Json::Null,
     }
 }
 
-/// Returns the integer or text at `index`; `None` if it is null.
-pub fn scalar(column: &FieldData, index: usize) -> Option<Scalar> {
-    let Some(Field::Scalars(ScalarField { data: Some(Scalars::StringData(texts)) })) = &column.field else {
-        return integer(column, index).map(Scalar::Integer);
-    };
-    let text = texts.data.get(index).filter(|_| column.valid_data.get(index) != Some(&false))?;
-    Some(Scalar::Text(text.clone()))
-}
-
-/// Returns the JSON at `index`; `None` if the column has another type.
-pub fn json(column: &FieldData, index: usize) -> Option<serde_json::Value> {
-    let Some(Field::Scalars(ScalarField { data: Some(Scalars::JsonData(documents)) })) = &column.field else {
-        return None;
-    };
-    serde_json::from_slice(documents.data.get(index)?).ok()
+fn item(scalars: &ScalarField, index: usize) -> Option<Json> {
+    Some(match scalars.data.as_ref()? {
+        Scalars::BoolData(all) => (*all.data.get(index)?).into(),
+        Scalars::IntData(all) => (*all.data.get(index)?).into(),
+        Scalars::LongData(all) => (*all.data.get(index)?).into(),
+        Scalars::FloatData(all) => f64::from(*all.data.get(index)?).into(),
+        Scalars::DoubleData(all) => (*all.data.get(index)?).into(),
+        Scalars::StringData(all) => all.data.get(index)?.as_str().into(),
+        Scalars::JsonData(all) => serde_json::from_slice(all.data.get(index)?).ok()?,
+        Scalars::ArrayData(all) => {
+            let array = all.data.get(index)?;
+            (0..).map_while(|index| item(array, index)).collect()
+        }
+        _ => return None,
+    })
 }
 
 /// Returns the vector at `index`; `None` unless it consists of floats.

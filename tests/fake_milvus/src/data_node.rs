@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use super::component::{Answer, Component};
 use super::orders::meant;
 use super::reads::{Refusal, code, status};
+use super::refusals::with_advice;
 use super::{import, work};
 use roost_core::error::ok_status;
 use roost_core::pb::common;
@@ -87,7 +88,7 @@ impl Component {
             "CopySegment" if self.node.is_3() => {
                 work::copy_segments(store, &CopySegmentRequest::decode(bytes).map_err(unreadable)?)
             }
-            other => return Err(Refusal(code::OTHER, format!("no simulated node does {other}"))),
+            other => return Err(Refusal(code::OTHER, with_advice(&format!("no simulated node does {other}")))),
         };
         if !outcome.reason.is_empty() {
             tracing::warn!(kind, id, reason = outcome.reason, "a task failed");

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use chrono::DateTime;
 
-use crate::columns::{Scalar, parameter};
+use crate::columns::parameter;
 use crate::fields::Fields;
 use crate::store::Row;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
@@ -48,7 +48,7 @@ impl<'a> Expiry<'a> {
     /// Times stay the texts that the client has sent. Only those with an offset count.
     fn time(&self, row: &Row) -> Option<i64> {
         let field = self.field?;
-        let Scalar::Text(text) = self.fields.find(row.id)?.scalar(field)? else { return None };
-        DateTime::parse_from_rfc3339(&text).ok().map(|time| time.timestamp_micros())
+        let value = self.fields.find(row.id)?.value(field);
+        DateTime::parse_from_rfc3339(value.as_str()?).ok().map(|time| time.timestamp_micros())
     }
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
+use serde_json::Value;
 
-use super::columns::{Scalar, json, scalar};
-use roost_core::pb::schema::value_field::Data as Value;
+use super::columns::{add, empty, value};
 use roost_core::pb::schema::{FieldData, FieldSchema};
 
 /// The maximum size of all fields in the process.
@@ -59,22 +59,13 @@ impl Place {
         self.batch.columns.iter().find(|column| column.field_id == field_id)
     }
 
-    /// Returns the value of a field of integers or texts; `None` if it is null.
-    pub fn scalar(&self, field: &FieldSchema) -> Option<Scalar> {
+    /// Returns the value of a scalar field. A row that is older than the field has its default value, or null.
+    pub fn value(&self, field: &FieldSchema) -> Value {
         if let Some(column) = self.column(field.field_id) {
-            return scalar(column, self.index);
+            return value(column, self.index);
         }
-        match field.default_value.as_ref()?.data.as_ref()? {
-            Value::LongData(value) => Some(Scalar::Integer(*value)),
-            Value::IntData(value) => Some(Scalar::Integer((*value).into())),
-            Value::StringData(value) => Some(Scalar::Text(value.clone())),
-            _ => None,
-        }
-    }
-
-    /// Returns the value of a key in a JSON field; `None` if the row lacks it.
-    pub fn member(&self, field: &FieldSchema, key: &str) -> Option<serde_json::Value> {
-        json(self.column(field.field_id)?, self.index)?.as_object_mut()?.remove(key)
+        let (Some(mut column), Some(default)) = (empty(field), &field.default_value) else { return Value::Null };
+        if add(&mut column, default) { value(&column, 0) } else { Value::Null }
     }
 }
 

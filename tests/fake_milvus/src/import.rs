@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::data_node::Outcome;
 use super::reads::{Refusal, code};
+use super::refusals::with_advice;
 use super::store::{Row, Store};
 use roost_core::error::ok_status;
 use roost_core::objects::files::Place;
@@ -63,7 +64,7 @@ impl Task<'_> {
     fn shares(&self, file: &ImportFile) -> Result<Shares, String> {
         let mut shares = Shares::new();
         for path in &file.paths {
-            for key in keys(path).ok_or_else(|| format!("there is no file {path}"))? {
+            for key in keys(path).ok_or_else(|| with_advice(&format!("there is no file {path}")))? {
                 let shards = i64::try_from(self.vchannels.len()).unwrap_or(1);
                 let vchannel = usize::try_from(key.rem_euclid(shards)).ok().and_then(|at| self.vchannels.get(at));
                 let rest = usize::try_from(key.div_euclid(shards)).unwrap_or_default();
@@ -281,7 +282,7 @@ mod tests {
         let outcome = |request: ImportRequest| import(&store, &request.encode_to_vec());
         assert_eq!(
             outcome(request(&["/import/rows.json"], 100)).ok().unwrap().reason,
-            "there is no file /import/rows.json"
+            with_advice("there is no file /import/rows.json")
         );
         assert_eq!(outcome(request(&["/1-500.json"], 400)).ok().unwrap().state, FAILED);
         assert!(outcome(ImportRequest { ts: 0, ..request(&["/1-5.json"], 100) }).is_err());

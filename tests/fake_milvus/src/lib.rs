@@ -41,6 +41,7 @@ mod parts;
 mod proxy;
 mod query_node;
 mod reads;
+mod refusals;
 mod register;
 mod saved;
 mod shards;

@@ -6,6 +6,7 @@ use tonic::{Request, Response, Status};
 use super::component::{Answer, Component};
 use super::orders::meant;
 use super::reads::{Delegator, Refusal, code, status};
+use super::refusals::with_advice;
 use roost_core::pb::milvus::{self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 use roost_core::pb::query::query_node_server::QueryNode;
 use roost_core::pb::session::Role;
@@ -79,7 +80,7 @@ fn standard(text: &str) -> milvus::AnalyzerResult {
 }
 
 fn refused(call: &str) -> Status {
-    Status::unimplemented(format!("no simulated node answers {call}"))
+    Status::unimplemented(with_advice(&format!("no simulated node answers {call}")))
 }
 
 #[tonic::async_trait]

@@ -1,7 +1,7 @@
 //! Clients' calls about rows: from the request to the answer or the refusal.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use tokio::time::Instant;
@@ -14,32 +14,30 @@ use super::output::{COUNT, Output, integers};
 use super::predicate::Predicate;
 use super::rows::{
     DeleteRequest, HybridSearchRequest, MutationResult, QueryRequest, QueryResults, SearchRequest, SearchResultData,
-    SearchResults, WriteRequest,
+    SearchResults, TemplateValue, WriteRequest,
 };
 use super::search::{Hit, Metric, Page, Search, invalid, number};
 use super::{PROXY_WAIT, Proxy};
 use crate::expiry::Expiry;
 use crate::limits;
 use crate::reads::{Refusal, code, status};
+use crate::refusals::with_advice;
 use crate::shards::NewRows;
 use crate::store::Row;
 use roost_core::error::{Rejection, ok_status};
 use roost_core::pb::common::{KeyValuePair, Status};
 use roost_core::pb::internal::RateType;
-use roost_core::pb::schema::i_ds::IdField;
-use roost_core::pb::schema::{IDs, LongArray};
 use roost_core::pb::sim::Rows;
 
 /// Milvus' code for a client with an outdated schema. The client then reads the schema and tries again.
 const SCHEMA_MISMATCH: i32 = 109;
 
-fn ids(data: Vec<i64>) -> Option<IDs> {
-    Some(IDs { id_field: Some(IdField::IntId(LongArray { data })) })
-}
-
-fn parsed(text: &str, templates: &[Vec<u8>]) -> Result<Filter, Status> {
-    let filter = Filter::parse(text).filter(|_| templates.is_empty());
-    filter.ok_or_else(|| unserved(&format!("the filter `{text}`, only integers, texts, comparisons, `in` and `and`")))
+fn parsed<'c>(
+    collection: &'c Collection,
+    text: &str,
+    templates: &BTreeMap<String, TemplateValue>,
+) -> Result<Predicate<'c>, Status> {
+    Predicate::of(&collection.schema, Filter::parse(text, templates).map_err(|what| unserved(&what))?)
 }
 
 impl Proxy {
@@ -72,16 +70,18 @@ impl Proxy {
             return Err(invalid("duplicate primary keys are not allowed in the same batch"));
         }
         if !self.world.fields.put(collection.id, numbers.clone(), complete.columns) {
-            let detail = "the simulated nodes have no memory left for rows: drop a collection".to_owned();
+            let detail = with_advice("the simulated nodes have no memory left for rows: drop a collection");
             return Err(Rejection::QuotaExceeded { detail }.to_status());
         }
-        let rows = Rows { keys: keys.clone(), row_ids: numbers.collect() };
+        let written = keys.iter().zip(numbers.clone()).map(|(key, id)| Row { time_tick: 0, key: *key, id });
+        let ids = collection.keys().ids(&written.collect::<Vec<_>>())?;
+        let rows = Rows { keys, row_ids: numbers.collect() };
         let new = NewRows { partition_id, rows, replacing };
         let timestamp = self.insert(&collection.channels, &new).await.map_err(failed)?;
         let count = i64::from(sent.num_rows);
         Ok(MutationResult {
             status: Some(ok_status()),
-            i_ds: ids(keys),
+            i_ds: Some(ids),
             succ_index: (0..sent.num_rows).collect(),
             acknowledged: true,
             insert_cnt: count,
@@ -95,21 +95,21 @@ impl Proxy {
     pub async fn remove(&self, database: &str, sent: &DeleteRequest) -> Result<MutationResult, Status> {
         let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
         self.rates.admit(RateType::DmlDelete, &collection, 0, sent.encoded_len())?;
-        let filter = parsed(&sent.expr, &sent.expr_template_values)?;
-        if filter.tests.is_empty() {
+        let filter = parsed(&collection, &sent.expr, &sent.expr_template_values)?;
+        if filter.is_empty() {
             return Err(invalid(format!("delete plan can't be empty or always true : {}", sent.expr)));
         }
         if !sent.partition_name.is_empty() {
             return Err(unserved("deletes in one partition"));
         }
-        let keys = match filter.keys(&collection.primary.name) {
+        let keys = match filter.keys(&collection.primary) {
             Some(keys) => keys,
             None => self.filtered(&collection, &filter, &[]).await?.iter().map(|row| row.key).collect(),
         };
         let timestamp = self.delete(&collection.channels, &keys).await.map_err(failed)?;
         Ok(MutationResult {
             status: Some(ok_status()),
-            i_ds: ids(Vec::new()),
+            i_ds: Some(collection.keys().ids(&[])?),
             acknowledged: true,
             delete_cnt: i64::try_from(keys.len()).unwrap_or(i64::MAX),
             timestamp,
@@ -118,8 +118,12 @@ impl Proxy {
     }
 
     /// Returns the rows that pass a filter. `names` are the partitions to read; empty means all.
-    async fn filtered(&self, collection: &Collection, filter: &Filter, names: &[String]) -> Result<Vec<Row>, Status> {
-        let predicate = Predicate::of(collection, filter)?;
+    async fn filtered(
+        &self,
+        collection: &Collection,
+        filter: &Predicate<'_>,
+        names: &[String],
+    ) -> Result<Vec<Row>, Status> {
         let partitions = collection.partitions(names)?;
         let (since, mut found) = (Instant::now(), Vec::new());
         let mut rows = loop {
@@ -134,7 +138,7 @@ impl Proxy {
         let expiry = Expiry::of(&collection.schema, &self.world.fields);
         rows.retain(|row| !expiry.has_passed(row));
         for row in rows {
-            if predicate.passes(&self.world.fields, &row)? {
+            if filter.passes(&self.world.fields, &row)? {
                 found.push(row);
             }
         }
@@ -152,7 +156,7 @@ impl Proxy {
         if let Some(other) = asked.query_params.iter().find(|pair| !followed(pair)) {
             return Err(unserved(&format!("queries with {}", other.key)));
         }
-        let filter = parsed(&asked.expr, &asked.expr_template_values)?;
+        let filter = parsed(&collection, &asked.expr, &asked.expr_template_values)?;
         let limited = number(&asked.query_params, "limit")?.is_some_and(|limit| limit >= 0);
         let page = if limited { Some(Page::of(&asked.query_params, "limit")?) } else { None };
         let (status, collection_name) = (Some(ok_status()), collection.name.clone());
@@ -166,13 +170,13 @@ impl Proxy {
             let counted = integers(COUNT, 0, vec![i64::try_from(count).unwrap_or(i64::MAX)]);
             return Ok(QueryResults { fields_data: vec![counted], output_fields: vec![COUNT.to_owned()], ..answer });
         }
-        if filter.tests.is_empty() && !limited {
+        if filter.is_empty() && !limited {
             return Err(invalid("empty expression should be used with limit"));
         }
         let output = Output::of(&collection, &asked.output_fields)?.with_key(&collection.primary);
         let mut rows = self.filtered(&collection, &filter, &asked.partition_names).await?;
         // Only the newest row of each key is returned.
-        rows.sort_by_key(|row| (row.key, Reverse(row.time_tick)));
+        rows.sort_by_cached_key(|row| (collection.keys().rank(row), Reverse(row.time_tick)));
         rows.dedup_by_key(|row| row.key);
         if let Some(Page { offset, limit, .. }) = page {
             rows = rows.into_iter().skip(offset).take(limit).collect();
@@ -196,7 +200,7 @@ impl Proxy {
         asked: &SearchRequest,
         names: &[String],
     ) -> Result<(Metric, Vec<Vec<Hit>>), Status> {
-        let filter = parsed(&asked.dsl, &asked.expr_template_values)?;
+        let filter = parsed(collection, &asked.dsl, &asked.expr_template_values)?;
         // The rows come first, because a collection that is not loaded may have no index either.
         let rows = self.filtered(collection, &filter, names).await?;
         let search = Search::of(collection, asked).await?;
@@ -219,7 +223,7 @@ impl Proxy {
             top_k,
             fields_data: output.columns(&self.world.fields, &rows)?,
             scores,
-            ids: ids(rows.iter().map(|row| row.key).collect()),
+            ids: Some(collection.keys().ids(&rows)?),
             topks: hits.iter().map(|hits| count(hits.len())).collect(),
             output_fields: output.names,
             primary_field_name: collection.primary.name.clone(),
@@ -250,7 +254,8 @@ impl Proxy {
             }
         }
         let limit = i64::try_from(page.limit).unwrap_or(i64::MAX);
-        self.found(&collection, &[page.cut(fusion.join(&searches))], limit, &asked.output_fields)
+        let joined = fusion.join(&searches, |row| collection.keys().rank(row));
+        self.found(&collection, &[page.cut(joined)], limit, &asked.output_fields)
     }
 }
 

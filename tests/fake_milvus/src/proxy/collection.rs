@@ -5,9 +5,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::caches::{GivenName, ProxyCaches};
+use super::keys::ClientKeys;
 use super::search::invalid;
 use crate::columns::parameter;
 use crate::coordinator::{Said, ask, said};
+use crate::refusals::with_advice;
 use crate::world::World;
 use roost_core::error::Rejection;
 use roost_core::pb::common::Status;
@@ -15,7 +17,7 @@ use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::index::DescribeIndexRequest;
 use roost_core::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
 use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::state::DEFAULT_DATABASE;
 
 /// The partition of new rows if the client names none.
@@ -68,7 +70,7 @@ pub fn failed(status: tonic::Status) -> Status {
 
 /// The refusal of something that only a real proxy supports.
 pub fn unserved(what: &str) -> Status {
-    Rejection::Unimplemented { detail: format!("the simulated proxy does not serve {what}") }.to_status()
+    Rejection::Unimplemented { detail: with_advice(&format!("the simulated proxy does not serve {what}")) }.to_status()
 }
 
 impl Description {
@@ -83,9 +85,6 @@ impl Description {
             return Err(unserved("collections with functions or struct fields"));
         }
         let primary = schema.fields.iter().find(|field| field.is_primary_key).cloned().unwrap_or_default();
-        if primary.data_type() != DataType::Int64 {
-            return Err(unserved("collections whose primary key is no INT64"));
-        }
         let request = ShowPartitionsRequest { collection_id: answer.collection_id, ..ShowPartitionsRequest::default() };
         let shown = ask!(world.coordinator, RootCoordClient, show_partitions, request).await.map_err(failed)?;
         accepted(shown.status.as_ref())?;
@@ -125,6 +124,10 @@ impl Collection {
 
     pub fn field(&self, name: &str) -> Option<&FieldSchema> {
         self.schema.fields.iter().find(|field| field.name == name)
+    }
+
+    pub fn keys(&self) -> ClientKeys<'_> {
+        ClientKeys { primary: &self.primary, fields: &self.world.fields }
     }
 
     /// Returns the ids of partitions to read.

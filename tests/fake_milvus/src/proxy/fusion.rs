@@ -46,8 +46,8 @@ impl Fusion {
         }
     }
 
-    /// Adds up the scores of each key, and returns the best first.
-    pub fn join(&self, searches: &[(Metric, Vec<Hit>)]) -> Vec<Hit> {
+    /// Adds up the scores of each key, and returns the best first. `by_key` orders rows with the same score.
+    pub fn join<K: Ord>(&self, searches: &[(Metric, Vec<Hit>)], by_key: impl Fn(&Row) -> K) -> Vec<Hit> {
         let mut scores: BTreeMap<i64, (Row, f64)> = BTreeMap::new();
         for (index, (metric, hits)) in searches.iter().enumerate() {
             for ((row, score), rank) in hits.iter().zip(1_u32..) {
@@ -61,7 +61,7 @@ impl Fusion {
             }
         }
         let mut joined: Vec<(Row, f64)> = scores.into_values().collect();
-        joined.sort_by(|one, other| other.1.total_cmp(&one.1).then(one.0.key.cmp(&other.0.key)));
+        joined.sort_by(|one, other| other.1.total_cmp(&one.1).then_with(|| by_key(&one.0).cmp(&by_key(&other.0))));
         #[allow(clippy::cast_possible_truncation, reason = "scores have single precision on the wire")]
         joined.into_iter().map(|(row, score)| (row, score as f32)).collect()
     }
@@ -88,7 +88,7 @@ mod tests {
         // These hits and the expected scores are answers of a real Milvus.
         let near = hits(&[(3, 0.04), (4, 0.64), (2, 1.44), (5, 3.24)]);
         let alike = hits(&[(6, 1.0), (7, 0.999_7), (5, 0.999_5), (8, 0.999_1)]);
-        let joined = fusion.join(&[(Metric::L2, near), (Metric::Cosine, alike)]);
+        let joined = fusion.join(&[(Metric::L2, near), (Metric::Cosine, alike)], |row| row.key);
         joined.into_iter().take(3).map(|(row, score)| (row.key, (score * 1e4).round() / 1e4)).collect()
     }
 

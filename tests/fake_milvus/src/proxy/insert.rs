@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use super::collection::{Collection, unserved};
-use super::output::integers;
+use super::keys::stored;
 use super::rows::WriteRequest;
 use super::search::invalid;
-use crate::columns::{add, copy, empty, fill, integer, parameter};
+use crate::columns::{add, copy, empty, fill, parameter, value};
 use roost_core::pb::common::Status;
 use roost_core::pb::schema::field_data::Field;
 use roost_core::pb::schema::scalar_field::Data;
@@ -14,6 +14,7 @@ use roost_core::pb::schema::{FieldData, FieldSchema, ScalarField};
 
 /// Checked rows.
 pub struct Complete {
+    /// The keys in the form that the nodes store.
     pub keys: Vec<i64>,
     /// One column for each field of the schema, with one value for each row.
     pub columns: Vec<FieldData>,
@@ -34,21 +35,31 @@ pub fn complete(collection: &Collection, request: &WriteRequest, ids: &Range<i64
         };
         let column = match request.fields_data.iter().find(fits) {
             Some(sent) => taken(field, sent, rows)?,
-            None if field.is_primary_key && field.auto_id => {
-                integers(&field.name, field.field_id, ids.clone().collect())
-            }
+            None if field.is_primary_key && field.auto_id => generated(field, ids)?,
             None => absent(field, rows)?,
         };
         columns.push(column);
     }
     let primary = columns.iter().find(|column| column.field_id == collection.primary.field_id);
-    let key = |row| primary.and_then(|column| integer(column, row));
+    let key = |row| primary.and_then(|column| stored(&value(column, row)));
     let keys = (0..rows).filter_map(key).collect();
     Ok(Complete { keys, columns })
 }
 
 fn new_column(field: &FieldSchema) -> Result<FieldData, Status> {
     empty(field).ok_or_else(|| unserved(&format!("fields of type {:?}", field.data_type())))
+}
+
+fn generated(field: &FieldSchema, ids: &Range<i64>) -> Result<FieldData, Status> {
+    let mut column = new_column(field)?;
+    if let Some(Field::Scalars(ScalarField { data: Some(data) })) = &mut column.field {
+        match data {
+            Data::LongData(keys) => keys.data.extend(ids.clone()),
+            Data::StringData(keys) => keys.data.extend(ids.clone().map(|id| id.to_string())),
+            _ => {}
+        }
+    }
+    Ok(column)
 }
 
 /// Copies a column and fills its gaps. Clients send no value for a row whose `valid_data` is false.

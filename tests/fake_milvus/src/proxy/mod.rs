@@ -8,6 +8,7 @@ mod collection;
 mod filter;
 mod fusion;
 mod insert;
+mod keys;
 mod leaders;
 mod output;
 mod passed;

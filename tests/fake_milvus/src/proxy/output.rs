@@ -84,7 +84,7 @@ pub fn lost(field: &str, row: &Row) -> Status {
 }
 
 fn cell(field: &FieldSchema, column: &mut FieldData, row: &Row, place: Option<&Place>) -> bool {
-    if field.is_primary_key {
+    if field.is_primary_key && field.data_type() == DataType::Int64 {
         return copy(column, &integers(&field.name, field.field_id, vec![row.key]), 0);
     }
     let Some(place) = place else { return false };

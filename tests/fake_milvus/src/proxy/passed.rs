@@ -15,6 +15,7 @@ use roost_core::pb::internal::{
 };
 use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
 use roost_core::pb::query::{self, query_coord_client::QueryCoordClient};
+use roost_core::pb::schema::DataType;
 
 impl Proxy {
     /// Splits texts into words on a query node.
@@ -46,6 +47,10 @@ impl Proxy {
     /// Starts an import of Milvus' older API. All its files together are one file of the newer one.
     pub(super) async fn import(&self, database: &str, sent: &ImportFiles) -> Result<ImportStarted, Status> {
         let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
+        // The simulated files of an import stand for ranges of integers.
+        if collection.primary.data_type() != DataType::Int64 {
+            return Err(unserved("imports into collections with VARCHAR keys"));
+        }
         let partition_id = collection.partition(&sent.partition_name)?;
         self.rates.admit(RateType::DmlBulkLoad, &collection, partition_id, sent.encoded_len())?;
         let request = ImportRequestInternal {

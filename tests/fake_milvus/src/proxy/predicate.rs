@@ -1,74 +1,110 @@
 //! Applies a filter to the rows of a collection. A name that the schema lacks is a key of the dynamic field.
 
-use serde_json::Value;
+use serde_json::{Number, Value};
 
-use super::collection::{Collection, unserved};
-use super::filter::{Filter, Test};
+use super::collection::unserved;
+use super::filter::{FieldPath, Filter, ValueCheck};
+use super::keys::stored;
 use super::output::lost;
 use super::search::invalid;
-use crate::columns::Scalar;
 use crate::fields::Fields;
 use crate::store::Row;
 use roost_core::pb::common::Status;
-use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
-/// The tests of a filter, each with the field that it reads.
+/// A filter that fits a schema.
 pub struct Predicate<'a> {
-    tests: Vec<(&'a Test, &'a FieldSchema)>,
+    schema: &'a CollectionSchema,
+    filter: Filter,
 }
 
 impl<'a> Predicate<'a> {
-    pub fn of(collection: &'a Collection, filter: &'a Filter) -> Result<Self, Status> {
-        let mut tests = Vec::new();
-        for test in &filter.tests {
-            tests.push((test, tested(collection, test)?));
+    pub fn of(schema: &'a CollectionSchema, mut filter: Filter) -> Result<Self, Status> {
+        for (path, check) in filter.tests_mut() {
+            let field = resolve(schema, path)?;
+            let data_type = compared_type(field, path, check)?;
+            for constant in check.constants_mut() {
+                cast(constant, data_type, field)?;
+            }
         }
-        Ok(Predicate { tests })
+        Ok(Predicate { schema, filter })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.filter.is_empty()
+    }
+
+    /// Returns the stored keys of the rows that pass, if the filter lists them.
+    pub fn keys(&self, primary: &FieldSchema) -> Option<Vec<i64>> {
+        self.filter.keys(&primary.name)?.into_iter().map(stored).collect()
     }
 
     pub fn passes(&self, fields: &Fields, row: &Row) -> Result<bool, Status> {
-        for (test, field) in &self.tests {
-            if !test.passes(value(fields, row, field, &test.field)?.as_ref()) {
-                return Ok(false);
-            }
+        let read = |name: &str| {
+            let value = self.schema.fields.iter().find(|field| field.name == name).and_then(|field| {
+                match field.is_primary_key && field.data_type() == DataType::Int64 {
+                    true => Some(row.key.into()),
+                    false => Some(fields.find(row.id)?.value(field)),
+                }
+            });
+            value.ok_or_else(|| lost(name, row))
+        };
+        Ok(self.filter.truth(&read)? == Some(true))
+    }
+}
+
+/// Returns the field that a path reads. A path with an unknown name is led through the dynamic field.
+fn resolve<'s>(schema: &'s CollectionSchema, path: &mut FieldPath) -> Result<&'s FieldSchema, Status> {
+    if let Some(field) = schema.fields.iter().find(|field| field.name == path.field) {
+        return Ok(field);
+    }
+    let dynamic = schema.fields.iter().find(|field| field.is_dynamic);
+    let dynamic = dynamic.ok_or_else(|| invalid(format!("field {} not exist", path.field)))?;
+    path.steps.insert(0, std::mem::replace(&mut path.field, dynamic.name.clone()));
+    Ok(dynamic)
+}
+
+/// Returns the type that the constants of a test must have. Refuses a test that does not suit the field.
+fn compared_type(field: &FieldSchema, path: &FieldPath, check: &ValueCheck) -> Result<DataType, Status> {
+    use DataType::{Array, Bool, Double, Float, Int8, Int16, Int32, Int64, Json, VarChar};
+    let name = &field.name;
+    let found = match (field.data_type(), path.steps.as_slice()) {
+        (Json, _) => Json,
+        (Array, [index]) if index.parse::<usize>().is_ok() => field.element_type(),
+        (own @ (Array | Bool | Int8 | Int16 | Int32 | Int64 | Float | Double | VarChar), []) => own,
+        (other, []) => return Err(unserved(&format!("filters by {name}, a field of type {other:?}"))),
+        (other, _) => return Err(invalid(format!("field {name} of type {other:?} has no such key or index"))),
+    };
+    let is_contains = matches!(check, ValueCheck::ContainsAll(_) | ValueCheck::ContainsAny(_));
+    match found {
+        Array | Json if path.is_length => Ok(Int64),
+        Json => Ok(Json),
+        Array if is_contains => Ok(field.element_type()),
+        _ if is_contains || path.is_length => Err(invalid(format!("field {name} is neither an array nor JSON"))),
+        _ if found != VarChar && matches!(check, ValueCheck::Like(_)) => {
+            Err(invalid(format!("like operation on non-string or no-json field {name} is unsupported")))
         }
-        Ok(true)
+        _ => Ok(found),
     }
 }
 
-/// Returns the field that a test reads. A declared field must have the type of the test's constants.
-fn tested<'c>(collection: &'c Collection, test: &Test) -> Result<&'c FieldSchema, Status> {
-    let name = &test.field;
-    let Some(field) = collection.field(name) else {
-        let dynamic = collection.schema.fields.iter().find(|field| field.is_dynamic);
-        return dynamic.ok_or_else(|| invalid(format!("field {name} not exist")));
+/// Gives a constant the type of a field. As in Milvus, an integer can become a float, but not the other way round.
+fn cast(constant: &mut Value, data_type: DataType, field: &FieldSchema) -> Result<(), Status> {
+    let fits = match data_type {
+        DataType::Json => true,
+        DataType::Bool => constant.is_boolean(),
+        DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => constant.is_i64(),
+        DataType::Float | DataType::Double => constant.is_number(),
+        DataType::VarChar => constant.is_string(),
+        _ => false,
     };
-    let has_texts = match field.data_type() {
-        DataType::VarChar => true,
-        DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => false,
-        other => return Err(unserved(&format!("filters by {name}, a field of type {other:?}"))),
-    };
-    if test.constants().iter().any(|constant| constant.is_text() != has_texts) {
-        return Err(invalid(format!("field {name} is compared with a constant of another type")));
+    if !fits {
+        return Err(invalid(format!("field {} is compared with a constant of another type", field.name)));
     }
-    Ok(field)
-}
-
-/// Returns a row's value. As in Milvus, a dynamic key that is missing or cannot be compared counts as null.
-fn value(fields: &Fields, row: &Row, field: &FieldSchema, name: &str) -> Result<Option<Scalar>, Status> {
-    if field.is_primary_key {
-        return Ok(Some(Scalar::Integer(row.key)));
+    // Otherwise a stored 1.2 would be greater than the constant 1.2.
+    let single = constant.as_f64().filter(|_| data_type == DataType::Float).map(|double| double as f32);
+    if let Some(rounded) = single.and_then(|single| Number::from_f64(single.into())) {
+        *constant = rounded.into();
     }
-    let place = fields.find(row.id).ok_or_else(|| lost(&field.name, row))?;
-    if !field.is_dynamic {
-        return Ok(place.scalar(field));
-    }
-    match place.member(field, name) {
-        Some(Value::String(text)) => Ok(Some(Scalar::Text(text))),
-        Some(Value::Number(number)) => match number.as_i64() {
-            Some(integer) => Ok(Some(Scalar::Integer(integer))),
-            None => Err(unserved(&format!("filters by {name}, which is {number} in row {}", row.key))),
-        },
-        _ => Ok(None),
-    }
+    Ok(())
 }

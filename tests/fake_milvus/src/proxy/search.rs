@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 
 use super::collection::{Collection, unserved};
+use super::keys::ClientKeys;
 use super::output::lost;
 use super::rows::{PlaceholderGroup, SearchRequest};
 use crate::columns::{parameter, vector};
@@ -38,6 +39,7 @@ pub enum Metric {
 /// A search whose parameters have been checked.
 pub struct Search<'c> {
     field: &'c FieldSchema,
+    keys: ClientKeys<'c>,
     pub metric: Metric,
     queries: Vec<Vec<f32>>,
     pub page: Page,
@@ -141,7 +143,7 @@ impl<'c> Search<'c> {
         }
         let dim = parameter(&field.type_params, "dim").and_then(|dim| dim.parse().ok()).unwrap_or_default();
         let queries = queries(&request.placeholder_group, dim)?;
-        Ok(Search { field, metric, queries, page: Page::of(parameters, "topk")? })
+        Ok(Search { field, keys: collection.keys(), metric, queries, page: Page::of(parameters, "topk")? })
     }
 
     /// Returns the rows for each query, best first. Each key appears once.
@@ -155,7 +157,8 @@ impl<'c> Search<'c> {
                 let found = found.ok_or_else(|| lost(&self.field.name, row))?;
                 hits.push((*row, self.metric.score(query, found)));
             }
-            hits.sort_by(|one, other| self.metric.better(one.1, other.1).then(one.0.key.cmp(&other.0.key)));
+            let rank = |hit: &Hit| self.keys.rank(&hit.0);
+            hits.sort_by(|one, other| self.metric.better(one.1, other.1).then_with(|| rank(one).cmp(&rank(other))));
             let mut keys = BTreeSet::new();
             hits.retain(|(row, _)| keys.insert(row.key));
             Ok(hits)

@@ -23,6 +23,7 @@ use super::rows::{
 use super::told::Told;
 use crate::component::Answer;
 use crate::node::Node;
+use crate::refusals::with_advice;
 use roost_core::error::{Rejection, ok_status};
 use roost_core::pb::common::{self, ServerInfo, StateCode};
 use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
@@ -69,7 +70,7 @@ async fn refuse(uri: Uri) -> http::Response<String> {
     let path = uri.path();
     if path.starts_with("/milvus.proto.") {
         let detail = format!("the simulated proxy does not serve {path}; Roost may, at its own client port");
-        return Status::unimplemented(detail).into_http();
+        return Status::unimplemented(with_advice(&detail)).into_http();
     }
     let status = unserved("the REST API");
     let text = serde_json::json!({ "code": status.code, "message": status.reason }).to_string();

@@ -9,6 +9,7 @@ use super::statistics;
 use crate::expiry::Expiry;
 use crate::fields::Fields;
 use crate::manifest;
+use crate::refusals::with_advice;
 use crate::store::{Row, Store, committed};
 use roost_core::objects::files::{Kind, Place, with_paths};
 use roost_core::pb::data::{
@@ -59,7 +60,7 @@ pub fn segments(store: &Store, fields: &Fields, plan: &CompactionPlan) -> Result
         CompactionType::MixCompaction => task.merge(),
         CompactionType::ClusteringCompaction => task.cluster(),
         CompactionType::Level0DeleteCompaction => task.delete(),
-        other => Err(format!("no simulated node does {other:?}")),
+        other => Err(with_advice(&format!("no simulated node does {other:?}"))),
     }
 }
 

@@ -1,0 +1,195 @@
+//! The common part of Milvus' grammar of filters. It lacks arithmetic, comparisons of two fields, and most functions.
+
+use std::cmp::Ordering::{self, Equal, Greater, Less};
+use std::collections::BTreeMap;
+
+use serde_json::{Number, Value};
+
+use super::templates::constants;
+use super::{FieldPath, Filter, ValueCheck};
+use crate::proxy::rows::TemplateValue;
+
+/// The most parentheses and negations around a test. Each takes stack, in the parser and wherever the filter is used.
+pub const DEPTH_MAX: usize = 100;
+/// How much of a filter an error quotes.
+const QUOTED_LETTERS: usize = 40;
+/// No field can have these names.
+const KEYWORDS: [&str; 8] = ["and", "or", "not", "in", "like", "exists", "true", "false"];
+
+impl Filter {
+    /// `templates` are the values of the names in braces. The error says where the text is not understood.
+    pub fn parse(text: &str, templates: &BTreeMap<String, TemplateValue>) -> Result<Self, String> {
+        filters::whole(text, &constants(templates)).map_err(|error| {
+            let (before, _) = text.split_at_checked(error.location.offset).unwrap_or_default();
+            let read = before.chars().count();
+            let quoted: String =
+                text.chars().skip(read.saturating_sub(QUOTED_LETTERS)).take(2 * QUOTED_LETTERS).collect();
+            format!("the filter `{quoted}`: at character {} it expects {}", read + 1, error.expected)
+        })
+    }
+}
+
+peg::parser! {
+    grammar filters(templates: &BTreeMap<&str, Value>) for str {
+        pub rule whole() -> Filter
+            = _ filter:any(0) _ { filter }
+            / _ { Filter::All(Vec::new()) }
+
+        rule any(depth: usize) -> Filter
+            = parts:all(depth) ++ (_ ("||" / word("or")) _) { joined(parts, Filter::Any) }
+
+        rule all(depth: usize) -> Filter
+            = parts:(tight(depth) / comparison()) ++ (_ ("&&" / word("and")) _) { joined(parts, Filter::All) }
+
+        // What `not` can precede. In Milvus it binds tighter than a comparison, so `not a == 1` is an error.
+        rule tight(depth: usize) -> Filter
+            = "(" _ shallow(depth) inner:any(depth + 1) _ ")" { inner }
+            / not() _ shallow(depth) inner:tight(depth + 1) { negated(true, inner) }
+            / not() _ shallow(depth) comparison() {? Err("parentheses around the comparison after `not`") }
+            / contains()
+            / path:path() _ word("like") _ pattern:constant() {?
+                let parts = pattern.as_str().and_then(|pattern| patterns::parts(pattern).ok()).ok_or("a pattern")?;
+                Ok(Filter::Test(path, ValueCheck::Like(parts)))
+            }
+            / path:path() _ word("is") _ no:(word("not") _)? word("null") {
+                negated(no.is_some(), Filter::Test(path, ValueCheck::Null))
+            }
+
+        rule shallow(depth: usize) = {? if depth < DEPTH_MAX { Ok(()) } else { Err("less nesting") } }
+
+        rule not() = "!" / word("not")
+
+        rule comparison() -> Filter
+            = low:constant() _ first:below() _ path:path() _ second:below() _ high:constant() {
+                Filter::All(vec![compared(path.clone(), mirrored(first), low), compared(path, second, high)])
+            }
+            / high:constant() _ first:above() _ path:path() _ second:above() _ low:constant() {
+                Filter::All(vec![compared(path.clone(), mirrored(first), high), compared(path, second, low)])
+            }
+            / constant:constant() _ sign:sign() _ path:operand() { compared(path, mirrored(sign), constant) }
+            / path:operand() _ sign:sign() _ constant:constant() { compared(path, sign, constant) }
+            / path:path() _ no:(not() _)? word("in") _ list:list() {
+                negated(no.is_some(), Filter::Test(path, ValueCheck::one_of(list)))
+            }
+
+        rule sign() -> &'static [Ordering] = "==" { &[Equal] } / "!=" { &[Less, Greater] } / below() / above()
+        rule below() -> &'static [Ordering] = "<=" { &[Less, Equal] } / "<" { &[Less] }
+        rule above() -> &'static [Ordering] = ">=" { &[Equal, Greater] } / ">" { &[Greater] }
+
+        rule contains() -> Filter
+            = (word("array_contains") / word("json_contains")) path:argument() one:constant() _ ")" {
+                Filter::Test(path, ValueCheck::ContainsAll(vec![one]))
+            }
+            / (word("array_contains_all") / word("json_contains_all")) path:argument() list:list() _ ")" {
+                Filter::Test(path, ValueCheck::ContainsAll(list))
+            }
+            / (word("array_contains_any") / word("json_contains_any")) path:argument() list:list() _ ")" {
+                Filter::Test(path, ValueCheck::ContainsAny(list))
+            }
+
+        rule argument() -> FieldPath = _ "(" _ path:path() _ "," _ { path }
+
+        rule operand() -> FieldPath
+            = word("array_length") _ "(" _ path:path() _ ")" { FieldPath { is_length: true, ..path } }
+            / path()
+
+        rule path() -> FieldPath
+            = field:field() steps:("[" step:(text() / index:$(digits()) { index.to_owned() }) "]" { step })* {
+                FieldPath { field: field.to_owned(), steps, is_length: false }
+            }
+
+        rule field() -> &'input str
+            = quiet! { $("$meta") / name:name() {? if is_keyword(name) { Err("") } else { Ok(name) } } }
+            / expected!("a field")
+
+        rule list() -> Vec<Value>
+            = "[" _ list:(one:constant() _ ("," _ / &"]") { one })* "]" { list }
+            / value:template() {? value.as_array().cloned().ok_or("a template with a list") }
+
+        rule constant() -> Value
+            = quiet! { word("true") { true.into() } / word("false") { false.into() } / number() }
+            / text:text() { text.into() }
+            / value:template() {? if value.is_array() { Err("a template with one value") } else { Ok(value) } }
+            / expected!("a constant")
+
+        rule template() -> Value
+            = quiet! { "{" } _ name:name() _ "}" {? templates.get(name).cloned().ok_or("a value for the template") }
+
+        rule number() -> Value
+            = text:$(['-' | '+']? (fraction() exponent()? / digits() exponent())) {?
+                text.parse().ok().and_then(Number::from_f64).map(Value::Number).ok_or("")
+            }
+            // To Milvus, a number with a leading zero is octal.
+            / text:$(['-' | '+']? ("0" / digits())) {? text.parse::<i64>().map(Value::from).or(Err("")) }
+
+        rule fraction() = digits() "." digits()? / "." digits()
+        rule exponent() = ['e' | 'E'] ['-' | '+']? digits()
+        rule digits() = ['0'..='9']+
+
+        rule text() -> String
+            = quote:quiet! { ['"' | '\''] } letters:quiet! { letter(quote)* } closing(quote) {
+                letters.into_iter().collect()
+            }
+
+        rule closing(quote: char) = quiet! { [c if c == quote] } / expected!("a closing quote")
+
+        rule letter(quote: char) -> char
+            = [c if c != quote && !matches!(c, '\\' | '\n' | '\r')]
+            / "\\" c:['\\' | '"' | '\''] { c }
+            / "\\n" { '\n' } / "\\r" { '\r' } / "\\t" { '\t' }
+            / "\\u" c:code_point(4) { c } / "\\U" c:code_point(8) { c }
+
+        rule code_point(length: usize) -> char
+            = hex:$([c if c.is_ascii_hexdigit()]*<{length}>) {?
+                u32::from_str_radix(hex, 16).ok().and_then(char::from_u32).ok_or("")
+            }
+
+        rule word(wanted: &'static str)
+            = quiet! { name:name() {? if name.eq_ignore_ascii_case(wanted) { Ok(()) } else { Err("") } } }
+            / expected!(wanted)
+
+        rule name() -> &'input str
+            = quiet! { $(['a'..='z' | 'A'..='Z' | '_'] ['a'..='z' | 'A'..='Z' | '_' | '0'..='9']*) }
+
+        rule _ = quiet! { [' ' | '\t' | '\r' | '\n']* }
+    }
+}
+
+peg::parser! {
+    grammar patterns() for str {
+        pub rule parts() -> Vec<Vec<Option<char>>> = (letter()*) ++ "%"
+
+        rule letter() -> Option<char> = "\\" c:[_] { Some(c) } / "_" { None } / c:[^ '%'] { Some(c) }
+    }
+}
+
+fn is_keyword(name: &str) -> bool {
+    KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(name))
+}
+
+fn joined(parts: Vec<Filter>, join: fn(Vec<Filter>) -> Filter) -> Filter {
+    <[Filter; 1]>::try_from(parts).map_or_else(join, |[only]| only)
+}
+
+fn negated(negate: bool, filter: Filter) -> Filter {
+    if negate { Filter::Not(Box::new(filter)) } else { filter }
+}
+
+fn compared(path: FieldPath, orders: &'static [Ordering], constant: Value) -> Filter {
+    match orders {
+        // As a list, it lets a delete name its key.
+        [Equal] => Filter::Test(path, ValueCheck::In(vec![constant])),
+        _ => Filter::Test(path, ValueCheck::Compared(orders, constant)),
+    }
+}
+
+/// Returns the sign for exchanged sides.
+fn mirrored(orders: &'static [Ordering]) -> &'static [Ordering] {
+    match orders {
+        [Less] => &[Greater],
+        [Less, Equal] => &[Equal, Greater],
+        [Greater] => &[Less],
+        [Equal, Greater] => &[Less, Equal],
+        same => same,
+    }
+}
