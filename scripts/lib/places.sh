@@ -23,6 +23,10 @@ VENV=${ROOST_VENV:-$CACHE/roost-venv}
 # A Python environment with the newest pymilvus, for a smoke test in scripts/test.
 NEWEST_VENV=${ROOST_NEWEST_VENV:-$CACHE/roost-newest-venv}
 
+# Python environments for LangChain and LlamaIndex, for scripts/test --long.
+# shellcheck disable=SC2034 # used by setup.sh
+FRAMEWORKS=$CACHE/roost-frameworks
+
 # A Python environment with a real Milvus server and its older client, for scripts/quickstart --as-etcd.
 MILVUS_VENV=${ROOST_MILVUS_VENV:-$CACHE/roost-milvus-venv}
 

@@ -129,6 +129,9 @@ setup_newest_recording() {
 
 setup_newest_python() { setup_environment "$NEWEST_VENV" "$CHECKOUT/tests/pymilvus/newest.txt" 'the newest pymilvus'; }
 
+# setup_framework NAME: langchain or llamaindex.
+setup_framework() { setup_environment "$FRAMEWORKS/$1" "$CHECKOUT/tests/frameworks/$1.txt" "$1" --no-compile; }
+
 # Few of their modules are ever loaded, so compiling all of them would only take time.
 setup_python_tools() {
     setup_environment "$ROOST_TOOLS_VENV" "$CHECKOUT/tests/pymilvus/tools.txt" 'ruff, mypy and moto' --no-compile
