@@ -79,6 +79,9 @@ impl Condition {
         let parsed = catch_unwind(AssertUnwindSafe(|| Program::compile(source)));
         let program = match parsed {
             Ok(Ok(program)) => program,
+            Ok(Err(error)) if error.errors.iter().any(|error| error.msg.starts_with("Recursion limit")) => {
+                return Err(Error::Deep);
+            }
             Ok(Err(error)) => return Err(Error::Syntax(error.to_string())),
             Err(_) => return Err(Error::Syntax("cannot be parsed".into())),
         };
