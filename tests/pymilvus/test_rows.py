@@ -237,7 +237,7 @@ def test_a_database_that_denies_writes_gets_none(served):
 
     for denies, code in [("true", QUOTA_EXCEEDED), ("false", 0)]:
         client.alter_database_properties("archive", {"database.force.deny.writing": denies}, timeout=CALL_SECONDS)
-        wait_for(lambda code=code: code_of_insert() == code)
+        wait_for(lambda: code_of_insert() == code)
     client.close()
 
 

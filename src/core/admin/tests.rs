@@ -168,7 +168,8 @@ async fn unreachable_members_are_marked_and_judged() {
     let cluster = client.cluster_status(ClusterStatusRequest {}).await.unwrap().into_inner();
     let reachable: Vec<bool> = cluster.reports.iter().map(|report| report.status.is_some()).collect();
     assert_eq!((cluster.asked_node, reachable), (1, vec![true, false, false]));
-    assert_eq!(cluster.reports[2].error, "refused");
+    let internal = &cluster.reports[2].member.as_ref().unwrap().address.as_ref().unwrap().internal;
+    assert_eq!(cluster.reports[2].error, format!("{internal}: refused"));
     let health = client.health(HealthRequest {}).await.unwrap().into_inner();
     assert_eq!((health.verdict(), health.voters_reachable), (Verdict::Unhealthy, 1));
 }

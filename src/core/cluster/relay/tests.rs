@@ -40,6 +40,8 @@ impl TestNode {
         let relay = arrival.around(RelayServer::new(self.relay.service()));
         let routes = Server::builder().add_service(ClusterSecretLayer::new(Some(SECRET)).around(relay));
         let address = self.address;
+        // An earlier listener closes in the background.
+        until(async || std::net::TcpListener::bind(address).is_ok()).await;
         let bound = runtime.spawn(TcpListener::bind(address)).await.unwrap().unwrap();
         self.address = bound.local_addr().unwrap();
         runtime.spawn(routes.serve_with_incoming(TcpListenerStream::new(bound)));
