@@ -24,8 +24,9 @@ for name in ("librocksdb-sys", "lz4-sys"):
 # rocksdb_flags ROCKSDB LZ4: prints the definitions of the crate's build.rs for Linux, one per line.
 rocksdb_flags() {
     local define optimisation=(-O2)
-    # RocksDB's own releases use -O2. -Og compiles as quickly as no optimisation, but cannot force inlining.
+    # RocksDB's own releases use -O2. With GCC, -Og compiles as quickly as -O0, but cannot force inlining.
     [[ ${ROOST_PROFILE:-} != dev ]] || optimisation=(-Og -DXXH_NO_INLINE_HINTS)
+    [[ -z ${BUILD_FOR_DEMO:-} ]] || optimisation=(-O0 -DXXH_NO_INLINE_HINTS)
     printf '%s\n' -std=c++20 "${optimisation[@]}" -fPIC -ffunction-sections -fdata-sections -w -include cstdint \
         "-I$1/rocksdb/include" "-I$1/rocksdb" "-I$1/rocksdb/third-party/gtest-1.8.1/fused-src" "-I$1" "-I$2/liblz4/lib"
     for define in LZ4=1 NDEBUG=1 HAVE_ALIGNED_NEW HAVE_UINT128_EXTENSION OS_LINUX ROCKSDB_PLATFORM_POSIX \
@@ -37,7 +38,10 @@ rocksdb_flags() {
     [[ $(uname -m) != x86_64 ]] || printf '%s\n' -msse4.2 -mpclmul
 }
 
-# rocksdb_build ROCKSDB DIRECTORY FLAG...: creates librocksdb.a in the directory, or leaves nothing behind.
+# Without optimisation, clang takes half of GCC's time.
+rocksdb_compiler() { { [[ -n ${BUILD_FOR_DEMO:-} ]] && command -v clang++; } || echo c++; }
+
+# rocksdb_build ROCKSDB DIRECTORY COMPILER FLAG...: creates librocksdb.a in the directory, or leaves nothing behind.
 rocksdb_build() {
     local crate=$1 library=$2 work=$2.new
     shift 2
@@ -49,7 +53,7 @@ rocksdb_build() {
     } | sed 's/.*/#include "&"/' | split -l "$ROCKSDB_FILES_PER_UNIT" -d --additional-suffix=.cc - "$work/unit" || return 1
     # shellcheck disable=SC2016 # the inner shell's own parameters
     printf '%s\0' "$work"/unit*.cc |
-        xargs -0 -P "$(nproc)" -I '{}' sh -c 'unit=$1; shift; c++ "$@" -c "$unit" -o "${unit%.cc}.o"' sh '{}' "$@" || return 1
+        xargs -0 -P "$(nproc)" -I '{}' sh -c 'unit=$1; shift; "$@" -c "$unit" -o "${unit%.cc}.o"' sh '{}' "$@" || return 1
     ar crs "$work/librocksdb.a" "$work"/unit*.o && rm -f "$work"/unit* && rm -rf "$library" && mv "$work" "$library"
 }
 
@@ -61,8 +65,9 @@ setup_rocksdb() {
     [[ $(uname -s) == Linux ]] || return 0
     mapfile -t crates < <(rocksdb_crates)
     ((${#crates[@]} == 2)) || return 0
-    mapfile -t flags < <(rocksdb_flags "${crates[@]}")
-    made_of=$(printf '%s\n' "$ROCKSDB_FILES_PER_UNIT" "${ROCKSDB_UNUSED[@]}" "${flags[@]}" "$(c++ --version)" | sha256sum)
+    mapfile -t flags < <(rocksdb_compiler && rocksdb_flags "${crates[@]}")
+    made_of=$(printf '%s\n' "$ROCKSDB_FILES_PER_UNIT" "${ROCKSDB_UNUSED[@]}" "${flags[@]:1}" "$("${flags[0]}" --version)" |
+        sha256sum)
     library=$CARGO_TARGET_DIR/rocksdb/${made_of:0:16}
     # Two scripts that start at the same time compile it only once.
     mkdir -p "$CARGO_TARGET_DIR/rocksdb"

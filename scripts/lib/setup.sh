@@ -237,7 +237,8 @@ setup_milvus() {
     setup_environment "$MILVUS_VENV" "$CHECKOUT/tests/milvus_on_roost/requirements.txt" 'Milvus 2.3.5'
 }
 
-# Builds the programs with the cargo features in BUILD_FEATURES, and those of the packages in BUILD_ALSO.
+# Builds the programs with the cargo features in BUILD_FEATURES, and those of the packages in BUILD_ALSO. With
+# BUILD_FOR_DEMO, a short build counts for more than quick programs.
 setup_build() {
     local features=() packages=()
     # shellcheck disable=SC2086 # one word a package
@@ -246,6 +247,7 @@ setup_build() {
     [[ -z ${BUILD_AS_TESTED:-} ]] || packages=(--workspace --all-targets)
     [[ -z ${BUILD_FEATURES:-} ]] || features=(--features "$BUILD_FEATURES")
     [[ $ROOST_PROFILE != dev || -n ${BUILD_AS_TESTED:-} ]] || features+=(--features roostd/like-tests)
+    [[ -z ${BUILD_FOR_DEMO:-} ]] || features+=(--no-default-features)
     setup_rocksdb
     step 'Building roostd, roostctl and roost-sim'
     (cd "$CHECKOUT" && with_progress building cargo build --profile "$ROOST_PROFILE" --locked --bins "${packages[@]}" \
