@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::Context;
 use super::exit::{Failure, one_line};
 use super::output::{self, Report, table};
-use super::session::Secured;
+use super::session::{Secured, Session};
 use roost_core::config::milvus_keys::{self, Effect, normalized};
 use roost_core::limits;
 use roost_core::pb::settings::settings_client::SettingsClient;
@@ -20,7 +20,7 @@ use roost_core::pb::settings::{
 const SHOW_JSON: &str = "\
 JSON: {\"node\", \"current\", \"settings\": [{\"key\", \"value\", \"default_value\", \"origin\",
   \"scope\": live|restart|node|milvus, \"pending\": the value after a restart or null}],
-  \"ignored\": [{\"key\", \"reason\"}], \"log_directives\"}";
+  \"ignored\": [{\"key\", \"reason\"}], \"log_directives\", \"names\": {key: its spelling in milvus.yaml}}";
 const DIFF_JSON: &str = "\
 JSON: {\"nodes\": [NODE], \"settings\": [{\"key\", \"default_value\", \"scope\", \"values\": {NODE: value},
   \"differs\": between the nodes, \"pending\": [NODE]}], \"unconfirmed\": [{\"node\", \"reason\"}]}";
@@ -91,7 +91,10 @@ fn assignment(pair: &str) -> Result<Change, Failure> {
 }
 
 async fn settings(context: &Context, all_members: bool) -> Result<ShowSettingsResponse, Failure> {
-    let session = context.dialer.any().await?;
+    ask(&context.dialer.any().await?, all_members).await
+}
+
+pub async fn ask(session: &Session, all_members: bool) -> Result<ShowSettingsResponse, Failure> {
     let request = ShowSettingsRequest { all_members };
     session.of(request, |channel, request| async move { client(channel).show_settings(request).await }).await
 }
@@ -120,7 +123,21 @@ async fn show(context: &Context, pattern: Option<&str>, changed: bool, node: Opt
     if !shown.current {
         output::warn("no leader answered, so the node may lack the latest changes");
     }
-    context.output.print(&shown)
+    let of_milvus = shown.settings.iter().filter(|setting| setting.scope == "milvus");
+    let names = of_milvus.map(|setting| (setting.key.as_str(), spelled(&setting.key))).collect();
+    context.output.print(&Shown { all: &shown, names })
+}
+
+/// Returns a key without the folder that marks those of Milvus.
+pub fn stored_name(key: &str) -> &str {
+    key.strip_prefix("config/").unwrap_or(key)
+}
+
+/// Milvus' keys are stored in lower case and without dots. Returns a known one as milvus.yaml has it.
+pub fn spelled(key: &str) -> &str {
+    let name = stored_name(key);
+    let mut spellings = milvus_keys::find(name).into_iter().flat_map(|row| row.fallbacks.iter().chain([&row.name]));
+    spellings.find(|spelling| normalized(spelling) == name).map_or(name, |spelling| spelling)
 }
 
 fn matches(pattern: &str, key: &str) -> bool {
@@ -145,7 +162,8 @@ async fn change(context: &Context, changes: Vec<Change>, milvus_names: bool) -> 
 fn settings_table(settings: &[Setting]) -> String {
     let row = |setting: &Setting| {
         let pending = setting.pending.as_ref().map_or("-".to_owned(), |next| format!("restart: {}", cell(next)));
-        vec![one_line(&setting.key), setting.scope.clone(), cell(&setting.value), one_line(&setting.origin), pending]
+        let key = one_line(spelled(&setting.key));
+        vec![key, setting.scope.clone(), cell(&setting.value), one_line(&setting.origin), pending]
     };
     table(&["KEY", "SCOPE", "VALUE", "ORIGIN", "PENDING"], settings.iter().map(row))
 }
@@ -165,12 +183,20 @@ fn listed(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
-impl Report for NodeSettings {
+#[derive(Debug, Serialize)]
+struct Shown<'s> {
+    #[serde(flatten)]
+    all: &'s NodeSettings,
+    names: BTreeMap<&'s str, &'s str>,
+}
+
+impl Report for Shown<'_> {
     fn table(&self) -> String {
-        let mut lines = vec![settings_table(&self.settings)];
-        lines.extend(self.ignored.iter().map(|one| one_line(&format!("ignored: {}: {}", one.key, one.reason))));
-        if !self.log_directives.is_empty() {
-            lines.push(format!("added to log.level: {}", one_line(&self.log_directives)));
+        let NodeSettings { settings, ignored, log_directives, .. } = self.all;
+        let mut lines = vec![settings_table(settings)];
+        lines.extend(ignored.iter().map(|one| one_line(&format!("ignored: {}: {}", one.key, one.reason))));
+        if !log_directives.is_empty() {
+            lines.push(format!("added to log.level: {}", one_line(log_directives)));
         }
         lines.join("\n")
     }
