@@ -8,8 +8,11 @@ use tonic::body::Body;
 
 use super::reply::{self, Refusal};
 
+/// Only the manual has the meanings of settings, so their page reads it.
+const MEANINGS: (&str, &str) = ("settings.md", include_str!("../../docs/reference/settings.md"));
+
 macro_rules! files {
-    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("web/", $name)))),*] };
+    ($($name:literal),* $(,)?) => { &[MEANINGS, $(($name, include_str!(concat!("web/", $name)))),*] };
 }
 
 /// Names and contents.
@@ -76,6 +79,7 @@ fn media_type(name: &str) -> &'static str {
     match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
+        Some("md") => "text/plain; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     }

@@ -4,11 +4,12 @@ import json
 import re
 import shlex
 import time
+from collections.abc import Iterator
 
 import pytest
 from browser import PAGES, PHONE, address, console, visit
 from local_cluster import NODES
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 from waiting import wait_for
 from watched_cluster import COLLECTION, ROWS, WatchedCluster
 
@@ -66,6 +67,93 @@ def test_a_collection_is_drawn_with_the_facts_of_roostctl(browser: Browser, clus
         row.get_by_role("link").click()
         holder = page.locator(".box").filter(has_text=f"querynode {placed['node']}")
         expect(holder.locator("i.served")).to_have_attribute("title", re.compile(f"Segment {placed['segment']},"))
+        expect(page.get_by_label("Fields").locator("b")).to_have_text(["id", "embedding"])
+        expect(page.get_by_label("Snapshots")).not_to_contain_text("Milvus 3.0")
+
+
+@pytest.fixture(scope="module")
+def tab(browser: Browser, cluster: WatchedCluster) -> Iterator[Page]:
+    """One console for several tests, because opening it takes longer than they do."""
+    with console(browser, address(cluster), viewport={"width": 1280, "height": 800}) as page:
+        yield page
+
+
+def test_events_have_names_and_undrop_is_beside_the_dropped(tab: Page, cluster: WatchedCluster) -> None:
+    cluster.create_with_rows("gone")
+    cluster.client().create_partition("gone", "old")
+    cluster.client().drop_collection("gone")
+    shown = [json.loads(line) for line in cluster.try_ctl("event", "list", "--kind", "load").stdout.splitlines()]
+    completed = next(one for one in reversed(shown) if one["action"] == "completed")
+    assert (completed["subject"], completed["detail"]) == (str(completed["collection_id"]), "1 partitions")
+    assert completed["shown"] == {"subject": f"of {COLLECTION}", "detail": "1 partition"}
+    visit(tab, "events?kind=partition,index")
+    for text in ("Partition old of gone created", f"Index embedding of {COLLECTION} created"):
+        expect(tab.locator("tbody")).to_contain_text(text)
+    visit(tab, "collections?match=gone")
+    tab.get_by_role("button", name="Undrop").click()
+    expect(tab.locator("dialog h2")).to_have_text("Bring gone back?")
+    expect(tab.locator("dialog code")).to_contain_text("roostctl collection undrop --db=default --id=")
+    tab.keyboard.press("Escape")
+
+
+def test_settings_have_meanings_and_their_events_values(tab: Page, cluster: WatchedCluster) -> None:
+    values = {"limits.max_shards": "9", "limits.max_roles": "11", "tso.window_ms": "4000", "kafka.saslPassword": "hush"}
+    cluster.ctl("config", "set", *(f"{key}={value}" for key, value in values.items()))
+    try:
+        rows = tab.locator("tbody tr")
+        visit(tab, "events?kind=setting")
+        expect(rows.first).to_contain_text("4 settings set")
+        rows.first.get_by_role("link", name="Show all 4").click()
+        for key, text in [("limits.max_shards", "now 9, by default 16"), ("kafka.saslPassword", "now (secret)"),
+                          ("tso.window_ms", "from 3000 to 4000 after a restart")]:
+            expect(rows.filter(has_text=f"Setting {key} set").first).to_contain_text(text)
+        visit(tab, "settings?all=yes")
+        for key, text in [("gc_drop_tolerance_ms", "dropped segments are kept.*3 h"),
+                          ("kafka.saslPassword", "secret"),
+                          ("compaction.level0_max_bytes", "compaction of deletes.*64 MiB")]:
+            expect(rows.filter(has_text=key)).to_contain_text(re.compile(text))
+        unexplained = rows.filter(has=tab.locator("td:first-child .detail:empty")).filter(has_not_text="milvus")
+        assert unexplained.all_inner_texts() == []
+    finally:
+        cluster.ctl("config", "unset", *values)
+
+
+def test_nodes_have_roles_and_memory_and_calls_of_clients_come_first(tab: Page, cluster: WatchedCluster) -> None:
+    _, node = cluster.simulated("querynode")
+    cluster.client().list_collections()
+    visit(tab, "nodes")
+    held = [[int(name) for name in text.split()] for text in tab.locator(".chips").all_inner_texts()]
+    assert held and all(numbers == sorted(numbers) for numbers in held), held
+    row = tab.get_by_label("Milvus' nodes").get_by_role("row").filter(has_text=f"querynode {node}")
+    expect(row.locator("[data-label=Memory]")).to_contain_text("%")
+    row.get_by_role("button", name="Drain").click()
+    expect(tab.locator("dialog h2")).to_have_text(f"Drain querynode {node}?")
+    tab.keyboard.press("Escape")
+    visit(tab, "calls?all=yes")
+    methods = tab.get_by_label("By method")
+    expect(methods.locator("tbody tr")).to_have_count(20)
+    expect(methods.locator("tbody tr").first).to_contain_text("MilvusService")
+    methods.get_by_role("link", name="Show all").click()
+    expect(methods.locator("tbody tr").nth(20)).to_be_visible()
+    assert methods.locator(".scroll").evaluate("table => table.scrollWidth <= table.clientWidth")
+
+
+def test_problems_with_one_remedy_share_a_card(tab: Page, cluster: WatchedCluster) -> None:
+    slow = {"kind": "slow_disk", "state": "Degraded", "since_ms": 1, "remedy": "Move it.", "commands": []}
+    found = [slow | {"subject": f"node {node}", "title": f"Disk {node} is slow", "cause": "Syncs."} for node in NODES]
+    report = cluster.ctl("problems") | {"state": "Degraded", "problems": found}
+
+    def answer(route: Route) -> None:
+        if '"problems"' in (route.request.post_data or ""):
+            route.fulfill(json={"output": [report]})
+        else:
+            route.fallback()
+
+    visit(tab, "overview")
+    tab.route("**/api/run", answer)
+    expect(tab.locator(".problem h2")).to_have_text("Disk 1 is slow (and 2 more like it)")
+    expect(tab.locator(".problem dd").first.locator("p")).to_have_text([f"Node {node}: Syncs." for node in NODES])
+    tab.unroute("**/api/run")
 
 
 def test_pages_follow_the_cluster_and_texts_stay_texts(browser: Browser, cluster: WatchedCluster) -> None:
@@ -171,6 +259,7 @@ def seconds_to_new_leader(browser: Browser, cluster: WatchedCluster) -> float:
             wait_for(lambda: shown.match(page.inner_text("#leader")), "no new leader is shown")
             took = time.monotonic() - killed
             expect(orphan.locator("h1")).to_have_text("The state is unknown")
+            expect(orphan.locator(".member .pill")).to_have_text(["Unknown"] * len(NODES))
         finally:
             cluster.command("up")
             cluster.wait_until_well()

@@ -42,6 +42,7 @@ export function alarmsOf(node) {
 
 /** @param {Member} node @returns {[Tone, string]} */
 export function stateOf(node) {
+  if (status().error) return ["plain", "Unknown"];
   if (!node.status) return ["bad", "No answer"];
   if (node.member.id === leader()?.member.id) return ["accent", "Leader"];
   if (!leader()) return ["warn", "No leader"];

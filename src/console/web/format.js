@@ -13,9 +13,9 @@ export const short = (/** @type {number} */ value) => SHORT.format(value);
 export const date = (/** @type {number} */ ms) => DATE.format(ms);
 export const clock = (/** @type {number} */ ms) => date(ms).slice(-8);
 
-/** @param {number} value @param {string} one @param {string} [many] */
-export function counted(value, one, many = `${one}s`) {
-  return `${count(value)} ${value === 1 ? one : many}`;
+/** @param {number} value @param {string} noun */
+export function counted(value, noun, format = count) {
+  return `${format(value)} ${noun}${value === 1 ? "" : noun.endsWith("x") ? "es" : "s"}`;
 }
 
 /** @param {number} value */

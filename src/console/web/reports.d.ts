@@ -42,7 +42,7 @@ interface Reports {
   "collection-snapshot jobs": Page & { jobs: RestoreJob[] };
   "collection-snapshot list": Page & { snapshots: CollectionSnapshot[] };
   "config diff": { nodes: number[]; settings: Difference[] };
-  "config show": { node: number; settings: Setting[]; ignored: { key: string; reason: string }[] };
+  "config show": { settings: Setting[]; ignored: { key: string; reason: string }[]; names: Record<string, string> };
   "event list": Change[];
   "file-resource list": { resources: FileResource[] };
   "gc list": { held: string | null; pauses: Pause[]; runs: GarbageRun[] };
@@ -56,6 +56,7 @@ interface Reports {
   "node recoveries": { recoveries: Recovery[] };
   "operator list": { operators: { name: string; role: Role }[] };
   problems: { state: State; complete: boolean; checked_ms: number; omitted: number; problems: Problem[] };
+  "quota describe": { loads: { id: Id; memory_ratio: number | null }[] };
   "replica list": { replicas: Replica[] };
   "segment explain": { causes: { lacks: string; text: string }[] };
   "segment list": Page & { segments: Segment[] };
@@ -127,9 +128,8 @@ interface Change {
   time_ms: number;
   kind: string;
   action: string;
-  subject: string;
   collection_id: Id;
-  detail: string;
+  shown: { subject: string; detail: string };
   source: string;
   user: string;
 }

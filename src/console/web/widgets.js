@@ -8,7 +8,7 @@ import { filter, href, setFilters, withFilters } from "./route.js";
 /** @import {Child, Children} from "./dom.js" */
 /**
  * @template Row
- * @typedef {[title: string, cell: (row: Row) => Child, style?: "number" | "wide" | "actions"]} Column
+ * @typedef {[title: string, cell: (row: Row) => Child, style?: "number" | "wide" | "widest" | "actions"]} Column
  */
 
 /** @param {Child} title @param {Child} about @param {Children} tools */

@@ -24,6 +24,7 @@ import {
 /** @import {Child} from "../dom.js" */
 
 const MINUTES_MAX = 15;
+const ROWS = 20;
 const PHASE_STYLES = ["first", "second", "third"];
 
 export function calls() {
@@ -34,14 +35,14 @@ export function calls() {
     ["yes", "With housekeeping"],
   ]);
   return [
-    heading("Calls", "Up to 15 minutes, at all members together.", chosen, scope),
+    heading("Calls", "Up to 15 minutes, at all members together. Grafana has the history.", chosen, scope),
     when(found, (found) => [
       h("div", {}, found.missing.length > 0 && notice(`Without the calls of node ${found.missing.join(" and ")}.`)),
       totals(found),
       sideBySide(card("Calls a second", rateChart(found)), card("Latency", latencyChart(found))),
       card(
         "By method",
-        counts(found.methods, "Method", (one) => [narrowing("method", one.method), detail(one.service)]),
+        counts(clientsFirst(found.methods), "Method", (one) => [narrowing("method", one.method), detail(one.service)]),
       ),
       card(
         "By user",
@@ -59,6 +60,23 @@ export function recentCalls(filters = {}) {
   return read("call list", { options: { ...filters, minutes }, steady: true });
 }
 
+/** The routes of the REST API have no package. @param {{service: string}} method */
+function isOfClients({ service }) {
+  return service.endsWith(".MilvusService") || !service.includes(".");
+}
+
+/** Milvus' nodes call all the time, and would hide the users' calls. @param {Calls["methods"]} methods */
+function clientsFirst(methods) {
+  return methods.toSorted((one, other) => Number(isOfClients(other)) - Number(isOfClients(one)));
+}
+
+/** @template Row @param {Row[]} rows @param {string} ifNone @param {import("../widgets.js").Column<Row>[]} columns */
+function firstRows(rows, ifNone, columns) {
+  const shown = filter("rows") ? rows : rows.slice(0, ROWS);
+  const all = h("a", { href: withFilters({ rows: "all" }) }, `Show all ${count(rows.length)}`);
+  return [table(shown, ifNone, columns), shown.length < rows.length && h("footer", {}, all)];
+}
+
 /** @param {string} name */
 function chosenFilter(name) {
   const link = { href: withFilters({ [name]: "" }), title: "Remove this filter" };
@@ -73,8 +91,9 @@ function narrowing(name, value) {
 /** @param {Calls} found */
 function totals(found) {
   const all = (/** @type {(one: CallCounts) => number} */ of) => count(sum(found.methods, of));
+  const ofClients = count(sum(found.methods.filter(isOfClients), (one) => one.calls));
   return tiles([
-    ["Calls", all((one) => one.calls), `${count(found.in_flight)} in progress`],
+    ["Calls", all((one) => one.calls), `${ofClients} of clients; ${count(found.in_flight)} in progress`],
     ["Failed", all((one) => one.error + one.retry), "errors, and requests to retry"],
     ["Refused", all((one) => one.refused), "wrong or impossible requests"],
     ["Denied", all((one) => one.denied), "no login, or no privilege"],
@@ -105,8 +124,8 @@ function latencyChart(found) {
 /** @template {CallCounts} Row @param {Row[]} rows @param {string} title @param {(row: Row) => Child} name */
 function counts(rows, title, name) {
   const alarming = (/** @type {number} */ value) => (value ? failure(count(value)) : "0");
-  return table(rows, "There were no calls.", [
-    [title, name],
+  return firstRows(rows, "There were no calls.", [
+    [title, (one) => [name(one), detail(failure(one.last_error && `Last error: ${one.last_error}`))], "wide"],
     ["Over time", (one) => sparkline(one.series)],
     ["Calls", (one) => count(one.calls), "number"],
     ["Failed", (one) => alarming(one.error + one.retry), "number"],
@@ -114,13 +133,12 @@ function counts(rows, title, name) {
     ["Denied", (one) => alarming(one.denied), "number"],
     ["Median", (one) => latency(one.p50_ms), "number"],
     ["p99", (one) => latency(one.p99_ms), "number"],
-    ["Last error", (one) => detail(one.last_error ?? "–"), "wide"],
   ]);
 }
 
 /** @param {SlowCall[]} slow */
 function slowTable(slow) {
-  return table(slow, "No call took longer than log.slow_request_ms.", [
+  return firstRows(slow, "No call took longer than log.slow_request_ms.", [
     ["When", (call) => [moment(call.time_ms), detail(`node ${call.node}`)]],
     ["Call", (call) => [h("b", {}, call.method), detail([call.user, call.source].filter(Boolean).join(" at "))]],
     ["Outcome", (call) => call.outcome],

@@ -24,6 +24,9 @@ import { timeline } from "./events.js";
 import { map, mapLegend } from "./map.js";
 import { snapshots } from "./snapshots.js";
 
+/** Lower ids are those of Milvus' hidden fields, RowID and Timestamp. */
+const FIRST_USER_FIELD = 100;
+
 /** @param {string} db @param {string} name */
 export function collection(db, name) {
   const described = read("collection describe", { options: { db }, arguments: [name] });
@@ -106,7 +109,8 @@ function explanation(id) {
 
 /** @param {Collection} one */
 function fields(one) {
-  return table(one.fields, null, [
+  const own = one.fields.filter((field) => field.id >= FIRST_USER_FIELD);
+  return table(own, null, [
     ["Field", (field) => h("b", {}, field.name)],
     ["Type", (field) => field.type],
     ["Attributes", (field) => [...field.attributes, ...pairs(field.params)].join(", "), "wide"],
@@ -134,6 +138,6 @@ function pairs(values) {
 /** @param {Id} id */
 function changes(id) {
   const options = { last: 300, kind: "collection,partition,index,load,collection-snapshot,restore" };
-  const own = (/** @type {Change[]} */ all) => timeline(all.filter((one) => one.collection_id === id).slice(-10));
+  const own = (/** @type {Change[]} */ all) => timeline(all.filter((one) => one.collection_id === id));
   return when(read("event list", { options, everyMs: 5000 }), own);
 }

@@ -1,5 +1,6 @@
 // The list of collections. The node searches, sorts and pages, so its size does not matter here.
 
+import { button } from "../action.js";
 import { bytes, count } from "../format.js";
 import { read } from "../live.js";
 import { filter } from "../route.js";
@@ -34,8 +35,20 @@ function list(page) {
     ["Segments", (one) => count(one.segments), "number"],
     ["Size", (one) => bytes(one.data_bytes + one.index_bytes), "number"],
     ["Id", (one) => mono(one.id), "number"],
+    // Without its database, only files are left of it.
+    ["Actions", (one) => one.dropped && one.database && undrop(one), "actions"],
   ]);
   return [rows, pager(PAGE_ROWS, page.matched)];
+}
+
+/** @param {Stored} one */
+function undrop({ id, database, collection }) {
+  return button("Undrop", {
+    question: `Bring ${collection} back?`,
+    effect: "Its schema, indexes and flushed rows return. Its load and its grants do not.",
+    command: { verb: "collection undrop", options: { db: database, id } },
+    role: "admin",
+  });
 }
 
 /** @param {Stored} one */

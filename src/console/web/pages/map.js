@@ -70,13 +70,16 @@ function replicaRows({ database, name, load_percent, virtual_channels: shards })
 function holders(delegator, segments) {
   const leading =
     delegator?.state === "served"
-      ? box(`node ${delegator.node}`, "delegator: leads the searches")
+      ? box(`Milvus node ${delegator.node}`, "delegator: leads the searches")
       : box(
           pill(delegator?.node ? "warn" : "bad", "No delegator"),
-          delegator?.node ? `node ${delegator.node} starts` : "",
+          delegator?.node ? `Milvus node ${delegator.node} starts` : "",
         );
   const holder = (/** @type {[Id, Placement[]]} */ [node, held]) => {
-    const drawn = marks(held, (one) => [one.state, `Segment ${one.segment}, ${count(one.rows)} rows: ${one.reason}`]);
+    const drawn = marks(held, (one) => [
+      one.state,
+      `Segment ${one.segment}, ${counted(one.rows, "row")}: ${one.reason}`,
+    ]);
     return box(node ? `querynode ${node}` : pill("bad", "No query node"), amounts(held), drawn);
   };
   return [leading, [...Map.groupBy(segments, (one) => one.node)].map(holder)];
@@ -89,14 +92,15 @@ function files(shard, stored) {
     box(
       sentence(state),
       amounts(all),
-      marks(all, (one) => ["stored", `Segment ${one.id}, ${count(one.rows)} rows`]),
+      marks(all, (one) => ["stored", `Segment ${one.id}, ${counted(one.rows, "row")}`]),
     );
   return live.length > 0 ? [...Map.groupBy(live, (one) => one.state)].map(ofState) : detail(stored && "No segments");
 }
 
 /** @param {{rows: number}[]} segments */
 function amounts(segments) {
-  return `${counted(segments.length, "segment")}, ${short(sum(segments, (one) => one.rows))} rows`;
+  const rows = sum(segments, (one) => one.rows);
+  return `${counted(segments.length, "segment")}, ${counted(rows, "row", short)}`;
 }
 
 /** @param {Child} title @param {Child} about @param {Child} [content] */

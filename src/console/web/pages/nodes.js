@@ -7,6 +7,8 @@ import { count, counted, duration, latency } from "../format.js";
 import { read } from "../live.js";
 import { card, detail, failure, heading, moment, mono, notice, pill, progress, table, when } from "../widgets.js";
 
+const BY_NUMBER = new Intl.Collator("en", { numeric: true });
+
 export function nodes() {
   const alarms = read("alarm list").data?.alarms ?? [];
   const recoveries = read("node recoveries").data?.recoveries ?? [];
@@ -68,11 +70,14 @@ export function processes(registered) {
 
 /** @param {Reports["node list"]} list */
 function workers(list) {
+  const loads = read("quota describe", { everyMs: 5000 });
+  const memory = new Map(loads.error ? [] : loads.data?.loads.map((one) => [one.id, one.memory_ratio]));
+  const share = (/** @type {number | null | undefined} */ used) => (typeof used === "number" ? progress(used) : "–");
   const rows = table(processes(list.nodes), "No process of Milvus is registered.", [
-    ["Node", (node) => h("b", {}, `${node.role} ${node.id}`)],
+    ["Node", (node) => [h("b", {}, `${node.role} ${node.id}`), detail(mono(node.address))]],
     ["State", workerState],
-    ["Address", (node) => mono(node.address)],
-    ["Load", (node) => (node.load === null ? "–" : progress(node.load))],
+    ["Load", (node) => share(node.load)],
+    ["Memory", (node) => share(memory.get(node.id))],
     ["Registered", (node) => moment(node.registered_ms)],
     ["Version", (node) => node.version],
     ["Actions", (node) => node.role !== "proxy" && [drain(node), freeze(node)], "actions"],
@@ -88,9 +93,9 @@ function workerState(node) {
 }
 
 /** @param {WorkerNode} node */
-function drain({ id, draining }) {
+function drain({ id, role, draining }) {
   return button(draining ? "Stop draining" : "Drain", {
-    question: draining ? `Let node ${id} take work again?` : `Drain node ${id}?`,
+    question: draining ? `Let ${role} ${id} take work again?` : `Drain ${role} ${id}?`,
     effect: draining
       ? "The balancers use it again."
       : "Its segments and channels move away, so that it can be stopped.",
@@ -99,9 +104,9 @@ function drain({ id, draining }) {
 }
 
 /** @param {WorkerNode} node */
-function freeze({ id, frozen }) {
+function freeze({ id, role, frozen }) {
   return button(frozen ? "Unfreeze" : "Freeze", {
-    question: `${frozen ? "Unfreeze" : "Freeze"} node ${id}?`,
+    question: `${frozen ? "Unfreeze" : "Freeze"} ${role} ${id}?`,
     effect: frozen ? "It gets new work again." : "It keeps what it has, and gets nothing new.",
     command: { verb: "node freeze", options: { undo: frozen }, arguments: [id] },
   });
@@ -110,7 +115,7 @@ function freeze({ id, frozen }) {
 /** @param {Recovery[]} recoveries */
 function recoveryTable(recoveries) {
   return table(recoveries.slice(-10).reverse(), null, [
-    ["Node", (one) => h("b", {}, one.node)],
+    ["Node", (one) => h("b", {}, `querynode ${one.node}`)],
     ["State", (one) => pill(one.state === "Completed" ? "good" : "warn", one.state)],
     ["Noticed", (one) => moment(one.detected_ms)],
     ["Segments", (one) => count(one.segments), "number"],
@@ -120,7 +125,8 @@ function recoveryTable(recoveries) {
 
 /** One row for each streaming node, because a cluster may have thousands of channels. @param {{channels: Channel[]}} list */
 function channels(list) {
-  const open = Map.groupBy(list.channels, (one) => (one.state === "assigned" ? one.node : null));
+  const sorted = list.channels.toSorted((one, other) => BY_NUMBER.compare(one.name, other.name));
+  const open = Map.groupBy(sorted, (one) => (one.state === "assigned" ? one.node : null));
   const mark = (/** @type {Channel} */ one) =>
     h(`span.chip.${one.state === "assigned" ? "served" : "missing"}`, { title: one.name }, one.name.split("_").at(-1));
   const reasons = (/** @type {Channel[]} */ all) => [...new Set(all.map((one) => one.waits_for))].map(failure);

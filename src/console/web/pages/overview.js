@@ -18,10 +18,10 @@ const NOTABLE = "leader,node,channel,database,collection,setting,operator,migrat
 
 export function overview() {
   const found = problems().data;
-  const events = read("event list", { options: { last: 7, kind: NOTABLE, stale: true } });
+  const events = read("event list", { options: { last: 50, kind: NOTABLE, stale: true } });
   return [
     banner(),
-    h("div.problems", {}, found?.problems.map(problem), !!found?.omitted && empty(`${count(found.omitted)} more`)),
+    h("div.problems", {}, cards(found?.problems ?? []), !!found?.omitted && empty(`${count(found.omitted)} more`)),
     figures(),
     members(),
     sideBySide(
@@ -54,20 +54,31 @@ function summary() {
   return [title, `${all}${data.problems.length > 1 ? ", the most serious first" : ""}.${partial}`];
 }
 
-/** @param {Problem} one */
-function problem(one) {
+/** Problems with the same remedy share a card. @param {Problem[]} all */
+function cards(all) {
+  const alike = Map.groupBy(all, (one) => JSON.stringify([one.kind, one.state, one.remedy, one.commands]));
+  return [...alike.values()].map((same) => same[0] && problem(same[0], same));
+}
+
+/** @param {Problem} one @param {Problem[]} same All of its card. */
+function problem(one, same) {
   const tone = toneOf(one.state);
-  const since = h("span.muted", {}, `since ${clock(one.since_ms)}, for ${duration(now() - one.since_ms)}`);
-  const link = one.collection && h("p", {}, "Collection ", collectionLink(one.database ?? "default", one.collection));
+  const sinceMs = Math.min(...same.map((each) => each.since_ms));
+  const since = h("span.muted", {}, `since ${clock(sinceMs)}, for ${duration(now() - sinceMs)}`);
+  const more = same.length > 1 && h("span.muted", {}, ` (and ${same.length - 1} more like it)`);
+  const why = (/** @type {Problem} */ { subject, cause, database, collection }) => [
+    prose(more && !collection ? `${subject}: ${cause}` : cause),
+    collection && h("p", {}, "Collection ", collectionLink(database ?? "default", collection)),
+  ];
   return h(
     `article.card.problem.${tone}`,
     { "data-key": `${one.kind} ${one.subject}`, "data-kind": one.kind },
-    h("header", {}, h("h2", {}, sentence(one.title)), h("div.tools", {}, since, pill(tone, one.state))),
+    h("header", {}, h("h2", {}, sentence(one.title), more), h("div.tools", {}, since, pill(tone, one.state))),
     h(
       "dl",
       {},
       h("dt", {}, "Why"),
-      h("dd", {}, prose(one.cause), link),
+      h("dd", {}, same.map(why)),
       h("dt", {}, "What to do"),
       h("dd", {}, prose(one.remedy), one.commands.map(commandLine)),
     ),
@@ -98,7 +109,7 @@ function figures() {
     [
       "Collections",
       total && count(total.collections),
-      total ? `${short(total.rows)} rows` : unknown,
+      total ? counted(total.rows, "row", short) : unknown,
       href("collections"),
     ],
     [

@@ -1,13 +1,19 @@
 // The settings in force on this node, and what differs between the nodes.
 
 import { button } from "../action.js";
-import { read } from "../live.js";
+import { bytes } from "../format.js";
+import { read, redraw } from "../live.js";
 import { filter } from "../route.js";
 import { card, choice, detail, heading, mono, notice, pill, search, table, when } from "../widgets.js";
 
 const SLOWLY = { everyMs: 10_000 };
+const TIME_UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000, ms: 1 });
+
+/** @type {Map<string, string> | undefined} */
+let meanings;
 
 export function settings() {
+  if (!meanings) void readMeanings();
   const scope = choice("all", "Which settings", [
     ["", "Changed"],
     ["yes", "All"],
@@ -19,14 +25,43 @@ export function settings() {
   ];
 }
 
+/** Reads the tables of the manual. In a row, `.c` after `a.b` stands for `a.c`. */
+async function readMeanings() {
+  meanings = new Map();
+  const manual = await fetch("settings.md")
+    .then((answer) => answer.text())
+    .catch(() => (meanings = undefined));
+  for (const [, cell = "", text = ""] of manual?.matchAll(/^\| (`.+?) \| .+? \| .+? \| (.+?) \|/gm) ?? []) {
+    const keys = cell.replaceAll("`", "").split(", ");
+    const plain = text.replaceAll(/\[(.+?)\]\(.+?\)|`/g, "$1");
+    for (const key of keys) meanings?.set(key.startsWith(".") ? (keys[0] ?? "").replace(/\.\w+$/, key) : key, plain);
+  }
+  if (manual) redraw();
+}
+
+/** The manual explains a mapping with its first entry. @param {string} key */
+function meaning(key) {
+  return meanings?.get(key) ?? [...(meanings ?? [])].find(([entry]) => entry.startsWith(`${key}.`))?.[1];
+}
+
+/** Says a time or a size in its largest unit. @param {Setting} setting */
+function withUnit({ key, value }) {
+  const amount = Number(value);
+  if (!(amount > 0)) return null;
+  const unit = key.endsWith("_ms") && TIME_UNITS.find(([, ms]) => amount % ms === 0);
+  return unit ? `${amount / unit[1]} ${unit[0]}` : key.includes("_bytes") && bytes(amount);
+}
+
 /** @param {Reports["config show"]} shown */
 function own(shown) {
   const wanted = filter("match").toLowerCase();
+  const name = (/** @type {Setting} */ one) => shown.names[one.key] ?? one.key;
   const isShown = (/** @type {Setting} */ one) =>
-    wanted ? one.key.toLowerCase().includes(wanted) : filter("all") || one.value !== one.default_value || one.pending;
+    wanted ? name(one).toLowerCase().includes(wanted) : filter("all") || one.value !== one.default_value || one.pending;
+  const pending = (/** @type {Setting} */ one) => one.pending !== null && detail(`after a restart: ${one.pending}`);
   const rows = table(shown.settings.filter(isShown), "There is no such setting.", [
-    ["Setting", (one) => mono(one.key)],
-    ["Value", (one) => [mono(one.value), one.pending !== null && detail(`after a restart: ${one.pending}`)], "wide"],
+    ["Setting", (one) => [mono(name(one)), detail(meaning(one.key))], "widest"],
+    ["Value", (one) => [mono(one.value), detail(withUnit(one)), pending(one)], "wide"],
     ["From", (one) => detail(one.origin), "wide"],
     ["Scope", (one) => pill(one.scope === "live" ? "accent" : "plain", one.scope)],
     ["Actions", (one) => one.scope === "live" && [one.origin === "cluster" && unset(one), set(one)], "actions"],

@@ -32,7 +32,7 @@ export function snapshots(db, collection) {
 
 /** @param {Reports["collection-snapshot list"]} page */
 function snapshotTable(page) {
-  const rows = table(page.snapshots, "It has no snapshots. They need Milvus 3.0.", [
+  const rows = table(page.snapshots, "It has no snapshots.", [
     ["Snapshot", (one) => [h("b", {}, one.name), one.description && detail(one.description)], "wide"],
     ["State", state],
     ["Taken", (one) => moment(one.created_ms)],

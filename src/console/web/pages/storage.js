@@ -84,7 +84,6 @@ function list(page) {
     ["Size", (one) => bytes(storedBytes(one)), "number"],
     ["Garbage", (one) => (one.garbage_bytes ? bytes(one.garbage_bytes) : "–"), "number"],
     ["Garbage goes", due],
-    ["Actions", (one) => one.dropped && one.collection && undrop(one), "actions"],
   ]);
   return [rows, pager(PAGE_ROWS, page.matched)];
 }
@@ -94,16 +93,6 @@ function due({ garbage_due_ms: dueMs, garbage_waits_for: obstacle }) {
   if (obstacle) return sentence(obstacle);
   if (dueMs === null) return "–";
   return dueMs > now() ? moment(dueMs) : "with the next run";
-}
-
-/** @param {Stored} one */
-function undrop({ id, database, collection }) {
-  return button("Undrop", {
-    question: `Bring ${collection} back?`,
-    effect: "Its schema, indexes and flushed rows return. Its load and its grants do not.",
-    command: { verb: "collection undrop", options: { db: database, id } },
-    role: "admin",
-  });
 }
 
 /** @param {Reports["gc list"]} state */

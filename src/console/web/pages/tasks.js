@@ -66,7 +66,7 @@ function taskTable(page) {
 /** @param {Task} task */
 function taskState({ failures, node }) {
   if (failures > 0) return pill("bad", counted(failures, "failure"));
-  return node === null ? pill("plain", "Waiting") : pill("accent", `On node ${node}`);
+  return node === null ? pill("plain", "Waiting") : pill("accent", `On datanode ${node}`);
 }
 
 /** @param {Reports["index list"]} page */
