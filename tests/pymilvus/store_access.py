@@ -147,6 +147,29 @@ def test_a_pod_has_an_identity_of_aws(tmp_path: Path, cloud: Cloud, token: str) 
         wait_for(lambda: cloud.listed, health)
 
 
+def test_a_web_identity_comes_before_that_of_the_machine(tmp_path: Path, cloud: Cloud, token: str) -> None:
+    # STS needs TLS, so the test sees only that it is called.
+    with socket.create_server(("127.0.0.1", 0)) as sts:
+        sts.settimeout(PATIENCE_SECONDS)
+        environment = {
+            "AWS_WEB_IDENTITY_TOKEN_FILE": token,
+            "AWS_ROLE_ARN": "arn:aws:iam::1:role/roost",
+            "AWS_ENDPOINT_URL_STS": f"https://127.0.0.1:{sts.getsockname()[1]}",
+        }
+        with roost(tmp_path, cloud, environment, iam=True):
+            sts.accept()[0].close()
+
+
+def test_a_store_without_tls_needs_no_cas(tmp_path: Path, cloud: Cloud) -> None:
+    (tmp_path / "none").mkdir()
+    (tmp_path / "none.pem").touch()
+    cloud.key_id = "exported"
+    environment = {"SSL_CERT_FILE": str(tmp_path / "none.pem"), "SSL_CERT_DIR": str(tmp_path / "none")}
+    environment |= {"AWS_ACCESS_KEY_ID": "exported", "AWS_SECRET_ACCESS_KEY": "a secret"}
+    with roost(tmp_path, cloud, environment, iam=True):
+        wait_for(lambda: cloud.listed, health)
+
+
 def test_a_pod_has_an_identity_of_azure(tmp_path: Path, cloud: Cloud, token: str) -> None:
     environment = {
         "AZURE_AUTHORITY_HOST": f"{cloud.url}/",

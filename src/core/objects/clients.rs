@@ -18,12 +18,13 @@ const AMAZON: &str = "s3.amazonaws.com";
 
 const CONTAINER_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-/// The library would also take the address and the bucket from variables, so it gets only these. It reads those of web
-/// identity tokens itself.
-const AWS_IDENTITY: [(&str, AmazonS3ConfigKey); 9] = [
+/// The library would also take the address and the bucket from variables, so it gets only these.
+const AWS_IDENTITY: [(&str, AmazonS3ConfigKey); 11] = [
     ("AWS_ACCESS_KEY_ID", AmazonS3ConfigKey::AccessKeyId),
     ("AWS_SECRET_ACCESS_KEY", AmazonS3ConfigKey::SecretAccessKey),
     ("AWS_SESSION_TOKEN", AmazonS3ConfigKey::Token),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
     ("AWS_ROLE_SESSION_NAME", AmazonS3ConfigKey::RoleSessionName),
     ("AWS_ENDPOINT_URL_STS", AmazonS3ConfigKey::StsEndpoint),
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
@@ -81,7 +82,7 @@ pub(super) fn options(settings: &ObjectStorage) -> Result<ClientOptions, String>
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let options = ClientOptions::new().with_allow_http(!settings.ssl).with_timeout(wait).with_connect_timeout(wait);
     // The client fails on a machine without CAs, even if it needs none.
-    let options = options.with_no_system_certificates(speaks_s3(settings) && !settings.ssl && !settings.iam);
+    let options = options.with_no_system_certificates(rustls_native_certs::load_native_certs().certs.is_empty());
     let Some(file) = settings.ca_file() else { return Ok(options) };
     let unusable = |error: &dyn std::fmt::Display| format!("object_storage.ssl_ca_cert: {file}: {error}");
     let text = std::fs::read(file).map_err(|error| unusable(&error))?;

@@ -166,7 +166,7 @@ impl Store {
             match answer {
                 Ok(path) => _ = deleted.insert(path),
                 // It may concern one file or the whole request, so it does not tell which files are left.
-                Err(error) => why = why.or_else(|| Some(self.explain(&error))),
+                Err(error) => why = why.or_else(|| Some(self.explain(&without_paths(error)))),
             }
         }
         let left = files.iter().filter(|path| !deleted.contains(*path));
@@ -174,7 +174,32 @@ impl Store {
     }
 }
 
+/// The error of a bulk deletion names all its files before the store's reason, which would then be cut off.
+fn without_paths(mut error: Error) -> Error {
+    if let Error::PermissionDenied { path, .. }
+    | Error::Unauthenticated { path, .. }
+    | Error::NotFound { path, .. }
+    | Error::AlreadyExists { path, .. } = &mut error
+        && let Some((first, _)) = path.split_once(',')
+    {
+        *path = format!("{first} and others");
+    }
+    error
+}
+
 /// Whether the store has regions and deletes several files at once. Google's form of S3 does neither.
 fn is_amazon_like(settings: &ObjectStorage) -> bool {
     clients::speaks_s3(settings) && settings.provider() != Some(CloudProvider::Gcp)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_bulk_deletion_names_one_file_and_the_reason() {
+        let refused = Error::PermissionDenied { path: ["a/1"; 1000].join(","), source: "AccessDenied".into() };
+        let text = without_paths(refused).to_string();
+        assert!(text.ends_with("for path a/1 and others: AccessDenied"), "{text}");
+    }
 }
