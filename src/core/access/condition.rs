@@ -17,13 +17,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cel::common::ast::{EntryExpr, Expr};
-use cel::{Context, Env, IdedExpr, Program, Value};
+use cel::parser::Parser;
+use cel::{Context, Env, IdedExpr, Value};
 
 use crate::state::limits::MAX_CONDITION_BYTES;
 
 const VARIABLES: [&str; 6] = ["user", "database", "collection", "address", "time", "weekday"];
 /// Maximum nesting of an expression. The parser and the evaluation recurse to the same depth.
 const DEPTH_MAX: usize = 32;
+/// The parser's own limit must let every chain of operators pass that `check` accepts, because grants store them.
+const PARSER_DEPTH_MAX: u16 = 130;
 const DAY_S: u64 = 86_400;
 
 /// The reason why an expression is not a valid condition.
@@ -46,7 +49,7 @@ pub enum Error {
 /// A compiled condition.
 pub struct Condition {
     source: Box<str>,
-    program: Program,
+    program: IdedExpr,
 }
 
 impl std::fmt::Debug for Condition {
@@ -76,7 +79,8 @@ impl Condition {
             return Err(Error::Deep);
         }
         // The input is untrusted, and the third-party parser may panic.
-        let parsed = catch_unwind(AssertUnwindSafe(|| Program::compile(source)));
+        let parsed =
+            catch_unwind(AssertUnwindSafe(|| Parser::default().max_recursion_depth(PARSER_DEPTH_MAX).parse(source)));
         let program = match parsed {
             Ok(Ok(program)) => program,
             Ok(Err(error)) if error.errors.iter().any(|error| error.msg.starts_with("Recursion limit")) => {
@@ -85,7 +89,7 @@ impl Condition {
             Ok(Err(error)) => return Err(Error::Syntax(error.to_string())),
             Err(_) => return Err(Error::Syntax("cannot be parsed".into())),
         };
-        check(program.expression(), 0)?;
+        check(&program, 0)?;
         let variables: Vec<String> = program.references().variables().into_iter().map(str::to_owned).collect();
         if let Some(name) = variables.into_iter().find(|name| !VARIABLES.contains(&name.as_str())) {
             return Err(Error::Variable(name));
@@ -115,7 +119,7 @@ impl Condition {
     }
 
     fn evaluate(&self, circumstances: &ConditionContext<'_>) -> Result<Value, String> {
-        let evaluated = catch_unwind(AssertUnwindSafe(|| self.program.execute(&context(circumstances))));
+        let evaluated = catch_unwind(AssertUnwindSafe(|| Value::resolve(&self.program, &context(circumstances))));
         match evaluated {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => Err(error.to_string()),
@@ -258,6 +262,7 @@ mod tests {
                 let refused = Condition::compile(&format!("{first}{}{last}", repeated.repeat(times))).unwrap_err();
                 assert_eq!(refused, Error::Deep, "{repeated}");
             }
+            assert!(Condition::compile(&format!("1{} == 121", "+1".repeat(120))).is_ok());
             assert!(holds(&format!("true{}", "&&true".repeat(150))));
         });
         assert!(compiled.is_ok());
