@@ -113,7 +113,9 @@ impl Peers {
         let channel = self.authenticated(channel.map_err(|error| format!("bad address: {error}"))?);
         match tokio::time::timeout(wait, call(channel)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err("it is starting, or too old".to_owned()),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                Err("it is starting, is too old, or does not listen there".to_owned())
+            }
             Ok(Err(status)) => Err(innermost_cause(&status)),
             Err(_) => Err("no answer in time".to_owned()),
         }
