@@ -48,6 +48,9 @@ export ROOST_SERVERS=${ROOST_SERVERS:-$CACHE/roost-servers}
 # shellcheck disable=SC2034 # used by setup.sh
 RELEASES=${ROOST_RELEASES:-$CACHE/roost-releases}
 
+# Only scripts/quickstart sets this. No other build may inherit it.
+unset BUILD_FOR_DEMO
+
 # Cargo's profile: dev for the quick start and the tests, release for production and benchmarks.
 export ROOST_PROFILE=${ROOST_PROFILE:-dev}
 # As in .cargo/config.toml, for programs that are not started by cargo.

@@ -38,8 +38,14 @@ rocksdb_flags() {
     [[ $(uname -m) != x86_64 ]] || printf '%s\n' -msse4.2 -mpclmul
 }
 
-# Without optimisation, clang takes half of GCC's time.
-rocksdb_compiler() { { [[ -n ${BUILD_FOR_DEMO:-} ]] && command -v clang++; } || echo c++; }
+# Without optimisation, clang takes half of GCC's time. It may be installed without C++'s headers.
+rocksdb_compiler() {
+    if [[ -n ${BUILD_FOR_DEMO:-} ]] && clang++ -std=c++20 -fsyntax-only -xc++ - <<<'#include <span>' 2>/dev/null; then
+        echo clang++
+    else
+        echo c++
+    fi
+}
 
 # rocksdb_build ROCKSDB DIRECTORY COMPILER FLAG...: creates librocksdb.a in the directory, or leaves nothing behind.
 rocksdb_build() {
