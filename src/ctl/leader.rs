@@ -7,8 +7,7 @@ use super::Context;
 use super::connect::Endpoint;
 use super::exit::Failure;
 use super::output::{Report, facts, note, or_dash};
-use super::view::AddressView;
-use roost_core::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
+use roost_core::pb::admin::{Address, LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 
 const SHOW_JSON: &str = "\
 JSON: {\"leader\": id or null, \"term\": n, \"address\": {\"peer\", \"client\", \"internal\"} or null}
@@ -40,7 +39,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 struct Leader {
     leader: Option<u64>,
     term: u64,
-    address: Option<AddressView>,
+    address: Option<Address>,
 }
 
 impl Report for Leader {
@@ -85,7 +84,7 @@ fn newest(answers: Vec<(Endpoint, Result<LeaderShowResponse, Failure>)>) -> Resu
         Some(newest) => Ok(Leader {
             leader: newest.leader,
             term: newest.term,
-            address: newest.address.filter(|_| newest.leader.is_some()).map(AddressView::from),
+            address: newest.address.filter(|_| newest.leader.is_some()),
         }),
         None => Err(most_telling(failures)),
     }
@@ -103,21 +102,7 @@ fn most_telling(failures: Vec<Failure>) -> Failure {
     refusing.into_iter().next().unwrap_or(Failure::Unreachable(away))
 }
 
-#[derive(Debug, Serialize)]
-struct Transferred {
-    from: u64,
-    to: u64,
-    term: u64,
-    took_ms: u64,
-}
-
-impl From<LeaderTransferResponse> for Transferred {
-    fn from(done: LeaderTransferResponse) -> Self {
-        Transferred { from: done.from, to: done.to, term: done.term, took_ms: done.took_ms }
-    }
-}
-
-impl Report for Transferred {
+impl Report for LeaderTransferResponse {
     fn table(&self) -> String {
         format!("leader {} -> {} in term {} after {} ms", self.from, self.to, self.term, self.took_ms)
     }
@@ -133,7 +118,7 @@ async fn transfer(context: &Context, to: Option<u64>) -> Result<(), Failure> {
     if done.from == done.to {
         note(&format!("node {} is already the leader; nothing to do", done.to));
     }
-    context.output.print(&Transferred::from(done))
+    context.output.print(&done)
 }
 
 #[cfg(test)]

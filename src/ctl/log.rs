@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde::Serialize;
 
 use super::Context;
 use super::config::{client, confirmations};
@@ -95,26 +94,12 @@ async fn tail(context: &Context, last: u32, from: Option<u64>, follow: bool) -> 
     let rpc = session.open(request, idle, |mut client, request| async move { client.log_tail(request).await });
     let mut feed = rpc.await?;
     while let Some(entry) = feed.next().await? {
-        context.output.print_line(&Entry::from(entry))?;
+        context.output.print_line(&entry)?;
     }
     Ok(())
 }
 
-#[derive(Debug, Serialize)]
-struct Entry {
-    index: u64,
-    term: u64,
-    kind: String,
-    text: String,
-}
-
-impl From<LogEntry> for Entry {
-    fn from(entry: LogEntry) -> Self {
-        Entry { index: entry.index, term: entry.term, kind: entry.kind, text: entry.text }
-    }
-}
-
-impl Report for Entry {
+impl Report for LogEntry {
     fn table(&self) -> String {
         format!("{:>10} {:>4} {:<10} {}", self.index, self.term, one_line(&self.kind), one_line(&self.text))
     }
@@ -126,7 +111,7 @@ mod tests {
 
     #[test]
     fn an_entry_is_one_line_in_both_formats() {
-        let entry = Entry::from(LogEntry { index: 7, term: 2, kind: "command".into(), text: "create a\nb".into() });
+        let entry = LogEntry { index: 7, term: 2, kind: "command".into(), text: "create a\nb".into() };
         assert_eq!(entry.table(), "         7    2 command    create a b");
         let json = serde_json::to_string(&entry).unwrap();
         assert_eq!(json, r#"{"index":7,"term":2,"kind":"command","text":"create a\nb"}"#);

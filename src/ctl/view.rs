@@ -1,4 +1,4 @@
-//! Members, addresses and alarms as programs see them in JSON: names instead of numbers, `null` for unknown values,
+//! Members and alarms as programs see them in JSON: names instead of numbers, `null` for unknown values,
 //! hashes in hex.
 
 use std::fmt::Write;
@@ -9,25 +9,12 @@ use super::exit::one_line;
 use super::output::{or_dash, table};
 use roost_core::pb::admin;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct AddressView {
-    pub peer: String,
-    pub client: String,
-    pub internal: String,
-}
-
-impl From<admin::Address> for AddressView {
-    fn from(address: admin::Address) -> Self {
-        AddressView { peer: address.peer, client: address.client, internal: address.internal }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberView {
     pub id: u64,
     pub name: Option<String>,
     pub role: &'static str,
-    pub address: AddressView,
+    pub address: admin::Address,
     pub incarnation: String,
     pub matched_index: Option<u64>,
     pub lag_entries: Option<u64>,
@@ -39,7 +26,7 @@ impl From<admin::Member> for MemberView {
             id: member.id,
             role: role(member.role()),
             name: Some(member.name).filter(|name| !name.is_empty()),
-            address: member.address.unwrap_or_default().into(),
+            address: member.address.unwrap_or_default(),
             incarnation: member.incarnation,
             matched_index: member.matched_index,
             lag_entries: member.lag_entries,
@@ -123,7 +110,7 @@ mod tests {
         let member = admin::Member { id: 7, role: 99, ..Default::default() };
         let view = MemberView::from(member);
         assert_eq!(view.role, "unknown");
-        assert_eq!(view.address, AddressView::default());
+        assert_eq!(view.address, admin::Address::default());
     }
 
     #[test]

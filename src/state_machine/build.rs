@@ -21,6 +21,24 @@ const ELSEWHERE: [(&str, &str); 6] = [
     (".v3electionpb", "::roost_proto::v3electionpb"),
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
+/// Packages and messages that roostctl prints as they are.
+const PRINTED: [&str; 15] = [
+    ".roost.access.v1.CollectionUse",
+    ".roost.admin.v1.Address",
+    ".roost.admin.v1.LeaderTransferResponse",
+    ".roost.admin.v1.LogEntry",
+    ".roost.admin.v1.SnapshotStatusResponse",
+    ".roost.backup.v1.Verification",
+    ".roost.calls.v1.Phase",
+    ".roost.calls.v1.SlowCall",
+    ".roost.inventory.v1",
+    ".roost.monitor.v1",
+    ".roost.serving.v1",
+    ".roost.session.v1.Feature",
+    ".roost.session.v1.ListFeaturesResponse",
+    ".roost.session.v1.Resources",
+    ".roost.settings.v1",
+];
 /// Messages of `roost.data.v1` that roostctl prints as they are, and their fields that are null if they are 0 or empty.
 const PRINTED_DATA: [(&str, &[&str]); 24] = [
     ("Cause", &[]),
@@ -75,19 +93,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes([".roost.relay.v1"]) // commands are handed on as they came, without a copy
         .btree_map(["."]) // a message's bytes must depend on its value alone: rows and state hashes are made of them
         .include_file("packages.rs");
-    // roostctl prints these messages as they are.
-    for package in [".roost.monitor.v1", ".roost.serving.v1", ".roost.access.v1.CollectionUse"] {
-        config.message_attribute(package, "#[derive(serde::Serialize)]");
+    for path in PRINTED {
+        config.message_attribute(path, "#[derive(serde::Serialize)]");
     }
-    config.message_attribute(".roost.inventory.v1", "#[derive(serde::Serialize)]");
-    for message in ["SlowCall", "Phase"] {
-        config.message_attribute(format!(".roost.calls.v1.{message}"), "#[derive(serde::Serialize)]");
-    }
-    for message in ["ListFeaturesResponse", "Feature"] {
-        config.message_attribute(format!(".roost.session.v1.{message}"), "#[derive(serde::Serialize)]");
-    }
-    config.message_attribute(".roost.settings.v1", "#[derive(serde::Serialize)]");
-    config.message_attribute(".roost.backup.v1.Verification", "#[derive(serde::Serialize)]");
     for (message, optional) in PRINTED_DATA {
         config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");
         for field in optional {

@@ -192,7 +192,7 @@ struct Node {
     version: String,
     hostname: String,
     labels: BTreeMap<String, String>,
-    capacity: Option<Amounts>,
+    capacity: Option<Resources>,
     lease: i64,
     draining: bool,
     frozen: bool,
@@ -200,23 +200,8 @@ struct Node {
     registered_ms: u64,
     revision: u64,
     load: Option<f64>,
-    used: Option<Amounts>,
+    used: Option<Resources>,
     load_age_ms: Option<u64>,
-}
-
-#[derive(Debug, Serialize)]
-struct Amounts {
-    cpu_millis: u64,
-    memory_bytes: u64,
-    disk_bytes: u64,
-    network_bytes_per_s: u64,
-}
-
-impl From<Resources> for Amounts {
-    fn from(resources: Resources) -> Self {
-        let Resources { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s } = resources;
-        Amounts { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s }
-    }
 }
 
 impl From<Worker> for Node {
@@ -228,7 +213,7 @@ impl From<Worker> for Node {
             version: worker.version,
             hostname: worker.hostname,
             labels: worker.labels,
-            capacity: worker.capacity.map(Amounts::from),
+            capacity: worker.capacity,
             lease: worker.lease_id,
             draining: worker.draining,
             frozen: worker.frozen,
@@ -236,7 +221,7 @@ impl From<Worker> for Node {
             registered_ms: worker.registered_ms,
             revision: worker.revision,
             load: worker.load.and_then(|report: LoadReport| report.load),
-            used: worker.load.and_then(|report| report.used).map(Amounts::from),
+            used: worker.load.and_then(|report| report.used),
             load_age_ms: worker.load.map(|_| worker.load_age_ms),
         }
     }
@@ -287,9 +272,9 @@ struct Described(Nodes);
 
 impl Report for Described {
     fn table(&self) -> String {
-        let shown = |amounts: &Option<Amounts>| match amounts {
+        let shown = |amounts: &Option<Resources>| match amounts {
             None => "-".to_owned(),
-            Some(Amounts { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s }) => format!(
+            Some(Resources { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s }) => format!(
                 "{cpu_millis} mCPU, {memory_bytes} bytes of memory, {disk_bytes} of disk, {network_bytes_per_s} B/s"
             ),
         };

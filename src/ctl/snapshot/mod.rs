@@ -190,34 +190,10 @@ async fn status(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
     let rpc = session
         .call(SnapshotStatusRequest {}, |mut client, request| async move { client.snapshot_status(request).await });
-    let status = Newest::from(rpc.await?);
-    context.output.print(&status)
+    context.output.print(&rpc.await?)
 }
 
-#[derive(Debug, Serialize)]
-struct Newest {
-    node_id: u64,
-    index: u64,
-    term: u64,
-    first_log_index: u64,
-    last_log_index: u64,
-    applied_index: u64,
-}
-
-impl From<SnapshotStatusResponse> for Newest {
-    fn from(status: SnapshotStatusResponse) -> Self {
-        Newest {
-            node_id: status.node_id,
-            index: status.index,
-            term: status.term,
-            first_log_index: status.first_log_index,
-            last_log_index: status.last_log_index,
-            applied_index: status.applied_index,
-        }
-    }
-}
-
-impl Report for Newest {
+impl Report for SnapshotStatusResponse {
     fn table(&self) -> String {
         let snapshot = match self.index {
             0 => "none".to_owned(),
@@ -326,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_missing_snapshot_is_shown_as_none() {
-        let none = Newest::from(SnapshotStatusResponse { node_id: 1, first_log_index: 1, ..Default::default() });
+        let none = SnapshotStatusResponse { node_id: 1, first_log_index: 1, ..Default::default() };
         assert!(none.table().contains("snapshot: none"), "{}", none.table());
     }
 }
