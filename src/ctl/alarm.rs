@@ -39,7 +39,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 
 async fn list(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session.call(AlarmListRequest {}, |mut client, request| async move { client.alarm_list(request).await });
+    let rpc = session.call(AlarmListRequest {}, async |mut client, it| client.alarm_list(it).await);
     let alarms = Alarms { alarms: views(rpc.await?.alarms) };
     context.output.print(&alarms)
 }
@@ -53,8 +53,7 @@ async fn disarm(context: &Context, kind: Option<String>, node: Option<u64>) -> R
     let whose = node.map_or_else(String::new, |node| format!(" of node {node}"));
     confirm(context.yes, &format!("Clear {what} alarm{whose}? Writes that it blocked will resume."))?;
     let request = AlarmDisarmRequest { kind: kind.unwrap_or_default(), node_id: node.unwrap_or_default() };
-    let rpc =
-        context.dialer.on_leader(request, |mut client, request| async move { client.alarm_disarm(request).await });
+    let rpc = context.dialer.on_leader(request, async |mut client, it| client.alarm_disarm(it).await);
     let alarms = Alarms { alarms: views(rpc.await?.alarms) };
     context.output.print(&alarms)
 }

@@ -97,30 +97,28 @@ fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure
 async fn list(context: &Context, db_name: String, collection_name: String) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
     let request = ListAliasesRequest { db_name, collection_name, ..Default::default() };
-    let rpc = session.ask(request, |mut client, request| async move { client.list_aliases(request).await });
-    let aliases = rpc.await?.aliases;
+    let aliases = session.ask(request, async |mut client, it| client.list_aliases(it).await).await?.aliases;
     context.output.print(&Aliases { aliases })
 }
 
 async fn describe(context: &Context, db_name: String, alias: String) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
     let request = DescribeAliasRequest { db_name, alias, ..Default::default() };
-    let rpc = session.ask(request, |mut client, request| async move { client.describe_alias(request).await });
-    let found = rpc.await?;
+    let found = session.ask(request, async |mut client, it| client.describe_alias(it).await).await?;
     context.output.print(&Alias { alias: found.alias, database: found.db_name, collection: found.collection })
 }
 
 async fn create(context: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let request = CreateAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.create_alias(request).await }).await?;
+    session.ask(request, async |mut client, it| client.create_alias(it).await).await?;
     done(context, alias, "created")
 }
 
 async fn alter(context: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let request = AlterAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.alter_alias(request).await }).await?;
+    session.ask(request, async |mut client, it| client.alter_alias(it).await).await?;
     done(context, alias, "altered")
 }
 
@@ -128,7 +126,7 @@ async fn drop(context: &Context, db_name: String, alias: &str) -> Result<(), Fai
     confirm(context.yes, &format!("Drop alias {alias} of database {db_name}?"))?;
     let session = context.dialer.with_leader().await?;
     let request = DropAliasRequest { db_name, alias: alias.to_owned(), ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.drop_alias(request).await }).await?;
+    session.ask(request, async |mut client, it| client.drop_alias(it).await).await?;
     done(context, alias, "dropped")
 }
 

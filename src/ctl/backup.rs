@@ -95,7 +95,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Remove { name } => {
             confirm(context.yes, &format!("Remove backup {}?", one_line(&name)))?;
             let (session, asked) = (context.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
-            session.of(asked, |channel, request| async move { client(channel).remove_backup(request).await }).await?;
+            session.of(asked, async |channel, it| client(channel).remove_backup(it).await).await?;
             context.output.print(&Done { kind: "backup", name: &name, done: "removed" })
         }
     }
@@ -137,13 +137,12 @@ fn is_passing(status: &Status) -> bool {
 }
 
 async fn kept(context: &Context) -> Result<ListBackupsResponse, Failure> {
-    ask(context, ListBackupsRequest {}, |mut client, request| async move { client.list_backups(request).await }).await
+    ask(context, ListBackupsRequest {}, async |mut client, it| client.list_backups(it).await).await
 }
 
 async fn now(context: &Context) -> Result<Line, Failure> {
     let asked = StartBackupRequest {};
-    let rpc = ask(context, asked, |mut client, request| async move { client.start_backup(request).await });
-    let wanted = rpc.await?.number;
+    let wanted = ask(context, asked, async |mut client, it| client.start_backup(it).await).await?.number;
     loop {
         let ListBackupsResponse { backups, book, .. } = kept(context).await?;
         let book = book.unwrap_or_default();
@@ -164,7 +163,7 @@ async fn now(context: &Context) -> Result<Line, Failure> {
 async fn verify_on_leader(context: &Context, name: Option<String>) -> Result<Verification, Failure> {
     let asked = VerifyBackupRequest { name: name.unwrap_or_default(), ticket: random() };
     loop {
-        let rpc = ask(context, asked.clone(), |mut client, request| async move { client.verify_backup(request).await });
+        let rpc = ask(context, asked.clone(), async |mut client, it| client.verify_backup(it).await);
         match rpc.await?.verification {
             Some(verification) => return Ok(verification),
             None => sleep(limits::CTL_RETRY_PAUSE).await,

@@ -51,8 +51,7 @@ async fn list(context: &Context, finished: bool, after: i64) -> Result<(), Failu
     let session = context.dialer.any().await?;
     let state = if finished { "tombstone" } else { "pending" }.to_owned();
     let request = ListBroadcastsRequest { state, after };
-    let rpc = session.of(request, |channel, request| async move { client(channel).list_broadcasts(request).await });
-    let found = rpc.await?;
+    let found = session.of(request, async |channel, it| client(channel).list_broadcasts(it).await).await?;
     let broadcasts = found.broadcasts.into_iter().map(Line::from).collect();
     context.output.print(&Lines { pending: found.pending, tombstones: found.tombstones, broadcasts })
 }
@@ -60,15 +59,14 @@ async fn list(context: &Context, finished: bool, after: i64) -> Result<(), Failu
 async fn show(context: &Context, id: i64) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let request = DescribeBroadcastRequest { id };
-    let rpc = session.of(request, |channel, request| async move { client(channel).describe_broadcast(request).await });
+    let rpc = session.of(request, async |channel, it| client(channel).describe_broadcast(it).await);
     context.output.print(&Shown::from(rpc.await?))
 }
 
 async fn cancel(context: &Context, id: i64) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let asked = AbandonBroadcastRequest { id };
-    let rpc = session.of(asked, |channel, request| async move { client(channel).abandon_broadcast(request).await });
-    if !rpc.await?.changed {
+    if !session.of(asked, async |channel, it| client(channel).abandon_broadcast(it).await).await?.changed {
         let why = "it has begun, is finished, or belongs to the catalogue";
         return Err(Failure::Failed(format!("broadcast {id} was not cancelled: {why}")));
     }

@@ -49,8 +49,8 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     let Command::List { minutes, method, user, all } = command;
     let request = ListCallsRequest { minutes, method, user, all, end_ms: 0 };
     let session = context.dialer.any().await?;
-    let listed = session.of(request, |channel, request| async move {
-        CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).list_calls(request).await
+    let listed = session.of(request, async |channel, it| {
+        CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).list_calls(it).await
     });
     context.output.print(&Calls::from(listed.await?))
 }

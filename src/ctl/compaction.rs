@@ -63,12 +63,12 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { selection, partition, state, requested } => {
             let asked = ListCompactionsRequest { filter: Some(selection.filter(partition, state)), requested };
-            let rpc = ask(context, asked, |mut data, asked| async move { data.list_compactions(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.list_compactions(it).await);
             context.output.print(&rpc.await?)
         }
         Command::Show { id } => {
             let asked = DescribeCompactionRequest { id };
-            let rpc = ask(context, asked, |mut data, asked| async move { data.describe_compaction(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.describe_compaction(it).await);
             context.output.print(&Shown::from(rpc.await?))
         }
         Command::Run { collection, place, partition, deletes, cluster } => {
@@ -80,8 +80,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let session = context.dialer.with_leader().await?;
             let partition = partition.unwrap_or_default();
             let asked = RunCompactionRequest { db_name: place.db, collection, partition, kind: kind.to_owned() };
-            let rpc =
-                session.of(asked, |channel, request| async move { client(channel).run_compaction(request).await });
+            let rpc = session.of(asked, async |channel, it| client(channel).run_compaction(it).await);
             context.output.print(&rpc.await?)
         }
     }

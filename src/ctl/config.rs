@@ -96,7 +96,7 @@ async fn settings(context: &Context, all_members: bool) -> Result<ShowSettingsRe
 
 pub async fn ask(session: &Session, all_members: bool) -> Result<ShowSettingsResponse, Failure> {
     let request = ShowSettingsRequest { all_members };
-    session.of(request, |channel, request| async move { client(channel).show_settings(request).await }).await
+    session.of(request, async |channel, it| client(channel).show_settings(it).await).await
 }
 
 /// Returns the value of a setting on the first node that answers.
@@ -153,8 +153,7 @@ fn is_changed(setting: &Setting) -> bool {
 async fn change(context: &Context, changes: Vec<Change>, milvus_names: bool) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let request = ChangeSettingsRequest { changes, milvus_names };
-    let rpc = session.of(request, |channel, request| async move { client(channel).change_settings(request).await });
-    let answer = rpc.await?;
+    let answer = session.of(request, async |channel, it| client(channel).change_settings(it).await).await?;
     answer.warnings.iter().for_each(|warning| output::warn(warning));
     context.output.print(&answer)
 }

@@ -68,9 +68,7 @@ fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure
 
 async fn list(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session.ask(ListDatabasesRequest::default(), |mut client, request| async move {
-        client.list_databases(request).await
-    });
+    let rpc = session.ask(ListDatabasesRequest::default(), async |mut client, it| client.list_databases(it).await);
     let list = rpc.await?;
     let rows = list.db_names.into_iter().zip(list.db_ids).zip(list.created_timestamp);
     let databases = rows.map(|((name, id), created_timestamp)| Entry { name, id, created_timestamp }).collect();
@@ -80,8 +78,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
 async fn describe(context: &Context, name: String) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
     let request = DescribeDatabaseRequest { db_name: name, ..Default::default() };
-    let rpc = session.ask(request, |mut client, request| async move { client.describe_database(request).await });
-    let found = rpc.await?;
+    let found = session.ask(request, async |mut client, it| client.describe_database(it).await).await?;
     context.output.print(&Database {
         name: found.db_name,
         id: found.db_id,
@@ -93,7 +90,7 @@ async fn describe(context: &Context, name: String) -> Result<(), Failure> {
 async fn create(context: &Context, name: &str, properties: Vec<KeyValuePair>) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let request = CreateDatabaseRequest { db_name: name.to_owned(), properties, ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.create_database(request).await }).await?;
+    session.ask(request, async |mut client, it| client.create_database(it).await).await?;
     done(context, name, "created")
 }
 
@@ -101,7 +98,7 @@ async fn alter(context: &Context, name: &str, set: Vec<KeyValuePair>, unset: Vec
     let session = context.dialer.with_leader().await?;
     let request =
         AlterDatabaseRequest { db_name: name.to_owned(), properties: set, delete_keys: unset, ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.alter_database(request).await }).await?;
+    session.ask(request, async |mut client, it| client.alter_database(it).await).await?;
     done(context, name, "altered")
 }
 
@@ -109,7 +106,7 @@ async fn drop(context: &Context, name: &str) -> Result<(), Failure> {
     confirm(context.yes, &format!("Drop database {name}?"))?;
     let session = context.dialer.with_leader().await?;
     let request = DropDatabaseRequest { db_name: name.to_owned(), ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.drop_database(request).await }).await?;
+    session.ask(request, async |mut client, it| client.drop_database(it).await).await?;
     done(context, name, "dropped")
 }
 

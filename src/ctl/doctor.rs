@@ -12,9 +12,7 @@ JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted
 
 pub async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
-    let rpc = session.of(CheckTablesRequest {}, |channel, request| async move {
-        MonitorClient::new(channel).check_tables(request).await
-    });
+    let rpc = session.of(CheckTablesRequest {}, async |channel, it| MonitorClient::new(channel).check_tables(it).await);
     let found = rpc.await?;
     context.output.print(&found)?;
     verdict(&found)

@@ -105,7 +105,7 @@ async fn read(
 }
 
 async fn ask(session: &Session, request: ReadEventsRequest) -> Result<ReadEventsResponse, Failure> {
-    session.of(request, |channel, it| async move { MonitorClient::new(channel).read_events(it).await }).await
+    session.of(request, async |channel, it| MonitorClient::new(channel).read_events(it).await).await
 }
 
 /// What stored events lack: they name most things by id, and have no values of settings.

@@ -37,22 +37,20 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List => {
             let asked = ListResourcesRequest {};
-            let rpc = ask(context, asked, |mut data, asked| async move { data.list_resources(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.list_resources(it).await);
             context.output.print(&rpc.await?)
         }
         Command::Add { name, path } => {
             let session = context.dialer.with_leader().await?;
             let asked = AddResourceRequest { name: name.clone(), path };
-            session.of(asked, |channel, request| async move { client(channel).add_resource(request).await }).await?;
+            session.of(asked, async |channel, it| client(channel).add_resource(it).await).await?;
             context.output.print(&Done { kind: KIND, name: &name, done: "added" })
         }
         Command::Remove { name } => {
             confirm(context.yes, &format!("Remove the file resource {}?", one_line(&name)))?;
             let session = context.dialer.with_leader().await?;
             let asked = RemoveResourceRequest { name: name.clone() };
-            let rpc =
-                session.of(asked, |channel, request| async move { client(channel).remove_resource(request).await });
-            if !rpc.await?.changed {
+            if !session.of(asked, async |channel, it| client(channel).remove_resource(it).await).await?.changed {
                 return Err(Failure::Failed(format!("there is no file resource {}", one_line(&name))));
             }
             context.output.print(&Done { kind: KIND, name: &name, done: "removed" })

@@ -103,16 +103,14 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List => {
             let asked = ListGarbageRunsRequest {};
-            let rpc = ask(context, asked, |mut data, asked| async move { data.list_garbage_runs(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.list_garbage_runs(it).await);
             context.output.print(&rpc.await?)
         }
         Command::Show { id } => context.output.print(&described(&context.dialer.any().await?, id).await?),
         Command::Run { dry_run: dry, wait } => {
             let session = context.dialer.with_leader().await?;
             let asked = StartGarbageRunRequest { dry };
-            let rpc =
-                session.of(asked, |channel, request| async move { client(channel).start_garbage_run(request).await });
-            let id = rpc.await?.id;
+            let id = session.of(asked, async |channel, it| client(channel).start_garbage_run(it).await).await?.id;
             let mut run = described(&session, id).await?;
             while wait && run.ended_ms == 0 {
                 if session.remaining() <= limits::CTL_RETRY_PAUSE {
@@ -130,9 +128,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let (db_name, collection) = (place.db, collection.unwrap_or_default());
             let asked = PauseGarbageCollectionRequest { db_name, collection, ticket, seconds };
             let session = context.dialer.with_leader().await?;
-            let rpc = session
-                .of(asked, |channel, request| async move { client(channel).pause_garbage_collection(request).await });
-            rpc.await?;
+            session.of(asked, async |channel, it| client(channel).pause_garbage_collection(it).await).await?;
             done(context, &name, "paused")
         }
         Command::Resume { scope } => {
@@ -142,9 +138,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let (db_name, collection) = (place.db, collection.unwrap_or_default());
             let asked = ResumeGarbageCollectionRequest { db_name, collection, ticket };
             let session = context.dialer.with_leader().await?;
-            let rpc = session
-                .of(asked, |channel, request| async move { client(channel).resume_garbage_collection(request).await });
-            rpc.await?;
+            session.of(asked, async |channel, it| client(channel).resume_garbage_collection(it).await).await?;
             done(context, &name, "resumed")
         }
         Command::Release { adopt } => release(context, adopt).await,
@@ -172,7 +166,7 @@ fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure
 
 async fn described(session: &Session, id: i64) -> Result<GarbageRun, Failure> {
     let asked = DescribeGarbageRunRequest { id };
-    session.of(asked, |channel, request| async move { client(channel).describe_garbage_run(request).await }).await
+    session.of(asked, async |channel, it| client(channel).describe_garbage_run(it).await).await
 }
 
 impl Report for ListGarbageRunsResponse {

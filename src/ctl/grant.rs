@@ -103,7 +103,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Explain { user, privilege, database, collection, address } => {
             let request = ExplainRequest { user, privilege, database, object: collection, address, at_ms: 0 };
             let session = context.dialer.any().await?;
-            let rpc = session.grants(request, |mut client, request| async move { client.explain(request).await });
+            let rpc = session.grants(request, async |mut client, it| client.explain(it).await);
             context.output.print(&Explained::from(rpc.await?))
         }
     }
@@ -112,7 +112,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 async fn grants_of(context: &Context, role: &str) -> Result<Vec<Grant>, Failure> {
     let session = context.dialer.any().await?;
     let request = ListGrantsRequest { role: role.to_owned() };
-    Ok(session.grants(request, |mut client, request| async move { client.list_grants(request).await }).await?.grants)
+    Ok(session.grants(request, async |mut client, it| client.list_grants(it).await).await?.grants)
 }
 
 async fn list(context: &Context, role: String) -> Result<(), Failure> {
@@ -170,7 +170,7 @@ async fn operate(
     };
     let request = OperatePrivilegeRequest { entity: Some(entity), r#type: operation.into(), version, base: None };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.operate_privilege(request).await }).await?;
+    session.ask(request, async |mut client, it| client.operate_privilege(it).await).await?;
     Ok(())
 }
 
@@ -182,8 +182,7 @@ async fn set(context: &Context, what: GrantArgs, object_type: String, condition:
     let grant = Grant { role, object_type, database, object: collection, privilege, grantor, condition };
     let session = context.dialer.with_leader().await?;
     let request = SetConditionRequest { grant: Some(grant) };
-    let rpc = session.grants(request, |mut client, request| async move { client.set_condition(request).await });
-    rpc.await?;
+    session.grants(request, async |mut client, it| client.set_condition(it).await).await?;
     context.output.print(&Done { kind: "grant", name: &name, done }.worded(format!("grant {name} is now {done}")))
 }
 

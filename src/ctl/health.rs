@@ -23,8 +23,8 @@ pub struct Command {
 
 pub async fn run(context: &Context, Command { all, allow_degraded }: Command) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
-    let rpc = session.of(CheckHealthRequest { all }, |channel, request| async move {
-        MonitorClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).check_health(request).await
+    let rpc = session.of(CheckHealthRequest { all }, async |channel, it| {
+        MonitorClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).check_health(it).await
     });
     let found = rpc.await?;
     context.output.print(&found)?;

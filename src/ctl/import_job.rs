@@ -53,29 +53,25 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { selection, partition, state } => {
             let asked = selection.filter(partition, state);
-            let rpc = ask(context, asked, |mut data, asked| async move { data.list_import_jobs(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.list_import_jobs(it).await);
             context.output.print(&rpc.await?)
         }
         Command::Show { id } => {
             let asked = DescribeImportJobRequest { id };
-            let rpc = ask(context, asked, |mut data, asked| async move { data.describe_import_job(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.describe_import_job(it).await);
             context.output.print(&Shown::from(rpc.await?))
         }
         Command::Commit { id } => {
             let session = context.dialer.with_leader().await?;
             let asked = CommitImportJobRequest { id };
-            let rpc =
-                session.of(asked, |channel, request| async move { client(channel).commit_import_job(request).await });
-            rpc.await?;
+            session.of(asked, async |channel, it| client(channel).commit_import_job(it).await).await?;
             context.output.print(&Done { kind: "import", name: &id.to_string(), done: "committed" })
         }
         Command::Abort { id } => {
             confirm(context.yes, &format!("End import {id} without its rows?"))?;
             let session = context.dialer.with_leader().await?;
             let asked = AbortImportJobRequest { id };
-            let rpc =
-                session.of(asked, |channel, request| async move { client(channel).abort_import_job(request).await });
-            if !rpc.await?.changed {
+            if !session.of(asked, async |channel, it| client(channel).abort_import_job(it).await).await?.changed {
                 return Err(Failure::Failed(format!(
                     "import {id} was not aborted, because it has ended or is committed"
                 )));

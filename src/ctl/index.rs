@@ -61,7 +61,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { selection, state } => {
             let asked = selection.filter(None, state);
-            let rpc = ask(context, asked, |mut data, asked| async move { data.list_indexes(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.list_indexes(it).await);
             context.output.print(&rpc.await?)
         }
         Command::Show { named } => {
@@ -74,7 +74,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 
 async fn described(context: &Context, named: Named) -> Result<DescribeIndexResponse, Failure> {
     let asked = DescribeIndexRequest { db_name: named.place.db, collection: named.collection, index: named.index };
-    ask(context, asked, |mut data, asked| async move { data.describe_index(asked).await }).await
+    ask(context, asked, async |mut data, it| data.describe_index(it).await).await
 }
 
 impl Report for ListIndexesResponse {

@@ -112,9 +112,7 @@ async fn transfer(context: &Context, to: Option<u64>) -> Result<(), Failure> {
     // The server's timeout is a little shorter than ours, so that its reason arrives.
     let timeout_ms = u32::try_from(context.dialer.timeout.as_millis() * 8 / 10).unwrap_or(u32::MAX);
     let request = LeaderTransferRequest { to, timeout_ms };
-    let rpc =
-        context.dialer.on_leader(request, |mut client, request| async move { client.leader_transfer(request).await });
-    let done = rpc.await?;
+    let done = context.dialer.on_leader(request, async |mut client, it| client.leader_transfer(it).await).await?;
     if done.from == done.to {
         note(&format!("node {} is already the leader; nothing to do", done.to));
     }

@@ -71,8 +71,7 @@ fn parse_time(text: &str) -> Result<Duration, String> {
 
 async fn level(context: &Context, request: SetLogLevelRequest) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session.of(request, |channel, request| async move { client(channel).set_log_level(request).await });
-    let answer = rpc.await?;
+    let answer = session.of(request, async |channel, it| client(channel).set_log_level(it).await).await?;
     context.output.print(&answer)?;
     if answer.confirmed.is_empty() { Err(Failure::Failed("no node has changed its level".to_owned())) } else { Ok(()) }
 }
@@ -91,8 +90,7 @@ async fn tail(context: &Context, last: u32, from: Option<u64>, follow: bool) -> 
     // A quiet cluster may commit nothing for hours. HTTP/2 pings detect a node that is gone.
     let idle = (!follow).then_some(context.dialer.timeout);
     let request = LogTailRequest { from_index: from, last, follow };
-    let rpc = session.open(request, idle, |mut client, request| async move { client.log_tail(request).await });
-    let mut feed = rpc.await?;
+    let mut feed = session.open(request, idle, async |mut client, it| client.log_tail(it).await).await?;
     while let Some(entry) = feed.next().await? {
         context.output.print_line(&entry)?;
     }

@@ -70,8 +70,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 async fn partitions(context: &Context, db_name: String, collection_name: String) -> Result<Vec<Partition>, Failure> {
     let session = context.dialer.any().await?;
     let request = ShowPartitionsRequest { db_name, collection_name, ..Default::default() };
-    let rpc = session.ask(request, |mut client, request| async move { client.show_partitions(request).await });
-    let list = rpc.await?;
+    let list = session.ask(request, async |mut client, it| client.show_partitions(it).await).await?;
     let rows = list.partition_names.into_iter().zip(list.partition_i_ds).zip(list.created_timestamps);
     Ok(rows.map(|((name, id), created_timestamp)| Partition { name, id, created_timestamp }).collect())
 }
@@ -80,7 +79,7 @@ async fn create(context: &Context, db_name: String, collection_name: String, nam
     let session = context.dialer.with_leader().await?;
     let partition_name = name.to_owned();
     let request = CreatePartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.create_partition(request).await }).await?;
+    session.ask(request, async |mut client, it| client.create_partition(it).await).await?;
     context.output.print(&Done { kind: "partition", name, done: "created" })
 }
 
@@ -89,7 +88,7 @@ async fn drop(context: &Context, db_name: String, collection_name: String, name:
     let session = context.dialer.with_leader().await?;
     let partition_name = name.to_owned();
     let request = DropPartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
-    session.ask(request, |mut client, request| async move { client.drop_partition(request).await }).await?;
+    session.ask(request, async |mut client, it| client.drop_partition(it).await).await?;
     context.output.print(&Done { kind: "partition", name, done: "dropped" })
 }
 

@@ -28,9 +28,7 @@ impl CollectionArg {
         let (db_name, collection_name) = (self.place.db.clone(), self.collection.clone());
         let request = InspectCollectionRequest { db_name, collection_name, collection_id: 0 };
         let session = context.dialer.any().await?;
-        let found = session
-            .catalog(request, |mut client, request| async move { client.inspect_collection(request).await })
-            .await?;
+        let found = session.catalog(request, async |mut client, it| client.inspect_collection(it).await).await?;
         Ok((found.description.unwrap_or_default().collection_id, found.load_percent.is_some()))
     }
 

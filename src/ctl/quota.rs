@@ -33,9 +33,7 @@ pub enum Command {
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
-    let rpc = session.ask(GetQuotaMetricsRequest::default(), |mut client, request| async move {
-        client.get_quota_metrics(request).await
-    });
+    let rpc = session.ask(GetQuotaMetricsRequest::default(), async |mut client, it| client.get_quota_metrics(it).await);
     let answer = rpc.await?.metrics_info;
     let report: Report = serde_json::from_str(&answer)
         .map_err(|error| Failure::Failed(format!("{} sent an invalid report: {error}", session.node)))?;

@@ -67,7 +67,7 @@ async fn roles(context: &Context, name: Option<String>) -> Result<Vec<Role>, Fai
     let role = name.map(|name| RoleEntity { name, description: String::new() });
     let request = SelectRoleRequest { role, include_user_info: true, ..SelectRoleRequest::default() };
     let session = context.dialer.any().await?;
-    let reply = session.ask(request, |mut client, request| async move { client.select_role(request).await }).await?;
+    let reply = session.ask(request, async |mut client, it| client.select_role(it).await).await?;
     let role = |result: RoleResult| {
         let RoleEntity { name, description } = result.role.unwrap_or_default();
         Role { name, description, users: result.users.into_iter().map(|user| user.name).collect() }
@@ -79,7 +79,7 @@ async fn create(context: &Context, name: String, description: String) -> Result<
     let entity = Some(RoleEntity { name: name.clone(), description });
     let request = CreateRoleRequest { entity, ..CreateRoleRequest::default() };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.create_role(request).await }).await?;
+    session.ask(request, async |mut client, it| client.create_role(it).await).await?;
     context.output.print(&Done { kind: "role", name: &name, done: "created" })
 }
 
@@ -88,7 +88,7 @@ async fn drop(context: &Context, name: String, force: bool) -> Result<(), Failur
     confirm(context.yes, &format!("Drop role {name}{with}?"))?;
     let request = DropRoleRequest { role_name: name.clone(), force_drop: force, ..DropRoleRequest::default() };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.drop_role(request).await }).await?;
+    session.ask(request, async |mut client, it| client.drop_role(it).await).await?;
     context.output.print(&Done { kind: "role", name: &name, done: "dropped" })
 }
 
@@ -105,7 +105,7 @@ async fn bind(context: &Context, role: String, user: String, operation: OperateU
         ..OperateUserRoleRequest::default()
     };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.operate_user_role(request).await }).await?;
+    session.ask(request, async |mut client, it| client.operate_user_role(it).await).await?;
     context.output.print(&Done { kind: "role", name: &name, done }.worded(sentence))
 }
 

@@ -49,7 +49,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { selection, partition, state } => {
             let asked = selection.filter(partition, state);
-            let rpc = ask(context, asked, |mut data, asked| async move { data.list_segments(asked).await });
+            let rpc = ask(context, asked, async |mut data, it| data.list_segments(it).await);
             context.output.print(&rpc.await?)
         }
         Command::Show { id } => context.output.print(&Shown::from(described(context, id).await?)),
@@ -59,7 +59,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 
 async fn described(context: &Context, id: i64) -> Result<DescribeSegmentResponse, Failure> {
     let asked = DescribeSegmentRequest { id };
-    ask(context, asked, |mut data, asked| async move { data.describe_segment(asked).await }).await
+    ask(context, asked, async |mut data, it| data.describe_segment(it).await).await
 }
 
 impl Report for ListSegmentsResponse {

@@ -46,13 +46,12 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 
 async fn ask(session: &Session, min_index: u64) -> Result<StateHashResponse, Failure> {
     let request = StateHashRequest { min_index };
-    session.call(request, |mut client, request| async move { client.state_hash(request).await }).await
+    session.call(request, async |mut client, it| client.state_hash(it).await).await
 }
 
 /// Queries the members until they report a common index. Each round waits for the highest index of the previous one.
 async fn compare(context: &Context, session: &Session) -> Result<Hashes, Failure> {
-    let rpc =
-        session.call(MemberListRequest {}, |mut client, request| async move { client.member_list(request).await });
+    let rpc = session.call(MemberListRequest {}, async |mut client, it| client.member_list(it).await);
     let members = rpc.await?.members;
     let deadline = Instant::now() + context.dialer.timeout;
     let dialed = members.into_iter().map(|member| async move {

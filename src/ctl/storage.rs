@@ -53,8 +53,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     let (db_name, text) = (db.unwrap_or_default(), text.unwrap_or_default());
     let asked = ListStorageRequest { db_name, text, order: order.into(), offset, limit };
     let session = context.dialer.with_leader().await?;
-    let rpc =
-        session.of(asked, |channel, asked| async move { InventoryClient::new(channel).list_storage(asked).await });
+    let rpc = session.of(asked, async |channel, it| InventoryClient::new(channel).list_storage(it).await);
     context.output.print(&rpc.await?)
 }
 

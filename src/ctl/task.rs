@@ -42,7 +42,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::List { selection, partition, state } => {
             let asked = selection.filter(partition, state);
-            let found = ask(context, asked, |mut data, asked| async move { data.list_tasks(asked).await }).await?;
+            let found = ask(context, asked, async |mut data, it| data.list_tasks(it).await).await?;
             let tasks = found.tasks.into_iter().map(Line::from).collect();
             context.output.print(&Lines { tasks, next: present(found.next) })
         }
@@ -50,8 +50,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             confirm(context.yes, &format!("Discard what the data node has done for task {id}?"))?;
             let session = context.dialer.with_leader().await?;
             let asked = CancelTaskRequest { id };
-            let rpc = session.of(asked, |channel, request| async move { client(channel).cancel_task(request).await });
-            if !rpc.await?.changed {
+            if !session.of(asked, async |channel, it| client(channel).cancel_task(it).await).await?.changed {
                 return Err(Failure::Failed(format!("task {id} was not cancelled, because it is not running")));
             }
             context.output.print(&Done { kind: "task", name: &id.to_string(), done: "cancelled" })

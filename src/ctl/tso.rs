@@ -32,10 +32,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     let timestamp = match command {
         Command::Decode { timestamp } => timestamp,
         Command::Now => {
-            let rpc = context
-                .dialer
-                .on_leader(TsoNowRequest {}, |mut client, request| async move { client.tso_now(request).await });
-            rpc.await?.timestamp
+            context.dialer.on_leader(TsoNowRequest {}, async |mut client, it| client.tso_now(it).await).await?.timestamp
         }
     };
     context.output.print(&Timestamp::from(timestamp))

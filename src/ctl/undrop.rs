@@ -44,9 +44,7 @@ pub async fn list(context: &Context, db_name: String) -> Result<(), Failure> {
     let (mut collections, mut after) = (Vec::new(), None);
     loop {
         let request = ListDroppedCollectionsRequest { db_name: db_name.clone(), after };
-        let rpc =
-            ask(context, request, |mut client, request| async move { client.list_dropped_collections(request).await });
-        let page = rpc.await?;
+        let page = ask(context, request, async |mut client, it| client.list_dropped_collections(it).await).await?;
         collections.extend(page.collections.into_iter().map(Entry::from));
         after = page.next;
         if after.is_none() {
@@ -65,8 +63,7 @@ pub async fn undrop(context: &Context, asked: Undrop) -> Result<(), Failure> {
         skip_file_check: asked.skip_file_check,
     };
     let session = context.dialer.with_leader().await?;
-    let rpc = session.of(request, |channel, request| async move { client(channel).undrop_collection(request).await });
-    let answer = rpc.await?;
+    let answer = session.of(request, async |channel, it| client(channel).undrop_collection(it).await).await?;
     context.output.print(&Undropped { name: answer.name, id: answer.id, done: answer.done, not_restored: NOT_RESTORED })
 }
 

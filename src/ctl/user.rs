@@ -91,7 +91,7 @@ async fn users(context: &Context, name: Option<String>) -> Result<Vec<User>, Fai
     let user = name.map(|name| UserEntity { name });
     let request = SelectUserRequest { user, include_role_info: true, ..SelectUserRequest::default() };
     let session = context.dialer.any().await?;
-    let reply = session.ask(request, |mut client, request| async move { client.select_user(request).await }).await?;
+    let reply = session.ask(request, async |mut client, it| client.select_user(it).await).await?;
     let user = |result: roost_core::pb::milvus::UserResult| User {
         name: result.user.unwrap_or_default().name,
         roles: result.roles.into_iter().map(|role| role.name).collect(),
@@ -108,7 +108,7 @@ async fn create(context: &Context, name: String, from: &PasswordArgs, descriptio
         ..CredentialInfo::default()
     };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.create_credential(request).await }).await?;
+    session.ask(request, async |mut client, it| client.create_credential(it).await).await?;
     context.output.print(&Done { kind: "user", name: &name, done: "created" })
 }
 
@@ -116,7 +116,7 @@ async fn set_password(context: &Context, name: String, from: &PasswordArgs) -> R
     let encrypted_password = hashed(from)?;
     let request = CredentialInfo { username: name.clone(), encrypted_password, ..CredentialInfo::default() };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.update_credential(request).await }).await?;
+    session.ask(request, async |mut client, it| client.update_credential(it).await).await?;
     let sentence = format!("user {name} has a new password");
     context.output.print(&Done { kind: "password", name: &name, done: "set" }.worded(sentence))
 }
@@ -125,10 +125,10 @@ async fn limit(context: &Context, user: String, limit: Option<u64>, none: bool) 
     let session = context.dialer.with_leader().await?;
     let found = if limit.is_some() || none {
         let request = LimitCollectionsRequest { user, limit };
-        session.grants(request, |mut client, request| async move { client.limit_collections(request).await }).await?
+        session.grants(request, async |mut client, it| client.limit_collections(it).await).await?
     } else {
         let request = GetCollectionUseRequest { user };
-        session.grants(request, |mut client, request| async move { client.get_collection_use(request).await }).await?
+        session.grants(request, async |mut client, it| client.get_collection_use(it).await).await?
     };
     context.output.print(&found)
 }
@@ -143,7 +143,7 @@ async fn drop(context: &Context, name: String) -> Result<(), Failure> {
     confirm(context.yes, &format!("Drop user {name}?"))?;
     let request = DeleteCredentialRequest { username: name.clone(), ..DeleteCredentialRequest::default() };
     let session = context.dialer.with_leader().await?;
-    session.ask(request, |mut client, request| async move { client.delete_credential(request).await }).await?;
+    session.ask(request, async |mut client, it| client.delete_credential(it).await).await?;
     context.output.print(&Done { kind: "user", name: &name, done: "dropped" })
 }
 

@@ -88,13 +88,13 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Plan { explain, force } => {
             let session = context.dialer.with_leader().await?;
             let asked = PlanRequest { force };
-            let rpc = session.of(asked, |channel, request| async move { client(channel).plan(request).await });
+            let rpc = session.of(asked, async |channel, it| client(channel).plan(it).await);
             context.output.print(&PlanView::new(rpc.await?, explain))
         }
         Command::Balance { no_wait } => {
             let session = context.dialer.with_leader().await?;
             let asked = BalanceRequest { no_wait };
-            let rpc = session.of(asked, |channel, request| async move { client(channel).balance(request).await });
+            let rpc = session.of(asked, async |channel, it| client(channel).balance(it).await);
             match rpc.await?.plan {
                 Some(plan) => context.output.print(&PlanView::new(plan, true)),
                 None => context.output.print(
@@ -115,8 +115,7 @@ pub fn client(channel: Secured) -> StreamingClient<Secured> {
 async fn list(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
     let asked = ListChannelsRequest {};
-    let rpc = session.of(asked, |channel, request| async move { client(channel).list_channels(request).await });
-    let found = rpc.await?;
+    let found = session.of(asked, async |channel, it| client(channel).list_channels(it).await).await?;
     context.output.print(&Channels {
         channels: found.channels.into_iter().map(ChannelView::from).collect(),
         version: found.version,
@@ -127,13 +126,13 @@ async fn list(context: &Context) -> Result<(), Failure> {
 
 async fn described(session: &Session, channel: &str) -> Result<DescribeChannelResponse, Failure> {
     let asked = DescribeChannelRequest { name: channel.to_owned() };
-    session.of(asked, |channel, request| async move { client(channel).describe_channel(request).await }).await
+    session.of(asked, async |channel, it| client(channel).describe_channel(it).await).await
 }
 
 async fn order(context: &Context, channel: &str, node: Option<i64>, no_wait: bool) -> Result<(), Failure> {
     let session = context.dialer.with_leader().await?;
     let asked = MoveChannelRequest { channel: channel.to_owned(), server_id: node.unwrap_or(0) };
-    session.of(asked, |channel, request| async move { client(channel).move_channel(request).await }).await?;
+    session.of(asked, async |channel, it| client(channel).move_channel(it).await).await?;
     let done = match node {
         None => "may be anywhere",
         Some(_) if no_wait => "is ordered to the node",

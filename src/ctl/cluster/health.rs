@@ -16,8 +16,7 @@ The exit code is 6 unless healthy (with --allow-degraded: only when unhealthy)."
 
 pub async fn run(context: &Context, allow_degraded: bool) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session.call(HealthRequest {}, |mut client, request| async move { client.health(request).await });
-    let health = Health::from(rpc.await?);
+    let health = Health::from(session.call(HealthRequest {}, async |mut client, it| client.health(it).await).await?);
     context.output.print(&health)?;
     health.judge(allow_degraded)
 }

@@ -64,8 +64,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 
 async fn status(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session
-        .call(ClusterStatusRequest {}, |mut client, request| async move { client.cluster_status(request).await });
+    let rpc = session.call(ClusterStatusRequest {}, async |mut client, it| client.cluster_status(it).await);
     let cluster = Cluster::from(rpc.await?);
     context.output.print(&cluster)
 }
@@ -76,8 +75,7 @@ async fn init(context: &Context, members: &[MemberArg]) -> Result<(), Failure> {
     let ids = members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ");
     confirm(context.yes, &format!("Initialize {} as a new cluster of nodes {ids}?", session.node))?;
     let request = InitRequest { members: members.iter().map(MemberArg::to_voter).collect() };
-    let rpc = session.call(request, |mut client, request| async move { client.init(request).await });
-    let done = Initialized::from(rpc.await?);
+    let done = Initialized::from(session.call(request, async |mut client, it| client.init(it).await).await?);
     context.output.print(&done)
 }
 

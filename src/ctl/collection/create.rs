@@ -71,15 +71,13 @@ pub async fn create(context: &Context, args: &CreateArgs) -> Result<(), Failure>
     let request = args.request(&file);
     let db_name = request.db_name.clone();
     let session = context.dialer.with_leader().await?;
-    session.catalog(request, |mut client, request| async move { client.create_collection(request).await }).await?;
+    session.catalog(request, async |mut client, it| client.create_collection(it).await).await?;
     for index in file.indexes {
         let field = index.field_name.clone();
         let index = CreateFieldIndexRequest { db_name: db_name.clone(), collection_name: args.name.clone(), ..index };
-        let rpc = session
-            .of(index, |channel, request| async move { data::client(channel).create_field_index(request).await });
-        rpc.await.map_err(|why| {
-            Failure::Failed(format!("the collection exists, but the index of {field} was not created: {why}"))
-        })?;
+        session.of(index, async |channel, it| data::client(channel).create_field_index(it).await).await.map_err(
+            |why| Failure::Failed(format!("the collection exists, but the index of {field} was not created: {why}")),
+        )?;
     }
     Ok(())
 }

@@ -113,9 +113,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let (db_name, collection_name, if_revision) = (place.db, name.clone(), condition.if_revision);
             let request = AlterCollectionRequest { db_name, collection_name, if_revision, properties, delete_keys };
             let session = context.dialer.with_leader().await?;
-            session
-                .catalog(request, |mut client, request| async move { client.alter_collection(request).await })
-                .await?;
+            session.catalog(request, async |mut client, it| client.alter_collection(it).await).await?;
             done(context, &name, "altered")
         }
         Command::Drop { name, place, condition } => {
@@ -123,9 +121,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
             let (db_name, collection_name, if_revision) = (place.db, name.clone(), condition.if_revision);
             let request = DropCollectionRequest { db_name, collection_name, if_revision };
             let session = context.dialer.with_leader().await?;
-            session
-                .catalog(request, |mut client, request| async move { client.drop_collection(request).await })
-                .await?;
+            session.catalog(request, async |mut client, it| client.drop_collection(it).await).await?;
             done(context, &name, "dropped")
         }
         Command::Dropped { place } => undrop::list(context, place.db).await,
@@ -140,8 +136,7 @@ fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure
 async fn list(context: &Context, db_name: String) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
     let request = ShowCollectionsRequest { db_name, ..Default::default() };
-    let rpc = session.ask(request, |mut client, request| async move { client.show_collections(request).await });
-    let list = rpc.await?;
+    let list = session.ask(request, async |mut client, it| client.show_collections(it).await).await?;
     let rows = list.collection_names.into_iter().zip(list.collection_ids).zip(list.shards_num);
     let rows = rows.zip(list.created_timestamps);
     let entry = |(((name, id), shards), created_timestamp)| Entry { name, id, shards, created_timestamp };
@@ -152,8 +147,7 @@ async fn describe(context: &Context, db_name: String, name: Option<String>, id: 
     let session = context.dialer.any().await?;
     let (collection_name, collection_id) = (name.unwrap_or_default(), id.unwrap_or_default());
     let request = InspectCollectionRequest { db_name, collection_name, collection_id };
-    let rpc = session.catalog(request, |mut client, request| async move { client.inspect_collection(request).await });
-    let found = rpc.await?;
+    let found = session.catalog(request, async |mut client, it| client.inspect_collection(it).await).await?;
     context.output.print(&Collection::from(found))
 }
 

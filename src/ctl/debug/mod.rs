@@ -114,8 +114,7 @@ pub async fn run(context: &Context, Command::Bundle { file, complete }: Command)
 /// Asks for all parts at once, so that those that get no answer share one timeout.
 async fn collect(context: &Context) -> Result<Vec<Part>, Failure> {
     let session = context.dialer.any().await?;
-    let rpc =
-        session.call(MemberListRequest {}, |mut client, request| async move { client.member_list(request).await });
+    let rpc = session.call(MemberListRequest {}, async |mut client, it| client.member_list(it).await);
     // A removed node lists no members, and one that has not joined has none. 0 means the called node.
     let mut nodes: Vec<u64> = rpc.await.unwrap_or_default().members.iter().map(|member| member.id).collect();
     if nodes.is_empty() {

@@ -99,17 +99,17 @@ impl Store {
     }
 
     pub async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Denied> {
-        self.call(request, |channel, request| async move { kv(channel).range(request).await }).await
+        self.call(request, async |channel, it| kv(channel).range(it).await).await
     }
 
     pub async fn status(&mut self) -> Result<StatusResponse, Denied> {
-        let rpc = |channel, request| async move { MaintenanceClient::new(channel).status(request).await };
+        let rpc = async |channel, it| MaintenanceClient::new(channel).status(it).await;
         self.call(StatusRequest {}, rpc).await
     }
 
     /// Returns whether the comparisons held.
     pub async fn txn(&mut self, txn: TxnRequest) -> Result<bool, Denied> {
-        let answer = self.call(txn, |channel, request| async move { kv(channel).txn(request).await }).await?;
+        let answer = self.call(txn, async |channel, it| kv(channel).txn(it).await).await?;
         Ok(answer.succeeded)
     }
 
@@ -118,7 +118,7 @@ impl Store {
         if puts.len() == 1
             && let Some(put) = puts.pop()
         {
-            return self.call(put, |channel, request| async move { kv(channel).put(request).await }).await.map(drop);
+            return self.call(put, async |channel, it| kv(channel).put(it).await).await.map(drop);
         }
         let success = puts.into_iter().map(|put| RequestOp { request: Some(Op::RequestPut(put)) }).collect();
         self.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop)
@@ -126,7 +126,7 @@ impl Store {
 
     pub async fn delete(&mut self, key: Vec<u8>, range_end: Vec<u8>) -> Result<(), Denied> {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        self.call(request, |channel, request| async move { kv(channel).delete_range(request).await }).await.map(drop)
+        self.call(request, async |channel, it| kv(channel).delete_range(it).await).await.map(drop)
     }
 
     /// Tries the endpoints in turn until one answers, for at most `--timeout`.

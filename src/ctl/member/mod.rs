@@ -238,7 +238,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
 
 pub async fn ask(context: &Context) -> Result<MemberListResponse, Failure> {
     let session = context.dialer.any().await?;
-    session.call(MemberListRequest {}, |mut client, request| async move { client.member_list(request).await }).await
+    session.call(MemberListRequest {}, async |mut client, it| client.member_list(it).await).await
 }
 
 async fn add(context: &Context, request: MemberAddRequest) -> Result<(), Failure> {
@@ -248,23 +248,21 @@ async fn add(context: &Context, request: MemberAddRequest) -> Result<(), Failure
         }
         id => format!("node {id} is a learner; once it has caught up, run: roostctl member promote {id}"),
     };
-    let rpc = context.dialer.on_leader(request, |mut client, request| async move { client.member_add(request).await });
+    let rpc = context.dialer.on_leader(request, async |mut client, it| client.member_add(it).await);
     let change = Change::from(rpc.await?);
     note(&advice);
     context.output.print(&change)
 }
 
 async fn promote(context: &Context, request: MemberPromoteRequest) -> Result<(), Failure> {
-    let rpc =
-        context.dialer.on_leader(request, |mut client, request| async move { client.member_promote(request).await });
+    let rpc = context.dialer.on_leader(request, async |mut client, it| client.member_promote(it).await);
     let change = Change::from(rpc.await?);
     context.output.print(&change)
 }
 
 async fn remove(context: &Context, request: MemberRemoveRequest) -> Result<(), Failure> {
     confirm(context.yes, &format!("Remove member {} for good? Its id can never be used again.", request.id))?;
-    let rpc =
-        context.dialer.on_leader(request, |mut client, request| async move { client.member_remove(request).await });
+    let rpc = context.dialer.on_leader(request, async |mut client, it| client.member_remove(it).await);
     let change = Change::from(rpc.await?);
     context.output.print(&change)
 }

@@ -68,9 +68,8 @@ async fn replace_once(
         // The dialer has already tried for the whole timeout.
         Err(failure) => return Err(Interrupted { failure, passing: false }),
     };
-    let rpc = session.open(request, Some(context.dialer.timeout), |mut client, request| async move {
-        client.member_replace(request).await
-    });
+    let rpc =
+        session.open(request, Some(context.dialer.timeout), async |mut client, it| client.member_replace(it).await);
     let mut feed = rpc.await?;
     while let Some(report) = feed.next().await? {
         progress.follow(report);

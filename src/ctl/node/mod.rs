@@ -126,20 +126,20 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         }
         Command::Features => {
             let session = context.dialer.with_leader().await?;
-            let call = |channel, request| async move { workers(channel).list_features(request).await };
+            let call = async |channel, it| workers(channel).list_features(it).await;
             context.output.print(&session.of(ListFeaturesRequest {}, call).await?)
         }
         Command::Drain { id, undo } => {
             let session = context.dialer.with_leader().await?;
             let request = DrainRequest { server_id: id, draining: !undo };
-            session.of(request, |channel, request| async move { workers(channel).drain(request).await }).await?;
+            session.of(request, async |channel, it| workers(channel).drain(it).await).await?;
             done(context, &id.to_string(), if undo { "no longer drained" } else { "draining" })
         }
         Command::Freeze { ids, undo } => {
             let session = context.dialer.with_leader().await?;
             let name = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
             let request = FreezeRequest { server_ids: ids, frozen: !undo };
-            session.of(request, |channel, request| async move { workers(channel).freeze(request).await }).await?;
+            session.of(request, async |channel, it| workers(channel).freeze(it).await).await?;
             done(context, &name, if undo { "no longer frozen" } else { "frozen" })
         }
     }
@@ -155,8 +155,7 @@ fn workers(channel: Secured) -> SessionClient<Secured> {
 
 async fn list(context: &Context, request: ListRequest) -> Result<Nodes, Failure> {
     let session = context.dialer.with_leader().await?;
-    let rpc = session.of(request, |channel, request| async move { workers(channel).list(request).await });
-    Ok(Nodes::of(rpc.await?, false))
+    Ok(Nodes::of(session.of(request, async |channel, it| workers(channel).list(it).await).await?, false))
 }
 
 async fn list_or_stale(context: &Context, request: ListRequest) -> Result<Nodes, Failure> {
@@ -165,8 +164,7 @@ async fn list_or_stale(context: &Context, request: ListRequest) -> Result<Nodes,
         return Ok(nodes);
     }
     let session = context.dialer.any().await?;
-    let found =
-        session.of(request, |channel, request| async move { workers(channel).list_stale(request).await }).await?;
+    let found = session.of(request, async |channel, it| workers(channel).list_stale(it).await).await?;
     warn("no leader answered, so these are the workers that the node last knew of");
     Ok(Nodes::of(found, true))
 }

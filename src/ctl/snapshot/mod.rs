@@ -112,8 +112,8 @@ pub async fn download(
     session: &Session,
     write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(SnapshotBegin, SnapshotEnd), Failure> {
-    let rpc = session.open(SnapshotSaveRequest {}, Some(context.dialer.timeout), |mut client, request| async move {
-        client.snapshot_save(request).await
+    let rpc = session.open(SnapshotSaveRequest {}, Some(context.dialer.timeout), async |mut client, it| {
+        client.snapshot_save(it).await
     });
     let mut feed = rpc.await?;
     let node = &session.node;
@@ -188,8 +188,7 @@ impl Report for Saved {
 
 async fn status(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session
-        .call(SnapshotStatusRequest {}, |mut client, request| async move { client.snapshot_status(request).await });
+    let rpc = session.call(SnapshotStatusRequest {}, async |mut client, it| client.snapshot_status(it).await);
     context.output.print(&rpc.await?)
 }
 
@@ -262,8 +261,7 @@ impl Report for VerifiedSnapshot {
 
 async fn trigger(context: &Context) -> Result<(), Failure> {
     let session = context.dialer.any().await?;
-    let rpc = session
-        .call(SnapshotTriggerRequest {}, |mut client, request| async move { client.snapshot_trigger(request).await });
+    let rpc = session.call(SnapshotTriggerRequest {}, async |mut client, it| client.snapshot_trigger(it).await);
     let built = Built::from(rpc.await?);
     context.output.print(&built)
 }
