@@ -13,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::resolver::SYSTEM_RESOLVER;
+
 /// The purpose of a channel. Snapshots have their own, because they must not delay a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
@@ -20,6 +22,8 @@ pub enum Purpose {
     Snapshots,
 }
 
+/// A later answer serves the next attempt.
+const FIRST_LOOK_UP_WAIT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_millis(1000);
 /// Unacknowledged bytes older than this break the connection.
@@ -100,7 +104,8 @@ fn authority(uri: &Uri) -> String {
 
 /// Connects to `address` (`host:port`), with timeouts that detect a dead peer.
 pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    let addresses = tokio::time::timeout(FIRST_LOOK_UP_WAIT, SYSTEM_RESOLVER.resolve(&address)).await??;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addresses.as_slice())).await??;
     stream.set_nodelay(true)?;
     break_when_dead(&stream)?;
     Ok(stream)

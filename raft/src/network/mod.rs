@@ -11,6 +11,7 @@ mod demux;
 mod frames;
 mod handshake;
 mod identity;
+mod resolver;
 mod secret;
 mod service;
 mod snapshot;
