@@ -2,6 +2,7 @@
 //! Every task of a data node contains them. They must match the nodes' own settings, or results are written elsewhere.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,8 @@ pub struct ObjectStorage {
     pub virtual_host: bool,
     /// minio.requestTimeoutMs.
     pub request_timeout_ms: u32,
+    /// minio.listObjectsMaxKeys; 0: the store's own size.
+    pub list_page_keys: usize,
     /// minio.useCRC32C.
     pub crc32c: bool,
     /// Whether files that are no longer needed are deleted regularly (dataCoord.enableGarbageCollection).
@@ -128,6 +131,7 @@ impl Default for ObjectStorage {
             region: String::new(),
             virtual_host: false,
             request_timeout_ms: 10_000,
+            list_page_keys: 0,
             crc32c: false,
             gc_enabled: true,
             gc_interval_ms: 60 * 60 * 1000,
@@ -144,6 +148,10 @@ impl ObjectStorage {
     /// Returns the file with the certificates that Roost trusts besides the system's.
     pub(crate) fn ca_file(&self) -> Option<&str> {
         Some(self.ssl_ca_cert.as_str()).filter(|file| !file.is_empty() && *file != NO_CERTIFICATE)
+    }
+
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.request_timeout_ms.max(1).into())
     }
 
     /// Brings the settings into the one form that Roost uses and that it sends to nodes.

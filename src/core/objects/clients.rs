@@ -1,12 +1,14 @@
 //! Builds the client for each provider of object stores. Identities come from the variables that Milvus' nodes read.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::list::PaginatedListStore;
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
+use super::transport::StoreTransport;
 use crate::config::{CloudProvider, ObjectStorage, Secret};
 
 /// Requests that are repeated at once. A later run repeats the others.
@@ -15,6 +17,7 @@ const RETRIES: usize = 2;
 pub(super) const USUAL_REGION: &str = "us-east-1";
 /// Amazon's address for all regions. It only redirects to the others.
 const AMAZON: &str = "s3.amazonaws.com";
+const GOOGLE: &str = "storage.googleapis.com";
 
 const CONTAINER_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
@@ -54,17 +57,37 @@ pub(super) fn speaks_s3(settings: &ObjectStorage) -> bool {
     }
 }
 
+/// One client, as both of the library's traits.
+pub(super) struct StoreClient {
+    pub objects: Arc<dyn ObjectStore>,
+    pub pages: Arc<dyn PaginatedListStore>,
+}
+
+impl StoreClient {
+    fn of(client: impl ObjectStore + PaginatedListStore) -> Self {
+        let client = Arc::new(client);
+        StoreClient { objects: client.clone(), pages: client }
+    }
+}
+
 /// Makes no request. The error contains no secrets.
-pub(super) fn client(settings: &ObjectStorage) -> Result<Box<dyn ObjectStore>, String> {
+pub(super) fn client(settings: &ObjectStorage, transport: StoreTransport) -> Result<StoreClient, String> {
     if speaks_s3(settings) {
-        return Ok(Box::new(s3(settings)?.build().map_err(|error| error.to_string())?));
+        return Ok(StoreClient::of(s3(settings, transport)?.build().map_err(|error| error.to_string())?));
     }
     if settings.provider() == Some(CloudProvider::Azure) {
-        return Ok(Box::new(azure(settings)?.build().map_err(|error| error.to_string())?));
+        return Ok(StoreClient::of(azure(settings, transport)?.build().map_err(|error| error.to_string())?));
     }
     // Its error may quote the credential.
     let unusable = "object_storage.gcp_credential or the identity cannot be used for Google Cloud Storage";
-    Ok(Box::new(google(settings)?.build().map_err(|_| unusable)?))
+    Ok(StoreClient::of(google(settings, transport)?.build().map_err(|_| unusable)?))
+}
+
+/// Returns a client of S3 that writes with checksums and deletes one file with each request. Some stores demand that,
+/// and others refuse the checksums.
+pub(super) fn fallback(settings: &ObjectStorage, transport: StoreTransport) -> Result<Arc<dyn ObjectStore>, String> {
+    let builder = s3(settings, transport)?.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true);
+    Ok(Arc::new(builder.build().map_err(|error| error.to_string())?))
 }
 
 /// Returns what errors must not show. S3 quotes the key id in its refusals, and Azure has it in every URL.
@@ -75,24 +98,12 @@ pub(super) fn secrets(settings: &ObjectStorage) -> Vec<Secret> {
     secrets
 }
 
-pub(super) fn options(settings: &ObjectStorage) -> Result<ClientOptions, String> {
-    let wait = Duration::from_millis(settings.request_timeout_ms.max(1).into());
-    // The client takes the process' provider, and panics without one. Only the first call installs it.
-    #[allow(deprecated, reason = "ring has no post-quantum algorithms, but all other TLS here uses it too")]
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let options = ClientOptions::new().with_allow_http(!settings.ssl).with_timeout(wait).with_connect_timeout(wait);
-    // The client fails on a machine without CAs, even if it needs none.
-    let options = options.with_no_system_certificates(rustls_native_certs::load_native_certs().certs.is_empty());
-    let Some(file) = settings.ca_file() else { return Ok(options) };
-    let unusable = |error: &dyn std::fmt::Display| format!("object_storage.ssl_ca_cert: {file}: {error}");
-    let text = std::fs::read(file).map_err(|error| unusable(&error))?;
-    let certificates = Certificate::from_pem_bundle(&text).map_err(|error| unusable(&error))?;
-    Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
+pub(super) fn options(settings: &ObjectStorage) -> ClientOptions {
+    ClientOptions::new().with_allow_http(!settings.ssl).with_connect_timeout(settings.request_timeout())
 }
 
 fn retries(settings: &ObjectStorage) -> RetryConfig {
-    let wait = Duration::from_millis(settings.request_timeout_ms.into());
-    RetryConfig { max_retries: RETRIES, retry_timeout: 2 * wait, ..RetryConfig::default() }
+    RetryConfig { max_retries: RETRIES, retry_timeout: 2 * settings.request_timeout(), ..RetryConfig::default() }
 }
 
 fn scheme(settings: &ObjectStorage) -> &'static str {
@@ -125,9 +136,10 @@ pub(super) fn bucket_url(settings: &ObjectStorage) -> String {
     format!("{}://{address}/{}", scheme(settings), settings.bucket)
 }
 
-pub(super) fn s3(settings: &ObjectStorage) -> Result<AmazonS3Builder, String> {
+pub(super) fn s3(settings: &ObjectStorage, transport: StoreTransport) -> Result<AmazonS3Builder, String> {
     let mut builder = AmazonS3Builder::new()
-        .with_client_options(options(settings)?)
+        .with_http_connector(transport)
+        .with_client_options(options(settings))
         .with_retry(retries(settings))
         .with_endpoint(bucket_url(settings))
         // Only means that the library does not append the bucket to the URL.
@@ -154,14 +166,15 @@ pub(super) fn s3(settings: &ObjectStorage) -> Result<AmazonS3Builder, String> {
 }
 
 /// The account is the access key id. `address` is either the provider's domain or a server with several accounts.
-fn azure(settings: &ObjectStorage) -> Result<MicrosoftAzureBuilder, String> {
+fn azure(settings: &ObjectStorage, transport: StoreTransport) -> Result<MicrosoftAzureBuilder, String> {
     let account = settings.access_key_id.expose();
     let endpoint = match host(settings) {
         domain if domain.starts_with("core.") => format!("https://{account}.blob.{domain}"),
         _ => format!("{}://{}/{account}", scheme(settings), settings.address),
     };
     let mut builder = MicrosoftAzureBuilder::new()
-        .with_client_options(options(settings)?)
+        .with_http_connector(transport)
+        .with_client_options(options(settings))
         .with_retry(retries(settings))
         .with_endpoint(endpoint)
         .with_account(account)
@@ -191,12 +204,16 @@ fn with_connection_string(builder: MicrosoftAzureBuilder, text: &str) -> Result<
     Ok(builder.with_account(account).with_access_key(key).with_endpoint(endpoint))
 }
 
-fn google(settings: &ObjectStorage) -> Result<GoogleCloudStorageBuilder, String> {
-    let builder = GoogleCloudStorageBuilder::new()
-        .with_client_options(options(settings)?)
+fn google(settings: &ObjectStorage, transport: StoreTransport) -> Result<GoogleCloudStorageBuilder, String> {
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_http_connector(transport)
+        .with_client_options(options(settings))
         .with_retry(retries(settings))
         .with_disable_bulk_delete(true)
         .with_bucket_name(&settings.bucket);
+    if host(settings) != GOOGLE && settings.address != ObjectStorage::default().address {
+        builder = builder.with_base_url(&format!("{}://{}", scheme(settings), settings.address));
+    }
     match (settings.gcp_credential.expose(), variable("GOOGLE_APPLICATION_CREDENTIALS")) {
         ("", _) if !settings.iam => Err("gcpnative needs object_storage.gcp_credential or object_storage.iam".into()),
         ("", Some(file)) => Ok(builder.with_application_credentials(file)),

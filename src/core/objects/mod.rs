@@ -1,58 +1,86 @@
 //! The object store of Milvus' nodes. Roost lists and deletes files, and writes a few small ones.
 //!
 //! - `files`: the names of a segment's files;
-//! - `clients`: one client for each provider; `region`: the region of a bucket.
+//! - `clients`: one client for each provider; `region`: the region of a bucket;
+//! - `listing`: pages and their failures; `transport`: HTTP and TLS; `xml`: what the library does not read.
 
 mod clients;
 pub mod files;
+mod listing;
 mod region;
+mod transport;
+mod xml;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 
 use crate::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
+use listing::{OnFailedPage, StoreLister};
+use transport::StoreTransport;
 
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;
 
 /// A store with a root path. Names of files are relative to the root path.
 pub struct Store {
-    inner: Box<dyn ObjectStore>,
+    inner: Arc<dyn ObjectStore>,
     root: Path,
-    /// Whether one request can delete many files.
-    in_bulk: bool,
+    /// `None` for a store that has no pages.
+    lister: Option<Arc<StoreLister>>,
+    /// Only for S3, where one request can delete many files.
+    fallback: Option<FallbackClient>,
     /// Errors must not show them.
     credentials: Vec<Secret>,
 }
 
+/// A client for stores of S3 that refuse the usual requests, and what the store has turned out to need it for.
+struct FallbackClient {
+    client: Arc<dyn ObjectStore>,
+    writes: AtomicBool,
+    deletes: AtomicBool,
+}
+
 impl Store {
     pub fn new(inner: Box<dyn ObjectStore>, root: &str) -> Result<Self, String> {
+        Self::of(inner.into(), root)
+    }
+
+    fn of(inner: Arc<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
-        Ok(Store { inner, root, in_bulk: false, credentials: Vec::new() })
+        Ok(Store { inner, root, lister: None, fallback: None, credentials: Vec::new() })
     }
 
     /// Connects to the configured store, and asks it for a region that is not set. The error contains no secrets.
     pub async fn connect(settings: &ObjectStorage) -> Result<Self, String> {
-        if settings.kind == StorageKind::Local || !is_amazon_like(settings) || !settings.region.is_empty() {
-            return Self::open(settings);
-        }
-        let region = region::discover(settings).await.unwrap_or_default();
-        Self::open(&ObjectStorage { region, ..settings.clone() })
-    }
-
-    /// Creates the client without any request, and so without the region of the bucket.
-    fn open(settings: &ObjectStorage) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             let files = LocalFileSystem::new_with_prefix(settings.root()).map_err(|error| error.to_string())?;
             return Self::new(Box::new(files), "");
         }
-        let store = Self::new(clients::client(settings)?, settings.root())?;
-        Ok(Store { in_bulk: is_amazon_like(settings), credentials: clients::secrets(settings), ..store })
+        let transport = StoreTransport::new(settings)?;
+        if !is_amazon_like(settings) || !settings.region.is_empty() {
+            return Self::remote(settings, transport);
+        }
+        let region = region::discover(settings, &transport).await.unwrap_or_default();
+        Self::remote(&ObjectStorage { region, ..settings.clone() }, transport)
+    }
+
+    /// Creates the clients without any request, and so without the region of the bucket.
+    fn remote(settings: &ObjectStorage, transport: StoreTransport) -> Result<Self, String> {
+        let client = clients::client(settings, transport.clone())?;
+        let fallback = is_amazon_like(settings).then(|| clients::fallback(settings, transport)).transpose()?;
+        Ok(Store {
+            lister: Some(StoreLister::new(client.pages, settings)),
+            fallback: fallback.map(|client| FallbackClient { client, writes: false.into(), deletes: false.into() }),
+            credentials: clients::secrets(settings),
+            ..Self::of(client.objects, settings.root())?
+        })
     }
 
     /// Describes a failed request for operators, without credentials.
@@ -116,15 +144,36 @@ impl Store {
 
     /// Replaces the content of a file.
     pub async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
-        let written = async { self.inner.put(&self.path(file)?, content.into()).await }.await;
-        written.map(drop).map_err(|error| self.explain(&error))
+        let written = async { self.put(&self.path(file)?, content.into()).await }.await;
+        written.map_err(|error| self.explain(&error))
     }
 
-    /// Lists all files in a folder and its subfolders.
+    async fn put(&self, path: &Path, content: PutPayload) -> Result<(), Error> {
+        let Some(fallback) = &self.fallback else { return self.inner.put(path, content).await.map(drop) };
+        if !fallback.writes.load(Ordering::Relaxed) {
+            match self.inner.put(path, content.clone()).await {
+                Err(error) if demands_checksum(&error) => fallback.writes.store(true, Ordering::Relaxed),
+                written => return written.map(drop),
+            }
+        }
+        fallback.client.put(path, content).await.map(drop)
+    }
+
+    /// Lists all files in a folder and its subfolders. Keys that are no file names, such as `a//b`, are left out.
     pub fn list(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        match self.path(folder) {
-            Ok(folder) => self.inner.list(Some(&folder)),
-            Err(error) => stream::once(async { Err(error) }).boxed(),
+        self.listing(folder, OnFailedPage::Fail)
+    }
+
+    /// Lists the same, but waits for minutes for a store that is slow, busy or away.
+    pub fn scan(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+        self.listing(folder, OnFailedPage::Repeat)
+    }
+
+    fn listing(&self, folder: &str, on_failure: OnFailedPage) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+        match (self.path(folder), self.lister.clone()) {
+            (Ok(folder), Some(lister)) => lister.list(&folder, on_failure),
+            (Ok(folder), None) => self.inner.list(Some(&folder)),
+            (Err(error), _) => stream::once(async { Err(error) }).boxed(),
         }
     }
 
@@ -144,11 +193,22 @@ impl Store {
 
     /// Deletes files, and returns those that are left with the reasons. Missing files count as deleted.
     pub async fn delete(&self, files: &[Path]) -> Vec<(Path, String)> {
-        if self.in_bulk {
-            return self.delete_in_bulk(files).await;
+        let Some(fallback) = &self.fallback else { return self.delete_each(&self.inner, files).await };
+        if !fallback.deletes.load(Ordering::Relaxed) {
+            let left = self.delete_in_bulk(files).await;
+            // Stores without bulk deletions refuse them in many ways, so one file is tried.
+            let Some(first) = files.first_chunk::<1>().filter(|_| left.len() == files.len()) else { return left };
+            if !self.delete_each(&fallback.client, first).await.is_empty() {
+                return left;
+            }
+            fallback.deletes.store(true, Ordering::Relaxed);
         }
+        self.delete_each(&fallback.client, files).await
+    }
+
+    async fn delete_each(&self, client: &Arc<dyn ObjectStore>, files: &[Path]) -> Vec<(Path, String)> {
         let delete = |path: Path| async move {
-            match self.inner.delete(&path).await {
+            match client.delete(&path).await {
                 Ok(()) | Err(Error::NotFound { .. }) => None,
                 Err(error) => Some((path, self.explain(&error))),
             }
@@ -174,6 +234,11 @@ impl Store {
     }
 }
 
+/// A bucket with Object Lock does. Amazon and MinIO word that differently, but both name the header.
+fn demands_checksum(error: &Error) -> bool {
+    error.to_string().to_lowercase().contains("content-md5")
+}
+
 /// The error of a bulk deletion names all its files before the store's reason, which would then be cut off.
 fn without_paths(mut error: Error) -> Error {
     if let Error::PermissionDenied { path, .. }
@@ -193,13 +258,4 @@ fn is_amazon_like(settings: &ObjectStorage) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refused_bulk_deletion_names_one_file_and_the_reason() {
-        let refused = Error::PermissionDenied { path: ["a/1"; 1000].join(","), source: "AccessDenied".into() };
-        let text = without_paths(refused).to_string();
-        assert!(text.ends_with("for path a/1 and others: AccessDenied"), "{text}");
-    }
-}
+mod tests;

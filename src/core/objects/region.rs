@@ -2,19 +2,21 @@
 //! are signed for another region.
 
 use object_store::aws::AwsAuthorizer;
-use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
+use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody};
 
 use super::clients::{self, USUAL_REGION};
+use super::transport::StoreTransport;
+use super::xml::element;
 use crate::config::ObjectStorage;
 
 /// Returns `None` if the store does not tell. The next request then shows why.
-pub(super) async fn discover(settings: &ObjectStorage) -> Option<String> {
-    let store = clients::s3(settings).ok()?.build().ok()?;
+pub(super) async fn discover(settings: &ObjectStorage, transport: &StoreTransport) -> Option<String> {
+    let store = clients::s3(settings, transport.clone()).ok()?.build().ok()?;
     let credential = store.credentials().get_credential().await.ok()?;
     let mut request = HttpRequest::new(HttpRequestBody::empty());
     *request.uri_mut() = format!("{}/?location=", clients::bucket_url(settings)).parse().ok()?;
     AwsAuthorizer::new(&credential, "s3", &clients::region(settings)).try_authorize(&mut request, None).ok()?;
-    let client = ReqwestConnector::default().connect(&clients::options(settings).ok()?).ok()?;
+    let client = transport.connect(&clients::options(settings)).ok()?;
     let (head, body) = client.execute(request).await.ok()?.into_parts();
     let in_header = head.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
     let body = body.bytes().await.ok()?;
@@ -27,18 +29,11 @@ pub(super) async fn discover(settings: &ObjectStorage) -> Option<String> {
 
 /// Finds the region in the answer, or in the refusal of a request for another region.
 fn named_in(xml: &str) -> Option<&str> {
-    match element(xml, "LocationConstraint") {
+    match element(xml, "LocationConstraint").map(str::trim) {
         Some("") => Some(USUAL_REGION),
         Some("EU") => Some("eu-west-1"),
-        location => location.or_else(|| element(xml, "Region")),
+        location => location.or_else(|| element(xml, "Region").map(str::trim)),
     }
-}
-
-/// Returns the text of the first element with this name.
-fn element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
-    let (_, rest) = xml.split_once(&format!("<{name}"))?;
-    let (_, content) = rest.split_once('>')?;
-    content.split('<').next().map(str::trim)
 }
 
 #[cfg(test)]

@@ -14,12 +14,12 @@ use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{self, ClientConfig};
+use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
 use super::files::{self, Authorities, Identity};
-use super::verifier::server_name;
+use super::verifier::{Verifier, server_name};
 use super::{HTTP1, HTTP2, PROVIDER, Stream, TlsError};
 use crate::config::{LinkSettings, PemFile, TlsMode};
 
@@ -175,6 +175,21 @@ impl Client {
         config.resumption = Resumption::disabled();
         Ok(config)
     }
+}
+
+/// Returns the settings for a client of another library. It trusts the system's authorities, and those in the file.
+pub(crate) fn with_system_authorities(file: Option<PemFile>) -> Result<ClientConfig, tower::BoxError> {
+    let mut listed = rustls_native_certs::load_native_certs().certs;
+    listed.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+    if let Some(file) = file {
+        listed.extend_from_slice(&files::authorities(file)?.current().listed);
+    }
+    let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions()?;
+    // A machine without authorities can still call servers without TLS.
+    if listed.is_empty() {
+        return Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
+    }
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier::new(listed)?)).with_no_client_auth())
 }
 
 /// Opens a socket that sends without delay. A host with both families of addresses is tried at both.

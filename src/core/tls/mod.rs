@@ -22,6 +22,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 pub use acceptor::{Acceptor, PlainCount};
+pub(crate) use connector::with_system_authorities;
 pub use connector::{ConnectService, Connector, open_socket};
 pub use files::TlsError;
 pub use stream::Stream;
@@ -37,7 +38,7 @@ const HTTP1: &[u8] = b"http/1.1";
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 #[allow(deprecated, reason = "the library with post-quantum key exchange takes minutes of C to build")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
 type ByListener = Family<[(&'static str, &'static str); 1], Gauge>;
 

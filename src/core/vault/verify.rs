@@ -107,7 +107,7 @@ async fn remove_existing(store: &Store, names: &mut BTreeSet<String>) -> Result<
     let folders = names.iter().filter_map(|name| name.split_once('/')).map(|(folder, _)| folder.to_owned());
     let folders: BTreeSet<String> = folders.collect();
     for folder in folders {
-        let mut listing = store.list(&folder);
+        let mut listing = store.scan(&folder);
         while let Some(file) = listing.next().await {
             let file = file.map_err(|error| format!("cannot list {folder}: {}", store.explain(&error)))?;
             names.remove(store.name(&file.location).unwrap_or_default());

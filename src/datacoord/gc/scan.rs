@@ -32,7 +32,7 @@ impl Collector {
         let markers = Markers::new(&self.store, self.leader.replica().as_ref(), &self.settings)?;
         self.store_ms = markers.store_time_ms().await;
         for folder in FOLDERS {
-            let mut listing = self.store.list(folder).try_chunks(FILES_AT_ONCE);
+            let mut listing = self.store.scan(folder).try_chunks(FILES_AT_ONCE);
             while let Some(files) = listing.next().await {
                 let files = files.map_err(|error| self.cannot_list(folder, &error.1))?;
                 let orphans = self.orphans(files).await?;

@@ -38,7 +38,7 @@ impl Collector {
         let mut findings = Findings { run: self.run.id, ..Findings::default() };
         let (began_ms, mut newest_ms) = (marker::now_ms(), 0);
         for folder in FOLDERS {
-            let mut listing = self.store.list(folder).try_chunks(FILES_AT_ONCE);
+            let mut listing = self.store.scan(folder).try_chunks(FILES_AT_ONCE);
             while let Some(files) = listing.next().await {
                 let files = files.map_err(|error| self.cannot_list(folder, &error.1))?;
                 files.iter().filter_map(|file| self.store.name(&file.location)).for_each(|name| expected.listed(name));

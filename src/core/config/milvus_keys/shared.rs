@@ -31,7 +31,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::same("minio.region", "", "object_storage.region"),
     Key::same("minio.useVirtualHost", "false", "object_storage.virtual_host"),
     Key::same("minio.requestTimeoutMs", "10000", "object_storage.request_timeout_ms"),
-    Key::unused("minio.listObjectsMaxKeys", "0", "Roost lists in pages of the store's own size"),
+    Key::same("minio.listObjectsMaxKeys", "0", "object_storage.list_page_keys"),
     Key::taken("etcd.rootPath", "by-dev", "etcd.root_path", Form::Computed(etcd_root)),
     Key::refused("etcd.metaSubPath", "meta", "Roost looks for the sessions of Milvus' nodes below meta"),
     Key::unused("etcd.kvSubPath", "kv", IS_THE_STORE),
