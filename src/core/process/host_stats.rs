@@ -1,6 +1,7 @@
 //! CPU and memory statistics of this process and its host, from Linux' `/proc`.
 
 use std::fs;
+use std::path::Path;
 use std::thread::available_parallelism;
 
 use parking_lot::Mutex;
@@ -48,9 +49,11 @@ impl Machine {
         self.last.lock().renew(now)
     }
 
-    /// The host's memory, or 0 if unknown.
+    /// The host's memory or, as in Milvus, the container's limit if that is lower. 0 if both are unknown.
     pub fn memory_bytes(&self) -> u64 {
-        kib_in("/proc/meminfo", "MemTotal:").unwrap_or(0)
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
+        kib_in("/proc/meminfo", "MemTotal:").into_iter().chain(limit).min().unwrap_or(0)
     }
 
     /// This process' resident memory, or 0 if unknown.
@@ -62,6 +65,21 @@ impl Machine {
 /// The resident memory of this process.
 pub fn resident_bytes() -> Option<u64> {
     kib_in("/proc/self/status", "VmRSS:")
+}
+
+/// Returns the lowest limit of memory among the process' groups and those above them, in both versions of cgroups.
+fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let (root, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        let read = |group| fs::read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
+        Path::new(group).ancestors().filter_map(read).min()
+    };
+    groups.lines().filter_map(limit_of).min()
 }
 
 /// Reads a size in kB, the unit that Linux uses for all of them.
@@ -96,6 +114,21 @@ mod tests {
         assert!(machine.cores() >= 1);
         assert!(machine.memory_bytes() > machine.used_bytes() && machine.used_bytes() > 1 << 20);
         assert!((0.0..=100.0).contains(&machine.cpu_percent()));
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_own_cgroups_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let limits = [("pod/memory.max", "700"), ("pod/a/memory.max", "max"), ("memory/memory.limit_in_bytes", "500")];
+        for (file, limit) in limits {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, format!("{limit}\n")).unwrap();
+        }
+        assert_eq!(cgroup_limit(root.path(), "0::/pod/a\n"), Some(700));
+        assert_eq!(cgroup_limit(root.path(), "0::/\n"), None);
+        // In the first version, a container has its own group at the top, but reads the host's name for it.
+        assert_eq!(cgroup_limit(root.path(), "5:cpu:/pod\n4:memory:/docker/7f\n"), Some(500));
     }
 
     #[test]
