@@ -14,7 +14,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import grpc
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
+    ExportTraceServiceRequest,
+    ExportTraceServiceResponse,
+)
 from pymilvus.grpc_gen import common_pb2, milvus_pb2
 
 Headers = dict[str, str]
@@ -71,6 +74,7 @@ class Collector:
     def __init__(self) -> None:
         self.spans: list[Span] = []
         self.is_down = False
+        self.partial_success: dict[str, object] | None = None
         self.refused = 0
 
     def serving_grpc(self) -> Any:
@@ -81,7 +85,8 @@ class Collector:
             self.refused += 1
             context.abort(grpc.StatusCode.UNAVAILABLE, "the collector is down")
         self.take(request, dict(context.invocation_metadata()))
-        return b""
+        answer: bytes = ExportTraceServiceResponse(partial_success=self.partial_success).SerializeToString()
+        return answer
 
     def post(self, path: str, headers: Headers, body: bytes) -> bytes:
         assert (path, headers["content-type"]) == ("/v1/traces", "application/x-protobuf")

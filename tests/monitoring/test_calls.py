@@ -289,6 +289,15 @@ def test_an_outage_of_the_collector_costs_one_line(site: Site) -> None:
     assert [line["level"] for line in site.log(1) if "traces" in line.get("message", "")] == ["WARN", "INFO"]
 
 
+def test_spans_that_the_collector_rejects_count_as_dropped(site: Site) -> None:
+    dropped = site.samples(1)["roost_spans_dropped_total"]
+    site.collector.partial_success = {"rejected_spans": 1, "error_message": "too old"}
+    assert site.query(1, "a", traceparent=new_trace()[1]).status.code == 0
+    wait_for(lambda: site.samples(1)["roost_spans_dropped_total"] > dropped, "all spans count as exported")
+    site.collector.partial_success = None
+    wait_for(lambda: any(line.get("error") == "too old" for line in site.log(1)), "the log lacks the reason")
+
+
 def test_milvus_own_keys_export_by_http_with_tls(site: Site, tmp_path: Path) -> None:
     subprocess.run([place("ROOSTCTL"), "cert", "create", "--dir", tmp_path, "collector"], check=True)
     tls, collector = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), Collector()

@@ -14,8 +14,8 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use roost_core::config::{PemFile, Trace, TraceProtocol};
 use roost_core::pb::otlp::{
-    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans, ScopeSpans, Span,
-    any_value,
+    AnyValue, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope,
+    KeyValue, Resource, ResourceSpans, ScopeSpans, Span, any_value,
 };
 use roost_core::tls::{ConnectService, Connector, open_socket};
 use tokio::sync::mpsc;
@@ -31,6 +31,7 @@ const EXPORT_WAIT: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+const GRPC_PREFIX_BYTES: usize = 5;
 const HTTP_PATH: &str = "/v1/traces";
 /// Where Debian, Red Hat, SUSE and Alpine keep the authorities that they trust.
 const SYSTEM_AUTHORITIES: [&str; 4] = [
@@ -78,22 +79,31 @@ impl Queue {
         let address = settings.address().unwrap_or_default();
         let mut collector = Collector { address: address.clone(), settings, client: None };
         let (mut calls, mut is_failing) = (Vec::new(), false);
+        let mut has_rejected = false;
         while receiver.recv_many(&mut calls, BATCH_CALLS_MAX).await > 0 {
             let is_full = calls.len() == BATCH_CALLS_MAX;
             let spans: Vec<Span> = calls.drain(..).flatten().collect();
             let count = spans.len() as u64;
             let sent = tokio::time::timeout(EXPORT_WAIT, collector.send(batch(spans, node))).await;
-            if let Err(error) = sent.unwrap_or_else(|_| Err("no answer in time".into())) {
-                self.dropped.inc_by(count);
-                if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(address, error = causes(error.as_ref()), "cannot export traces; dropping spans");
+            let answer = match sent.unwrap_or_else(|_| Err("no answer in time".into())) {
+                Ok(answer) => answer,
+                Err(error) => {
+                    self.dropped.inc_by(count);
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(address, error = causes(error.as_ref()), "cannot export traces; dropping spans");
+                    }
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
-            }
-            self.exported.inc_by(count);
+            };
             if std::mem::take(&mut is_failing) {
                 tracing::info!(address, "exporting traces again");
+            }
+            let rejected = u64::try_from(answer.rejected_spans).unwrap_or(0).min(count);
+            self.dropped.inc_by(rejected);
+            self.exported.inc_by(count - rejected);
+            if rejected > 0 && !std::mem::replace(&mut has_rejected, true) {
+                tracing::warn!(address, error = answer.error_message, "the collector rejects spans");
             }
             if !is_full {
                 tokio::time::sleep(GATHER).await;
@@ -119,6 +129,12 @@ fn batch(spans: Vec<Span>, node: u64) -> Vec<u8> {
     ExportTraceServiceRequest { resource_spans: vec![own] }.encode_to_vec()
 }
 
+/// Some collectors answer a success with a body of their own, which counts as a full one.
+fn partial_success(body: &[u8], protocol: TraceProtocol) -> Option<ExportTracePartialSuccess> {
+    let message = if protocol == TraceProtocol::Grpc { body.get(GRPC_PREFIX_BYTES..)? } else { body };
+    ExportTraceServiceResponse::decode(message).ok()?.partial_success
+}
+
 /// hyper names the cause only in the sources of its errors.
 fn causes(error: &dyn std::error::Error) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
@@ -133,7 +149,7 @@ struct Collector {
 }
 
 impl Collector {
-    async fn send(&mut self, message: Vec<u8>) -> Result<(), BoxError> {
+    async fn send(&mut self, message: Vec<u8>) -> Result<ExportTracePartialSuccess, BoxError> {
         let client = match self.client.take() {
             Some(client) => client,
             None => {
@@ -154,7 +170,7 @@ impl Collector {
             }
         }
         self.client = Some(client);
-        Ok(())
+        Ok(partial_success(&body.to_bytes(), self.settings.protocol).unwrap_or_default())
     }
 
     fn request(&self, message: Vec<u8>) -> Result<Request<Full<Bytes>>, BoxError> {
