@@ -163,6 +163,13 @@ impl Health {
         self.replica.alarms()
     }
 
+    /// Returns the same for clients of etcd, to which NOSPACE means that writes are refused.
+    pub fn etcd_alarms(&self) -> Vec<String> {
+        let mut alarms = self.alarms();
+        alarms.retain(|alarm| !alarm.starts_with("NOSPACE") || self.replica.disk_full());
+        alarms
+    }
+
     /// Answers CheckHealth with this node's verdict, and with what the leader denies because of the reports of Milvus'
     /// nodes.
     pub async fn check(&self, request: &Request<CheckHealthRequest>) -> CheckHealthResponse {

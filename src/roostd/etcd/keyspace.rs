@@ -62,6 +62,10 @@ impl Keyspace {
         Keyspace { replica, relay, headers, scans, hashes }
     }
 
+    pub fn is_out_of_space(&self) -> bool {
+        self.replica.disk_full()
+    }
+
     pub fn headers(&self) -> &Headers {
         &self.headers
     }

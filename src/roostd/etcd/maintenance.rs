@@ -58,7 +58,14 @@ impl MaintenanceService {
             (request.member_id == 0 || request.member_id == alarm.member_id)
                 && (request.alarm == AlarmType::None as i32 || request.alarm == alarm.alarm)
         };
-        Ok(alarms(&self.node_status()?).filter(chosen).collect())
+        Ok(self.alarms(&self.node_status()?).filter(chosen).collect())
+    }
+
+    /// In etcd NOSPACE means that writes are refused, and Milvus' operator then stops its work. So a full disk that the
+    /// cluster can do without is not shown.
+    fn alarms<'s>(&self, status: &'s NodeStatus) -> impl Iterator<Item = AlarmMember> + use<'s> {
+        let is_out_of_space = self.keyspace.is_out_of_space();
+        alarms_of(&status.alarms).filter(move |alarm| is_out_of_space || alarm.alarm() != AlarmType::Nospace)
     }
 }
 
@@ -84,7 +91,8 @@ impl Maintenance for MaintenanceService {
     async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
         let status = self.node_status()?;
         let stored = i64::try_from(self.node.stored_bytes()).unwrap_or(i64::MAX);
-        let errors = alarms(&status).map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, kind(alarm.alarm)));
+        let errors =
+            self.alarms(&status).map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, kind(alarm.alarm)));
         let own = status.members.iter().find(|member| member.id == status.node_id);
         Ok(Response::new(StatusResponse {
             header: Some(self.keyspace.header()?),
@@ -201,10 +209,6 @@ impl Maintenance for MaintenanceService {
 }
 
 /// Returns the alarms that have a name in etcd.
-fn alarms(status: &NodeStatus) -> impl Iterator<Item = AlarmMember> {
-    alarms_of(&status.alarms)
-}
-
 fn alarms_of(raised: &[roost_core::pb::admin::Alarm]) -> impl Iterator<Item = AlarmMember> {
     raised.iter().filter_map(|alarm| {
         let kind = AlarmType::from_str_name(&alarm.kind)?;

@@ -49,7 +49,7 @@ pub fn for_clients(health: Arc<Health>, metrics: Arc<Metrics>, etcd: Option<Guar
 /// A caller may ask for this node alone.
 async fn health_of_etcd(State(health): State<Arc<Health>>, Query(asked): Query<Vec<(String, String)>>) -> Response {
     let has = |name: &str, value: &str| asked.iter().any(|(key, given)| key == name && given == value);
-    let alarms = health.alarms().into_iter();
+    let alarms = health.etcd_alarms().into_iter();
     let mut kinds = alarms.filter_map(|alarm| alarm.split(' ').next().map(str::to_owned));
     let reason = match kinds.find(|kind| !has("exclude", kind)) {
         Some(kind) => Some(format!("ALARM {kind}")),

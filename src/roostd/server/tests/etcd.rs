@@ -261,9 +261,12 @@ async fn a_member_is_maintained() {
     let status = client.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.leader, status.raft_term, status.raft_applied_index, status.db_size), (1, 5, 30, 4096));
     assert_eq!((status.version.as_str(), status.is_learner), ("3.5.21", false));
-    assert_eq!(status.errors, ["memberID:2 alarm:NOSPACE "]);
 
     let ask = |action, member_id| AlarmRequest { action, member_id, alarm: 0 };
+    assert!(status.errors.is_empty(), "one full disk refuses no write");
+    assert_eq!(client.alarm(ask(0, 0)).await.unwrap().into_inner().alarms, []);
+    nodes[0].replica.disk_full.store(true, std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(client.status(StatusRequest {}).await.unwrap().into_inner().errors, ["memberID:2 alarm:NOSPACE "]);
     let raised = client.alarm(ask(0, 0)).await.unwrap().into_inner().alarms;
     assert_eq!(raised, [AlarmMember { member_id: 2, alarm: AlarmType::Nospace.into() }]);
     assert_eq!(client.alarm(ask(0, 3)).await.unwrap().into_inner().alarms, []);
