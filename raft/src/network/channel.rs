@@ -106,6 +106,7 @@ fn authority(uri: &Uri) -> String {
 pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
     let addresses = tokio::time::timeout(FIRST_LOOK_UP_WAIT, SYSTEM_RESOLVER.resolve(&address)).await??;
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addresses.as_slice())).await??;
+    SYSTEM_RESOLVER.supervise(&address, &stream)?;
     stream.set_nodelay(true)?;
     break_when_dead(&stream)?;
     Ok(stream)
