@@ -22,12 +22,16 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The size of a page at S3 and Google, and the least to which a slow one shrinks.
 const USUAL_PAGE_KEYS: usize = 1000;
 const PAGE_KEYS_MIN: usize = 10;
+/// After so many pages, the full size is tried again.
+const SHRUNK_PAGES: u32 = 200;
 
-/// What a listing does when a page fails.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnFailedPage {
-    Fail,
-    Repeat,
+pub(super) enum ListingKind {
+    /// Fails with its first failed page.
+    Quick,
+    Patient,
+    /// Is patient, and reports odd keys.
+    Scan,
 }
 
 pub(super) struct StoreLister {
@@ -52,11 +56,11 @@ impl StoreLister {
     pub(super) fn list(
         self: Arc<Self>,
         folder: &Path,
-        on_failure: OnFailedPage,
+        kind: ListingKind,
     ) -> BoxStream<'static, Result<ObjectMeta, Error>> {
         let prefix = (!folder.as_ref().is_empty()).then(|| format!("{folder}/"));
         let page_keys = self.page_keys;
-        let first = Listing { lister: self, prefix, on_failure, page_keys, token: None, odd: OddKeys::default() };
+        let first = Listing { lister: self, prefix, kind, page_keys, pages: 0, token: None, odd: OddKeys::default() };
         let pages = stream::try_unfold(Some(first), |listing| async {
             let Some(listing) = listing else { return Ok::<_, Error>(None) };
             listing.advance().await.map(Some)
@@ -74,8 +78,10 @@ struct OddKeys {
 struct Listing {
     lister: Arc<StoreLister>,
     prefix: Option<String>,
-    on_failure: OnFailedPage,
+    kind: ListingKind,
     page_keys: Option<usize>,
+    /// Since the size has last shrunk.
+    pages: u32,
     /// Names the next page.
     token: Option<String>,
     odd: OddKeys,
@@ -87,7 +93,7 @@ impl Listing {
         let page = self.page().await?;
         self.token = page.page_token.filter(|token| !token.is_empty());
         let is_over = self.token.is_none();
-        if is_over && self.odd.count > 0 && self.on_failure == OnFailedPage::Repeat {
+        if is_over && self.odd.count > 0 && self.kind == ListingKind::Scan {
             let OddKeys { count, example } = &self.odd;
             tracing::warn!(folder = self.prefix, count, ?example, "keys that are no file names are left alone");
         }
@@ -112,6 +118,7 @@ impl Listing {
             if matches!(outcome, PageOutcome::TimedOut) {
                 let keys = self.page_keys.unwrap_or(USUAL_PAGE_KEYS);
                 self.page_keys = Some((keys / 4).max(PAGE_KEYS_MIN).min(keys));
+                self.pages = 0;
             }
             tracing::info!(folder = self.prefix, ?outcome, page_keys = self.page_keys, "listing a page again");
             tokio::time::sleep(pause).await;
@@ -120,7 +127,7 @@ impl Listing {
     }
 
     async fn request(&self) -> (Result<PaginatedListResult, Error>, PageOutcome) {
-        let timeouts = if self.on_failure == OnFailedPage::Repeat { ANSWER_TIMEOUTS } else { 1 };
+        let timeouts = if self.kind != ListingKind::Quick { ANSWER_TIMEOUTS } else { 1 };
         let watch = PageWatch { wait: timeouts * self.lister.request_timeout, outcome: Arc::default() };
         let mut options =
             PaginatedListOptions { max_keys: self.page_keys, page_token: self.token.clone(), ..Default::default() };
@@ -132,6 +139,10 @@ impl Listing {
 
     fn note(&mut self, outcome: PageOutcome) {
         self.lister.has_answered.store(true, Ordering::Relaxed);
+        self.pages = self.pages.saturating_add(1);
+        if self.pages == SHRUNK_PAGES {
+            self.page_keys = self.lister.page_keys;
+        }
         if let PageOutcome::Listed { mut odd_keys } = outcome {
             self.odd.count += odd_keys.len();
             self.odd.example = self.odd.example.take().or(odd_keys.pop());
@@ -144,6 +155,6 @@ impl Listing {
             PageOutcome::Unreachable => self.lister.has_answered.load(Ordering::Relaxed),
             PageOutcome::Listed { .. } | PageOutcome::Refused => false,
         };
-        is_passing && self.on_failure == OnFailedPage::Repeat
+        is_passing && self.kind != ListingKind::Quick
     }
 }

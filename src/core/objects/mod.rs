@@ -22,7 +22,7 @@ use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 
 use crate::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
-use listing::{OnFailedPage, StoreLister};
+use listing::{ListingKind, StoreLister};
 use transport::StoreTransport;
 
 /// Concurrent deletions, for stores that delete one file with each request.
@@ -34,17 +34,19 @@ pub struct Store {
     root: Path,
     /// `None` for a store that has no pages.
     lister: Option<Arc<StoreLister>>,
+    /// Whether every listing waits for the store like a scan.
+    is_patient: bool,
     /// Only for S3, where one request can delete many files.
     fallback: Option<FallbackClient>,
     /// Errors must not show them.
     credentials: Vec<Secret>,
 }
 
-/// A client for stores of S3 that refuse the usual requests, and what the store has turned out to need it for.
+/// A client for stores of S3 that refuse the usual requests.
 struct FallbackClient {
     client: Arc<dyn ObjectStore>,
+    /// Whether the store has demanded a checksum.
     writes: AtomicBool,
-    deletes: AtomicBool,
 }
 
 impl Store {
@@ -54,7 +56,7 @@ impl Store {
 
     fn of(inner: Arc<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
-        Ok(Store { inner, root, lister: None, fallback: None, credentials: Vec::new() })
+        Ok(Store { inner, root, lister: None, is_patient: false, fallback: None, credentials: Vec::new() })
     }
 
     /// Connects to the configured store, and asks it for a region that is not set. The error contains no secrets.
@@ -77,10 +79,15 @@ impl Store {
         let fallback = is_amazon_like(settings).then(|| clients::fallback(settings, transport)).transpose()?;
         Ok(Store {
             lister: Some(StoreLister::new(client.pages, settings)),
-            fallback: fallback.map(|client| FallbackClient { client, writes: false.into(), deletes: false.into() }),
+            fallback: fallback.map(|client| FallbackClient { client, writes: false.into() }),
             credentials: clients::secrets(settings),
             ..Self::of(client.objects, settings.root())?
         })
+    }
+
+    /// Lets every listing wait for the store like a scan. That is for work on which no caller waits.
+    pub fn patient(self) -> Self {
+        Store { is_patient: true, ..self }
     }
 
     /// Describes a failed request for operators, without credentials.
@@ -161,17 +168,17 @@ impl Store {
 
     /// Lists all files in a folder and its subfolders. Keys that are no file names, such as `a//b`, are left out.
     pub fn list(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        self.listing(folder, OnFailedPage::Fail)
+        self.listing(folder, if self.is_patient { ListingKind::Patient } else { ListingKind::Quick })
     }
 
-    /// Lists the same, but waits for minutes for a store that is slow, busy or away.
+    /// Lists the same, but waits for minutes for a store that is slow, busy or away, and logs what it leaves out.
     pub fn scan(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        self.listing(folder, OnFailedPage::Repeat)
+        self.listing(folder, ListingKind::Scan)
     }
 
-    fn listing(&self, folder: &str, on_failure: OnFailedPage) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+    fn listing(&self, folder: &str, kind: ListingKind) -> BoxStream<'static, Result<ObjectMeta, Error>> {
         match (self.path(folder), self.lister.clone()) {
-            (Ok(folder), Some(lister)) => lister.list(&folder, on_failure),
+            (Ok(folder), Some(lister)) => lister.list(&folder, kind),
             (Ok(folder), None) => self.inner.list(Some(&folder)),
             (Err(error), _) => stream::once(async { Err(error) }).boxed(),
         }
@@ -194,16 +201,11 @@ impl Store {
     /// Deletes files, and returns those that are left with the reasons. Missing files count as deleted.
     pub async fn delete(&self, files: &[Path]) -> Vec<(Path, String)> {
         let Some(fallback) = &self.fallback else { return self.delete_each(&self.inner, files).await };
-        if !fallback.deletes.load(Ordering::Relaxed) {
-            let left = self.delete_in_bulk(files).await;
-            // Stores without bulk deletions refuse them in many ways, so one file is tried.
-            let Some(first) = files.first_chunk::<1>().filter(|_| left.len() == files.len()) else { return left };
-            if !self.delete_each(&fallback.client, first).await.is_empty() {
-                return left;
-            }
-            fallback.deletes.store(true, Ordering::Relaxed);
+        let left = self.delete_in_bulk(files).await;
+        if left.len() == files.len() && left.first().is_some_and(|(_, why)| is_unsupported(why)) {
+            return self.delete_each(&fallback.client, files).await;
         }
-        self.delete_each(&fallback.client, files).await
+        left
     }
 
     async fn delete_each(&self, client: &Arc<dyn ObjectStore>, files: &[Path]) -> Vec<(Path, String)> {
@@ -232,6 +234,11 @@ impl Store {
         let left = files.iter().filter(|path| !deleted.contains(*path));
         left.map(|path| (path.clone(), why.clone().unwrap_or_default())).collect()
     }
+}
+
+/// Whether a store has refused the kind of a request. The library gives the status only as text.
+fn is_unsupported(error: &str) -> bool {
+    [400, 405, 501].iter().any(|status| error.contains(&format!("status code: {status}")))
 }
 
 /// A bucket with Object Lock does. Amazon and MinIO word that differently, but both name the header.

@@ -29,7 +29,10 @@ pub(super) struct StoreTransport {
 impl StoreTransport {
     pub(super) fn new(settings: &ObjectStorage) -> Result<Self, String> {
         let named = |file: &str| PemFile { path: file.into(), setting: "object_storage.ssl_ca_cert".to_owned() };
-        let tls = tls::with_system_authorities(settings.ca_file().map(named)).map_err(|error| error.to_string())?;
+        // Charts mount an empty file for a value that is not set.
+        let is_empty = |file: &str| std::fs::metadata(file).is_ok_and(|found| found.len() == 0);
+        let file = settings.ca_file().filter(|file| !is_empty(file));
+        let tls = tls::with_system_authorities(file.map(named)).map_err(|error| error.to_string())?;
         Ok(StoreTransport { tls, wait: settings.request_timeout() })
     }
 }

@@ -84,7 +84,7 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
         return Ok(());
     };
     let store = match Store::connect(&settings).await {
-        Ok(store) => store,
+        Ok(store) => store.patient(),
         Err(why) => {
             tracing::warn!(why, "garbage collection cannot use the object store");
             let mut progress = Progress::default();

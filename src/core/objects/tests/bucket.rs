@@ -33,6 +33,8 @@ pub enum Habit {
     /// Never answers a request for more than 500 keys.
     SlowPages,
     DeniesAll,
+    /// Like a gateway that has lost its route.
+    FindsNothing,
 }
 
 pub struct Bucket {
@@ -115,6 +117,7 @@ impl Bucket {
         let request = Request::read(&mut stream).await?;
         let answer = match request.query("list-type") {
             _ if self.habit == Habit::DeniesAll => Some(refusal(403, "AccessDenied")),
+            _ if self.habit == Habit::FindsNothing => Some(refusal(404, "NoSuchBucket")),
             Some(_) => self.list(&request).await,
             None => Some(self.answer(request)),
         };

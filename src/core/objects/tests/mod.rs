@@ -59,20 +59,24 @@ async fn slow_pages_shrink() {
 }
 
 #[tokio::test]
-async fn only_a_scan_waits_for_a_busy_store() {
+async fn only_a_patient_listing_waits_for_a_busy_store() {
     let bucket = filled(Habit::Throttles).await;
     let store = Store::connect(&bucket.settings).await.unwrap();
     let error = store.list("log").try_collect::<Vec<_>>().await.unwrap_err();
     assert!(store.explain(&error).contains("SlowDown"), "{error}");
+    bucket.tokens.lock().clear();
+    assert_eq!(store.patient().list("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len());
 }
 
 #[tokio::test]
-async fn a_refusal_is_final() {
-    let bucket = filled(Habit::DeniesAll).await;
-    assert!(scanned(&bucket.settings).await.unwrap_err().contains("AccessDenied"));
-    let store = Store::connect(&bucket.settings).await.unwrap();
-    let left = store.delete(&[store.path("log/1").unwrap(), store.path("log/2").unwrap()]).await;
-    assert!(left.len() == 2 && left.iter().all(|(_, why)| why.contains("AccessDenied")), "{left:?}");
+async fn a_refusal_is_final_and_deletes_nothing() {
+    for (habit, code) in [(Habit::DeniesAll, "AccessDenied"), (Habit::FindsNothing, "NoSuchBucket")] {
+        let bucket = filled(habit).await;
+        assert!(scanned(&bucket.settings).await.unwrap_err().contains(code));
+        let store = Store::connect(&bucket.settings).await.unwrap();
+        let left = store.delete(&[store.path("log/1").unwrap(), store.path("log/2").unwrap()]).await;
+        assert!(left.len() == 2 && left.iter().all(|(_, why)| why.contains(code)), "{left:?}");
+    }
 }
 
 #[tokio::test]
