@@ -24,7 +24,7 @@ JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_
   \"until_ms\"}], \"runs\": [{\"id\", \"state\", \"dry\", \"scan\", \"created_ms\", \"started_ms\": or null,
   \"ended_ms\": or null, \"files\", \"bytes\", \"failed_files\", \"segments\", \"indexes\", \"errors\": [text],
   \"examples\": [file], \"missing_files\", \"incomplete_collections\": [name], \"foreign_files\", \"foreign_bytes\",
-  \"foreign_written_ms\": or null, \"foreign_examples\": [file]}]}";
+  \"foreign_written_ms\": or null, \"foreign_examples\": [file], \"odd_keys\", \"odd_examples\": [key]}]}";
 const RUN_JSON: &str = "JSON: one of the runs of `gc list`";
 const DONE_JSON: &str = "JSON: {\"kind\": \"garbage collection\", \"name\", \"done\"}";
 
@@ -215,9 +215,13 @@ impl Report for GarbageRun {
     }
 }
 
-/// Describes the missing and the foreign files.
+/// Describes the odd keys, and the foreign and the missing files.
 fn findings(run: &GarbageRun) -> Vec<String> {
     let mut lines = Vec::new();
+    if run.odd_keys > 0 {
+        lines.push(format!("odd: {} keys are no file names, and are kept:", run.odd_keys));
+        lines.extend(run.odd_examples.iter().map(|key| one_line(key)));
+    }
     if run.foreign_files > 0 {
         let GarbageRun { foreign_files: files, foreign_bytes: bytes, .. } = run;
         let last = time_or_dash(run.foreign_written_ms);
@@ -294,7 +298,7 @@ mod tests {
             r#""runs":[{"id":0,"state":"","dry":false,"scan":false,"created_ms":0,"started_ms":null,"#,
             r#""ended_ms":null,"files":0,"bytes":0,"failed_files":0,"segments":0,"indexes":0,"errors":[],"#,
             r#""examples":[],"missing_files":0,"incomplete_collections":[],"foreign_files":0,"foreign_bytes":0,"#,
-            r#""foreign_written_ms":null,"foreign_examples":[]}]}"#,
+            r#""foreign_written_ms":null,"foreign_examples":[],"odd_keys":0,"odd_examples":[]}]}"#,
         );
         assert_eq!(serde_json::to_string(&list).unwrap(), expected);
     }

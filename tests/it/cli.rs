@@ -300,7 +300,7 @@ async fn data_is_listed_and_its_files_are_collected_on_request() {
     let others = ["id", "state", "dry", "scan", "created_ms", "started_ms", "ended_ms", "errors", "examples"];
     let missing = ["missing_files", "incomplete_collections"];
     let foreign = ["foreign_files", "foreign_bytes", "foreign_written_ms", "foreign_examples"];
-    assert_keys(&run, &[&numbers[..], &others, &missing, &foreign].concat());
+    assert_keys(&run, &[&numbers[..], &others, &missing, &foreign, &["odd_keys", "odd_examples"]].concat());
     assert_eq!((&run["state"], &run["dry"], &run["files"]), (&"completed".into(), &true.into(), &0.into()), "{run}");
     let id = run["id"].to_string();
     assert_eq!(json(&cluster, &["gc", "show", &id]).await, run);

@@ -64,6 +64,8 @@ fn line(run: store::GarbageRun) -> GarbageRun {
         foreign_bytes: findings.foreign_bytes,
         foreign_written_ms: findings.foreign_written_ms,
         foreign_examples: findings.foreign_examples,
+        odd_keys: run.odd_keys,
+        odd_examples: run.odd_examples,
     }
 }
 

@@ -258,6 +258,7 @@ fn garbage(command: &GarbageCommand) -> Properties {
         Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release => since(9).frees_space(),
         Begin(_) | Step(_) | End { .. } | Discard(_) | Forget(_) => since(9).frees_space(),
         Found(_) | Adopt => since(10).frees_space(),
+        Skipped { .. } => since(11).frees_space(),
     }
 }
 

@@ -160,7 +160,7 @@ fn garbage(command: &GarbageCommand) -> bool {
     use GarbageCommand::*;
     match command {
         Step(_) | Discard(_) | Forget(_) => true,
-        Found(_) | Adopt => false,
+        Found(_) | Adopt | Skipped { .. } => false,
         Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release | Begin(_) | End { .. } => false,
     }
 }

@@ -91,6 +91,12 @@ pub enum GarbageCommand {
     Found(Findings),
     /// Like `Release`, and the foreign files that the last dry run has found become this cluster's.
     Adopt,
+    /// A run's scan has skipped so many keys, because they are no file names.
+    Skipped {
+        run: i64,
+        keys: u64,
+        examples: Vec<String>,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -134,6 +140,7 @@ impl GarbageCommand {
             GarbageCommand::Forget(_) => "forget_records",
             GarbageCommand::Found(_) => "report_garbage_findings",
             GarbageCommand::Adopt => "adopt_foreign_files",
+            GarbageCommand::Skipped { .. } => "report_odd_keys",
         }
     }
 
@@ -153,6 +160,7 @@ impl GarbageCommand {
             GarbageCommand::Forget(command) => command.apply(ctx),
             GarbageCommand::Found(findings) => ownership::found(ctx, findings),
             GarbageCommand::Adopt => ownership::adopt(ctx),
+            GarbageCommand::Skipped { run, keys, examples } => run::skipped(ctx, *run, *keys, examples),
         }
         .map(Reply::Garbage)
     }
@@ -176,6 +184,7 @@ impl fmt::Display for GarbageCommand {
                 write!(f, "garbage run {run} found missing={missing_files} foreign={foreign_files}")
             }
             GarbageCommand::Adopt => write!(f, "adopt foreign files"),
+            GarbageCommand::Skipped { run, keys, .. } => write!(f, "garbage run {run} skipped keys={keys}"),
             GarbageCommand::Begin(_) => write!(f, "begin garbage run"),
             GarbageCommand::Step(Step { run, progress, .. }) => write!(f, "step garbage run {run}: {progress}"),
             GarbageCommand::End { run, progress } => write!(f, "end garbage run {run}: {progress}"),

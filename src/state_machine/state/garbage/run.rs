@@ -345,6 +345,19 @@ pub(super) fn step(ctx: &mut CommandContext<'_, '_>, command: &Step) -> Result<G
     Ok(reply)
 }
 
+/// Replaces an earlier count, because a new leader lists the same keys again.
+pub(super) fn skipped(
+    ctx: &mut CommandContext<'_, '_>,
+    id: i64,
+    odd_keys: u64,
+    examples: &[String],
+) -> Result<GarbageReply, Refusal> {
+    let Some(run) = RUNS.get(ctx.txn, &id)?.filter(|run| run.ended_ms == 0) else { return Ok(GarbageReply::Over) };
+    let odd_examples = examples.iter().take(MAX_EXAMPLES).map(|key| shortened(key)).collect();
+    RUNS.put(ctx.txn, &id, &store::GarbageRun { odd_keys, odd_examples, ..run });
+    Ok(GarbageReply::Done)
+}
+
 pub(super) fn end(ctx: &mut CommandContext<'_, '_>, id: i64, progress: &Progress) -> Result<GarbageReply, Refusal> {
     let mut row = load(ctx)?;
     let Some(mut run) = RUNS.get(ctx.txn, &id)?.filter(|run| run.ended_ms == 0) else { return Ok(GarbageReply::Done) };

@@ -266,7 +266,8 @@ pub fn garbage(dice: &mut Dice<'_>) -> Option<Command> {
         5..=9 => GarbageCommand::Ask { dry: !dice.one_in(3) },
         10..=13 => GarbageCommand::Begin(Schedule { interval_ms: 60_000, scan_interval_ms: 600_000 }),
         14 => GarbageCommand::Step(Step { run, progress, collections: vec![collection_id] }),
-        15..=20 => GarbageCommand::End { run, progress },
+        15 => GarbageCommand::Skipped { run, keys: 2, examples: vec!["a//b".into()] },
+        16..=20 => GarbageCommand::End { run, progress },
         21..=27 => {
             let dropped = dice.rows(&SEGMENTS).into_iter().filter(|(_, row)| row.state() == SegmentState::Dropped);
             let segments = dropped.map(|(id, _)| id).chain(dice.keys(&SEGMENTS, 1)).take(SEGMENTS_AT_ONCE).collect();

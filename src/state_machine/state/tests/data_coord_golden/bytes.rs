@@ -72,6 +72,7 @@ pub const GARBAGE_ENTRIES: &[(&str, &str)] = &[
     ("forget_records", "0118090102010406010176"),
     ("report_garbage_findings", "01180a02030101630405010178060107"),
     ("adopt_foreign_files", "01180b"),
+    ("report_odd_keys", "01180c0203010178"),
 ];
 
 pub const REPLIES: &[(&str, &str)] = &[

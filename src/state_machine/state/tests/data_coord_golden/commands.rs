@@ -176,5 +176,6 @@ pub fn of_garbage() -> Vec<GarbageCommand> {
             listed_until_ms: 7,
         }),
         GarbageCommand::Adopt,
+        GarbageCommand::Skipped { run: 1, keys: 3, examples: vec!["x".into()] },
     ]
 }
