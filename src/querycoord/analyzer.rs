@@ -154,7 +154,7 @@ fn unchecked(why: &str) -> Rejection {
 async fn streaming_nodes(metastore: &Metastore, call: &Call) -> Result<Vec<Worker>, CallError> {
     let view = metastore.view(call).await?;
     let workers = live(view.workers()?);
-    Ok(workers.into_values().filter(Worker::is_embedded).collect())
+    Ok(workers.into_values().filter(Worker::is_streamer).collect())
 }
 
 impl QueryCoord {

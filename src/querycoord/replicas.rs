@@ -57,11 +57,12 @@ impl QueryCoord {
             for group in self.outside(collection_id, replica, &groups).into_iter().flatten() {
                 *num_outbound_node.entry(group).or_default() += 1;
             }
+            let only_streamers = streamers.iter().filter(|id| !workers.contains(id));
             list.replicas.push(ReplicaInfo {
                 replica_id: replica.id,
                 collection_id,
                 shard_replicas: delegators.filter_map(shard).collect(),
-                node_ids: workers.iter().chain(&streamers).copied().collect(),
+                node_ids: workers.iter().chain(only_streamers).copied().collect(),
                 resource_group_name: replica.resource_group.clone(),
                 num_outbound_node,
                 ..ReplicaInfo::default()
@@ -174,6 +175,6 @@ pub(super) fn members(
         None => (Vec::new(), Vec::new()),
     };
     workers.retain(|id| nodes.contains_key(id));
-    streamers.retain(|id| nodes.get(id).is_some_and(Worker::is_embedded));
+    streamers.retain(|id| nodes.get(id).is_some_and(Worker::is_streamer));
     (workers, streamers)
 }

@@ -64,7 +64,7 @@ pub async fn supply_streaming_nodes(
         let view = metastore.local_view()?;
         (file_resource::list(view.as_ref())?, receivers(view.as_ref())?)
     };
-    nodes.retain(Worker::is_embedded);
+    nodes.retain(Worker::is_streamer);
     send_to_all(cluster, &nodes, &list, until).await?;
     Ok(list)
 }

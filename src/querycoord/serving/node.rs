@@ -33,8 +33,6 @@ const DISTRIBUTION_BYTES_SMALL: usize = 64 << 10;
 /// How long a query node may take to connect.
 const QUERY_NODE_CONNECT_WAIT: Duration = Duration::from_secs(3);
 
-/// The label of a query node that is both worker and delegator.
-const STANDALONE: &str = "STANDALONE";
 /// The answer of a process that has replaced the intended one.
 const ANOTHER_PROCESS: &str = "node not match";
 /// A node's process is considered dead after this many failed connections in a row, though its session may still live
@@ -91,11 +89,6 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.exit.iter().for_each(AbortHandle::abort);
     }
-}
-
-/// Whether the node may be a delegator.
-pub fn is_streamer(worker: &Worker) -> bool {
-    worker.is_embedded() || worker.labels.contains_key(STANDALONE)
 }
 
 /// Connects to a query node. Returns `None` if its address is invalid.

@@ -11,7 +11,7 @@ use roost_core::nodes::exit::exited;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::{Command, ServingCommand, group_label};
 
-use super::super::node::{DISTRIBUTION_WAIT, Node, NodeError, ask, is_streamer, open_searches};
+use super::super::node::{DISTRIBUTION_WAIT, Node, NodeError, ask, open_searches};
 use super::super::node_data::NodeData;
 use super::super::order::{Order, Purpose};
 use super::super::plan::NodeView;
@@ -95,7 +95,7 @@ impl LeaderState<'_> {
                     tracing::info!(
                         node = id,
                         address = worker.address,
-                        streams = is_streamer(&worker),
+                        streams = worker.is_streamer(),
                         "query node joined"
                     );
                     self.nodes.insert(id, Node::new(&task.cluster, worker));
@@ -253,7 +253,7 @@ impl LeaderState<'_> {
         let view = |(id, node): (&i64, &Node)| {
             let view = NodeView {
                 is_worker: !node.worker.is_embedded(),
-                is_streamer: is_streamer(&node.worker),
+                is_streamer: node.worker.is_streamer(),
                 leaving: node.worker.draining || node.is_silent,
                 silent: node.is_silent,
                 avoided: node.worker.frozen

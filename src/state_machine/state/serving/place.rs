@@ -8,6 +8,8 @@ use crate::pb::store::{ResourceGroup, Worker, WorkerRole};
 
 /// The session labels of query nodes inside streaming nodes. Nodes before 2.6.8 use the second one.
 const EMBEDDED: [&str; 2] = ["STREAMING-EMBEDDED", "QUERYNODE_STREAMING-EMBEDDED"];
+/// The label of a query node that shares its process with a streaming node, and holds sealed segments too.
+const STANDALONE: &str = "STANDALONE";
 /// The label that binds a node to one group.
 const GROUP: &str = "RESOURCE_GROUP";
 
@@ -22,6 +24,12 @@ impl Worker {
     /// Whether this is a query node inside a streaming node. It serves vchannels and holds no sealed segments.
     pub fn is_embedded(&self) -> bool {
         EMBEDDED.iter().any(|label| self.labels.contains_key(*label))
+    }
+
+    /// Whether this is a query node in the process of a streaming node, so that it may be a delegator.
+    pub fn is_streamer(&self) -> bool {
+        // Every role of a standalone process has the label.
+        self.is_embedded() || (self.role() == WorkerRole::QueryNode && self.labels.contains_key(STANDALONE))
     }
 }
 
