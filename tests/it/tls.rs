@@ -96,7 +96,7 @@ async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
     install("node/ca.crt", "node/ca.crt");
     reloaded(&cluster, 3).await;
     restart_under_load(&mut cluster, 1, required).await;
-    cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.refused(3, "UnknownIssuer");
+    cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.refused(3, "not signed by");
     let health = ["--cacert", &new.path("ca.crt"), "-o", "json", "cluster", "health"];
     // An idle node keeps reporting one slow sync on the tests' shared disk.
     let is_slowness = |reason: &str| reason.contains("syncs its log in") || reason.contains("waits for a processor");

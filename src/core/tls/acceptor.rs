@@ -14,9 +14,10 @@ use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier}
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 
-use super::files::{Authorities, Identity};
-use super::verifier::{check_name, server_name};
-use super::{ByListener, HTTP1, HTTP2, PROVIDER, Stream, TlsError};
+use super::chain::Chain;
+use super::identity::Identity;
+use super::verifier::server_name;
+use super::{Authorities, ByListener, HTTP1, HTTP2, PROVIDER, Stream, TlsError, wording};
 use crate::config::{LinkKind, LinkSettings, TlsMode};
 use crate::process::throttle::Throttle;
 
@@ -108,9 +109,17 @@ impl Acceptor {
 
     async fn handshake(&self, socket: TcpStream) -> io::Result<Stream> {
         let config = self.config().map_err(io::Error::other)?;
-        let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
+        let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await.map_err(|error| self.reword(error))?;
         self.check_names(stream.get_ref().1.peer_certificates().unwrap_or_default())?;
         Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    fn reword(&self, error: io::Error) -> io::Error {
+        let why = match &self.client_authorities {
+            Some(authorities) => authorities.explain(&error),
+            None => wording::cause(&error).map(wording::of_protocol),
+        };
+        why.map_or(error, |why| refusal(&why))
     }
 
     /// Checks that the listener's own certificate has one of the names that it demands of others.
@@ -119,7 +128,8 @@ impl Acceptor {
     }
 
     fn check_names(&self, chain: &[CertificateDer<'_>]) -> io::Result<()> {
-        let holds = |name| chain.first().is_some_and(|certificate| check_name(certificate, name).is_ok());
+        let holds =
+            |name| chain.first().is_some_and(|leaf| Chain::parse(leaf, &[]).is_ok_and(|leaf| leaf.has_name(name)));
         if self.allowed_names.is_empty() || self.allowed_names.iter().any(holds) {
             return Ok(());
         }
@@ -127,7 +137,7 @@ impl Acceptor {
     }
 
     fn config(&self) -> Result<ServerConfig, rustls::Error> {
-        let clients = self.client_authorities.as_ref().map(|authorities| authorities.current().clients.clone());
+        let clients = self.client_authorities.as_ref().map(|authorities| authorities.current() as _);
         let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(clients.unwrap_or_else(WebPkiClientVerifier::no_client_auth))

@@ -13,14 +13,15 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{self, ClientConfig};
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
-use super::files::{self, Authorities, Identity};
-use super::verifier::{Verifier, server_name};
-use super::{HTTP1, HTTP2, PROVIDER, Stream, TlsError};
+use super::identity::{self, Identity};
+use super::verifier::server_name;
+use super::{Authorities, HTTP1, HTTP2, Stream, TlsError, wording};
 use crate::config::{LinkSettings, PemFile, TlsMode};
 
 /// The kernel of a node that hangs still accepts connections. Keep-alives take as long to notice such a node.
@@ -49,11 +50,16 @@ impl Connector {
     pub fn new(authority: PemFile, identity: Option<[PemFile; 2]>, name: Option<&str>) -> Result<Self, TlsError> {
         Ok(Connector(Some(Client {
             is_required: true,
-            authorities: files::authorities(authority)?,
-            identity: identity.map(files::identity).transpose()?,
+            authorities: Authorities::of_file(authority)?,
+            identity: identity.map(identity::load).transpose()?,
             server_name: name.map(server_name).transpose()?,
             protocol: HTTP2,
         })))
+    }
+
+    /// Requires TLS, and shows no certificate.
+    pub fn trusting(authorities: Arc<Authorities>) -> Self {
+        Connector(Some(Client { is_required: true, authorities, identity: None, server_name: None, protocol: HTTP2 }))
     }
 
     pub(super) fn of(
@@ -98,7 +104,7 @@ impl Connector {
             }
             match shaken {
                 Ok(stream) => Ok(stream),
-                Err(error) if !lacks_tls(&error) => Err(failed(&error.to_string())),
+                Err(error) if !lacks_tls(&error) => Err(failed(&client.explain(&error))),
                 Err(_) if client.is_required => Err(failed("the server does not answer with TLS")),
                 Err(_) => open(address.to_owned()).await.map(Stream::Plain),
             }
@@ -141,15 +147,20 @@ impl Connector {
     /// Checks the caller's own certificate, as a client's and as that of a server at `address`.
     pub fn check_own(&self, address: &str) -> Result<(), tower::BoxError> {
         let Some(client @ Client { identity: Some(identity), .. }) = &self.0 else { return Ok(()) };
-        let (own, verifier) = (identity.current(), client.authorities.current());
-        let (certificate, intermediates) = own.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        verifier.verify_server_cert(certificate, intermediates, &client.name_of(address)?, &[], UnixTime::now())?;
-        verifier.clients.verify_client_cert(certificate, intermediates, UnixTime::now())?;
+        let (own, name, now) = (identity.current(), client.name_of(address)?, UnixTime::now());
+        let (leaf, intermediates) = own.cert.split_first().ok_or("there is no certificate")?;
+        let explain = |error: rustls::Error| client.explain(&error);
+        client.authorities.verify_server_cert(leaf, intermediates, &name, &[], now).map_err(explain)?;
+        client.authorities.current().verify_client_cert(leaf, intermediates, now).map_err(explain)?;
         Ok(())
     }
 }
 
 impl Client {
+    fn explain(&self, error: &(dyn std::error::Error + 'static)) -> String {
+        self.authorities.explain(error).unwrap_or_else(|| error.to_string())
+    }
+
     async fn handshake(&self, address: &str, socket: TcpStream) -> io::Result<Stream> {
         let name = self.name_of(address).map_err(io::Error::other)?;
         let config = self.config().map_err(io::Error::other)?;
@@ -163,10 +174,7 @@ impl Client {
     }
 
     fn config(&self) -> Result<ClientConfig, rustls::Error> {
-        let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(self.authorities.current());
+        let builder = self.authorities.client_builder()?;
         let mut config = match &self.identity {
             Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.current()))),
             None => builder.with_no_client_auth(),
@@ -175,21 +183,6 @@ impl Client {
         config.resumption = Resumption::disabled();
         Ok(config)
     }
-}
-
-/// Returns the settings for a client of another library. It trusts the system's authorities, and those in the file.
-pub(crate) fn with_system_authorities(file: Option<PemFile>) -> Result<ClientConfig, tower::BoxError> {
-    let mut listed = rustls_native_certs::load_native_certs().certs;
-    listed.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
-    if let Some(file) = file {
-        listed.extend_from_slice(&files::authorities(file)?.current().listed);
-    }
-    let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions()?;
-    // A machine without authorities can still call servers without TLS.
-    if listed.is_empty() {
-        return Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
-    }
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier::new(listed)?)).with_no_client_auth())
 }
 
 /// Opens a socket that sends without delay. A host with both families of addresses is tried at both.
@@ -202,8 +195,7 @@ pub async fn open_socket(address: String) -> io::Result<TcpStream> {
 
 /// A plain server answers a handshake in its own protocol, or hangs up.
 fn lacks_tls(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    matches!(cause, Some(rustls::Error::InvalidMessage(_))) || has_hung_up(error)
+    matches!(wording::cause(error), Some(rustls::Error::InvalidMessage(_))) || has_hung_up(error)
 }
 
 fn has_hung_up(error: &io::Error) -> bool {

@@ -1,20 +1,21 @@
 //! Certificates, keys and authorities in PEM files that may be replaced at any time.
 
 use std::fmt::Display;
+use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{self, InconsistentKeys};
 
-use super::PROVIDER;
-use super::verifier::Verifier;
 use crate::config::{PemFile, read_text};
 
 const NOT_PEM: &str = "is not valid PEM; it may be incomplete, or have lost its line ends";
+const NO_CERTIFICATE: &str =
+    "holds no certificate in PEM format; convert DER or PKCS#12 with `openssl x509 -in OLD -out NEW`";
+const NO_KEY: &str = "holds no private key in PEM format; convert DER or PKCS#12 with `openssl pkey -in OLD -out NEW`";
+const ENCRYPTED: &str = "is encrypted; write it without a passphrase: `openssl pkey -in OLD -out NEW`";
 
 /// Why TLS cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,27 +26,6 @@ pub enum TlsError {
     Unset(&'static str),
     #[error("`{0}` is neither a host name nor an IP address")]
     Name(String),
-}
-
-pub(super) type Identity = Watched<CertifiedKey, 2>;
-pub(super) type Authorities = Watched<Verifier, 1>;
-
-pub(super) fn identity(certificate_and_key: [PemFile; 2]) -> Result<Arc<Identity>, TlsError> {
-    Watched::load("certificate", certificate_and_key, |[certificate, key]| {
-        CertifiedKey::from_der(certificate.certificates()?, key.private_key()?, &PROVIDER).map_err(
-            |error| match error {
-                rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                    key.fault(format!("is not the key of the first certificate in {}", certificate.file.path.display()))
-                }
-                rustls::Error::InvalidCertificate(error) => certificate.fault(error),
-                error => key.fault(error),
-            },
-        )
-    })
-}
-
-pub(super) fn authorities(file: PemFile) -> Result<Arc<Authorities>, TlsError> {
-    Watched::load("authority", [file], |[pem]| Verifier::new(pem.certificates()?).map_err(|error| pem.fault(error)))
 }
 
 type Parse<T, const N: usize> = fn(&[Pem; N]) -> Result<T, TlsError>;
@@ -59,7 +39,7 @@ pub(super) struct Watched<T, const N: usize> {
 }
 
 impl<T, const N: usize> Watched<T, N> {
-    fn load(what: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn load(what: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
         let read = files.each_ref().map(Pem::read);
         let value = ArcSwap::from_pointee(parse(&read)?);
         Ok(Arc::new(Watched { what, parse, seen: Mutex::new(read), value }))
@@ -88,7 +68,7 @@ impl<T, const N: usize> Watched<T, N> {
 
 /// A file at one moment.
 #[derive(PartialEq)]
-struct Pem {
+pub(super) struct Pem {
     file: PemFile,
     text: Result<String, String>,
 }
@@ -100,7 +80,15 @@ impl Pem {
         Pem { file: file.clone(), text: read_text(&file.path).or_else(lossy).map_err(|error| error.to_string()) }
     }
 
-    fn fault(&self, why: impl Display) -> TlsError {
+    pub fn path(&self) -> &Path {
+        &self.file.path
+    }
+
+    pub fn is_blank(&self) -> bool {
+        self.text.as_ref().is_ok_and(|text| text.trim().is_empty())
+    }
+
+    pub fn fault(&self, why: impl Display) -> TlsError {
         TlsError::File { file: self.file.clone(), why: why.to_string() }
     }
 
@@ -111,23 +99,23 @@ impl Pem {
         Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
     }
 
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         match CertificateDer::pem_slice_iter(self.cleaned()?.as_bytes()).collect::<Result<Vec<_>, _>>() {
-            Ok(chain) if chain.is_empty() => Err(self.fault("holds no certificate in PEM format")),
+            Ok(chain) if chain.is_empty() => Err(self.fault(NO_CERTIFICATE)),
             Ok(chain) => Ok(chain),
             Err(_) => Err(self.fault(NOT_PEM)),
         }
     }
 
     /// The parser's own messages may quote a line of the key.
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
+    pub fn private_key(&self) -> Result<Vec<u8>, TlsError> {
         let text = self.cleaned()?;
         let marks = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
         let is_encrypted = marks.iter().any(|mark| text.contains(mark));
-        PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+        PrivateKeyDer::from_pem_slice(text.as_bytes()).map(|key| key.secret_der().to_vec()).map_err(|error| {
             self.fault(match error {
-                _ if is_encrypted => "is encrypted; write it without a passphrase: openssl pkey -in OLD -out NEW",
-                pem::Error::NoItemsFound => "holds no private key in PEM format",
+                _ if is_encrypted => ENCRYPTED,
+                pem::Error::NoItemsFound => NO_KEY,
                 _ => NOT_PEM,
             })
         })

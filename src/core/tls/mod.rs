@@ -4,11 +4,17 @@
 //! vouches for no new connection. Open connections stay.
 
 mod acceptor;
+mod authorities;
+mod certificate;
+mod chain;
 mod connector;
-mod expiry;
+mod der;
 mod files;
+mod identity;
 mod stream;
+mod trust;
 mod verifier;
+mod wording;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,14 +28,15 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 pub use acceptor::{Acceptor, PlainCount};
-pub(crate) use connector::with_system_authorities;
+pub use authorities::Authorities;
 pub use connector::{ConnectService, Connector, open_socket};
 pub use files::TlsError;
 pub use stream::Stream;
 
 use crate::config::{LinkKind, LinkSettings, PemFile, Tls};
 use crate::process::series::{Series, on_scrape};
-use files::{Authorities, Identity};
+use certificate::Certificate;
+use identity::Identity;
 
 /// The names of protocols in a handshake (ALPN).
 const HTTP2: &[u8] = b"h2";
@@ -137,11 +144,10 @@ impl Files {
 
     /// A chain ends with its first certificate. A list of authorities may keep expired ones, so it ends with its last.
     fn ends(&self) -> BTreeMap<&str, f64> {
-        let end = |certificate: &CertificateDer<'_>| expiry::not_after(certificate);
+        let end = |certificate: &CertificateDer<'_>| Certificate::parse(certificate)?.validity().map(|[_, end]| end);
         let chains =
             self.identities.iter().map(|([file, _], one)| (file, one.current().cert.iter().filter_map(end).min()));
-        let lists =
-            self.authorities.iter().map(|(file, one)| (file, one.current().listed.iter().filter_map(end).max()));
+        let lists = self.authorities.iter().map(|(file, one)| (file, one.current().end()));
         chains.chain(lists).filter_map(|(file, end)| Some((file.setting.as_str(), end? as f64))).collect()
     }
 
@@ -149,8 +155,8 @@ impl Files {
         if !settings.accepts_tls() && !settings.calls_with_tls() {
             return Ok(Link::default());
         }
-        let identity = shared(&mut self.identities, &settings.identity, files::identity)?;
-        let authorities = shared(&mut self.authorities, &settings.authority, files::authorities)?;
+        let identity = shared(&mut self.identities, &settings.identity, identity::load)?;
+        let authorities = shared(&mut self.authorities, &settings.authority, Authorities::of_file)?;
         Ok(Link {
             acceptor: Acceptor::of(settings, identity.clone(), authorities.clone(), plain)?,
             connector: Connector::of(settings, identity, authorities)?,

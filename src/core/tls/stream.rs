@@ -9,6 +9,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use super::wording;
+
 pub enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
@@ -47,7 +49,15 @@ macro_rules! either {
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        either!(self, stream => stream.poll_read(context, buffer))
+        either!(self, stream => stream.poll_read(context, buffer)).map_err(reword)
+    }
+}
+
+/// With TLS 1.3 a client learns only from its first read that its certificate is refused.
+fn reword(error: io::Error) -> io::Error {
+    match wording::cause(&error) {
+        Some(cause) => io::Error::new(error.kind(), wording::of_protocol(cause)),
+        None => error,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Handshakes on real sockets: all pairs of modes, wrong certificates, and files that change or are damaged.
 
+mod table;
+
 use std::cell::RefCell;
 use std::fs;
 use std::path::PathBuf;
@@ -126,7 +128,7 @@ async fn each_pair_of_modes_connects_as_the_manual_says() {
 async fn a_wrong_certificate_is_no_reason_to_call_without_tls() {
     let (ours, theirs) = (authority("a"), authority("b"));
     let own = Folder::new(&ours, HOST);
-    for (server, cause) in [(Folder::new(&theirs, HOST), "UnknownIssuer"), (Folder::new(&ours, "x"), "not valid for")] {
+    for (server, cause) in [(Folder::new(&theirs, HOST), "not signed by"), (Folder::new(&ours, "x"), "not valid for")] {
         assert_call(&own.links(Prefer).peer, &server.links(Prefer).peer, cause).await;
     }
 }
@@ -139,7 +141,7 @@ async fn a_peer_needs_a_certificate_of_the_authority_with_an_allowed_name() {
     let connector = Connector::new(PemFile { path: own.path("ca"), setting: String::new() }, None, None).unwrap();
     let anonymous = Link { acceptor: None, connector };
     assert_call(&anonymous, &server.internal, "tls").await;
-    assert_call(&anonymous, &server.peer, "refused").await;
+    assert_call(&anonymous, &server.peer, "demands a client's certificate").await;
     assert_call(&caller, &server.peer, "tls").await;
 
     let mut settings = own.settings(Require);
@@ -175,7 +177,7 @@ async fn an_authority_is_replaced_in_three_steps_and_then_vouches_for_none() {
         }
     }
     assert_call(&left, &one, "refused").await;
-    assert_call(&one, &left, "UnknownIssuer").await;
+    assert_call(&one, &left, "not signed by").await;
 }
 
 #[tokio::test]

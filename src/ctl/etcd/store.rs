@@ -22,6 +22,8 @@ use roost_core::pb::etcd::api::{
 };
 use roost_core::tls::Connector;
 
+const NO_ANSWER: &str = "no answer in time";
+
 /// Maximum size of a reply. A larger page is requested again with fewer keys.
 const CTL_COPY_REPLY_BYTES_MAX: usize = 256 << 20;
 
@@ -137,6 +139,7 @@ impl Store {
     {
         let deadline = Instant::now() + self.timeout;
         let mut renewed = false;
+        let mut earlier: Option<Status> = None;
         loop {
             let status = match self.session(deadline).await {
                 Ok(Session { channel, token }) => {
@@ -147,7 +150,7 @@ impl Store {
                     match timeout_at(deadline, rpc(channel, request)).await {
                         Ok(Ok(answer)) => return Ok(answer.into_inner()),
                         Ok(Err(status)) => status,
-                        Err(_) => Status::unavailable("no answer in time"),
+                        Err(_) => Status::unavailable(NO_ANSWER),
                     }
                 }
                 Err(status) => status,
@@ -156,7 +159,10 @@ impl Store {
             let expired = status.code() == Code::Unauthenticated && self.credentials.is_some() && !renewed;
             renewed |= expired;
             if !expired && (!exit::is_passing(&status) || Instant::now() + limits::CTL_RETRY_PAUSE >= deadline) {
-                return Err(self.denied(&status));
+                return Err(self.denied(&earlier.filter(|_| is_vague(&status)).unwrap_or(status)));
+            }
+            if !expired && !is_vague(&status) {
+                earlier = Some(status);
             }
             self.session = None;
             self.tried += usize::from(!expired);
@@ -178,7 +184,7 @@ impl Store {
             };
             Ok(Session { channel, token })
         });
-        let session = opened.await.unwrap_or_else(|_| Err(unreachable("no answer in time".to_owned())))?;
+        let session = opened.await.unwrap_or_else(|_| Err(unreachable(NO_ANSWER.to_owned())))?;
         Ok(self.session.insert(session).clone())
     }
 
@@ -208,6 +214,13 @@ impl Store {
             _ => Failure::Failed(format!("{} at {node}: {text}", self.kind)),
         })
     }
+}
+
+/// Whether an attempt has ended before it learned the cause, such as a refused certificate.
+fn is_vague(status: &Status) -> bool {
+    let cause = exit::cause(status).to_lowercase();
+    let has_broken = ["broken pipe", "connection reset", "connection closed"].iter().any(|words| cause.contains(words));
+    status.message() == NO_ANSWER || (exit::is_transport(status) && has_broken)
 }
 
 fn kv(channel: Channel) -> KvClient<Channel> {

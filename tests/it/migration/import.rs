@@ -10,12 +10,11 @@ use crate::support::Etcdctl;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_imported_once_it_is_confirmed() {
-    let cluster = Cluster::start(1).await;
+    let (_store, cluster) = start_on_store(1, Vec::new()).await;
     let import = format!("import milvus --snapshot {}", snapshot_in(cluster.home()));
-    let checked = run_alone(&format!("{import} --dry-run")).await.json();
-    assert_eq!(checked["outcome"], "checked");
+    let checked = refusal(run_alone(&format!("{import} --dry-run")).await, 1, "RocksMQ");
     assert_eq!(checked["roost_checked"], false);
-    assert_eq!(run(&cluster, &format!("{import} --dry-run")).await.json()["roost_checked"], true);
+    assert_eq!(refusal(run(&cluster, &format!("{import} --dry-run")).await, 1, "2 reasons")["roost_checked"], true);
     assert_eq!(checked["moved"]["collections"], 4, "{checked}");
     run(&cluster, &format!("{import} --root-path other")).await.refused(1, r#"found: "by-dev""#);
     run_alone(&format!("{import} --timeout 100ms")).await.refused(3, "no node could be reached");
@@ -36,7 +35,7 @@ async fn a_snapshot_is_imported_once_it_is_confirmed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_outlasts_its_command_and_the_leader() {
-    let (etcd, mut cluster) = tokio::join!(RealEtcd::start(), Cluster::start(3));
+    let (etcd, (_store, mut cluster)) = tokio::join!(RealEtcd::start(), start_with_files(3, Vec::new()));
     tokio::join!(fill(&etcd), pad(&etcd, 7));
     let before = etcd.client().put("other", "", 0).await.unwrap();
     let import = format!("import milvus --etcd {} --timeout 60s", etcd.endpoint());
@@ -67,7 +66,7 @@ async fn an_import_outlasts_its_command_and_the_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_that_is_in_use_is_not_imported() {
-    let (etcd, cluster) = tokio::join!(RealEtcd::start(), Cluster::start(1));
+    let (etcd, (_store, cluster)) = tokio::join!(RealEtcd::start(), start_with_files(1, Vec::new()));
     let import = format!("import milvus --etcd {}", etcd.endpoint());
     run(&cluster, &import).await.refused(1, "no other root path");
     fill(&etcd).await;
@@ -78,7 +77,7 @@ async fn an_etcd_that_is_in_use_is_not_imported() {
     refusal(run(&cluster, &format!("{import} --yes")).await, 1, "datanode-9");
     etcd.client().delete_prefix(session).await.unwrap();
 
-    let valve = Valve::to(cluster.at(1).internal, 4096).await;
+    let valve = Valve::to(cluster.at(1).internal, 8192).await;
     let running = start(std::slice::from_ref(&valve.address), &import);
     valve.closed().await;
     etcd.client().put(COUNTER, "77", 0).await.unwrap();
@@ -97,6 +96,7 @@ fn certify(folder: &Path) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     fs::write(folder.join("ca.pem"), authority.pem()).unwrap();
+    fs::write(folder.join("ca.key"), authority.key().serialize_pem()).unwrap();
     for name in ["server", "client"] {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
@@ -123,6 +123,10 @@ async fn an_etcd_with_tls_and_a_password_is_read() {
     run_alone(&format!("{import} --etcd-cacert {at}/client.key")).await.refused(1, "no certificate");
     run_alone(&format!("{import} --etcd-cacert {at}/client.pem --timeout 100ms")).await.refused(3, "--etcd-cacert");
     let secured = format!("{import} --etcd-cacert {at}/ca.pem --etcd-cert {at}/client.pem --etcd-key {at}/client.key");
+    // Without extensions, OpenSSL 3.0 makes a certificate of version 1.
+    let issue = "openssl req -new -key client.key -subj /CN=client | openssl x509 -req -CA ca.pem -CAkey ca.key";
+    let issued = std::process::Command::new("sh").args(["-c", issue]).current_dir(&folder).output().unwrap();
+    fs::write(folder.path().join("client.pem"), issued.stdout).unwrap();
     run_alone(&secured).await.refused(1, "--etcd-user");
     let login = format!("{secured} --etcd-user root --etcd-password-file {at}/password");
     fs::write(folder.path().join("password"), "wrong-password\n").unwrap();

@@ -1,7 +1,6 @@
 //! Sends spans to a collector in batches, by OTLP over gRPC or HTTP. A batch that fails is dropped, and so are the
 //! spans for which the queue has no room.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use roost_core::pb::otlp::{
     AnyValue, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope,
     KeyValue, Resource, ResourceSpans, ScopeSpans, Span, any_value,
 };
-use roost_core::tls::{ConnectService, Connector, open_socket};
+use roost_core::tls::{Authorities, ConnectService, Connector, open_socket};
 use tokio::sync::mpsc;
 use tower::BoxError;
 
@@ -33,13 +32,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 const GRPC_PREFIX_BYTES: usize = 5;
 const HTTP_PATH: &str = "/v1/traces";
-/// Where Debian, Red Hat, SUSE and Alpine keep the authorities that they trust.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
+const AUTHORITY_SETTING: &str = "trace.authority";
 
 type Client = legacy::Client<ConnectService, Full<Bytes>>;
 
@@ -195,19 +188,15 @@ impl Collector {
 fn connect(settings: &Trace) -> Result<Client, BoxError> {
     let mut connector = Connector::default();
     if settings.tls {
-        let path = settings.authority.clone().or_else(system_authorities);
-        let path = path.ok_or("the system has no file of CAs; set trace.authority")?;
-        connector = Connector::new(PemFile { path, setting: "trace.authority".to_owned() }, None, None)?;
+        connector = Connector::trusting(match settings.authority.clone() {
+            Some(path) => Authorities::of_file(PemFile { path, setting: AUTHORITY_SETTING.to_owned() })?,
+            None => Authorities::of_system(AUTHORITY_SETTING),
+        });
     }
     let is_grpc = settings.protocol == TraceProtocol::Grpc;
     let connector = if is_grpc { connector } else { connector.for_http1() };
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     Ok(builder.http2_only(is_grpc).build(connector.service(EXPORT_WAIT, open_socket)))
-}
-
-fn system_authorities() -> Option<PathBuf> {
-    let usual = || SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|path| path.exists());
-    std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(usual)
 }
 
 #[cfg(test)]
