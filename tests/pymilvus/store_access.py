@@ -44,7 +44,12 @@ class Handler(BaseHTTPRequestHandler):
             return 200, json.dumps(TEMPORARY_KEY)
         if url.path == "/tenant/oauth2/v2.0/token" and "client_assertion=pod-token" in body:
             return 200, json.dumps({"access_token": "of-azure", "expires_in": 3600})
+        if url.path == "/exchange" and "subject_token=pod-token" in body:
+            return 200, json.dumps({"access_token": "of-google", "expires_in": 3600})
         query = parse_qs(url.query, keep_blank_values=True)
+        if "prefix" in query and authorization == "Bearer of-google":
+            self.server.listed += query["prefix"]
+            return 200, "<ListBucketResult></ListBucketResult>"
         if query.get("comp") == ["list"] and authorization.startswith(("Bearer of-azure", "SharedKey connected:")):
             self.server.listed += query["prefix"]
             return 200, "<EnumerationResults><Blobs></Blobs></EnumerationResults>"
@@ -104,6 +109,7 @@ def roost(home: Path, cloud: Cloud, environment: dict[str, str], **storage: obje
     (home / "roost.yaml").write_text(json.dumps(config))
     # If the identity of a test is not found, the machine's is asked for at the mock too.
     environment = environment | {"IDENTITY_ENDPOINT": cloud.url}
+    environment |= {"GCE_METADATA_HOST": cloud.address, "GCE_METADATA_IP": cloud.address}
     node = subprocess.Popen([os.environ["ROOSTD"], "--config", "roost.yaml"], cwd=home, env=environment)
     try:
         yield
@@ -178,6 +184,23 @@ def test_a_pod_has_an_identity_of_azure(tmp_path: Path, cloud: Cloud, token: str
         "AZURE_FEDERATED_TOKEN_FILE": token,
     }
     with roost(tmp_path, cloud, environment, iam=True, cloud_provider="Azure"):
+        wait_for(lambda: cloud.listed, health)
+
+
+@pytest.mark.parametrize("variable", ["GOOGLE_APPLICATION_CREDENTIALS", "HOME"])
+def test_a_pod_has_an_external_account_of_google(tmp_path: Path, cloud: Cloud, token: str, variable: str) -> None:
+    account = {
+        "type": "external_account",
+        "audience": "pool",
+        "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
+        "token_url": f"{cloud.url}/exchange",
+        "credential_source": {"file": token},
+    }
+    file = tmp_path / ".config/gcloud/application_default_credentials.json"
+    file.parent.mkdir(parents=True)
+    file.write_text(json.dumps(account))
+    environment = {variable: str(tmp_path if variable == "HOME" else file)}
+    with roost(tmp_path, cloud, environment, iam=True, cloud_provider="gcpnative"):
         wait_for(lambda: cloud.listed, health)
 
 

@@ -212,3 +212,25 @@ def test_a_failed_run_names_the_cause_and_no_secret(site: Site) -> None:
             for secret in (wrong_key, site.store.key, site.store.key_id):
                 assert secret not in json.dumps(run) + site.log()
     assert site.files() == GARBAGE | KEPT
+
+
+def test_a_swapped_secret_is_used_without_a_restart(site: Site) -> None:
+    def mount(version: str, key: str) -> None:
+        """Replaces the link above both files, as Kubernetes does."""
+        (site.home / version).mkdir()
+        (site.home / version / "id").write_text(site.store.key_id)
+        (site.home / version / "key").write_text(key)
+        (site.home / "next").symlink_to(version)
+        (site.home / "next").replace(site.home / "secret")
+
+    scheme = "az" if site.store.provider == "azure" else "s3"
+    site.sections["backup"] = {"url": f"{scheme}://{site.bucket}/backups"}
+    mount("old", base64.b64encode(b"this key is revoked").decode())
+    with site.running(access_key_id_file="secret/id", secret_access_key_file="secret/key"):
+        assert site.store.wrong_key_error in site.collect()["errors"][0]
+        mount("new", site.store.key)
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while errors := site.collect("--dry-run")["errors"]:
+            assert time.monotonic() < deadline, errors
+        site.ctl("backup", "now")
+    assert site.store.key not in site.log() and "need a restart" not in site.log()

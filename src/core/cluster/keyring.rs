@@ -2,15 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_raft::network::Secret;
 
-use crate::config::{self, Config, read_secrets};
+use crate::config::{self, Config, SECRET_FILES_INTERVAL, Settling, read_secrets};
 
-/// Files are compared by content, because Kubernetes replaces a link above them.
-const READ_INTERVAL: Duration = Duration::from_millis(400);
 /// Both passwords of the etcd API share it, so a token stays valid when a former secret becomes Milvus' password.
 const ETCD_CONTEXT: &str = "roost 2026 etcd token v1";
 const FINGERPRINT_CONTEXT: &str = "roost 2026 secret fingerprint v1";
@@ -34,8 +31,7 @@ struct Setting {
     key: &'static str,
     holders: Vec<Secret>,
     file: Option<PathBuf>,
-    /// The previous reading of the file.
-    seen: Option<Reading>,
+    readings: Settling<Reading>,
     /// The last reading that was put in force or reported.
     taken: Option<Reading>,
 }
@@ -65,7 +61,7 @@ impl Keyring {
     /// Follows the files. Never returns.
     pub async fn follow(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(READ_INTERVAL).await;
+            tokio::time::sleep(SECRET_FILES_INTERVAL).await;
             let keyring = self.clone();
             // A panic has been printed, and the next round tries again.
             let _ = tokio::task::spawn_blocking(move || keyring.poll()).await;
@@ -87,11 +83,9 @@ impl Setting {
         }
     }
 
-    /// A reading counts when it repeats, because the file may be half written.
     fn poll(&mut self) {
         let Some(reading) = self.file.as_deref().map(read_secrets) else { return };
-        let previous = self.seen.replace(reading.clone());
-        if previous == self.seen {
+        if let Some(reading) = self.readings.settled(reading) {
             self.take(reading);
         }
     }

@@ -30,7 +30,8 @@ impl LiveConfig {
     }
 
     /// Puts a valid configuration in force.
-    pub fn replace(&self, config: Config) {
+    pub fn replace(&self, mut config: Config) {
+        config.object_storage.succeed(&self.get().object_storage);
         self.current.store(Arc::new(config));
         self.changed.send_replace(());
     }

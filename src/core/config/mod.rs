@@ -32,7 +32,9 @@ pub mod secrecy;
 mod secrets;
 mod sections;
 mod shown;
+mod settling;
 mod sources;
+mod store_keys;
 mod streaming;
 mod tasks;
 mod text;
@@ -72,10 +74,12 @@ pub use secrets::{read_password, read_secrets};
 pub use sections::{
     Advertise, Cache, Cluster, Etcd, Listen, Log, LogFormat, Member, Node, Raft, Secret, Security, Storage, Tso,
 };
+pub use settling::{SECRET_FILES_INTERVAL, Settling};
 pub use sources::{Overrides, Resolved, Sources};
 pub use streaming::Streaming;
 pub use tasks::Tasks;
 pub use text::{read_text, unquoted};
+pub use store_keys::{KeyRotation, StoreKeys};
 pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, Tls, TlsMode};
 pub use trace::{Trace, TraceProtocol};
 

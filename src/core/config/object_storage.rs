@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::cloud::{self, CloudProvider};
-use super::{HostPort, Problem, Secret, read_text};
+use super::{HostPort, KeyRotation, Problem, Secret, read_text};
 use crate::pb::index::StorageConfig;
 
 /// Running more often finds nothing new.
@@ -42,6 +42,9 @@ pub struct ObjectStorage {
     pub gcp_credential: Secret,
     /// A file that contains the credential instead.
     pub gcp_credential_file: Option<PathBuf>,
+    /// Holds the keys that have replaced those above. Read them with [`ObjectStorage::keys`].
+    #[serde(skip)]
+    pub rotation: KeyRotation,
     /// minio.useSSL.
     pub ssl: bool,
     /// minio.ssl.tlsCACert: a path on the nodes.
@@ -122,6 +125,7 @@ impl Default for ObjectStorage {
             secret_access_key_file: None,
             gcp_credential: Secret::new(""),
             gcp_credential_file: None,
+            rotation: KeyRotation::default(),
             ssl: false,
             ssl_ca_cert: String::new(),
             ssl_min_version: String::new(),
@@ -249,16 +253,22 @@ impl ObjectStorage {
         self.root_path.trim_end_matches('/')
     }
 
+    /// Whether a node's setting names the same root path, in any spelling.
+    pub fn has_root(&self, path: &str) -> bool {
+        cloud::cleaned(path) == cloud::cleaned(&self.root_path)
+    }
+
     /// Converts the settings to the form in tasks of data nodes. It contains secrets and must not be logged.
     pub fn to_wire(&self) -> StorageConfig {
         let (root_path, storage_type) = (self.root_path.clone(), self.kind.name().to_owned());
         if self.kind == StorageKind::Local {
             return StorageConfig { root_path, storage_type, ..StorageConfig::default() };
         }
+        let keys = self.keys();
         StorageConfig {
             address: self.address.as_str().to_owned(),
-            access_key_id: self.access_key_id.expose().to_owned(),
-            secret_access_key: self.secret_access_key.expose().to_owned(),
+            access_key_id: keys.access_key_id.expose().to_owned(),
+            secret_access_key: keys.secret_access_key.expose().to_owned(),
             use_ssl: self.ssl,
             bucket_name: self.bucket.clone(),
             root_path,
@@ -270,7 +280,7 @@ impl ObjectStorage {
             cloud_provider: self.cloud_provider.clone(),
             request_timeout_ms: self.request_timeout_ms.into(),
             ssl_ca_cert: self.ssl_ca_cert.clone(),
-            gcp_credential_json: self.gcp_credential.expose().to_owned(),
+            gcp_credential_json: keys.gcp_credential.expose().to_owned(),
             max_connections: 0,
             ssl_tls_min_version: self.ssl_min_version.clone(),
             use_crc32c_checksum: self.crc32c,

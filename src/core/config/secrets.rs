@@ -113,6 +113,7 @@ impl Config {
         }
         self.milvus.password.clone_from(&wanted.milvus.password);
         self.milvus.password_file.clone_from(&wanted.milvus.password_file);
+        self.object_storage.take_keys_of(&wanted.object_storage);
     }
 }
 

@@ -116,6 +116,11 @@ impl Sources {
         }
     }
 
+    /// Takes the secrets of `config` as what their files hold now.
+    pub fn take_file_secrets_of(&mut self, config: &Config) {
+        enter_secrets(config, &mut self.own);
+    }
+
     /// Milvus' configuration. It is empty if none was read.
     pub fn milvus(&self) -> &MilvusConfig {
         &self.milvus
@@ -245,6 +250,10 @@ fn quoted(key: &str, settings: &BTreeMap<String, String>) -> String {
 fn read_secret_files(config: &mut Config, own: &mut Layers) {
     let problems = config.read_secret_files();
     own.report(problems, Vec::new());
+    enter_secrets(config, own);
+}
+
+fn enter_secrets(config: &Config, own: &mut Layers) {
     for (key, of) in SECRETS {
         let file = own.entries.get(&format!("{key}_file")).filter(|file| file.node != Node::Null);
         if let Some(place) = file.map(|file| file.place.clone())

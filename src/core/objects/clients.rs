@@ -8,6 +8,8 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
+use super::google::{self, GoogleTokens};
+use super::keys;
 use super::transport::StoreTransport;
 use crate::config::{CloudProvider, ObjectStorage, Secret};
 
@@ -44,7 +46,7 @@ const AZURE_IDENTITY: [(&str, AzureConfigKey); 5] = [
 ];
 
 /// Returns a variable of the environment. An empty one counts as missing.
-fn variable(name: &str) -> Option<String> {
+pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
@@ -78,9 +80,7 @@ pub(super) fn client(settings: &ObjectStorage, transport: StoreTransport) -> Res
     if settings.provider() == Some(CloudProvider::Azure) {
         return Ok(StoreClient::of(azure(settings, transport)?.build().map_err(|error| error.to_string())?));
     }
-    // Its error may quote the credential.
-    let unusable = "object_storage.gcp_credential or the identity cannot be used for Google Cloud Storage";
-    Ok(StoreClient::of(google(settings, transport)?.build().map_err(|_| unusable)?))
+    Ok(StoreClient::of(google(settings, transport)?.build().map_err(|error| error.to_string())?))
 }
 
 /// Returns a client of S3 that writes with checksums and deletes one file with each request. Some stores demand that,
@@ -93,7 +93,7 @@ pub(super) fn fallback(settings: &ObjectStorage, transport: StoreTransport) -> R
 /// Returns what errors must not show. S3 quotes the key id in its refusals, and Azure has it in every URL.
 pub(super) fn secrets(settings: &ObjectStorage) -> Vec<Secret> {
     let variables = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID"];
-    let mut secrets = vec![settings.secret_access_key.clone(), settings.access_key_id.clone()];
+    let mut secrets = settings.recent_secrets();
     secrets.extend(variables.into_iter().filter_map(variable).map(Secret::new));
     secrets
 }
@@ -149,8 +149,7 @@ pub(super) fn s3(settings: &ObjectStorage, transport: StoreTransport) -> Result<
         .with_disable_bulk_delete(settings.provider() == Some(CloudProvider::Gcp))
         .with_region(region(settings));
     if !settings.iam {
-        let builder = builder.with_access_key_id(settings.access_key_id.expose());
-        return Ok(builder.with_secret_access_key(settings.secret_access_key.expose()));
+        return Ok(builder.with_credentials(keys::of_s3(settings)));
     }
     // The library would silently take the machine's identity instead.
     if variable(CONTAINER_URI).is_some() && variable(CONTAINER_TOKEN).is_none() {
@@ -182,7 +181,7 @@ fn azure(settings: &ObjectStorage, transport: StoreTransport) -> Result<Microsof
     if !settings.iam {
         return match variable("AZURE_STORAGE_CONNECTION_STRING") {
             Some(connection) => with_connection_string(builder, &connection),
-            None => Ok(builder.with_access_key(settings.secret_access_key.expose())),
+            None => Ok(builder.with_credentials(keys::of_azure(settings))),
         };
     }
     for (key, value) in AZURE_IDENTITY.into_iter().filter_map(|(name, key)| Some((key, variable(name)?))) {
@@ -206,19 +205,22 @@ fn with_connection_string(builder: MicrosoftAzureBuilder, text: &str) -> Result<
 
 fn google(settings: &ObjectStorage, transport: StoreTransport) -> Result<GoogleCloudStorageBuilder, String> {
     let mut builder = GoogleCloudStorageBuilder::new()
-        .with_http_connector(transport)
+        .with_http_connector(transport.clone())
         .with_client_options(options(settings))
         .with_retry(retries(settings))
         .with_disable_bulk_delete(true)
         .with_bucket_name(&settings.bucket);
+    let credential = settings.keys().gcp_credential;
     if host(settings) != GOOGLE && settings.address != ObjectStorage::default().address {
         builder = builder.with_base_url(&format!("{}://{}", scheme(settings), settings.address));
+    } else if let Some(url) = google::base_url(&credential) {
+        builder = builder.with_base_url(&url);
     }
-    match (settings.gcp_credential.expose(), variable("GOOGLE_APPLICATION_CREDENTIALS")) {
+    match (credential.expose(), settings.iam.then(google::default_file).flatten()) {
         ("", _) if !settings.iam => Err("gcpnative needs object_storage.gcp_credential or object_storage.iam".into()),
-        ("", Some(file)) => Ok(builder.with_application_credentials(file)),
+        // The library asks for the machine's identity.
         ("", None) => Ok(builder),
-        (credential, _) => Ok(builder.with_service_account_key(credential)),
+        (_, file) => Ok(builder.with_credentials(Arc::new(GoogleTokens::new(settings, file, transport)?))),
     }
 }
 

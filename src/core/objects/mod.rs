@@ -1,13 +1,22 @@
 //! The object store of Milvus' nodes. Roost lists and deletes files, and writes a few small ones.
 //!
-//! - `files`: the names of a segment's files;
+//! - `files`: the names of a segment's files; `sample`: a quick look for some of them;
+//! - `checklist`: finds those that a listing lacks;
 //! - `clients`: one client for each provider; `region`: the region of a bucket;
+//! - `keys` and `google`: the credentials of requests;
 //! - `listing`: pages and their failures; `transport`: HTTP and TLS; `xml`: what the library does not read.
 
+mod checklist;
 mod clients;
 pub mod files;
+mod google;
+mod keys;
 mod listing;
 mod region;
+pub mod sample;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, reason = "only tests use it")]
+pub mod testing;
 mod transport;
 mod xml;
 
@@ -25,6 +34,9 @@ use crate::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
 use listing::{ListingKind, StoreLister};
 use transport::StoreTransport;
 
+pub use checklist::FileChecklist;
+pub use listing::OddKeys;
+
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;
 
@@ -38,8 +50,8 @@ pub struct Store {
     is_patient: bool,
     /// Only for S3, where one request can delete many files.
     fallback: Option<FallbackClient>,
-    /// Errors must not show them.
-    credentials: Vec<Secret>,
+    /// Those of a remote store. Errors must not show their keys.
+    settings: Option<Box<ObjectStorage>>,
 }
 
 /// A client for stores of S3 that refuse the usual requests.
@@ -56,7 +68,7 @@ impl Store {
 
     fn of(inner: Arc<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
-        Ok(Store { inner, root, lister: None, is_patient: false, fallback: None, credentials: Vec::new() })
+        Ok(Store { inner, root, lister: None, is_patient: false, fallback: None, settings: None })
     }
 
     /// Connects to the configured store, and asks it for a region that is not set. The error contains no secrets.
@@ -80,7 +92,7 @@ impl Store {
         Ok(Store {
             lister: Some(StoreLister::new(client.pages, settings)),
             fallback: fallback.map(|client| FallbackClient { client, writes: false.into() }),
-            credentials: clients::secrets(settings),
+            settings: Some(Box::new(settings.clone())),
             ..Self::of(client.objects, settings.root())?
         })
     }
@@ -93,12 +105,15 @@ impl Store {
     /// Describes a failed request for operators, without credentials.
     pub fn explain(&self, error: &Error) -> String {
         let mut text = error.to_string();
-        // The text of a network error omits its cause, such as a refused connection or an unknown certificate.
+        // The text of a network error omits its cause, such as a refused connection.
         let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
-        if let Some(cause) = causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
-            text = format!("{cause}: {text}");
+        match causes.last() {
+            Some(cause) if cause.is::<transport::HandshakeFailure>() => text = cause.to_string(),
+            Some(cause) if !text.contains(&cause.to_string()) => text = format!("{cause}: {text}"),
+            _ => {}
         }
-        let credentials = self.credentials.iter().map(Secret::expose).filter(|secret| !secret.is_empty());
+        let secrets = self.settings.as_deref().map(clients::secrets).unwrap_or_default();
+        let credentials = secrets.iter().map(Secret::expose).filter(|secret| !secret.is_empty());
         credentials.fold(text, |text, secret| text.replace(secret, "***"))
     }
 
@@ -168,12 +183,21 @@ impl Store {
 
     /// Lists all files in a folder and its subfolders. Keys that are no file names, such as `a//b`, are left out.
     pub fn list(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        self.listing(folder, if self.is_patient { ListingKind::Patient } else { ListingKind::Quick })
+        self.listing(folder, self.usual_listing())
     }
 
-    /// Lists the same, but waits for minutes for a store that is slow, busy or away, and logs what it leaves out.
+    fn usual_listing(&self) -> ListingKind {
+        if self.is_patient { ListingKind::Patient } else { ListingKind::Quick }
+    }
+
+    /// Lists the same, but waits for minutes for a store that is slow, busy or away, and counts what it leaves out.
     pub fn scan(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
         self.listing(folder, ListingKind::Scan)
+    }
+
+    /// Returns the keys that scans have left out since the last call.
+    pub fn take_odd_keys(&self) -> OddKeys {
+        self.lister.as_ref().map(|lister| lister.take_odd_keys()).unwrap_or_default()
     }
 
     fn listing(&self, folder: &str, kind: ListingKind) -> BoxStream<'static, Result<ObjectMeta, Error>> {
@@ -188,13 +212,21 @@ impl Store {
     pub async fn entries(&self, prefix: &str) -> Result<Vec<String>, Error> {
         let folder = prefix.trim_end_matches(|letter: char| letter != '/');
         let path = self.path(folder)?;
-        let found = self.inner.list_with_delimiter(Some(&path)).await?;
+        let mut pages = match self.lister.clone() {
+            Some(lister) => lister.pages(&path, Some("/"), self.usual_listing()),
+            None => stream::iter([self.inner.list_with_delimiter(Some(&path)).await]).boxed(),
+        };
         let name = |path: &Path, end: &str| format!("{folder}{}{end}", path.filename().unwrap_or_default());
-        let mut names: Vec<String> = found.common_prefixes.iter().map(|inner| name(inner, "/")).collect();
-        // Some tools store an empty file under the name of the folder itself.
-        names.extend(found.objects.iter().filter(|file| file.location != path).map(|file| name(&file.location, "")));
+        let mut names = Vec::new();
+        while let Some(page) = pages.next().await.transpose()? {
+            names.extend(page.common_prefixes.iter().map(|inner| name(inner, "/")));
+            // Some tools store an empty file under the name of the folder itself.
+            names.extend(page.objects.iter().filter(|file| file.location != path).map(|file| name(&file.location, "")));
+        }
         names.retain(|name| name.starts_with(prefix));
         names.sort();
+        // A folder may span pages.
+        names.dedup();
         Ok(names)
     }
 

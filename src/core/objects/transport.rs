@@ -17,23 +17,30 @@ use tokio_rustls::rustls::ClientConfig;
 
 use super::xml;
 use crate::config::{ObjectStorage, PemFile};
-use crate::tls;
+use crate::tls::Authorities;
+
+const CA_SETTING: &str = "object_storage.ssl_ca_cert";
+
+const FIRST_THROTTLED_PAUSE: Duration = Duration::from_millis(50);
 
 /// Makes the HTTP clients for a store and for its services of identities.
 #[derive(Clone, Debug)]
 pub(super) struct StoreTransport {
     tls: ClientConfig,
+    authorities: Arc<Authorities>,
     wait: Duration,
 }
 
 impl StoreTransport {
     pub(super) fn new(settings: &ObjectStorage) -> Result<Self, String> {
-        let named = |file: &str| PemFile { path: file.into(), setting: "object_storage.ssl_ca_cert".to_owned() };
-        // Charts mount an empty file for a value that is not set.
-        let is_empty = |file: &str| std::fs::metadata(file).is_ok_and(|found| found.len() == 0);
-        let file = settings.ca_file().filter(|file| !is_empty(file));
-        let tls = tls::with_system_authorities(file.map(named)).map_err(|error| error.to_string())?;
-        Ok(StoreTransport { tls, wait: settings.request_timeout() })
+        let authorities = match settings.ca_file().map(|file| PemFile { path: file.into(), setting: CA_SETTING.into() })
+        {
+            Some(file) => Authorities::of_system_and_file(file).map_err(|error| error.to_string())?,
+            None => Authorities::of_system(CA_SETTING),
+        };
+        let tls = authorities.client_config().map_err(|error| error.to_string())?;
+        tokio::spawn(authorities.follow());
+        Ok(StoreTransport { tls, authorities, wait: settings.request_timeout() })
     }
 }
 
@@ -49,9 +56,18 @@ impl HttpConnector for StoreTransport {
             .http1_only()
             .build()
             .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
-        Ok(HttpClient::new(StoreHttpClient { client: HttpClient::new(client), wait: self.wait }))
+        Ok(HttpClient::new(StoreHttpClient {
+            client: HttpClient::new(client),
+            authorities: self.authorities.clone(),
+            wait: self.wait,
+        }))
     }
 }
+
+/// Is shown without the library's preamble, because long errors are cut and this one ends with a command.
+#[derive(Debug, thiserror::Error)]
+#[error("the TLS handshake has failed: {0}")]
+pub(super) struct HandshakeFailure(String);
 
 /// Travels with the request for one page of a listing.
 #[derive(Clone)]
@@ -77,18 +93,40 @@ pub(super) enum PageOutcome {
 #[derive(Debug)]
 struct StoreHttpClient {
     client: HttpClient,
+    authorities: Arc<Authorities>,
     wait: Duration,
 }
 
 impl StoreHttpClient {
-    /// Reads the whole answer, so that the time limit and the library's retries cover its body too.
+    /// Repeats a request that the store throttles. With the library's three attempts, that takes up to one timeout.
     async fn exchange(&self, request: HttpRequest, wait: Duration) -> Result<(Parts, Bytes), HttpError> {
+        let (began, mut pause) = (tokio::time::Instant::now(), FIRST_THROTTLED_PAUSE);
+        loop {
+            let (head, body) = self.exchange_once(request.clone(), wait).await?;
+            let is_throttled = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&head.status);
+            if !is_throttled || began.elapsed() + pause > self.wait / 3 {
+                return Ok((head, body));
+            }
+            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            pause *= 2;
+        }
+    }
+
+    /// Reads the whole answer, so that the time limit and the library's retries cover its body too.
+    async fn exchange_once(&self, request: HttpRequest, wait: Duration) -> Result<(Parts, Bytes), HttpError> {
         let exchange = async {
-            let (head, body) = self.client.execute(request).await?.into_parts();
+            let (head, body) = self.client.execute(request).await.map_err(|error| self.reword(error))?.into_parts();
             Ok((head, body.bytes().await?))
         };
         let late = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {wait:?}"));
         tokio::time::timeout(wait, exchange).await.map_err(|_| HttpError::new(HttpErrorKind::Timeout, late()))?
+    }
+
+    fn reword(&self, error: HttpError) -> HttpError {
+        match self.authorities.explain(&error) {
+            Some(why) => HttpError::new(error.kind(), HandshakeFailure(why)),
+            None => error,
+        }
     }
 
     async fn page(&self, request: HttpRequest, watch: PageWatch) -> Result<(Parts, Bytes), HttpError> {

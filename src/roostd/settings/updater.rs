@@ -9,7 +9,9 @@ use roost_core::admin::operations::Operations;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{Config, ConfigError, LiveConfig, Overrides, Sources};
+use roost_core::config::{
+    Config, ConfigError, LiveConfig, ObjectStorage, Overrides, SECRET_FILES_INTERVAL, Settling, Sources,
+};
 use roost_core::error::Rejection;
 use roost_core::nodes::wal_kind;
 use roost_core::pb::settings::Ignored;
@@ -94,8 +96,53 @@ impl SettingsUpdater {
         Arc::new(updater)
     }
 
-    /// Follows the tables until `shutdown` is requested.
+    /// Follows the tables and the files of the store's keys until `shutdown` is requested.
     pub(super) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        tokio::select! {
+            () = self.follow_tables(shutdown) => {}
+            () = self.follow_store_keys() => {}
+        }
+    }
+
+    /// Never returns.
+    async fn follow_store_keys(self: &Arc<Self>) {
+        let (mut readings, mut reported) = (Settling::default(), None);
+        loop {
+            tokio::time::sleep(SECRET_FILES_INTERVAL).await;
+            if !self.config.get().object_storage.has_key_files() {
+                continue;
+            }
+            let updater = self.clone();
+            let reading = tokio::task::spawn_blocking(move || {
+                let known = updater.state.lock().merged.config.object_storage.clone();
+                known.reread_keys().map(|read| (known, read))
+            });
+            // A panic has been printed, and the next round tries again.
+            let Some(settled) = reading.await.ok().and_then(|reading| readings.settled(reading)) else { continue };
+            let previous = std::mem::replace(&mut reported, settled.as_ref().err().cloned());
+            match settled {
+                Ok((known, read)) if known != read => {
+                    let updater = self.clone();
+                    let _ = tokio::task::spawn_blocking(move || updater.take_store_keys(&known, read)).await;
+                }
+                Err(error) if previous != reported => tracing::warn!(%error, "the store's keys stay as they are"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Does nothing if the settings have changed since `known`, because they may name other files. Blocks.
+    fn take_store_keys(&self, known: &ObjectStorage, read: ObjectStorage) {
+        let mut state = self.state.lock();
+        if state.merged.config.object_storage == *known {
+            let config = Config { object_storage: read, ..state.merged.config.clone() };
+            state.base.sources.take_file_secrets_of(&config);
+            let stored = std::mem::take(&mut state.stored);
+            self.merge(&mut state, stored);
+        }
+    }
+
+    async fn follow_tables(self: &Arc<Self>, shutdown: Shutdown) {
         let mut changes = self.replica.changes();
         let mut ticks = tokio::time::interval(READ_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -1,11 +1,9 @@
 //! What Roost does with a store, against the habits of real ones.
 
-mod bucket;
-
 use futures::TryStreamExt;
 
 use super::*;
-use bucket::{Bucket, Habit};
+use testing::{Bucket, Habit, with_every_store};
 
 const ODD_KEYS: [&str; 2] = ["files/log/3//x", "files/log/5/"];
 
@@ -30,23 +28,45 @@ async fn scanned(settings: &ObjectStorage) -> Result<Vec<String>, String> {
 
 #[tokio::test]
 async fn every_store_is_written_read_scanned_and_emptied() {
-    use Habit::*;
-    for habit in [Usual, SelfSigned, DemandsChecksums, RefusesChecksums, LacksBulkDeletion, Throttles, HangsUp] {
-        let bucket = filled(habit).await;
+    with_every_store(async |bucket| {
+        let habit = bucket.habit;
+        bucket.add(names());
+        bucket.add(["log/3//x", "log/5/", "logs/1"]);
         let store = Store::connect(&bucket.settings).await.unwrap();
         for content in [b"first", b"other"] {
             assert_eq!(store.write("log/7", content.to_vec()).await, Ok(()), "{habit:?}");
             assert_eq!(store.read("log/7").await, Ok(Some(content.to_vec())), "{habit:?}");
         }
         assert_eq!(scanned(&bucket.settings).await, Ok(names()), "{habit:?}");
-        let first_pages = bucket.tokens.lock().iter().filter(|token| token.is_empty()).count();
-        assert_eq!(first_pages, 1, "{habit:?}");
+        assert_eq!(store.entries("log").await.unwrap(), ["log/", "logs/"], "{habit:?}");
         for half in names().chunks(5) {
             let paths: Vec<Path> = half.iter().map(|name| store.path(name).unwrap()).collect();
             assert_eq!(store.delete(&paths).await, [], "{habit:?}");
         }
         assert_eq!(Vec::from_iter(bucket.files.lock().keys()), [ODD_KEYS[0], ODD_KEYS[1], "files/logs/1"], "{habit:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_scan_resumes_at_its_page_and_counts_odd_keys() {
+    for habit in [Habit::FailsInside, Habit::HangsUp] {
+        let bucket = filled(habit).await;
+        let store = Store::connect(&bucket.settings).await.unwrap();
+        assert_eq!(store.scan("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len(), "{habit:?}");
+        assert_eq!(bucket.tokens.lock().iter().filter(|token| token.is_empty()).count(), 1, "{habit:?}");
+        assert_eq!(store.take_odd_keys().examples, ODD_KEYS, "{habit:?}");
     }
+}
+
+#[tokio::test]
+async fn shrunk_pages_grow_back() {
+    let (bucket, pages) = (Bucket::start(Habit::TimesOutInside).await, listing::SHRUNK_PAGES as usize);
+    bucket.add((0..5 * pages).map(|number| format!("log/{number}")));
+    assert_eq!(scanned(&bucket.settings).await.unwrap().len(), 5 * pages);
+    let mut sizes = bucket.page_sizes.lock().clone();
+    sizes.dedup();
+    assert_eq!(sizes, [1000, 250, 1000]);
 }
 
 #[tokio::test]
@@ -59,11 +79,11 @@ async fn slow_pages_shrink() {
 }
 
 #[tokio::test]
-async fn only_a_patient_listing_waits_for_a_busy_store() {
-    let bucket = filled(Habit::Throttles).await;
+async fn only_a_patient_listing_waits_for_a_failing_store() {
+    let bucket = filled(Habit::FailsInside).await;
     let store = Store::connect(&bucket.settings).await.unwrap();
     let error = store.list("log").try_collect::<Vec<_>>().await.unwrap_err();
-    assert!(store.explain(&error).contains("SlowDown"), "{error}");
+    assert!(store.explain(&error).contains("InternalError"), "{error}");
     bucket.tokens.lock().clear();
     assert_eq!(store.patient().list("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len());
 }
@@ -86,7 +106,7 @@ async fn a_certificate_must_be_listed_and_have_the_name() {
     let address = bucket.settings.address.as_str().replace("127.0.0.1", "localhost").parse().unwrap();
     for settings in [unlisted, ObjectStorage { address, ..bucket.settings.clone() }] {
         let error = scanned(&settings).await.unwrap_err();
-        assert!(error.contains("invalid peer certificate"), "{error}");
+        assert!(error.contains("the certificate is not"), "{error}");
     }
 }
 
@@ -104,4 +124,22 @@ fn a_refused_bulk_deletion_names_one_file_and_the_reason() {
     let refused = Error::PermissionDenied { path: ["a/1"; 1000].join(","), source: "AccessDenied".into() };
     let text = without_paths(refused).to_string();
     assert!(text.ends_with("for path a/1 and others: AccessDenied"), "{text}");
+}
+
+#[tokio::test]
+async fn an_open_store_follows_its_keys_and_the_file_of_its_ca() {
+    use crate::config::{Config, LiveConfig};
+    let (bucket, ca) = (filled(Habit::SelfSigned).await, tempfile::NamedTempFile::new().unwrap());
+    let object_storage = ObjectStorage { ssl_ca_cert: ca.path().display().to_string(), ..bucket.settings.clone() };
+    let mut config = Config { object_storage, ..Config::default() };
+    let (live, store) = (LiveConfig::new(config.clone()), Store::connect(&config.object_storage).await.unwrap());
+    assert!(store.read("log/1").await.unwrap_err().contains("object_storage.ssl_ca_cert"));
+
+    std::fs::copy(&bucket.settings.ssl_ca_cert, &ca).unwrap();
+    config.object_storage.access_key_id = Secret::new("second");
+    live.replace(config);
+    let trusted = async { while store.read("log/1").await.is_err() {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), trusted).await.unwrap();
+    assert!(bucket.last_head.lock().contains("Credential=second/"));
+    assert!(!store.explain(&Error::Generic { store: "S3", source: "second".into() }).contains("second"));
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use roost_core::config::StorageKind;
+use roost_core::objects::sample;
 use roost_core::pb::store::TaskFailure;
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::segment::collection_of;
@@ -11,8 +12,8 @@ use roost_datacoord::{Finding as Data, RejectedSave, StoreFault, task_name};
 use super::draft::{Draft, degraded, ended, full_name, sentence};
 use super::serving::has_lost_channels;
 use super::{
-    CHECKPOINT_LAG, FILE_RESOURCES, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE, OPEN_ACCESS,
-    SAVE_REJECTED, STORAGE_FORMAT, Scene, TASKS_FAILING,
+    CHECKPOINT_LAG, FILE_RESOURCES, FILES_MISSING, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE,
+    OPEN_ACCESS, SAVE_REJECTED, STORAGE_FORMAT, Scene, TASKS_FAILING,
 };
 use crate::monitor::finding::Finding;
 
@@ -41,6 +42,7 @@ impl Scene<'_> {
                 self.given_up(*collection_id, *index_id, reason)
             }
             Data::Store(fault) => Some(self.of_store(fault)),
+            Data::FilesMissing(which) => Some(self.missing_files(which)),
             Data::GarbageRunFailed { .. } if all.iter().any(is_store_lost) => None,
             Data::GarbageRunFailed { run, error, ended_ms } => Some(failed_run(*run, error, *ended_ms)),
             Data::GarbageHeld { reason, objection, is_reviewed } => {
@@ -94,6 +96,19 @@ impl Scene<'_> {
         draft.command("config show object_storage")
     }
 
+    fn missing_files(&self, which: &str) -> Draft {
+        degraded(FILES_MISSING, STORE)
+            .title("The object store lacks recorded files, so their rows cannot be loaded or restored")
+            .cause(format!("Files are missing in {}: {which}.", sample::place(self.storage)))
+            .remedy(
+                "If Milvus' nodes use another store, bucket or root path, correct object_storage and restart the Roost \
+                 nodes. Otherwise put the files back, or drop the collections, indexes or snapshots that lack them. \
+                 Then let a dry run look again.",
+            )
+            .command("config show object_storage")
+            .command("gc run --dry-run --wait --timeout 600")
+    }
+
     fn key_remedy(&self) -> String {
         let storage = self.storage;
         if storage.iam {
@@ -106,8 +121,12 @@ impl Scene<'_> {
             (Some(_), true) => "object_storage.access_key_id and the file object_storage.secret_access_key_file",
             (None, true) => "object_storage.access_key_id and object_storage.secret_access_key",
         };
+        let then = match storage.has_key_files() {
+            true => "Roost reads the files of keys again by itself".to_owned(),
+            false => format!("Then {RESTART}"),
+        };
         format!(
-            "Put a valid key for this bucket into {settings} of every Roost node. Then {RESTART}. \
+            "Put a valid key for this bucket into {settings} of every Roost node. {then}. \
              If Milvus' nodes have the same key (minio.accessKeyID, minio.secretAccessKey), change it there too, \
              and restart them."
         )

@@ -1,9 +1,12 @@
-//! A bucket of S3 on loopback, with one habit of real stores. It checks no signatures.
+//! A bucket of S3 on loopback, with one habit of real stores. It checks no signatures. Each user of a store has a test
+//! that runs [`with_every_store`].
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::NamedTempFile;
@@ -27,8 +30,18 @@ pub enum Habit {
     DemandsChecksums,
     RefusesChecksums,
     LacksBulkDeletion,
-    /// These two concern the first attempts for the second page of a listing.
+    /// These two concern the first attempts of each kind of request.
     Throttles,
+    DropsConnections,
+    /// Has keys in every folder that are no file names, on a page of their own.
+    HasOddKeys,
+    /// Begins each listing with a page without keys, as after many deletions in a bucket with versions.
+    EmptyPages,
+    /// Has pages of 1000 keys, where the others have a few.
+    FullPages,
+    /// These three concern the first attempts for the second page of a listing.
+    TimesOutInside,
+    FailsInside,
     HangsUp,
     /// Never answers a request for more than 500 keys.
     SlowPages,
@@ -37,24 +50,51 @@ pub enum Habit {
     FindsNothing,
 }
 
+/// Runs a test against an empty bucket of each habit that every user of a store must bear.
+pub async fn with_every_store(test: impl AsyncFn(Arc<Bucket>)) {
+    use Habit::*;
+    let habits = [
+        Usual,
+        SelfSigned,
+        DemandsChecksums,
+        RefusesChecksums,
+        LacksBulkDeletion,
+        Throttles,
+        DropsConnections,
+        HasOddKeys,
+        EmptyPages,
+        FullPages,
+    ];
+    let test = &test;
+    join_all(habits.map(|habit| async move { test(Bucket::start(habit).await).await })).await;
+}
+
 pub struct Bucket {
-    habit: Habit,
+    pub habit: Habit,
+    /// The time of all files.
+    created: String,
+    /// The number of requests so far, by their method and whether they list.
+    requests: Mutex<BTreeMap<(String, bool), usize>>,
+    /// The size of each page that was asked for.
+    pub page_sizes: Mutex<Vec<usize>>,
     pub files: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The token of each request for a page.
     pub tokens: Mutex<Vec<String>>,
+    /// The headers of the last request.
+    pub last_head: Mutex<String>,
     pub settings: ObjectStorage,
     certificate: NamedTempFile,
 }
 
-struct Request {
-    method: String,
-    url: reqwest::Url,
-    head: String,
-    body: Vec<u8>,
+pub(super) struct Request {
+    pub method: String,
+    pub url: reqwest::Url,
+    pub head: String,
+    pub body: Vec<u8>,
 }
 
 impl Request {
-    async fn read(stream: impl AsyncRead + Unpin) -> io::Result<Self> {
+    pub async fn read(stream: impl AsyncRead + Unpin) -> io::Result<Self> {
         let (mut stream, mut head) = (BufReader::new(stream), String::new());
         while stream.read_line(&mut head).await? > "\r\n".len() {}
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
@@ -66,7 +106,7 @@ impl Request {
         Ok(Request { method: method.to_owned(), url: format!("http://bucket{target}").parse().unwrap(), head, body })
     }
 
-    fn query(&self, name: &str) -> Option<String> {
+    pub fn query(&self, name: &str) -> Option<String> {
         self.url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
     }
 }
@@ -82,10 +122,24 @@ impl Bucket {
             request_timeout_ms: 60_000,
             ..ObjectStorage::default()
         };
-        let bucket =
-            Arc::new(Bucket { habit, files: Mutex::default(), tokens: Mutex::default(), settings, certificate });
+        let bucket = Arc::new(Bucket {
+            habit,
+            created: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
+            requests: Mutex::default(),
+            page_sizes: Mutex::default(),
+            files: Mutex::default(),
+            tokens: Mutex::default(),
+            last_head: Mutex::default(),
+            settings,
+            certificate,
+        });
         tokio::spawn(bucket.clone().accept(listener, bucket.certify()));
         bucket
+    }
+
+    /// Adds empty files below the root path.
+    pub fn add(&self, names: impl IntoIterator<Item = impl std::fmt::Display>) {
+        self.files.lock().extend(names.into_iter().map(|name| (format!("files/{name}"), Vec::new())));
     }
 
     fn certify(&self) -> TlsAcceptor {
@@ -115,7 +169,13 @@ impl Bucket {
 
     async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let request = Request::read(&mut stream).await?;
+        self.last_head.lock().clone_from(&request.head);
+        let kind = (request.method.clone(), request.query("list-type").is_some());
+        let number = *self.requests.lock().entry(kind).and_modify(|count| *count += 1).or_insert(1);
         let answer = match request.query("list-type") {
+            _ if request.query("location").is_some() => Some(refusal(404, "NoSuchKey")),
+            _ if self.habit == Habit::Throttles && number <= FAILED_ATTEMPTS => Some(refusal(503, "SlowDown")),
+            _ if self.habit == Habit::DropsConnections && number == 1 => None,
             _ if self.habit == Habit::DeniesAll => Some(refusal(403, "AccessDenied")),
             _ if self.habit == Habit::FindsNothing => Some(refusal(404, "NoSuchBucket")),
             Some(_) => self.list(&request).await,
@@ -124,31 +184,59 @@ impl Bucket {
         let Some((status, body)) = answer else { return Ok(()) };
         let fixed = "connection: close\r\netag: \"1\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT";
         let head = format!("HTTP/1.1 {status} -\r\n{fixed}\r\ncontent-length: {}\r\n\r\n", body.len());
-        stream.write_all((head + &body).as_bytes()).await?;
+        stream.write_all(&[head.as_bytes(), &body].concat()).await?;
         stream.shutdown().await
     }
 
-    async fn list(&self, request: &Request) -> Option<(u16, String)> {
+    async fn list(&self, request: &Request) -> Option<(u16, Vec<u8>)> {
         let token = request.query("continuation-token").unwrap_or_default();
         self.tokens.lock().push(token.clone());
         let is_troubled = (2..2 + FAILED_ATTEMPTS).contains(&self.tokens.lock().len());
         let most: usize = request.query("max-keys").map_or(1000, |most| most.parse().unwrap());
+        self.page_sizes.lock().push(most);
         match self.habit {
-            Habit::Throttles if is_troubled => return Some(refusal(503, "SlowDown")),
+            Habit::TimesOutInside if is_troubled => return Some(refusal(504, "GatewayTimeout")),
+            Habit::FailsInside if is_troubled => return Some(refusal(500, "InternalError")),
             Habit::HangsUp if is_troubled => return None,
             Habit::SlowPages if most > 500 => std::future::pending().await,
             _ => {}
         }
-        let (prefix, size) = (request.query("prefix").unwrap_or_default(), most.min(PAGE_KEYS));
-        let files = self.files.lock();
-        let keys: Vec<_> = files.keys().filter(|key| key.starts_with(&prefix) && **key > token).take(size).collect();
-        let facts = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>";
-        let entries: String = keys.iter().map(|key| format!("<Contents><Key>{key}</Key>{facts}</Contents>")).collect();
-        let next = keys.get(size - 1).map(|last| format!("<NextContinuationToken>{last}</NextContinuationToken>"));
-        Some((200, format!("<ListBucketResult>{entries}{}</ListBucketResult>", next.unwrap_or_default())))
+        let prefix = request.query("prefix").unwrap_or_default();
+        let size = if self.habit == Habit::FullPages { most } else { most.min(PAGE_KEYS) };
+        let (keys, next) = match self.habit {
+            Habit::EmptyPages if token.is_empty() => (Vec::new(), Some("!".to_owned())),
+            Habit::HasOddKeys if token.is_empty() => {
+                (["", "/x", "../x", "&#x1;"].map(|odd| format!("{prefix}{odd}")).into(), Some("!".to_owned()))
+            }
+            _ => self.page(&prefix, &token, size),
+        };
+        let has_folders = request.query("delimiter").is_some();
+        let facts = format!("<Size>1</Size><LastModified>{}</LastModified>", self.created);
+        let (mut files, mut folders) = (Vec::new(), Vec::new());
+        for key in &keys {
+            match key.strip_prefix(&prefix)?.split_once('/').filter(|_| has_folders) {
+                Some((name, _)) => {
+                    folders.push(format!("<CommonPrefixes><Prefix>{prefix}{name}/</Prefix></CommonPrefixes>"))
+                }
+                None => files.push(format!("<Contents><Key>{key}</Key>{facts}</Contents>")),
+            }
+        }
+        folders.dedup();
+        let next = next.map(|last| format!("<NextContinuationToken>{last}</NextContinuationToken>"));
+        let content: String = files.into_iter().chain(folders).chain(next).collect();
+        Some((200, format!("<ListBucketResult>{content}</ListBucketResult>").into()))
     }
 
-    fn answer(&self, request: Request) -> (u16, String) {
+    /// Returns the keys after a token, and the next token.
+    fn page(&self, prefix: &str, token: &str, size: usize) -> (Vec<String>, Option<String>) {
+        let files = self.files.lock();
+        let later = files.range(prefix.max(token).to_owned()..).map(|(key, _)| key).filter(|key| *key != token);
+        let keys: Vec<String> = later.take_while(|key| key.starts_with(prefix)).take(size).cloned().collect();
+        let next = keys.get(size - 1).cloned();
+        (keys, next)
+    }
+
+    fn answer(&self, request: Request) -> (u16, Vec<u8>) {
         let key = request.url.path().trim_start_matches("/a-bucket/").to_owned();
         let has_checksum = request.head.contains("\nx-amz-checksum-");
         let mut files = self.files.lock();
@@ -159,28 +247,28 @@ impl Bucket {
             ("PUT", Habit::RefusesChecksums) if has_checksum => refusal(400, "Unsupported header"),
             ("PUT", _) => {
                 files.insert(key, request.body);
-                (200, String::new())
+                (200, Vec::new())
             }
             ("POST", Habit::LacksBulkDeletion) => refusal(501, "NotImplemented"),
             ("POST", _) => {
                 let body = String::from_utf8(request.body).unwrap();
                 let keys: Vec<&str> = body.split("<Object>").filter_map(|entry| element(entry, "Key")).collect();
-                files.retain(|key, _| !keys.contains(&key.as_str()));
+                keys.iter().for_each(|key| drop(files.remove(*key)));
                 let deleted: String = keys.iter().map(|key| format!("<Deleted><Key>{key}</Key></Deleted>")).collect();
-                (200, format!("<DeleteResult>{deleted}</DeleteResult>"))
+                (200, format!("<DeleteResult>{deleted}</DeleteResult>").into())
             }
             ("DELETE", _) => {
                 files.remove(&key);
-                (204, String::new())
+                (204, Vec::new())
             }
             _ => match files.get(&key) {
-                Some(content) => (200, String::from_utf8_lossy(content).into_owned()),
+                Some(content) => (200, content.clone()),
                 None => refusal(404, "NoSuchKey"),
             },
         }
     }
 }
 
-fn refusal(status: u16, why: &str) -> (u16, String) {
-    (status, format!("<Error><Code>{why}</Code></Error>"))
+fn refusal(status: u16, why: &str) -> (u16, Vec<u8>) {
+    (status, format!("<Error><Code>{why}</Code></Error>").into())
 }
