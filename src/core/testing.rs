@@ -43,6 +43,7 @@ pub struct SoloReplica {
     pub deposed: Mutex<Option<u64>>,
     /// Simulates a member that has raised NOSPACE.
     pub disk_full: AtomicBool,
+    pub alarms: Mutex<Vec<roost_raft::system::Alarm>>,
     pub members: Mutex<Vec<Peer>>,
     pub cluster: Mutex<String>,
 }
@@ -92,6 +93,7 @@ impl SoloReplica {
             apply_version_max: AtomicU32::new(Roost::APPLY_VERSION),
             deposed: Mutex::default(),
             disk_full: AtomicBool::new(false),
+            alarms: Mutex::default(),
             members: Mutex::default(),
             cluster: Mutex::new("solo".into()),
         })
@@ -234,8 +236,8 @@ impl Replica for SoloReplica {
         self.members.lock().clone()
     }
 
-    fn alarms(&self) -> Vec<String> {
-        Vec::new()
+    fn alarms(&self) -> Vec<roost_raft::system::Alarm> {
+        self.alarms.lock().clone()
     }
 
     fn disk_full(&self) -> bool {

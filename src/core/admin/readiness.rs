@@ -154,20 +154,14 @@ impl Health {
     pub fn reasons(&self) -> Vec<String> {
         let mut reasons = self.not_ready();
         reasons.extend(self.open_import());
-        reasons.extend(self.alarms());
+        reasons
+            .extend(self.replica.alarms().iter().map(|alarm| format!("{} raised by node {}", alarm.kind, alarm.node)));
         reasons
     }
 
-    /// Returns the cluster's alarms, one line each. A line begins with the kind of the alarm.
-    pub fn alarms(&self) -> Vec<String> {
-        self.replica.alarms()
-    }
-
-    /// Returns the same for clients of etcd, to which NOSPACE means that writes are refused.
-    pub fn etcd_alarms(&self) -> Vec<String> {
-        let mut alarms = self.alarms();
-        alarms.retain(|alarm| !alarm.starts_with("NOSPACE") || self.replica.disk_full());
-        alarms
+    /// Returns the alarms that clients of etcd see.
+    pub fn etcd_alarms(&self) -> Vec<roost_raft::system::Alarm> {
+        self.replica.etcd_alarms()
     }
 
     /// Answers CheckHealth with this node's verdict, and with what the leader denies because of the reports of Milvus'

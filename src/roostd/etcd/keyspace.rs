@@ -62,8 +62,8 @@ impl Keyspace {
         Keyspace { replica, relay, headers, scans, hashes }
     }
 
-    pub fn is_out_of_space(&self) -> bool {
-        self.replica.disk_full()
+    pub fn alarms(&self) -> Vec<roost_raft::system::Alarm> {
+        self.replica.etcd_alarms()
     }
 
     pub fn headers(&self) -> &Headers {
@@ -80,7 +80,7 @@ impl Keyspace {
 
     pub async fn put(&self, call: &Call, request: api::PutRequest) -> Result<api::PutResponse, Status> {
         validate::put(&request)?;
-        self.check_quarantine(quarantine::covers(&request.key))?;
+        self.check_quarantine(&request.key)?;
         let mut response: api::PutResponse = self.write(call, KeyspaceCommand::Put, &request).await?;
         self.complete(&mut response.header);
         Ok(response)
@@ -92,7 +92,7 @@ impl Keyspace {
         request: api::DeleteRangeRequest,
     ) -> Result<api::DeleteRangeResponse, Status> {
         validate::delete_range(&request)?;
-        self.check_quarantine(quarantine::covers(&request.key))?;
+        self.check_quarantine(&request.key)?;
         let mut response: api::DeleteRangeResponse = self.write(call, KeyspaceCommand::DeleteRange, &request).await?;
         self.complete(&mut response.header);
         Ok(response)
@@ -101,7 +101,7 @@ impl Keyspace {
     /// Executes a transaction. One that cannot change anything is read here and never reaches the log.
     pub async fn txn(&self, call: &Call, request: api::TxnRequest) -> Result<api::TxnResponse, Status> {
         validate::txn(&request)?;
-        self.check_quarantine(changes_quarantined(&request))?;
+        self.check_quarantine_in(&request)?;
         let mut response: api::TxnResponse = match keyspace::reads_only(&request) {
             true => {
                 let (barrier, reach) = (!all_serializable(&request), Reach::of_many(reads_many(&request)));
@@ -178,14 +178,24 @@ impl Keyspace {
         read.map_err(unread)
     }
 
-    /// Rejects a change of `covered` keys while a restored cluster is in quarantine. A node that lags only rejects for
+    /// Rejects a change of the logs' keys while a restored cluster is in quarantine. A node that lags only rejects for
     /// longer, because the quarantine is in the first state of the cluster and never begins again.
-    fn check_quarantine(&self, covered: bool) -> Result<(), Status> {
-        if !covered {
+    fn check_quarantine(&self, key: &[u8]) -> Result<(), Status> {
+        if !quarantine::may_cover(key) {
             return Ok(());
         }
-        let length = self.replica.view().and_then(|view| quarantine::length(view.as_ref()));
-        length.map_err(|failed| unread(failed.into()))?.map_or(Ok(()), |_| Err(QUARANTINE.status()))
+        let forbids = self.replica.view().and_then(|view| quarantine::forbids(view.as_ref(), key));
+        if forbids.map_err(|failed| unread(failed.into()))? { Err(QUARANTINE.status()) } else { Ok(()) }
+    }
+
+    /// Does the same for each key that the transaction may change.
+    fn check_quarantine_in(&self, request: &api::TxnRequest) -> Result<(), Status> {
+        request.success.iter().chain(&request.failure).try_for_each(|op| match &op.request {
+            Some(Op::RequestPut(put)) => self.check_quarantine(&put.key),
+            Some(Op::RequestDeleteRange(delete)) => self.check_quarantine(&delete.key),
+            Some(Op::RequestTxn(nested)) => self.check_quarantine_in(nested),
+            Some(Op::RequestRange(_)) | None => Ok(()),
+        })
     }
 
     async fn write<M, R>(&self, call: &Call, command: fn(Vec<u8>) -> KeyspaceCommand, request: &M) -> Result<R, Status>
@@ -236,16 +246,6 @@ pub(super) fn unexpected_reply() -> Status {
 fn all_serializable(request: &api::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
-}
-
-/// Returns whether the transaction may change a key that a quarantine covers.
-fn changes_quarantined(request: &api::TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).any(|op| match &op.request {
-        Some(Op::RequestPut(put)) => quarantine::covers(&put.key),
-        Some(Op::RequestDeleteRange(delete)) => quarantine::covers(&delete.key),
-        Some(Op::RequestTxn(nested)) => changes_quarantined(nested),
-        Some(Op::RequestRange(_)) | None => false,
-    })
 }
 
 /// Returns whether the transaction may read more than a bounded number of keys.

@@ -53,19 +53,16 @@ impl MaintenanceService {
     }
 
     /// Returns the raised alarms of the requested members and kinds.
-    fn raised(&self, request: &AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
+    fn raised(&self, request: &AlarmRequest) -> Vec<AlarmMember> {
         let chosen = |alarm: &AlarmMember| {
             (request.member_id == 0 || request.member_id == alarm.member_id)
                 && (request.alarm == AlarmType::None as i32 || request.alarm == alarm.alarm)
         };
-        Ok(self.alarms(&self.node_status()?).filter(chosen).collect())
+        self.alarms().filter(chosen).collect()
     }
 
-    /// In etcd NOSPACE means that writes are refused, and Milvus' operator then stops its work. So a full disk that the
-    /// cluster can do without is not shown.
-    fn alarms<'s>(&self, status: &'s NodeStatus) -> impl Iterator<Item = AlarmMember> + use<'s> {
-        let is_out_of_space = self.keyspace.is_out_of_space();
-        alarms_of(&status.alarms).filter(move |alarm| is_out_of_space || alarm.alarm() != AlarmType::Nospace)
+    fn alarms(&self) -> impl Iterator<Item = AlarmMember> {
+        self.keyspace.alarms().into_iter().filter_map(|alarm| alarm_of(&alarm.kind.to_string(), alarm.node))
     }
 }
 
@@ -91,8 +88,7 @@ impl Maintenance for MaintenanceService {
     async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
         let status = self.node_status()?;
         let stored = i64::try_from(self.node.stored_bytes()).unwrap_or(i64::MAX);
-        let errors =
-            self.alarms(&status).map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, kind(alarm.alarm)));
+        let errors = self.alarms().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, kind(alarm.alarm)));
         let own = status.members.iter().find(|member| member.id == status.node_id);
         Ok(Response::new(StatusResponse {
             header: Some(self.keyspace.header()?),
@@ -119,7 +115,7 @@ impl Maintenance for MaintenanceService {
             return Err(Status::invalid_argument("etcdserver: unknown alarm"));
         }
         let alarms = match AlarmAction::try_from(request.action) {
-            Ok(AlarmAction::Get) => self.raised(&request)?,
+            Ok(AlarmAction::Get) => self.raised(&request),
             Ok(_) if is_milvus => return Err(NOT_FOR_MILVUS.into()),
             Ok(AlarmAction::Activate) => {
                 return Err(Status::failed_precondition(
@@ -133,7 +129,7 @@ impl Maintenance for MaintenanceService {
                     async move { client.alarm_disarm(disarm).await }
                 };
                 let done = self.operator.ask(deadline, rpc).await.map_err(as_etcd)?;
-                alarms_of(&done.alarms).collect()
+                done.alarms.iter().filter_map(|alarm| alarm_of(&alarm.kind, alarm.node_id)).collect()
             }
             Err(_) => return Err(Status::invalid_argument("etcdserver: unknown alarm action")),
         };
@@ -208,12 +204,9 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-/// Returns the alarms that have a name in etcd.
-fn alarms_of(raised: &[roost_core::pb::admin::Alarm]) -> impl Iterator<Item = AlarmMember> {
-    raised.iter().filter_map(|alarm| {
-        let kind = AlarmType::from_str_name(&alarm.kind)?;
-        Some(AlarmMember { member_id: alarm.node_id, alarm: kind.into() })
-    })
+/// Returns `None` for a kind that etcd does not have.
+fn alarm_of(kind: &str, member_id: u64) -> Option<AlarmMember> {
+    Some(AlarmMember { member_id, alarm: AlarmType::from_str_name(kind)?.into() })
 }
 
 /// Returns the name that an alarm has in both Roost and etcd, or an empty string for all kinds.

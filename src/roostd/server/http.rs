@@ -49,8 +49,7 @@ pub fn for_clients(health: Arc<Health>, metrics: Arc<Metrics>, etcd: Option<Guar
 /// A caller may ask for this node alone.
 async fn health_of_etcd(State(health): State<Arc<Health>>, Query(asked): Query<Vec<(String, String)>>) -> Response {
     let has = |name: &str, value: &str| asked.iter().any(|(key, given)| key == name && given == value);
-    let alarms = health.etcd_alarms().into_iter();
-    let mut kinds = alarms.filter_map(|alarm| alarm.split(' ').next().map(str::to_owned));
+    let mut kinds = health.etcd_alarms().into_iter().map(|alarm| alarm.kind.to_string());
     let reason = match kinds.find(|kind| !has("exclude", kind)) {
         Some(kind) => Some(format!("ALARM {kind}")),
         None if has("serializable", "true") => None,

@@ -78,8 +78,8 @@ impl Replica for HostReplica {
         self.host.members().into_iter().map(peer).collect()
     }
 
-    fn alarms(&self) -> Vec<String> {
-        self.host.alarms().iter().map(|alarm| format!("{} raised by node {}", alarm.kind, alarm.node)).collect()
+    fn alarms(&self) -> Vec<roost_raft::system::Alarm> {
+        self.host.alarms()
     }
 
     fn disk_full(&self) -> bool {

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 pub use roost_raft::host::{Applied, Proposal};
 use roost_raft::types::Leadership;
+use roost_raft::system::{Alarm, AlarmKind};
 use tokio::sync::watch;
 
 use crate::state::View;
@@ -107,8 +108,20 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the current membership, including this node.
     fn members(&self) -> Vec<Peer>;
 
-    /// Returns the cluster's alarms, one line each.
-    fn alarms(&self) -> Vec<String>;
+    /// Returns the cluster's alarms.
+    fn alarms(&self) -> Vec<Alarm>;
+
+    /// Returns those that clients of etcd see. To them any alarm means that the whole cluster is out of order, and
+    /// Milvus' operator then stops its work. A member with a full or damaged disk only withdraws.
+    fn etcd_alarms(&self) -> Vec<Alarm> {
+        let mut alarms = self.alarms();
+        alarms.retain(|alarm| match alarm.kind {
+            AlarmKind::NoSpace => self.disk_full(),
+            // No majority agrees on the state.
+            AlarmKind::Corrupt => alarm.node == 0,
+        });
+        alarms
+    }
 
     /// Returns whether the voters that have disk space are no majority, so that no command that needs space is
     /// accepted.

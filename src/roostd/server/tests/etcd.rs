@@ -256,14 +256,16 @@ async fn members_are_listed_and_changed_by_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_maintained() {
+    use roost_raft::system::{Alarm, AlarmKind};
     let nodes = cluster().await;
+    nodes[0].replica.alarms.lock().extend(AlarmKind::ALL.map(|kind| Alarm { kind, node: 2 }));
     let mut client = MaintenanceClient::new(dial(&nodes[0].client).await);
     let status = client.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.leader, status.raft_term, status.raft_applied_index, status.db_size), (1, 5, 30, 4096));
     assert_eq!((status.version.as_str(), status.is_learner), ("3.5.21", false));
 
     let ask = |action, member_id| AlarmRequest { action, member_id, alarm: 0 };
-    assert!(status.errors.is_empty(), "one full disk refuses no write");
+    assert!(status.errors.is_empty(), "one full or damaged disk refuses no write");
     assert_eq!(client.alarm(ask(0, 0)).await.unwrap().into_inner().alarms, []);
     nodes[0].replica.disk_full.store(true, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(client.status(StatusRequest {}).await.unwrap().into_inner().errors, ["memberID:2 alarm:NOSPACE "]);
@@ -273,7 +275,7 @@ async fn a_member_is_maintained() {
     assert_eq!(client.alarm(ask(1, 3)).await.unwrap_err().code(), Code::FailedPrecondition);
     assert_eq!(client.alarm(ask(7, 0)).await.unwrap_err().code(), Code::InvalidArgument);
     assert_eq!(client.alarm(ask(2, 2)).await.unwrap().into_inner().alarms, raised);
-    assert_eq!(client.alarm(ask(0, 0)).await.unwrap().into_inner().alarms, []);
+    assert_eq!(client.alarm(ask(2, 2)).await.unwrap().into_inner().alarms, [], "it is disarmed");
 
     client.defragment(DefragmentRequest {}).await.unwrap();
     assert_eq!(client.hash(HashRequest {}).await.unwrap().into_inner().hash, 0x0707_0707);

@@ -139,6 +139,26 @@ async fn a_watch_is_a_stream_of_lines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn health_fails_only_for_an_alarm_of_the_whole_cluster() {
+    use roost_raft::system::Alarm;
+    use roost_raft::system::AlarmKind::{Corrupt, NoSpace};
+    let nodes = cluster().await;
+    let (at, replica) = (&nodes[0].client, &nodes[0].replica);
+    for (kind, node, refuses_writes, reason) in [
+        (NoSpace, 2, false, ""),
+        (Corrupt, 2, false, ""),
+        (NoSpace, 2, true, "ALARM NOSPACE"),
+        (Corrupt, 0, false, "ALARM CORRUPT"),
+    ] {
+        *replica.alarms.lock() = vec![Alarm { kind, node }];
+        replica.disk_full.store(refuses_writes, std::sync::atomic::Ordering::Relaxed);
+        let verdict = json!({ "health": reason.is_empty().to_string(), "reason": reason }).to_string();
+        assert_eq!(ask(at, "GET", "/health", "", "").await, (if reason.is_empty() { 200 } else { 503 }, verdict));
+        assert_eq!(ask(at, "GET", &format!("/health?exclude={kind}"), "", "").await.0, 200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn probes_and_version_are_at_the_client_port() {
     let nodes = cluster().await;
     let at = &nodes[0].client;

@@ -80,7 +80,7 @@ impl Replica for Holding {
         self.inner.members()
     }
 
-    fn alarms(&self) -> Vec<String> {
+    fn alarms(&self) -> Vec<roost_raft::system::Alarm> {
         self.inner.alarms()
     }
 
