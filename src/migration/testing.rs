@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use proptest::test_runner::{Config, RngSeed};
 use prost::Message;
 use roost_core::pb::migration::record::Subject;
 use roost_core::state::testing::{World, migration};
@@ -36,6 +37,11 @@ pub(crate) fn recorded() -> KeyMap {
         (key.into_bytes(), text.map_or_else(|| STANDARD.decode(base64.unwrap()).unwrap(), String::into_bytes))
     };
     include_str!("../../tests/takeover/keys.jsonl").lines().map(pair).collect()
+}
+
+/// Returns the settings of a property test that tries the same cases in every run.
+pub(crate) fn seeded(cases: u32) -> Config {
+    Config { cases, rng_seed: RngSeed::Fixed(2620), failure_persistence: None, ..Config::default() }
 }
 
 /// Returns the key of a path below the folder `meta`.

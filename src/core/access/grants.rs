@@ -21,9 +21,9 @@ use crate::pb::milvus::{
 };
 use crate::pb::{common, store};
 use crate::rpc::handler::CallContext;
-use crate::state::DEFAULT_DATABASE;
 use crate::state::access::{ANY, AccessView, Grant, GrantKey, ObjectType, PrivilegeLevel};
 use crate::state::name::database_name;
+use crate::state::{DEFAULT_DATABASE, migration};
 
 /// The version that marks grants by name and level.
 const V2: &str = "v2";
@@ -35,13 +35,12 @@ impl Accounts {
         let object = entity.object.as_ref().map(|object| object.name.as_str()).unwrap_or_default();
         let database = asked.database(&entity.db_name);
         let is_named = object == ObjectType::Collection.name();
-        let entity = GrantEntity {
-            object_name: self.own_name(&asked.call, database, &entity.object_name, is_named).await?,
-            db_name: database.to_owned(),
-            ..entity.clone()
-        };
+        let named_object = &entity.object_name;
+        let mut entity = GrantEntity { db_name: database.to_owned(), ..entity.clone() };
+        entity.object_name = self.object_of(&asked.call, &entity, asked.message.r#type, is_named).await?;
         let grantor = self.grantor(&asked.call).to_owned();
-        let operation = Operation { entity: &entity, operation: asked.message.r#type, grantor, is_v2: false };
+        let operation =
+            Operation { entity: &entity, named_object, operation: asked.message.r#type, grantor, is_v2: false };
         self.coordinate(&asked.call, operation).await
     }
 
@@ -52,7 +51,8 @@ impl Accounts {
         let grantor = user.map(|user| user.name.clone()).unwrap_or_default();
         let entity = GrantEntity { db_name: asked.database(&entity.db_name).to_owned(), ..entity.clone() };
         let is_v2 = asked.message.version == V2;
-        let operation = Operation { entity: &entity, operation: asked.message.r#type, grantor, is_v2 };
+        let named_object = &entity.object_name;
+        let operation = Operation { entity: &entity, named_object, operation: asked.message.r#type, grantor, is_v2 };
         self.coordinate(&asked.call, operation).await
     }
 
@@ -73,15 +73,17 @@ impl Accounts {
             database_name(database)?;
         }
         names::collection(collection_name)?;
-        let entity = GrantEntity {
+        let mut entity = GrantEntity {
             role: Some(role.clone()),
             object: Some(ObjectEntity { name: ObjectType::Global.name().to_owned() }),
-            object_name: self.own_name(&asked.call, database, collection_name, true).await?,
+            object_name: collection_name.clone(),
             db_name: database.to_owned(),
             grantor: Some(by.clone()),
         };
+        entity.object_name = self.object_of(&asked.call, &entity, *r#type, true).await?;
         let grantor = self.grantor(&asked.call).to_owned();
-        let operation = Operation { entity: &entity, operation: *r#type, grantor, is_v2: true };
+        let operation =
+            Operation { entity: &entity, named_object: collection_name, operation: *r#type, grantor, is_v2: true };
         self.coordinate(&asked.call, operation).await
     }
 
@@ -105,10 +107,33 @@ impl Accounts {
         Ok(own.unwrap_or_else(|| name.to_owned()))
     }
 
+    /// Returns the object of a grant or revocation. Milvus has stored grants on a collection of any database, and has
+    /// kept those of dropped ones, so the revocation of such a grant needs no database.
+    async fn object_of(
+        &self,
+        call: &Call,
+        entity: &GrantEntity,
+        operation: i32,
+        is_collection: bool,
+    ) -> Result<String, CallError> {
+        let GrantEntity { role, db_name, object_name, .. } = entity;
+        let own_name = self.own_name(call, db_name, object_name, is_collection).await;
+        let lacks_database = matches!(own_name, Err(CallError::Rejected(Rejection::DatabaseNotFound { .. })));
+        if lacks_database && operation == i32::from(OperatePrivilegeType::Revoke) {
+            let view = self.metastore.local_view()?;
+            let grants = view.access().grants_of(&named(role.as_ref()))?;
+            if migration::is_imported(view.as_ref())? && grants.iter().any(|(key, _)| key.database == *db_name) {
+                return Ok(object_name.clone());
+            }
+        }
+        own_name
+    }
+
     /// Grants or revokes a privilege like Milvus' RootCoord, with its errors.
     async fn coordinate(&self, call: &Call, operation: Operation<'_>) -> Result<(), CallError> {
         let code = ErrorCode::OperatePrivilegeFailure;
-        match self.judge(call, operation).await {
+        let judged = self.metastore.view(call).await.and_then(|view| operation.judge(&view));
+        match judged {
             Err(CallError::Rejected(why)) => self.refuse(call, why).await.map_err(|error| of_coordinator(error, code)),
             Err(other) => Err(of_coordinator(other, code)),
             Ok(command) => self.propose(call, command).await.map_err(|error| of_coordinator(error, code)),
@@ -141,7 +166,8 @@ impl Accounts {
             // Grants on any database are listed for every database.
             grants.retain(|(key, _)| database == ANY || key.database == ANY || key.database == database);
             if let Some((object_type, object)) = of_object {
-                grants.retain(|(key, _)| key.object_type == object_type && key.object == object);
+                let asked = store::GrantOrigin { object_type: object_type as i32, object };
+                grants.retain(|(key, row)| key.origin() == asked || row.origins.contains(&asked));
             }
             Ok(with_implied(grants).into_iter().map(|(key, row)| entity_of(key, row)).collect())
         };

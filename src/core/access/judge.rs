@@ -1,34 +1,35 @@
 //! The checks of Milvus' RootCoord for grants and revocations, in its order. They use the current roles, users and
 //! groups; the log checks again what a grant needs.
 
-use super::Accounts;
 use super::built_in::BuiltInGroup;
 use super::grants::{is_wide, named, privilege_of, stored_name};
 use super::milvus_3;
 use super::privilege::Privilege;
-use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::pb::milvus::{GrantEntity, OperatePrivilegeType};
 use crate::state::access::{ANY, AccessCommand, AccessView, Grant, GrantKey, ObjectType, PrivilegeLevel, Revoke};
+use crate::state::{View, migration};
 
 /// The context of the checks that both forms of grants have in common.
 const COMMON_CHECK: &str = "failed to operate privilege common check";
 
 /// A grant or a revocation, as a proxy sends it to RootCoord.
-pub(super) struct Operation<'a> {
+pub struct Operation<'a> {
     pub entity: &'a GrantEntity,
+    /// The object as the caller has named it, perhaps by an alias.
+    pub named_object: &'a str,
     /// An `OperatePrivilegeType`.
     pub operation: i32,
     pub grantor: String,
     pub is_v2: bool,
 }
 
-impl Accounts {
-    /// Checks an operation with the current roles, users and groups.
-    pub(super) async fn judge(&self, call: &Call, operation: Operation<'_>) -> Result<AccessCommand, CallError> {
-        let Operation { entity, operation, grantor, is_v2 } = operation;
-        let view = self.metastore.view(call).await?;
+impl Operation<'_> {
+    /// Checks the operation with the current roles, users and groups.
+    pub fn judge(self, view: &View<'_>) -> Result<AccessCommand, CallError> {
+        let Operation { entity, named_object, operation, grantor, is_v2 } = self;
+        let is_imported = migration::is_imported(view.as_ref())?;
         let view = view.access();
         let (grants, object_type) = check_common(view, entity, operation, &grantor)
             .map_err(|error| error.map(|refusal| refusal.within(COMMON_CHECK)))?;
@@ -37,6 +38,15 @@ impl Accounts {
         let role = named(entity.role.as_ref());
         // After the way back to 2.6, a privilege of 3.0 can still be revoked.
         let privilege = milvus_3::known(view, &name, view.runs_3()? || !grants)?;
+        if is_imported && !grants {
+            let object_type =
+                if is_v2 { privilege.map_or(ObjectType::Global, Privilege::object_type) } else { object_type };
+            let (role, database, object) = (role.clone(), database.clone(), object.clone());
+            let literal = GrantKey { role, object_type, database, object, privilege: stored_name(&name) };
+            if let Some(key) = imported_grant(view, literal, named_object, is_v2)? {
+                return Ok(AccessCommand::Revoke(Revoke { key }));
+            }
+        }
         let (key, of_group) = if is_v2 {
             let of_group = privilege.is_none() && BuiltInGroup::named(&name).is_none() && name != ANY;
             check_v2(view, &name, privilege, &database, &object)?;
@@ -56,6 +66,36 @@ impl Accounts {
             false => AccessCommand::Revoke(Revoke { key }),
         })
     }
+}
+
+/// Finds a grant under the key that Milvus would revoke. Milvus has stored grants that Roost's checks refuse or reword,
+/// and older versions have stored them on aliases.
+fn imported_grant(
+    view: AccessView<'_>,
+    literal: GrantKey,
+    named_object: &str,
+    is_v2: bool,
+) -> Result<Option<GrantKey>, CallError> {
+    // Both sides ignore the object of this form.
+    if !is_v2 && literal.object_type == ObjectType::Global {
+        return Ok(None);
+    }
+    for object in [literal.object.as_str(), named_object] {
+        let key = GrantKey { object: object.to_owned(), ..literal.clone() };
+        if view.has_grant(&key)? {
+            return Ok(Some(key));
+        }
+    }
+    // An import before apply version 11 has kept no old names, and they do not follow a renamed collection.
+    let wide = GrantKey { object_type: ObjectType::Global, object: ANY.to_owned(), ..literal.clone() };
+    if !is_v2 && literal.privilege == ANY && view.has_grant(&wide)? {
+        return Err(Rejection::invalid(format!(
+            "there is no grant of {literal}, but the import from Milvus turns such a grant into {wide}, which exists: \
+             revoke that one to take the right away"
+        ))
+        .into());
+    }
+    Ok(None)
 }
 
 /// Checks what both forms have in common. Returns whether the operation grants, and the type of object.

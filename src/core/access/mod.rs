@@ -56,6 +56,7 @@ use crate::state::{Command, Reply};
 
 pub use credential::Credential;
 pub use guard::{AccessRequest, Guard};
+pub use judge::Operation as GrantOperation;
 pub use operator_guard::{Operator, OperatorGuard};
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;

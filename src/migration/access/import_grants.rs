@@ -7,6 +7,7 @@ use roost_core::access::policy::Groups;
 use roost_core::access::privilege::Privilege;
 use roost_core::pb::migration::Grant;
 use roost_core::pb::migration::access_record::Kind;
+use roost_core::pb::store::GrantOrigin;
 use roost_core::state::DEFAULT_DATABASE;
 use roost_core::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel, ROOT};
 use roost_core::state::limits::MAX_GRANTS;
@@ -26,14 +27,16 @@ type Privileges = BTreeMap<String, Vec<(String, String)>>;
 impl Importer<'_> {
     pub(super) fn grants(&mut self, users: &UserRoles, roles: &BTreeSet<String>, groups: &Groups) -> Result<()> {
         let mut grantors = BTreeMap::new();
+        let mut old_names = BTreeMap::<GrantKey, Vec<GrantOrigin>>::new();
         for (stored, grantor) in self.stored_grants()? {
             let key =
                 if roles.contains(&stored.role) { effect(&stored, groups) } else { Err("its role does not exist") };
             match key {
                 Ok(key) => {
-                    if stored.privilege == ANY && stored.object_type != ObjectType::Global {
+                    if stored.privilege == ANY && stored != key {
                         self.report.changed.add(format!("the grant of {stored} becomes {key}, as Milvus applies it"));
                     }
+                    old_names.entry(key.clone()).or_default().push(stored.origin());
                     grantors.entry(key).or_insert(grantor);
                 }
                 Err(reason) => self.report.changed.add(format!("the grant of {stored} is left out: {reason}")),
@@ -48,9 +51,20 @@ impl Importer<'_> {
         for (key, grantor) in grantors {
             partly_global.note(&key, groups);
             let title = format!("the grant of {key}");
+            let is_renamed = |origins: &Vec<GrantOrigin>| origins.iter().any(|origin| *origin != key.origin());
+            let origins = old_names.remove(&key).filter(is_renamed).unwrap_or_default();
             let GrantKey { role, object_type, database, object, privilege } = key;
             let of_group = groups.contains_key(&privilege);
-            let grant = Grant { role, object_type: object_type as i32, database, object, privilege, of_group, grantor };
+            let grant = Grant {
+                role,
+                object_type: object_type as i32,
+                database,
+                object,
+                privilege,
+                of_group,
+                grantor,
+                origins,
+            };
             self.add(&title, Kind::Grant(grant))?;
             self.report.count("grants");
         }

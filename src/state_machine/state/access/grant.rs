@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::cascade::unswept;
 use super::command::AccessEvent;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
-use super::{ANY, AccessView, check_name, count, group, role};
+use super::{ANY, AccessView, check_name, count, group, origin, role};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
@@ -125,6 +125,8 @@ impl Grant {
         }
         if put(ctx, self)? {
             outbox::granted(ctx, self)?;
+        } else {
+            origin::confirm(ctx, &self.key)?;
         }
         Ok(Reply::AccessChanged)
     }
@@ -225,17 +227,25 @@ pub(super) fn remove(
 impl Revoke {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
         role::must_be_there(ctx, &self.key.role)?;
-        let found = ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, &self.key)?;
-        for one in &found {
-            remove(ctx, &one.key, &one.row, &GrantStatus::Current)?;
-            role::changed(ctx, &self.key.role);
-        }
-        if let Some(StoredGrant { row, .. }) = found.into_iter().next() {
-            let was = Grant { key: self.key.clone(), grantor: row.grantor, of_group: row.of_group };
-            outbox::revoked(ctx, &was)?;
+        revoke(ctx, &self.key)?;
+        if let Some(renamed) = origin::forget(ctx, &self.key)? {
+            revoke(ctx, &renamed)?;
         }
         Ok(Reply::AccessChanged)
     }
+}
+
+fn revoke(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<(), Refusal> {
+    let found = ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, key)?;
+    for one in &found {
+        remove(ctx, &one.key, &one.row, &GrantStatus::Current)?;
+        role::changed(ctx, &key.role);
+    }
+    if let Some(StoredGrant { row, .. }) = found.into_iter().next() {
+        let was = Grant { key: key.clone(), grantor: row.grantor, of_group: row.of_group };
+        outbox::revoked(ctx, &was)?;
+    }
+    Ok(())
 }
 
 impl SetCondition {

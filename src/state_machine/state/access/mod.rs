@@ -7,6 +7,7 @@ mod cascade;
 mod command;
 pub(super) mod grant;
 pub(super) mod group;
+pub(super) mod origin;
 mod restore;
 pub(super) mod role;
 mod shift;
@@ -160,6 +161,11 @@ impl<'a> AccessView<'a> {
     /// Returns the grants of a role, in the order of their keys.
     pub fn grants_of(&self, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
         grant::of_role(self.read, role)
+    }
+
+    /// Whether a grant has this key, or had it before an import from Milvus.
+    pub fn has_grant(&self, key: &GrantKey) -> io::Result<bool> {
+        origin::is_known(self.read, key)
     }
 
     pub fn group(&self, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {

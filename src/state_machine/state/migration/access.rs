@@ -7,7 +7,7 @@ use crate::error::Rejection;
 use crate::pb::migration::access_record::Kind;
 use crate::pb::migration::{self, AccessRecord, Membership};
 use crate::state::access::{
-    AccessView, Grant, GrantKey, ObjectType, check_name, grant, group, role, seed_built_in_roles, user,
+    AccessView, Grant, GrantKey, ObjectType, check_name, grant, group, origin, role, seed_built_in_roles, user,
 };
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::limits::MAX_GROUP_PRIVILEGES;
@@ -62,7 +62,7 @@ fn put_group(ctx: &mut CommandContext<'_, '_>, record: migration::PrivilegeGroup
 }
 
 fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Result<(), Refusal> {
-    let migration::Grant { role, object_type, database, object, privilege, of_group, grantor } = record;
+    let migration::Grant { role, object_type, database, object, privilege, of_group, grantor, origins } = record;
     let object_type = ObjectType::numbered(object_type).ok_or_else(|| Rejection::invalid("unknown object type"))?;
     role::must_be_there(ctx, &role)?;
     if of_group && group::lookup(ctx.txn, &privilege)?.is_none() {
@@ -72,7 +72,7 @@ fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Resu
     if !grant::put(ctx, &new)? {
         return Err(duplicate(&format!("grant of {}", new.key)));
     }
-    Ok(())
+    Ok(origin::record(ctx, &new.key, origins)?)
 }
 
 fn duplicate(what: &str) -> Refusal {

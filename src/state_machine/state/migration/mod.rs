@@ -45,6 +45,11 @@ pub fn import(read: &dyn Read) -> io::Result<Import> {
     MIGRATION.get_or_default(read, &())
 }
 
+/// Whether the cluster has taken over the metadata of a Milvus.
+pub fn is_imported(read: &dyn Read) -> io::Result<bool> {
+    Ok(import(read)?.phase() == Phase::Done)
+}
+
 /// Returns when this cluster was created, or 0 before its first entry. An import replaces the default database, which
 /// otherwise tells the time.
 pub fn founded_ms(read: &dyn Read) -> io::Result<u64> {

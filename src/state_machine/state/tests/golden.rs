@@ -311,7 +311,7 @@ fn rows() {
         created_ms: TS_MS,
         max_collections: None,
     };
-    let grant = store::Grant { grantor: "root".into(), of_group: true, condition: "true".into(), written: 0 };
+    let grant = store::Grant { grantor: "root".into(), of_group: true, condition: "true".into(), ..Default::default() };
     let later = store::Grant { written: 300, ..grant.clone() };
     let totals = store::AccessTotals { users: 1, roles: 2, grants: 3, generation: 7, shifts: 0, sweeps: 0 };
     let shifted = store::AccessTotals { shifts: 300, sweeps: 2, ..totals };

@@ -1,5 +1,7 @@
 //! Compares what Milvus' keys allow with what Roost's rows allow.
 
+mod revocations;
+
 use std::collections::BTreeSet;
 
 use prost::Message;
@@ -161,7 +163,7 @@ fn comparable(keys: &KeyMap) -> Vec<(String, String)> {
 
 #[test]
 fn the_recorded_cluster_has_what_its_clients_saw() {
-    let expected: Value = serde_json::from_str(include_str!("../../../tests/takeover/expected.json")).unwrap();
+    let expected: Value = serde_json::from_str(include_str!("../../../../tests/takeover/expected.json")).unwrap();
     let (world, report) = imported(&recorded());
     let view = world.view();
     for (name, row) in view.access().users(None, 10).unwrap() {

@@ -1,0 +1,129 @@
+//! Every grant of Milvus ends with the opposite of the call that made it.
+
+use proptest::prelude::*;
+use roost_core::access::GrantOperation;
+use roost_core::access::built_in::BUILT_IN_GROUPS;
+use roost_core::pb::milvus::{GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeType, RoleEntity};
+use roost_core::state::testing::migration;
+
+use super::*;
+use crate::testing::seeded;
+
+/// The arguments of a grant in the database `shop`. Only the older form has an object type.
+#[derive(Clone, Copy, Debug)]
+struct Call {
+    object_type: Option<ObjectType>,
+    object: &'static str,
+    privilege: &'static str,
+}
+
+impl Call {
+    /// Returns the grant as Milvus stores it.
+    fn stored(self, role: &str) -> String {
+        let single = Privilege::named(self.privilege).filter(|_| BuiltInGroup::named(self.privilege).is_none());
+        let object_type = self.object_type.or(single.map(Privilege::object_type)).unwrap_or(ObjectType::Global);
+        let object = if self.object_type == Some(ObjectType::Global) { ANY } else { self.object };
+        let privilege = match single {
+            Some(single) => single.stored_name().to_owned(),
+            None if self.privilege == ANY => ANY.to_owned(),
+            None => format!("{GROUP_PREFIX}{}", self.privilege),
+        };
+        format!("{role} {} shop {object} {privilege}", object_type.name())
+    }
+
+    fn revoke(self, world: &mut World, role: &str) -> Result<(), String> {
+        let privilege = Some(PrivilegeEntity { name: self.privilege.into() });
+        let entity = GrantEntity {
+            role: Some(RoleEntity { name: role.into(), ..RoleEntity::default() }),
+            object: Some(ObjectEntity { name: self.object_type.unwrap_or(ObjectType::Global).name().into() }),
+            object_name: self.object.into(),
+            db_name: "shop".into(),
+            grantor: Some(GrantorEntity { user: None, privilege }),
+        };
+        let operation = GrantOperation {
+            entity: &entity,
+            named_object: self.object,
+            operation: OperatePrivilegeType::Revoke.into(),
+            grantor: "root".into(),
+            is_v2: self.object_type.is_none(),
+        };
+        let command = operation.judge(&world.view()).map_err(|error| error.to_string())?;
+        run(world, command);
+        Ok(())
+    }
+}
+
+fn all_calls() -> Vec<Call> {
+    let singles = PrivilegeSet::ALL.iter().filter(|one| !one.is_of_3()).map(Privilege::name);
+    let groups = BUILT_IN_GROUPS.iter().map(|group| group.name);
+    let mut calls = Vec::new();
+    for privilege in singles.chain(groups).chain([ANY, "writers"]) {
+        let fits = |kind: &ObjectType| {
+            privilege == ANY || Privilege::named(privilege).is_some_and(|one| one.belongs_to(*kind))
+        };
+        for object_type in ObjectType::ALL.into_iter().filter(fits).map(Some).chain([None]) {
+            calls.extend(["c", ANY].map(|object| Call { object_type, object, privilege }));
+        }
+    }
+    calls
+}
+
+fn everything_on(object: &'static str) -> Call {
+    Call { object_type: Some(ObjectType::Collection), object, privilege: ANY }
+}
+
+fn granted(calls: &[Call]) -> KeyMap {
+    let mut keys = recorded();
+    calls.iter().for_each(|call| put_grant(&mut keys, &call.stored("star")));
+    keys
+}
+
+#[test]
+fn each_grant_is_revoked_by_the_opposite_call() {
+    let mut keys = recorded();
+    let calls: Vec<_> = (0..).map(|number| format!("r{number}")).zip(all_calls()).collect();
+    calls.iter().for_each(|(role, call)| put_grant(&mut keys, &call.stored(role)));
+    let (mut world, _) = imported(&keys);
+    for (role, call) in calls {
+        assert_eq!(world.view().access().grants_of(&role).unwrap().len(), 1, "{call:?}");
+        assert_eq!(call.revoke(&mut world, &role), Ok(()), "{call:?}");
+        assert_eq!(world.view().access().grants_of(&role).unwrap(), [], "{call:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(seeded(16))]
+
+    /// Many grants of a role fall together in the import. A revocation may find that its grant is gone already.
+    #[test]
+    fn no_grant_outlasts_the_revocations_in_any_order(
+        calls in prop::sample::subsequence(all_calls(), 100..200).prop_shuffle(),
+    ) {
+        let (mut world, _) = imported(&granted(&calls));
+        calls.iter().for_each(|call| _ = call.revoke(&mut world, "star"));
+        prop_assert_eq!(world.view().access().grants_of("star").unwrap(), []);
+    }
+}
+
+#[test]
+fn a_right_lasts_while_one_of_its_grants_does() {
+    let (mut world, _) = imported(&granted(&[everything_on("c"), everything_on("d")]));
+    let before = in_roost(&world, "star");
+    everything_on("c").revoke(&mut world, "star").unwrap();
+    assert_eq!(in_roost(&world, "star"), before);
+    grant(&mut world, "star Global shop * *");
+    everything_on("d").revoke(&mut world, "star").unwrap();
+    assert_eq!(in_roost(&world, "star"), before);
+}
+
+#[test]
+fn after_the_import_of_an_older_version_the_revocation_fails_and_names_the_grant() {
+    let mut records = Vec::new();
+    crate::import(&granted(&[everything_on(ANY)]), ROOT, &mut records).unwrap();
+    let mut world = World::default();
+    let latest = std::mem::replace(&mut world.apply_version, 10);
+    migration::import(&mut world, ROOT, records).unwrap();
+    world.apply_version = latest;
+    let refusal = everything_on(ANY).revoke(&mut world, "star").unwrap_err();
+    assert!(refusal.contains("into * on Global shop.* to star"), "{refusal}");
+}
