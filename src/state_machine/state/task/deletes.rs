@@ -8,8 +8,13 @@ use roost_raft::kv::Read;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::collection_snapshot::SnapshotView;
+use crate::state::context::CommandContext;
 use crate::state::import::ImportView;
 use crate::state::segment::SegmentView;
+use crate::state::{LOGICAL_BITS, migration};
+
+/// The first apply version that distrusts the positions of segments from Milvus.
+const DISTRUSTS_SINCE: u32 = 11;
 
 /// Whether rows deleted by `inputs`, which are level 0 segments of one partition, may still be outside of flushed
 /// segments. The deletes must then wait, or they would be lost.
@@ -24,7 +29,7 @@ pub(super) fn must_wait(read: &dyn Read, inputs: &[store::Segment]) -> io::Resul
         return Ok(true);
     }
     for state in [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing] {
-        if !concerned(read, inputs, state)?.is_empty() {
+        if !concerned(read, inputs, state, 0)?.is_empty() {
             return Ok(true);
         }
     }
@@ -33,11 +38,11 @@ pub(super) fn must_wait(read: &dyn Read, inputs: &[store::Segment]) -> io::Resul
 
 /// Returns the segments that may contain rows deleted by `inputs`, in the order of their ids. Returns `None` if the
 /// deletes must wait.
-pub(super) fn targets(read: &dyn Read, inputs: &[store::Segment]) -> io::Result<Option<Vec<i64>>> {
-    if must_wait(read, inputs)? {
+pub(super) fn targets(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment]) -> io::Result<Option<Vec<i64>>> {
+    if must_wait(ctx.txn, inputs)? {
         return Ok(None);
     }
-    let flushed = concerned(read, inputs, SegmentState::Flushed)?;
+    let flushed = flushed(ctx, inputs)?;
     // Imported rows may still be replaced as a whole.
     if flushed.iter().any(|row| row.importing) {
         return Ok(None);
@@ -46,19 +51,37 @@ pub(super) fn targets(read: &dyn Read, inputs: &[store::Segment]) -> io::Result<
 }
 
 /// Whether no other segments than these earlier targets may contain deleted rows by now.
-pub(super) fn are_complete(read: &dyn Read, inputs: &[store::Segment], targets: &[i64]) -> io::Result<bool> {
+pub(super) fn are_complete(
+    ctx: &CommandContext<'_, '_>,
+    inputs: &[store::Segment],
+    targets: &[i64],
+) -> io::Result<bool> {
     let is_known = |row: &store::Segment| targets.binary_search(&row.id).is_ok();
-    Ok(!must_wait(read, inputs)? && concerned(read, inputs, SegmentState::Flushed)?.iter().all(is_known))
+    Ok(!must_wait(ctx.txn, inputs)? && flushed(ctx, inputs)?.iter().all(is_known))
 }
 
-/// Returns the segments in this state with rows that are older than the last delete.
-fn concerned(read: &dyn Read, inputs: &[store::Segment], state: SegmentState) -> io::Result<Vec<store::Segment>> {
+/// Bulk imports of Milvus before 2.6.10 gave rows and deletes the channel's checkpoint as their position, so segments
+/// from before a migration meet all deletes. A needless target does no harm, because nodes compare the times.
+fn flushed(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment]) -> io::Result<Vec<store::Segment>> {
+    let counters = migration::import(ctx.txn)?.counters.filter(|_| ctx.apply_version >= DISTRUSTS_SINCE);
+    let migrated_ts = counters.map_or(0, |counters| counters.tso_bound_ms << LOGICAL_BITS);
+    concerned(ctx.txn, inputs, SegmentState::Flushed, migrated_ts)
+}
+
+/// Returns the segments in this state that begin before the last delete, or before `doubtful_ts`.
+fn concerned(
+    read: &dyn Read,
+    inputs: &[store::Segment],
+    state: SegmentState,
+    doubtful_ts: u64,
+) -> io::Result<Vec<store::Segment>> {
     let Some(first) = inputs.first() else { return Ok(Vec::new()) };
     let last_ts = last_ts(inputs);
     let mut found = SegmentView::new(read).of_channel_in(&first.vchannel, state)?;
     found.retain(|row| {
         let is_there = first.partition_id < 0 || row.partition_id == first.partition_id;
-        is_there && row.level() != SegmentLevel::L0 && row.begin_ts() < last_ts
+        let is_doubtful = row.commit_ts == 0 && row.begin_ts() < doubtful_ts;
+        is_there && row.level() != SegmentLevel::L0 && (row.begin_ts() < last_ts || is_doubtful)
     });
     Ok(found)
 }

@@ -123,7 +123,7 @@ fn is_outdated(ctx: &CommandContext<'_, '_>, task: &store::Task, segments: &[sto
             Ok(has_other_rule || segments.iter().any(has_changed))
         }
         TaskKind::L0Compaction => {
-            Ok(segments.iter().any(has_changed) || !deletes::are_complete(ctx.txn, segments, &task.targets)?)
+            Ok(segments.iter().any(has_changed) || !deletes::are_complete(ctx, segments, &task.targets)?)
         }
         // Deletes change no index and no statistics.
         TaskKind::Index | TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => Ok(false),

@@ -162,7 +162,7 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> 
         return Ok(TaskReply::Done);
     }
     if task.kind() == TaskKind::L0Compaction {
-        match deletes::targets(ctx.txn, &segments)? {
+        match deletes::targets(ctx, &segments)? {
             Some(targets) if targets.is_empty() => {
                 outcome::drop_inputs(ctx, segments, &[])?;
                 outcome::end(ctx, &task, CompactionPlanState::Completed, Vec::new())?;

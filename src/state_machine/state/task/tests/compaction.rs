@@ -1,11 +1,14 @@
 //! Tests of merges and of deletes that are written into other segments.
 
 use super::*;
+use crate::pb::migration::Counters;
+use crate::pb::migration::record::Subject;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::CompactionPlanState;
 use crate::state::segment::SetState;
 use crate::state::tables::TRUNCATIONS;
 use crate::state::task::{CompactedSegment, OrderCompaction, WrittenDeletes};
+use crate::state::testing::migration;
 
 const PARTITION: i64 = 7;
 const BYTES: i64 = 1 << 30;
@@ -190,6 +193,23 @@ fn deletes_move_into_the_segments_with_older_rows() {
     assert_eq!(world.assign_task(task), TaskReply::Done);
     assert_eq!(world.known_segment(6010).state(), SegmentState::Dropped);
     assert!(world.all_tasks().is_empty());
+}
+
+#[test]
+fn deletes_move_into_all_segments_from_milvus_whatever_their_positions_say() {
+    for (apply_version, targets) in [(10, &[5000][..]), (11, &[5000, 5001, 5002])] {
+        let mut world = World { apply_version, ..World::default() };
+        let counters = Counters { next_id: 0, tso_bound_ms: (TS >> LOGICAL_BITS) + 2 };
+        migration::import(&mut world, "by-dev", vec![Subject::Counters(counters)]).unwrap();
+        let collection = world.new_collection();
+        for (id, begin_ts) in (5000..).zip([TS, TS + 100, TS + 200, counters.tso_bound_ms << LOGICAL_BITS]) {
+            world.add_sorted(id, &collection, begin_ts);
+        }
+        world.add_deletes(6000, &collection, -1, TS + 100);
+        let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+        assert_eq!(world.assign_task(task), TaskReply::Assigned { attempt: 1 });
+        assert_eq!(world.known_task(task).targets, targets);
+    }
 }
 
 #[test]
