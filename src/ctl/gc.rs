@@ -233,6 +233,8 @@ fn findings(run: &GarbageRun) -> Vec<String> {
         let collections = one_line(&run.incomplete_collections.join(", "));
         lines.push(format!("missing: {} recorded files of {collections}", run.missing_files));
         lines.push("Nothing is deleted until you put them back, or drop what lacks them.".to_owned());
+    } else if !run.incomplete_collections.is_empty() {
+        lines.push(format!("incomplete: {}", one_line(&run.incomplete_collections.join(", "))));
     }
     lines
 }

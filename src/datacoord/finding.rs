@@ -21,6 +21,8 @@ pub enum Finding {
     },
     SaveRejected(RejectedSave),
     Store(StoreFault),
+    /// The text says how many, and which.
+    FilesMissing(String),
     /// `objection` says what must change before a release. `is_reviewed`: a dry run has ended since the hold.
     GarbageHeld {
         reason: String,
@@ -72,6 +74,7 @@ impl fmt::Display for Finding {
             }
             Self::SaveRejected(save) => save.fmt(f),
             Self::Store(fault) => fault.fmt(f),
+            Self::FilesMissing(which) => write!(f, "the object store lacks recorded files: {which}"),
             Self::GarbageHeld { reason, objection, is_reviewed } => {
                 f.write_str("garbage collection is held back because ")?;
                 match objection {

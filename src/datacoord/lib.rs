@@ -81,6 +81,7 @@ pub struct DataCoord {
     /// The object store of Milvus' nodes. Its `gc_*` may change, so they are read from `config`.
     storage: Arc<ObjectStorage>,
     probe: Arc<StoreProbe>,
+    imported_files: Arc<gc::ImportedFiles>,
     quarantine: Arc<QuarantineTask>,
     resources: Arc<file_resources::ResourceSync>,
     tolerated_imports: Arc<import::Tolerated>,
@@ -105,6 +106,7 @@ impl DataCoord {
             operations: services.operations.clone(),
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),
+            imported_files: gc::ImportedFiles::new(services.config.clone()),
             quarantine: QuarantineTask::new(storage.clone()),
             resources: file_resources::ResourceSync::new(services.milvus.clone()),
             storage,
@@ -134,6 +136,7 @@ impl Component for DataCoord {
         let dropped = undrop::DroppedCollections { config: self.config.clone() };
         let mut tasks = self.loops.leader_tasks();
         tasks.push(self.probe.clone());
+        tasks.push(self.imported_files.clone());
         tasks.push(self.quarantine.clone());
         tasks.push(self.resources.clone());
         tasks.push(Arc::new(segments::Sweeper));

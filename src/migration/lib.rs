@@ -29,7 +29,7 @@ use roost_core::state::View;
 pub use cluster::{prefixes, sessions};
 pub use error::{Error, Result};
 pub use keys::{Keys, Meta, Target};
-pub use report::{Notes, Report};
+pub use report::{Needs, Notes, Report};
 
 /// Receives the records of an import, in the order in which they must be applied.
 pub trait Records {
@@ -41,15 +41,16 @@ pub fn import(keys: &dyn Keys, root_path: &str, records: &mut dyn Records) -> Re
     let report = &mut Report::default();
     let found = Meta::new(keys, root_path);
     cluster::check_version(&found)?;
-    survey::run(&found, report)?;
+    let logs = &cluster::Logs::find(&found)?;
+    survey::run(&found, logs, report)?;
     let settled = unfinished::settle(&found, report)?;
     let meta = &Meta::new(&settled.keys, root_path);
-    cluster::import(meta, records, report)?;
+    cluster::import(meta, logs, records, report)?;
     let pchannels = streaming::import(meta, records, report)?;
     milvus3::import_resources(meta, records, report)?;
     let catalogue = &catalogue::import(meta, records, report)?;
     pchannels.check(catalogue, report);
-    milvus3::import(meta, catalogue, records, report)?;
+    milvus3::import(meta, catalogue, logs, records, report)?;
     access::import(meta, records, report)?;
     data::import(meta, catalogue, records, report)?;
     serving::import(meta, catalogue, records, report)?;

@@ -1,7 +1,8 @@
 //! What a translation has found, and what becomes of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use roost_core::objects::sample::Sample;
 use serde::Serialize;
 
 /// Lines that a report keeps of one kind. A cluster may have a million keys that Roost does not know.
@@ -13,6 +14,8 @@ pub struct Report {
     pub moved: BTreeMap<&'static str, u64>,
     /// How many things are not needed on the other side, by kind and reason.
     pub left: BTreeMap<&'static str, u64>,
+    /// The rows that the records of an import promise, by their fate. Deleted ones count.
+    pub rows: BTreeMap<&'static str, u64>,
     /// Work that had begun, and what becomes of it.
     pub unfinished: Notes,
     /// What the other side cannot hold, or holds in another way.
@@ -21,6 +24,17 @@ pub struct Report {
     pub unknown: Notes,
     /// Why the metadata cannot be moved as it is, and what to do.
     pub refusals: Notes,
+    #[serde(skip)]
+    pub needs: Needs,
+}
+
+/// What an imported cluster needs outside its metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    pub pchannels: BTreeSet<String>,
+    /// The kinds of their logs, as `mq.type` names them.
+    pub wals: BTreeSet<String>,
+    pub files: Sample,
 }
 
 impl Report {

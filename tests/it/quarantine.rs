@@ -9,7 +9,13 @@ use crate::support::sim::Sim;
 use crate::support::{Cluster, ctl, program, soon};
 
 const TTL_S: u64 = 2;
-const KEYS: [&str; 2] = ["by-dev/meta/streamingnode-meta/wal/a/consume-checkpoint", "woodpecker/logs/a/segments/1"];
+/// Of a Woodpecker with another prefix.
+const LOG_IDS: &str = "by-dev/wal/logidgen";
+const KEYS: [&str; 3] = [
+    "by-dev/meta/streamingnode-meta/wal/a/consume-checkpoint",
+    "woodpecker/logs/a/segments/1",
+    "by-dev/wal/logs/a/segments/1",
+];
 
 /// Returns the terms of the channels that the simulated nodes have open.
 async fn terms(sim: &Sim) -> Vec<i64> {
@@ -37,6 +43,7 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     for key in KEYS {
         etcd.put(key, "of the backup", 0).await.unwrap();
     }
+    etcd.put(LOG_IDS, "16", 0).await.unwrap();
     let file = cluster.home().join("backup.roost").display().to_string();
     cluster.ctl(&["snapshot", "save", &file]).await.ok();
     restore_in_place(&mut cluster, &file).await;
@@ -44,7 +51,7 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     let started = Instant::now();
     let may_have_ended = || started.elapsed().as_secs() >= 2 * TTL_S;
     cluster.start_all();
-    soon("other keys are written", async || etcd.put("other", "value", 0).await.ok()).await;
+    soon("other keys are written", async || etcd.put("other/logs/a", "value", 0).await.ok()).await;
     cluster.shows_problem("restore_unfinished").await;
     soon("the quarantine ends", async || {
         let is_assigned = terms(&sim).await.iter().any(|term| *term > 1 << 20);
@@ -59,4 +66,5 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     })
     .await;
     etcd.put(KEYS[0], "of a new node", 0).await.unwrap();
+    assert_ne!(etcd.get_prefix(LOG_IDS).await.unwrap()[0].value, b"16", "the ids of later logs are skipped");
 }

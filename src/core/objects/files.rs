@@ -4,7 +4,9 @@
 use std::fmt;
 
 use crate::error::Rejection;
+use crate::pb::common::IndexState;
 use crate::pb::data::{Binlog, FieldBinlog, TextIndexStats};
+use crate::pb::store;
 
 /// The folder of all index files.
 pub const INDEX_FOLDER: &str = "index_files";
@@ -71,6 +73,43 @@ pub fn path(root: &str, kind: Kind, place: Place, field_id: i64, log_id: i64) ->
         Kind::Deltas => format!("{folder}/{place}/{log_id}"),
         Kind::Insert | Kind::Stats | Kind::Bm25 => format!("{folder}/{place}/{field_id}/{log_id}"),
     }
+}
+
+/// Returns the folder of the files of a built index.
+pub fn index_folder(root: &str, built: &store::SegmentIndex) -> String {
+    let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = built;
+    below(root, &format!("{INDEX_FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
+}
+
+/// Returns the names of a segment's logs and of the files of its finished indexes, below the root path.
+pub fn recorded<'i>(
+    segment: &store::Segment,
+    files: &store::SegmentFiles,
+    indexes: impl IntoIterator<Item = &'i store::SegmentIndex>,
+) -> Vec<String> {
+    let mut names = Vec::new();
+    for built in indexes.into_iter().filter(|built| built.state() == IndexState::Finished) {
+        let folder = index_folder("", built);
+        names.extend(built.files.iter().map(|file| format!("{folder}/{file}")));
+    }
+    // Only the manifest knows the names of such a segment's logs.
+    if !segment.manifest_path.is_empty() {
+        return names;
+    }
+    let place =
+        Place { collection_id: segment.collection_id, partition_id: segment.partition_id, segment_id: segment.id };
+    let lists = [
+        (Kind::Insert, &files.binlogs),
+        (Kind::Stats, &files.statslogs),
+        (Kind::Deltas, &files.deltalogs),
+        (Kind::Bm25, &files.bm25_logs),
+    ];
+    for (kind, groups) in lists {
+        for group in groups {
+            names.extend(group.binlogs.iter().map(|log| path("", kind, place, group.field_id, log.log_id)));
+        }
+    }
+    names
 }
 
 /// Returns the number of a file, which is the last part of its name.

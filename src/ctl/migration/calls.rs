@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 
 use roost_core::pb::migration::migration_client::MigrationClient;
 use roost_core::pb::migration::{
-    AbortImportRequest, AddBatchRequest, BeginImportRequest, FinishImportRequest, GetImportRequest, Import,
-    PrepareExportRequest, ReopenRequest,
+    AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
+    FinishImportRequest, GetImportRequest, Import, PrepareExportRequest, ReopenRequest,
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status};
@@ -40,21 +40,37 @@ impl<'a> Calls<'a> {
         Calls { dialer, connection: RefCell::default(), failing_since: Cell::default() }
     }
 
-    /// Repeats the call until all calls have failed for `--timeout`.
     pub async fn make(&self, call: Call) -> Result<Import, Failure> {
+        let answer = self.repeat(|channel| self.send(channel, call.clone())).await?;
+        answer
+            .ok_or_else(|| Failure::Failed("this cluster's version of Roost cannot import or export Milvus".to_owned()))
+    }
+
+    /// Returns `None` if the cluster's version does not have the call.
+    pub async fn check_settings(&self, files: &[String]) -> Result<Option<CheckSettingsResponse>, Failure> {
+        self.repeat(|channel| async move {
+            let request = self.timed(CheckSettingsRequest { files: files.to_vec() });
+            Ok(MigrationClient::new(channel).check_settings(request).await?.into_inner())
+        })
+        .await
+    }
+
+    /// Repeats a call until all calls have failed for `--timeout`.
+    async fn repeat<T, F>(&self, send: impl Fn(Secured) -> F) -> Result<Option<T>, Failure>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
         loop {
             let (node, channel) = self.connect().await?;
-            let answer = timeout(self.dialer.timeout, self.send(channel, call.clone())).await;
+            let answer = timeout(self.dialer.timeout, send(channel)).await;
             let status = match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded(""))) {
-                Ok(import) => {
+                Ok(answer) => {
                     self.failing_since.set(None);
-                    return Ok(import);
+                    return Ok(Some(answer));
                 }
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
                 Err(status) => status,
             };
-            if status.code() == Code::Unimplemented {
-                return Err(Failure::Failed(format!("{node}: its version of Roost cannot import or export Milvus")));
-            }
             let since = self.failing_since.get().unwrap_or_else(Instant::now);
             self.failing_since.set(Some(since));
             let is_passing =

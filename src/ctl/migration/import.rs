@@ -13,13 +13,14 @@ use super::batches::Batches;
 use super::calls::{Call, Calls};
 use super::etcd_args::Login;
 use super::meter::Meter;
+use super::preflight::Preflight;
 use super::source::Source;
 use super::status;
 use super::summary::{Outcome, Summary};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
 use crate::exit::{Failure, one_line};
-use crate::output::note;
+use crate::output::{note, warn};
 use crate::view::hex;
 use crate::{Context, config};
 
@@ -35,6 +36,9 @@ Move the metadata of a Milvus 2.6 or 3.0 into a running, empty Roost cluster.
 Reads Milvus' keys from its etcd, which is never written, or from a snapshot of it. All processes of Milvus must have
 stopped: sessions in an etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the
 running Milvus. It needs no Roost, but asks one that answers whether it would take the import.
+
+Roost looks for a sample of the recorded files with its own settings. A dry run fails if it finds none, if the channels
+or the kind of WAL differ from its settings, or if the WAL is RocksMQ. The import then warns and needs confirmation.
 
 Roost serves nothing until the import is complete and verified. Repeat the command to continue after a break.
 Afterwards, garbage collection waits for `roostctl gc release`.";
@@ -96,6 +100,7 @@ pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
     summary.sessions = roost_migration::sessions(&Meta::new(&source.keys, root_path))?;
     if args.dry_run {
         ask_roost(context, root_path, batches.digest, &mut summary).await;
+        summary.heed_obstacles();
     }
     match summary.refusal() {
         Some(failure) => summary.refuse(context, failure),
@@ -126,7 +131,8 @@ async fn ask_roost(context: &Context, root_path: &str, digest: Digest, summary: 
         summary.roost_checked = false;
         return note(&format!("Roost was not checked: {failure}"));
     }
-    match Calls::new(&context.dialer).make(check(root_path)).await {
+    let calls = Calls::new(&context.dialer);
+    match calls.make(check(root_path)).await {
         Ok(import) if import.phase() == Phase::None || import.is_of(digest) => {}
         Ok(import) => summary
             .report
@@ -134,6 +140,16 @@ async fn ask_roost(context: &Context, root_path: &str, digest: Digest, summary: 
             .add(format!("Roost has another import ({}): see `roostctl import milvus --status`", import.description)),
         Err(failure) => summary.report.refusals.add(failure.to_string()),
     }
+    // Both calls may fail for the same reason.
+    if let Err(failure) = compare_settings(&calls, summary).await
+        && summary.report.refusals.is_empty()
+    {
+        summary.report.refusals.add(failure.to_string());
+    }
+}
+
+async fn compare_settings(calls: &Calls<'_>, summary: &mut Summary) -> Result<(), Failure> {
+    summary.preflight.ask(calls, &summary.report.needs, !summary.sessions.is_empty()).await
 }
 
 struct Transfer<'a> {
@@ -151,9 +167,13 @@ impl Transfer<'_> {
             summary.kept_settings = earlier.kept_settings;
             return summary.print(context, Outcome::DoneBefore);
         }
-        if let Err(failure) = self.check_stopped(context, &summary.sessions) {
+        // Nobody is asked about an import that Roost refuses anyway.
+        self.calls.make(check(self.root_path)).await?;
+        compare_settings(&self.calls, &mut summary).await?;
+        if let Err(failure) = self.confirm_risks(context, &summary) {
             return summary.refuse(context, failure);
         }
+        summary.accept_obstacles();
         let begun = self.begin().await?;
         if is_known {
             note(&format!("resuming after {} of {} batches", begun.applied, begun.batches));
@@ -165,15 +185,24 @@ impl Transfer<'_> {
         summary.print(context, Outcome::Done)
     }
 
-    fn check_stopped(&self, context: &Context, sessions: &[String]) -> Result<(), Failure> {
+    /// Warns of each risk, also with `--yes`, and asks once.
+    fn confirm_risks(&self, context: &Context, summary: &Summary) -> Result<(), Failure> {
+        let unstopped = self.check_stopped(&summary.sessions)?;
+        let Preflight { obstacles, warnings, .. } = &summary.preflight;
+        let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&unstopped).collect();
+        risks.iter().for_each(|risk| warn(&one_line(risk)));
+        if risks.is_empty() { Ok(()) } else { confirm(context.yes, "Import it despite these warnings?") }
+    }
+
+    /// Fails for sessions in an etcd. Returns a warning for those in a snapshot, whose processes may have been dead.
+    fn check_stopped(&self, sessions: &[String]) -> Result<Option<String>, Failure> {
         if sessions.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let shown: Vec<_> = sessions.iter().take(SHOWN_SESSIONS).map(|name| one_line(name)).collect();
         let found = format!("{} has {} sessions ({})", self.source.description, sessions.len(), shown.join(", "));
         if self.source.is_snapshot() {
-            let question = format!("{found}. What these processes wrote afterwards would be lost. Import it anyway?");
-            return confirm(context.yes, &question);
+            return Ok(Some(format!("{found}. What these processes wrote afterwards would be lost")));
         }
         Err(Failure::Failed(format!("{found}: stop all processes of Milvus, and wait until their sessions have ended")))
     }

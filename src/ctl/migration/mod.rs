@@ -8,6 +8,7 @@ mod etcd_args;
 pub mod export;
 pub mod import;
 mod meter;
+mod preflight;
 mod source;
 mod status;
 mod summary;
@@ -22,7 +23,8 @@ pub const HELP: &str = "\
 JSON: {\"etcd\", \"root_path\", \"outcome\": \"checked\", \"refused\", \"done\" or \"done_before\", \"resumed\": bool,
        \"digest\": of an import, or null, \"keys\", \"bytes\", \"sessions\": [name], \"moved\": {kind: count},
        \"left\": {kind: count}, \"unfinished\", \"changed\", \"unknown\", \"refusals\": each {\"lines\", \"omitted\"},
-       \"kept_settings\": [key], \"roost_checked\": false if a dry run has reached no Roost}";
+       \"kept_settings\": [key], \"roost_checked\": false if a dry run has reached no Roost, \"rows\": {fate: count},
+       \"files\": {\"store\", \"checked\", \"missing\": [name]} or null without an answer, \"warnings\": [text]}";
 
 impl From<roost_migration::Error> for Failure {
     fn from(error: roost_migration::Error) -> Self {

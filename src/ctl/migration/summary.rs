@@ -6,6 +6,7 @@ use roost_migration::Notes;
 use roost_migration::source::SortedKeys;
 use serde::Serialize;
 
+use super::preflight::{Files, Preflight};
 use crate::Context;
 use crate::exit::{Failure, one_line};
 use crate::output::{Report, facts};
@@ -35,6 +36,8 @@ pub struct Summary {
     #[serde(flatten)]
     pub report: roost_migration::Report,
     pub kept_settings: Vec<String>,
+    #[serde(flatten)]
+    pub preflight: Preflight,
 }
 
 impl Summary {
@@ -49,6 +52,7 @@ impl Summary {
             keys: keys.count(),
             bytes: keys.bytes(),
             sessions: Vec::new(),
+            preflight: Preflight::new(&report.needs),
             report,
             kept_settings: Vec::new(),
         }
@@ -56,6 +60,16 @@ impl Summary {
 
     pub fn print(self, context: &Context, outcome: Outcome) -> Result<(), Failure> {
         context.output.print(&Summary { outcome, ..self })
+    }
+
+    /// Counts the obstacles among the refusals.
+    pub fn heed_obstacles(&mut self) {
+        self.preflight.obstacles.drain(..).for_each(|line| self.report.refusals.add(line));
+    }
+
+    /// Counts them among the warnings, because the operator has chosen to go on.
+    pub fn accept_obstacles(&mut self) {
+        self.preflight.warnings.append(&mut self.preflight.obstacles);
     }
 
     /// Returns why the report forbids to go on.
@@ -69,7 +83,8 @@ impl Summary {
     }
 
     /// Prints the report, and fails even if stdout is closed.
-    pub fn refuse(self, context: &Context, failure: Failure) -> Result<(), Failure> {
+    pub fn refuse(mut self, context: &Context, failure: Failure) -> Result<(), Failure> {
+        self.heed_obstacles();
         let _ = self.print(context, Outcome::Refused);
         Err(failure)
     }
@@ -79,6 +94,9 @@ impl Report for Summary {
     fn table(&self) -> String {
         let outcome = match self.outcome {
             Outcome::Checked if !self.roost_checked => "checked, but not whether Roost would take it (dry run)",
+            Outcome::Checked if self.digest.is_some() && self.preflight.files.is_none() => {
+                "checked, but not Roost's object store and names (dry run)"
+            }
             Outcome::Checked => "checked; nothing was changed (dry run)",
             Outcome::Refused => "refused",
             Outcome::Done if self.resumed => "done, after an earlier attempt",
@@ -91,20 +109,30 @@ impl Report for Summary {
             ("keys", format!("{} ({} bytes)", self.keys, self.bytes)),
         ];
         pairs.extend(self.digest.clone().map(|digest| ("digest", digest)));
+        pairs.extend(self.preflight.files.as_ref().map(|files| ("files", found(files))));
         let report = &self.report;
         let sections = [
             Some(facts(&pairs)),
             section("Moved", counts(&report.moved)),
+            section("Rows", counts(&report.rows)),
             section("Left behind", counts(&report.left)),
             section("Unfinished work", notes(&report.unfinished)),
             section("Changed", notes(&report.changed)),
             section("Unknown to Roost", notes(&report.unknown)),
             section("Settings that keep this cluster's value", self.kept_settings.clone()),
             section("Sessions of Milvus' processes, which must have stopped for the import", self.sessions.clone()),
+            section("Warnings", self.preflight.warnings.clone()),
             section("Refusals", notes(&report.refusals)),
             Some(format!("outcome: {outcome}")),
         ];
         sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
+    }
+}
+
+fn found(Files { store, checked, missing }: &Files) -> String {
+    match checked {
+        0 => format!("none are recorded, so nothing shows whether {} is the right one", one_line(store)),
+        _ => format!("found {} of a sample of {checked} in {}", checked.saturating_sub(missing.len()), one_line(store)),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use roost_core::config::ObjectStorage;
-use roost_core::objects::files::{Kind, Place, TEXT_FOLDER, below, with_paths};
+use roost_core::objects::files::{Kind, Place, TEXT_FOLDER, below, index_folder, with_paths};
 use roost_core::pb::data::{
     CopySegmentRequest, CopySegmentResult, CopySegmentSource, CopySegmentTarget, FieldBinlog, QueryCopySegmentResponse,
 };
@@ -13,7 +13,6 @@ use roost_core::pb::store;
 
 use crate::data_nodes::node::{Order, TaskName};
 use crate::data_nodes::poll::Stopped;
-use crate::index::builds;
 
 /// The object store does the work, so Milvus gives each task one slot.
 pub(super) const SLOTS: i64 = 1;
@@ -100,7 +99,7 @@ fn source(root: &str, member: store::SnapshotSegment) -> CopySegmentSource {
         index_id: built.index_id,
         build_id: built.build_id,
         index_version: built.version,
-        index_file_paths: built.files.iter().map(|file| format!("{}/{file}", builds::folder(root, built))).collect(),
+        index_file_paths: built.files.iter().map(|file| format!("{}/{file}", index_folder(root, built))).collect(),
         ..IndexFilePathInfo::default()
     };
     CopySegmentSource {

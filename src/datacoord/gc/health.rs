@@ -17,7 +17,11 @@ impl DataCoord {
         let mut problems = Vec::from_iter(self.probe.fault().await.map(Finding::Store));
         if collects(self.metastore.replica().as_ref(), &self.storage)? {
             let view = self.metastore.local_view()?;
+            // A fault of the store is reported once.
+            let sampled = self.imported_files.finding(&view).await?;
+            let sampled = sampled.filter(|finding| problems.is_empty() || !matches!(finding, Finding::Store(_)));
             let garbage = view.garbage();
+            problems.extend(sampled.or(loss(garbage)?));
             // During a hold only dry runs begin, so the failure of another run cannot be repaired.
             let (hold, mut runs) = (hold(garbage)?, garbage.runs()?);
             runs.retain(|run| run.dry || hold.is_none());
@@ -31,6 +35,12 @@ impl DataCoord {
 pub(super) fn collects(replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<bool> {
     let has_store = settings.is_configured() || replica.view()?.garbage().has_segments()?;
     Ok(has_store && !has_another_coordinator(replica)?)
+}
+
+fn loss(garbage: GarbageView<'_>) -> io::Result<Option<Finding>> {
+    let found = garbage.findings()?;
+    let which = format!("{} in the last scan, of {}", found.missing_files, found.incomplete_collections.join(", "));
+    Ok((found.missing_files > 0).then_some(Finding::FilesMissing(which)))
 }
 
 fn hold(garbage: GarbageView<'_>) -> io::Result<Option<Finding>> {

@@ -5,12 +5,14 @@
 //! - `unused`: finds records that can be discarded; `matcher`: decides whether a file has a record;
 //! - `names`: the files of a record; `loaded`: the segments that query nodes use;
 //! - `survey`: compares records and store before a scan; `missing`: recorded files that do not exist;
+//! - `promised`: the files that must exist; `imported`: a first look for them after an import;
 //! - `marker`: tells clusters on one root path of each other; `probe`: renews it;
 //! - `calls`: the calls about garbage collection; `health`, `metrics`: what monitoring sees.
 
 mod calls;
 mod collector;
 mod health;
+mod imported;
 mod loaded;
 mod marker;
 mod matcher;
@@ -18,6 +20,7 @@ mod metrics;
 mod missing;
 mod names;
 mod probe;
+mod promised;
 mod records;
 mod scan;
 mod survey;
@@ -44,6 +47,7 @@ use self::collector::{Collector, propose};
 use self::loaded::QueryNodes;
 use crate::shared::Shared;
 
+pub(crate) use imported::ImportedFiles;
 pub use marker::Heartbeat;
 pub(crate) use marker::Markers;
 pub(crate) use matcher::FOLDERS;
@@ -98,6 +102,7 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
         leader: shared.leader.clone(),
         settings,
         store,
+        scratch: shared.config.get().node.data_dir.clone(),
         loaded: Arc::new(QueryNodes { replica: shared.leader.replica().clone(), cluster: shared.cluster.clone() }),
         run,
         progress: Progress::default(),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_core::objects::files::{INDEX_FOLDER, below};
+use roost_core::objects::files::index_folder;
 use roost_core::pb::common::{IndexState, KeyValuePair};
 use roost_core::pb::index::IndexFilePathInfo;
 use roost_core::pb::store;
@@ -48,7 +48,7 @@ impl Known {
 }
 
 fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexFilePathInfo {
-    let folder = folder(root, built);
+    let folder = index_folder(root, built);
     // The type that was built, even if the index has been changed to another type since.
     let param = |param: &store::Property| {
         let value = if param.key == INDEX_TYPE { &built.index_type } else { &param.value };
@@ -69,10 +69,4 @@ fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexF
         mem_size: built.memory_bytes,
         current_scalar_index_version: built.scalar_engine_version,
     }
-}
-
-/// Returns the folder of a segment's index files.
-pub(crate) fn folder(root: &str, built: &store::SegmentIndex) -> String {
-    let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = built;
-    below(root, &format!("{INDEX_FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
 }

@@ -7,14 +7,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::objects::Store;
-use roost_core::objects::files::{Kind, Place, path};
+use roost_core::objects::files::{Kind, Place, index_folder, path};
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::undrop::UndropView;
 use roost_raft::kv::Read;
 
 use crate::DataCoord;
-use crate::index::builds::folder;
 
 /// Segments that are read at once.
 const PAGE: usize = 256;
@@ -100,6 +99,27 @@ fn logs(segment: &store::Segment, files: &store::SegmentFiles) -> Vec<Expected> 
 }
 
 fn of_index(built: &store::SegmentIndex) -> Expected {
-    let folder = folder("", built);
+    let folder = index_folder("", built);
     Expected { names: built.files.iter().map(|file| format!("{folder}/{file}")).collect(), folder }
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::objects::testing::with_every_store;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_missing_file_is_noticed_in_every_store() {
+        with_every_store(async |bucket| {
+            let names = (0..6).map(|log| format!("insert_log/1/{log}")).collect();
+            let expected = Expected { folder: "insert_log/1".into(), names };
+            bucket.add(&expected.names);
+            let store = Store::connect(&bucket.settings).await.unwrap();
+            assert_eq!(check(&store, &expected).await, Ok(()), "{:?}", bucket.habit);
+            bucket.files.lock().pop_last();
+            assert!(check(&store, &expected).await.unwrap_err().to_string().contains("too late"), "{:?}", bucket.habit);
+        })
+        .await;
+    }
 }

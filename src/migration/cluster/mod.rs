@@ -1,6 +1,7 @@
 //! What belongs to a cluster as a whole: its version, its counters, and the keys that its processes go on using.
 
 mod counters;
+mod logs;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use roost_core::state::worker::{is_3, parse_version};
 use crate::kinds::{Fate, Kind};
 use crate::{Error, Meta, Records, Report, Result, Target, milvus3};
 
+pub(crate) use logs::Logs;
 pub use shared::prefixes;
 
 const SESSIONS: &str = "session/";
@@ -45,11 +47,11 @@ pub fn sessions(meta: &Meta<'_>) -> Result<Vec<String>> {
 }
 
 /// Whether this module reads a key that lies outside the folder `meta`, or copies it.
-pub(crate) fn reads(root_path: &str) -> impl Fn(&[u8]) -> bool {
-    let folders = shared::folders(root_path);
+pub(crate) fn reads(root_path: &str, logs: &Logs) -> impl Fn(&[u8]) -> bool {
+    let folders = shared::folders(root_path, &logs.folders);
     let counters = counters::keys(root_path);
     move |key| {
-        folders.iter().any(|folder| key.starts_with(folder.prefix.as_bytes()))
+        folders.iter().any(|folder| folder.holds(root_path, key))
             || counters.iter().any(|counter| key == counter.as_bytes())
     }
 }
@@ -75,9 +77,10 @@ pub(crate) fn is_of_3(meta: &Meta<'_>) -> Result<bool> {
     Ok(meta.get(VERSION)?.is_some_and(|entry| is_3(&String::from_utf8_lossy(&entry.value))))
 }
 
-pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+pub(crate) fn import(meta: &Meta<'_>, logs: &Logs, records: &mut dyn Records, report: &mut Report) -> Result<()> {
     counters::import(meta, records, report)?;
-    shared::import(meta, records, report)
+    logs.check(meta, report)?;
+    shared::import(meta, &logs.folders, records, report)
 }
 
 pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {

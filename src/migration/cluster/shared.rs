@@ -1,5 +1,6 @@
 //! The keys that Milvus' processes read and write themselves, through the etcd API. They are copied as they are.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 
@@ -7,11 +8,13 @@ use prost::Message;
 use roost_core::pb::migration::Key;
 use roost_core::pb::migration::record::Subject;
 use roost_core::pb::store::KeyRow;
-use roost_core::state::{View, quarantine, settings, worker};
+use roost_core::state::{View, quarantine, settings, woodpecker, worker};
 use roost_raft::kv::Space;
 
 use super::woodpecker::{LEASED, OwnLogs};
 use crate::{Meta, Records, Report, Result, Target};
+
+const OF_WOODPECKER: &str = "keys of Woodpecker";
 
 /// The part of a streaming node's `WALCheckpoint` that is set while it moves to another kind of log.
 #[derive(Clone, PartialEq, Message)]
@@ -21,35 +24,49 @@ struct Checkpoint {
 }
 
 pub(super) struct Folder {
-    pub prefix: String,
+    prefix: String,
     /// The name of its keys in a report.
     kind: &'static str,
 }
 
 /// Returns the prefixes of all keys that belong to the cluster with this root path.
 pub fn prefixes(root_path: &str) -> Vec<String> {
-    vec![format!("{root_path}/"), quarantine::WOODPECKER.to_owned()]
+    vec![format!("{root_path}/"), woodpecker::USUAL.to_owned()]
 }
 
-pub(super) fn folders(root_path: &str) -> [Folder; 4] {
-    [
+impl Folder {
+    pub(super) fn holds(&self, root_path: &str, key: &[u8]) -> bool {
+        match self.kind {
+            OF_WOODPECKER => woodpecker::holds(&self.prefix, root_path, key),
+            _ => key.starts_with(self.prefix.as_bytes()),
+        }
+    }
+}
+
+/// A key belongs to the first folder that holds it, so an inner one precedes the one around it.
+pub(super) fn folders(root_path: &str, of_woodpecker: &BTreeSet<String>) -> Vec<Folder> {
+    let own = [
         Folder { prefix: format!("{root_path}/config/"), kind: "settings" },
         Folder { prefix: format!("{root_path}/meta/streamingnode-meta/"), kind: "keys of streaming nodes" },
-        Folder { prefix: quarantine::WOODPECKER.to_owned(), kind: "keys of Woodpecker" },
-        // Later versions of Woodpecker begin new clusters here.
-        Folder { prefix: format!("{root_path}/{}", quarantine::WOODPECKER), kind: "keys of Woodpecker" },
-    ]
+    ];
+    let logs = of_woodpecker.iter().rev().map(|prefix| Folder { prefix: prefix.clone(), kind: OF_WOODPECKER });
+    own.into_iter().chain(logs).collect()
 }
 
-pub(super) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
-    if meta.get_key(&format!("{}/config/mqtype", meta.root_path))?.is_some_and(|entry| entry.value == b"rocksmq") {
-        let advice = "change the log under Milvus first, because the nodes of a cluster cannot open it";
-        report.changed.add(format!("the log is RocksMQ, which lives inside a standalone Milvus: {advice}"));
-    }
-    for Folder { prefix, kind } in folders(meta.root_path) {
-        let logs = prefix.ends_with(quarantine::WOODPECKER).then(|| OwnLogs::read(meta, &prefix)).transpose()?;
+pub(super) fn import(
+    meta: &Meta<'_>,
+    of_woodpecker: &BTreeSet<String>,
+    records: &mut dyn Records,
+    report: &mut Report,
+) -> Result<()> {
+    let folders = folders(meta.root_path, of_woodpecker);
+    for (place, Folder { prefix, kind }) in folders.iter().enumerate() {
+        let logs = (*kind == OF_WOODPECKER).then(|| OwnLogs::read(meta, prefix)).transpose()?;
         for pair in meta.keys.scan(prefix.as_bytes()) {
             let (key, value) = pair?;
+            if folders.iter().position(|folder| folder.holds(meta.root_path, &key)) != Some(place) {
+                continue;
+            }
             if let Some(reason) = logs.as_ref().and_then(|logs| logs.reason_to_leave(key.get(prefix.len()..)?)) {
                 report.leave(reason);
                 continue;
@@ -74,7 +91,7 @@ pub(super) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
         report.refusals.add("the cluster was just restored: wait until its quarantine has ended".to_owned());
     }
     name_own_settings(view, target.root_path, report)?;
-    let folders = folders(target.root_path);
+    let folders = folders(target.root_path, &woodpecker::folders(view.as_ref(), target.root_path)?);
     let sessions = worker::folder(target.root_path);
     let catalogue = format!("{}/meta/root-coord/", target.root_path);
     view.as_ref().scan_prefix(Space::KEYS, catalogue.as_bytes(), &mut |_, _| {
@@ -83,7 +100,7 @@ pub(super) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
     })?;
     view.as_ref().scan_prefix(Space::KEYS, &[], &mut |key, row| {
         let row = KeyRow::decode(row).map_err(io::Error::other)?;
-        match folders.iter().find(|folder| key.starts_with(folder.prefix.as_bytes())) {
+        match folders.iter().find(|folder| folder.holds(target.root_path, key)) {
             Some(_) if row.lease != 0 => report.leave(LEASED),
             Some(folder) => {
                 report.count(folder.kind);

@@ -1,8 +1,10 @@
 //! Tests of the version, the counters and the copied keys.
 
 use prost::Message;
+use roost_core::pb::common::{MessageId, WalName};
 use roost_core::pb::etcd::api::PutRequest;
 use roost_core::state::keyspace::{self, KeyspaceCommand};
+use roost_core::state::pchannel::RecoveryCheckpoint;
 use roost_core::state::settings::ChangeSettings;
 use roost_core::state::testing::World;
 use roost_core::state::{Command, LOGICAL_BITS};
@@ -107,11 +109,15 @@ fn with_woodpecker(folder: &str, paths: &[&str]) -> KeyMap {
 fn woodpecker_keeps_the_own_logs_but_not_their_locks_and_readers() {
     let own = ["logs/by-dev-rootcoord-dml_1", "logs/by-dev-rootcoord-dml_1/segments/1", "cleaning/7/1", "logidgen"];
     let left = ["logs/by-dev-rootcoord-dml_1/lock/694d", "readers/7/r", "logs/other-rootcoord-dml_1", "cleaning/8/1"];
-    for folder in ["woodpecker/", "by-dev/woodpecker/"] {
+    for folder in
+        ["woodpecker/", "by-dev/woodpecker/", "by-dev/wal/", "by-dev/woodpecker/a/", "by-dev/", "by-dev/meta/wp/"]
+    {
         let (world, report) = imported(&with_woodpecker(folder, &[own, left].concat()));
-        assert_eq!(report.moved["keys of Woodpecker"], 4);
+        assert_eq!(report.moved["keys of Woodpecker"], 4, "{folder}");
+        assert_eq!(report.unknown.lines, [""; 0]);
         assert!(left.iter().all(|path| value(&world, format!("{folder}{path}").as_bytes()).is_none()));
         let (back, _) = exported(&world);
+        assert_eq!(back[&key("session/version")] == b"3.0.0", folder != "woodpecker/");
         assert!(own.iter().all(|path| back.contains_key(format!("{folder}{path}").as_bytes())));
     }
 }
@@ -123,12 +129,28 @@ fn a_cluster_on_another_log_takes_no_key_of_woodpecker() {
 }
 
 #[test]
-fn a_log_inside_a_standalone_milvus_is_named() {
-    let is_named = |keys: &KeyMap| report(keys).changed.lines.iter().any(|line| line.contains("RocksMQ"));
+fn a_channel_is_on_the_log_of_its_checkpoint_whatever_the_setting_says() {
     let mut keys = recorded();
-    assert!(is_named(&keys));
     keys.insert(b"by-dev/config/mqtype".to_vec(), b"kafka".to_vec());
-    assert!(!is_named(&keys));
+    assert!(report(&keys).needs.wals.contains("rocksmq"));
+    (0..16).for_each(|number| open_on(&mut keys, number, WalName::Kafka));
+    assert_eq!(Vec::from_iter(report(&keys).needs.wals), ["kafka"]);
+}
+
+fn open_on(keys: &mut KeyMap, number: u8, wal: WalName) {
+    let message_id = Some(MessageId { id: "1".into(), wal_name: wal.into() });
+    let path = format!("streamingnode-meta/wal/by-dev-rootcoord-dml_{number}/consume-checkpoint");
+    keys.insert(key(&path), RecoveryCheckpoint { message_id, time_tick: 1 }.encode_to_vec());
+}
+
+#[test]
+fn a_channel_on_woodpecker_needs_its_keys() {
+    let mut keys = with_woodpecker("by-dev/wal/", &["logs/by-dev-rootcoord-dml_10"]);
+    open_on(&mut keys, 10, WalName::WoodPecker);
+    assert_eq!(report(&keys).refusals.lines, [""; 0]);
+    open_on(&mut keys, 1, WalName::WoodPecker);
+    let refusals = report(&keys).refusals.lines;
+    assert!(refusals[0].contains("have no keys (1, such as logs/by-dev-rootcoord-dml_1)"), "{refusals:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! - `path`: the keys; `import`: checkpoints, statistics of partitions, and the order of the steps;
 //! - `lineage`: which segments hold the rows, if the coordinator was stopped between two writes;
 //! - `tasks`: unfinished compactions and statistics; `jobs`: bulk imports; `segments`: their records;
+//! - `repairs`: values that older versions have stored wrongly; `ledger`: what becomes of each row;
 //! - `export`, `export_jobs`, `export_snapshots`: the way back.
 //!
 //! An import reads the segments twice, and remembers only a few bytes of each in between.
@@ -12,8 +13,10 @@ mod export_jobs;
 mod export_snapshots;
 mod import;
 mod jobs;
+mod ledger;
 mod lineage;
 pub(crate) mod path;
+mod repairs;
 mod segments;
 mod tasks;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use roost_core::error::Rejection;
-use roost_core::objects::files::without_paths;
+use roost_core::objects::files::{recorded, without_paths};
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::data::{FieldBinlog, SegmentInfo};
 use roost_core::pb::migration::data_record::Kind;
@@ -15,7 +15,9 @@ use roost_core::state::migration::MAX_BATCH_BYTES;
 use roost_core::state::segment::from_info;
 
 use super::import::add;
+use super::ledger::Ledger;
 use super::lineage::Lineage;
+use super::repairs::{Repairs, rows_in};
 use super::{DROPPED_SEGMENTS, SEGMENT_INDEXES, SEGMENTS, path};
 use crate::catalogue::Catalogue;
 use crate::keys::Entry;
@@ -75,6 +77,16 @@ impl<'a> Parts<'a> {
         Ok(Parts { next: rest.next().transpose()?, rest })
     }
 
+    /// Returns the next key if no segment has it. Its place precedes this one; `None` follows all places.
+    fn next_orphan(&mut self, place: Option<&str>, report: &mut Report) -> Result<Option<Entry>> {
+        let orphan = self.next.take_if(|entry| place.is_none_or(|place| place_of(entry) < place));
+        if orphan.is_some() {
+            self.next = self.rest.next().transpose()?;
+            leave_orphan(report);
+        }
+        Ok(orphan)
+    }
+
     /// Returns the keys below a segment's place, which must follow the place of the last call.
     fn of(&mut self, place: &str, report: &mut Report) -> Result<Vec<Entry>> {
         let mut found = Vec::new();
@@ -124,6 +136,8 @@ struct Reader<'a> {
     /// The collections that were refused for their storage format.
     refused: BTreeSet<i64>,
     unfinished_builds: u64,
+    repairs: Repairs,
+    ledger: Ledger,
 }
 
 impl<'a> Reader<'a> {
@@ -138,6 +152,8 @@ impl<'a> Reader<'a> {
             indexes: Parts::new(meta, path::SEGMENT_INDEXES)?,
             refused: BTreeSet::new(),
             unfinished_builds: 0,
+            repairs: Repairs::default(),
+            ledger: Ledger::default(),
         })
     }
 
@@ -151,6 +167,8 @@ impl<'a> Reader<'a> {
             report.leave("hints on segments that Milvus 2.6 does not act on, such as their level before a clustering");
         }
         let (mut row, mut files) = from_info(info);
+        let was_live = row.state() != SegmentState::Dropped;
+        self.enter_orphans(Some(entry.rest()), report)?;
         self.binlogs.fill(&mut files.binlogs, entry.rest(), report)?;
         self.statslogs.fill(&mut files.statslogs, entry.rest(), report)?;
         self.deltalogs.fill(&mut files.deltalogs, entry.rest(), report)?;
@@ -158,16 +176,41 @@ impl<'a> Reader<'a> {
         modernize_files(&mut files, report).map_err(|problem| entry.damaged(problem.reason()))?;
         self.settle(&mut row);
         modernize(&mut row, &files);
+        self.repairs.make(&mut row, &mut files);
+        self.ledger.segment(&row, &files, was_live, self.catalogue);
         self.check(&row, report);
         if row.state() != SegmentState::Dropped && has_uneven_columns(&files) {
             let line = format!("The columns of segment {} have different numbers of rows.", row.id);
             report.unfinished.add(line + " Milvus was stopped while it saved them. It moves as it is.");
         }
         let indexes = self.indexes_of(&row, entry.rest(), report)?;
+        self.sample(&row, &files, &indexes, report);
         report.count(if row.state() == SegmentState::Dropped { DROPPED_SEGMENTS } else { SEGMENTS });
         let segment = Segment { row: Some(row), files: Some(files), indexes };
         segment.check().map_err(|problem| entry.damaged(problem.reason()))?;
         Ok(Some(segment))
+    }
+
+    fn enter_orphans(&mut self, before: Option<&str>, report: &mut Report) -> Result<()> {
+        while let Some(entry) = self.binlogs.next_orphan(before, report)? {
+            self.ledger.orphan(&entry);
+        }
+        Ok(())
+    }
+
+    /// Leaves out dropped segments and indexes, whose files Milvus may delete at any moment.
+    fn sample(
+        &self,
+        row: &store::Segment,
+        files: &store::SegmentFiles,
+        indexes: &[store::SegmentIndex],
+        report: &mut Report,
+    ) {
+        let Some(known) = self.catalogue.collections.get(&row.collection_id) else { return };
+        if row.state() != SegmentState::Dropped && report.needs.files.wants(row.id) {
+            let live = indexes.iter().filter(|built| known.indexes.contains_key(&built.index_id));
+            report.needs.files.add(row.id, recorded(row, files, live));
+        }
     }
 
     /// Follows the decisions of the lineage.
@@ -236,20 +279,22 @@ impl<'a> Reader<'a> {
         Ok(ended.into_values().collect())
     }
 
-    fn end(self, report: &mut Report) -> Result<()> {
+    fn end(mut self, report: &mut Report) -> Result<()> {
+        self.enter_orphans(None, report)?;
+        self.repairs.report(report);
+        self.ledger.report(self.catalogue, report);
         if self.unfinished_builds > 0 {
             let count = self.unfinished_builds;
             report.unfinished.add(format!("Builds of indexes are unfinished: {count}. Roost begins them anew."));
         }
-        let folders = [self.binlogs, self.statslogs, self.deltalogs, self.bm25_logs, self.indexes];
+        let folders = [self.statslogs, self.deltalogs, self.bm25_logs, self.indexes];
         folders.into_iter().try_for_each(|parts| parts.end(report))
     }
 }
 
 /// Whether a save was interrupted. Milvus needs several transactions for that of a segment with very many columns.
 fn has_uneven_columns(files: &store::SegmentFiles) -> bool {
-    let rows = |group: &FieldBinlog| group.binlogs.iter().map(|log| log.entries_num).fold(0, i64::saturating_add);
-    files.binlogs.iter().map(rows).min() != files.binlogs.iter().map(rows).max()
+    files.binlogs.iter().map(rows_in).min() != files.binlogs.iter().map(rows_in).max()
 }
 
 #[allow(deprecated, reason = "older versions of Milvus have stored the field")]
@@ -262,9 +307,6 @@ fn has_hints(info: &SegmentInfo) -> bool {
 fn modernize_files(files: &mut store::SegmentFiles, report: &mut Report) -> std::result::Result<(), Rejection> {
     for list in [&mut files.binlogs, &mut files.statslogs, &mut files.deltalogs, &mut files.bm25_logs] {
         *list = without_paths(list)?;
-        for log in list.iter_mut().flat_map(|group| &mut group.binlogs).filter(|log| log.memory_size == 0) {
-            log.memory_size = log.log_size;
-        }
     }
     files.json_stats.retain(|_, stats| {
         let is_current = stats.json_key_stats_data_format >= JSON_FORMAT;

@@ -10,7 +10,7 @@ mod resources;
 mod tests;
 mod uses;
 
-use roost_core::state::{View, quarantine, worker};
+use roost_core::state::{View, woodpecker, worker};
 
 use crate::catalogue::Catalogue;
 use crate::kinds::{Fate, Kind};
@@ -41,6 +41,7 @@ pub(crate) const KINDS: &[Kind] = &[
 pub(crate) fn import(
     meta: &Meta<'_>,
     catalogue: &Catalogue,
+    logs: &cluster::Logs,
     records: &mut dyn Records,
     report: &mut Report,
 ) -> Result<()> {
@@ -48,14 +49,14 @@ pub(crate) fn import(
         return Ok(());
     }
     refusals::check(meta, catalogue, report)?;
-    uses::import(meta, catalogue, records, report)
+    uses::import(meta, catalogue, logs, records, report)
 }
 
 /// Returns why only Milvus 3.0 can go on with this state, or nothing if 2.6 can too.
 pub(crate) fn reasons(view: &View<'_>, root_path: &str) -> Result<Vec<String>> {
     let mut names: Vec<String> = worker::first_uses(view.as_ref())?.into_iter().map(|(name, _)| name).collect();
     let log = worker::Feature::LogBelowRootPath.name().to_owned();
-    if quarantine::has_logs_below(view.as_ref(), root_path)? && !names.contains(&log) {
+    if woodpecker::is_below(view.as_ref(), root_path)? && !names.contains(&log) {
         names.push(log);
     }
     Ok(names)

@@ -6,12 +6,12 @@ use roost_core::pb::data::{ImportJob, SegmentInfo};
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::migration::record::Subject;
 use roost_core::state::param_key::MAX_FIELD_ID;
-use roost_core::state::quarantine::WOODPECKER;
 use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
 use roost_core::state::{features_of_properties, features_of_schema, file_resource, index_kind, pairs};
 
 use crate::catalogue::{Catalogue, Known};
+use crate::cluster::Logs;
 use crate::data::{has_two_phases, path};
 use crate::{Meta, Records, Report, Result};
 
@@ -22,6 +22,7 @@ const SCALAR_VERSION: i32 = 3;
 pub(super) fn import(
     meta: &Meta<'_>,
     catalogue: &Catalogue,
+    logs: &Logs,
     records: &mut dyn Records,
     report: &mut Report,
 ) -> Result<()> {
@@ -29,7 +30,7 @@ pub(super) fn import(
     for known in catalogue.collections.values() {
         used.extend(of_collection(known)?);
     }
-    if meta.keys.scan(format!("{}/{WOODPECKER}", meta.root_path).as_bytes()).next().transpose()?.is_some() {
+    if logs.are_below_root(meta)? {
         used.push(Feature::LogBelowRootPath);
     }
     let names: BTreeSet<&str> = used.into_iter().map(Feature::name).collect();

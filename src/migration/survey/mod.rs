@@ -34,10 +34,10 @@ impl Findings {
     }
 }
 
-pub(crate) fn run(meta: &Meta<'_>, report: &mut Report) -> Result<()> {
+pub(crate) fn run(meta: &Meta<'_>, logs: &cluster::Logs, report: &mut Report) -> Result<()> {
     let kinds = Kinds::all();
     let mut layouts = Layouts::new()?;
-    let is_of_cluster = cluster::reads(meta.root_path);
+    let is_of_cluster = cluster::reads(meta.root_path, logs);
     let folder = meta.key("");
     let mut fields = Findings::default();
     let mut refusals = Findings::default();

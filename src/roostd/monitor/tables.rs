@@ -1,5 +1,6 @@
 //! Checks that this node's tables agree with each other, for `roostctl doctor`.
 
+use std::io;
 use std::time::Instant;
 
 use roost_core::cluster::call::Call;
@@ -7,7 +8,9 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::monitor::{CheckTablesResponse, TableFinding};
 use roost_core::state::check::{self, Finding};
-use roost_core::state::migration;
+use roost_core::state::collection_snapshot::SnapshotView;
+use roost_core::state::undrop::UndropView;
+use roost_core::state::{View, migration};
 
 use super::Monitor;
 
@@ -25,10 +28,13 @@ impl Monitor {
         let held = permit.clone();
         let checking = tokio::task::spawn_blocking(move || {
             let _permit = held;
-            check::run(replica.view()?.as_ref(), &|| Instant::now() > until)
+            let view = replica.view()?;
+            // The checks name a row that does not decode.
+            let promised = promised_rows(&view).unwrap_or_default();
+            check::run(view.as_ref(), &|| Instant::now() > until).map(|report| (report, promised))
         });
         let cut_off = |error| Rejection::Internal { detail: format!("the checks were cut off: {error}") };
-        let mut report = checking.await.map_err(cut_off)??;
+        let (mut report, promised) = checking.await.map_err(cut_off)??;
         match tokio::time::timeout_at(until.into(), self.replica.check_rows()).await {
             Ok(damage) => {
                 let finding = |problem| Finding { table: "disk", key: "all".to_owned(), problem };
@@ -43,6 +49,21 @@ impl Monitor {
             omitted: report.omitted,
             complete: report.is_complete,
             open_import,
+            ..promised
         })
     }
+}
+
+/// Returns the rows that records promise, and what the last scan has found of their files.
+fn promised_rows(view: &View<'_>) -> io::Result<CheckTablesResponse> {
+    let add = |sum: u64, rows: i64| sum.saturating_add_signed(rows);
+    let snapshots = SnapshotView::new(view.as_ref()).ready()?;
+    let sizes = snapshots.iter().filter_map(|snapshot| snapshot.size);
+    Ok(CheckTablesResponse {
+        rows_in_collections: view.segments().all_totals()?.iter().map(|(_, totals)| totals.rows).fold(0, add),
+        rows_in_snapshots: sizes.map(|size| size.rows).fold(0, u64::saturating_add),
+        rows_in_dropped_collections: UndropView::new(view.as_ref()).kept()?.iter().map(|row| row.rows).fold(0, add),
+        incomplete_collections: view.garbage().findings()?.incomplete_collections,
+        ..CheckTablesResponse::default()
+    })
 }

@@ -224,6 +224,7 @@ mod totals;
 mod tso;
 pub mod vector;
 mod view;
+pub mod woodpecker;
 mod wording;
 pub mod worker;
 

@@ -13,15 +13,17 @@ use prost::Message;
 use roost_raft::kv::{Read, Txn};
 
 use super::keyspace::{self, KeyspaceCommand};
-use super::{Command, pchannel, worker};
+use super::{Command, pchannel, woodpecker, worker};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::{self, WorkerRole};
 
 /// The first apply version that allows for what the logs hold beyond a restored backup.
 const REPLAY_SINCE: u32 = 11;
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
-pub const WOODPECKER: &str = "woodpecker/";
+pub const WOODPECKER: &str = woodpecker::USUAL;
 const WOODPECKER_BELOW_ROOT: &[u8] = b"/woodpecker/";
+/// How many beginnings of a key are tried as Woodpecker's folder.
+const FOLDERS_TRIED: usize = 4;
 /// The folder of the streaming nodes' recovery state, below Milvus' root path.
 const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
 /// Its value is the length of the quarantine in seconds.
@@ -33,20 +35,22 @@ pub const CLOSED: &str = "roost/closed/";
 /// Milvus' shipped `common.session.ttl`, for a backup without a session of a streaming node.
 const SHIPPED_TTL_S: i64 = 15;
 
-/// Returns the prefixes of Woodpecker's keys. Milvus 3.0 begins new clusters below its root path.
+/// Returns the prefixes of Woodpecker's keys.
 pub fn woodpecker_prefixes(read: &dyn Read) -> io::Result<Vec<String>> {
-    let below_root = worker::root(read)?.map(|root| format!("{root}/{WOODPECKER}"));
-    Ok([WOODPECKER.to_owned()].into_iter().chain(below_root).collect())
+    match worker::root(read)? {
+        Some(root) => Ok(woodpecker::folders(read, &root)?.into_iter().collect()),
+        None => Ok(vec![WOODPECKER.to_owned()]),
+    }
 }
 
-/// Whether Woodpecker has keys below this root path.
-pub fn has_logs_below(read: &dyn Read, root_path: &str) -> io::Result<bool> {
-    keyspace::has_below(read, format!("{root_path}/{WOODPECKER}").as_bytes())
+fn has_logs(read: &dyn Read) -> io::Result<bool> {
+    let is_below_root = worker::root(read)?.map_or(Ok(false), |root| woodpecker::is_below(read, &root))?;
+    Ok(is_below_root || keyspace::has_below(read, WOODPECKER.as_bytes())?)
 }
 
 /// Begins the quarantine if streaming nodes have ever used the cluster. Their sessions must still exist.
 pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
-    if pchannel::all(txn)?.is_empty() && !keyspace::has_below(txn, WOODPECKER.as_bytes())? {
+    if pchannel::all(txn)?.is_empty() && !has_logs(txn)? {
         return Ok(());
     }
     // A node misses its keep-alives for one TTL, and then asks for its lease for another one before it ends.
@@ -101,8 +105,22 @@ pub(super) fn allows_for_replay(read: &dyn Read) -> io::Result<bool> {
     Ok(is_restored(read)? && roost_raft::system::apply_version(read)? >= REPLAY_SINCE)
 }
 
-/// Whether clients may not change this key during a quarantine.
-pub fn covers(key: &[u8]) -> bool {
+/// Whether [`forbids`] can be true for this key. Most writes are spared a look at the state.
+pub fn may_cover(key: &[u8]) -> bool {
+    is_covered_by_name(key) || woodpecker::possible_folders(key).next().is_some()
+}
+
+/// Whether a quarantine keeps clients from changing this key now.
+pub fn forbids(read: &dyn Read, key: &[u8]) -> io::Result<bool> {
+    if length(read)?.is_none() {
+        return Ok(false);
+    }
+    // The entries of Woodpecker have common names, and a key could repeat them without end.
+    let mut folders = woodpecker::possible_folders(key).take(FOLDERS_TRIED);
+    folders.try_fold(is_covered_by_name(key), |found, folder| Ok(found || woodpecker::uses(read, folder)?))
+}
+
+fn is_covered_by_name(key: &[u8]) -> bool {
     let has = |folder: &[u8]| key.windows(folder.len()).any(|part| part == folder);
     key == KEY || key.starts_with(WOODPECKER.as_bytes()) || has(WOODPECKER_BELOW_ROOT) || has(RECOVERY_STATE)
 }

@@ -7,7 +7,8 @@ use crate::support::etcd::enabled;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_goes_on_after_a_break_and_can_be_imported() {
     let (old, new) = tokio::join!(RealEtcd::start(), RealEtcd::start());
-    let (cluster, second) = tokio::join!(Cluster::start_with(1, enabled()), Cluster::start(1));
+    let ((_store, cluster), (_copy, second)) =
+        tokio::join!(start_with_files(1, enabled()), start_with_files(1, Vec::new()));
     tokio::join!(fill(&old), pad(&old, 2));
     let imported = run(&cluster, &format!("import milvus --etcd {}", old.endpoint())).await.json();
     run(&cluster, "db create early").await.ok();

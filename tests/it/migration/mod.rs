@@ -1,7 +1,9 @@
 //! `roostctl import milvus` and `export milvus`, with the keys of a real cluster (`tests/takeover`) and a real etcd.
 
+mod backups;
 mod export;
 mod import;
+mod preflight;
 mod restart;
 mod valve;
 
@@ -11,10 +13,15 @@ use std::path::Path;
 use std::process::Stdio;
 
 use base64::prelude::*;
+use prost::Message;
+use roost_core::pb::common::{MessageId, WalName};
+use roost_core::state::pchannel::RecoveryCheckpoint;
 use serde_json::Value;
+use tempfile::TempDir;
 use tokio::net::TcpSocket;
 use tokio::process::Child;
 
+use crate::support::config::Settings;
 use crate::support::ctl::{self, PATIENCE};
 use crate::support::etcd::{EtcdClient, RealEtcd};
 use crate::support::{Cluster, Ran};
@@ -31,7 +38,7 @@ fn snapshot_in(folder: &Path) -> String {
     path.display().to_string()
 }
 
-/// Writes the recorded keys as they are after all processes have stopped.
+/// Writes the recorded keys as they are after all processes have stopped, with Kafka in place of RocksMQ.
 async fn fill(etcd: &RealEtcd) {
     let client = etcd.client();
     let puts = include_str!("../../takeover/keys.jsonl").lines().map(async |line| {
@@ -40,10 +47,49 @@ async fn fill(etcd: &RealEtcd) {
         let value = row["text"].as_str().map_or_else(decoded, Vec::from);
         let key = row["key"].as_str().unwrap();
         if !key.contains("/session/") || !value.starts_with(b"{") {
-            client.put(key, value, 0).await.unwrap();
+            client.put(key, on_kafka(key, value), 0).await.unwrap();
         }
     });
     futures::future::join_all(puts).await;
+}
+
+fn on_kafka(key: &str, value: Vec<u8>) -> Vec<u8> {
+    let message_id = Some(MessageId { id: "1".into(), wal_name: WalName::Kafka.into() });
+    match key.rsplit('/').next().unwrap() {
+        "mqtype" => b"kafka".to_vec(),
+        "consume-checkpoint" => RecoveryCheckpoint { message_id, time_tick: 1 }.encode_to_vec(),
+        _ => value,
+    }
+}
+
+fn on(store: &Path) -> Settings {
+    vec![
+        ("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()),
+        ("ROOST_OBJECT_STORAGE_ROOT_PATH", store.display().to_string()),
+    ]
+}
+
+/// Returns an empty store, and a cluster that uses it.
+async fn start_on_store(size: u64, settings: Settings) -> (TempDir, Cluster) {
+    let store = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(size, [on(store.path()), settings].concat()).await;
+    (store, cluster)
+}
+
+/// Returns a cluster whose store has the files of the recorded one, without their contents.
+async fn start_with_files(size: u64, settings: Settings) -> (TempDir, Cluster) {
+    let (store, cluster) = start_on_store(size, settings).await;
+    let dry_run = format!("import milvus --dry-run --snapshot {}", snapshot_in(cluster.home()));
+    put_missing(store.path(), &refusal(run(&cluster, &dry_run).await, 1, "refused"));
+    (store, cluster)
+}
+
+fn put_missing(store: &Path, report: &Value) {
+    for name in report["files"]["missing"].as_array().unwrap() {
+        let file = store.join(name.as_str().unwrap());
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, "").unwrap();
+    }
 }
 
 /// Adds keys that move as they are, and make several batches and transactions.

@@ -112,7 +112,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused(
         "dataCoord.compaction.levelzero.forceSelectAllSegments",
         "false",
-        "deletes always wait for the flush of older rows",
+        "deletes always reach all segments from before a migration",
     ),
     Key::unused(
         "dataCoord.compaction.maxFullSegmentThreshold",

@@ -4,7 +4,9 @@ mod backups;
 mod examples;
 mod faulty;
 mod guards;
+mod habits;
 mod model;
+mod promises;
 mod stores;
 
 use std::collections::BTreeSet;
@@ -128,6 +130,7 @@ impl Site {
             leader: self.leader(),
             settings: Arc::new(self.settings.clone()),
             store,
+            scratch: std::env::temp_dir(),
             loaded: self.loaded.clone(),
             run: read(),
             progress: Progress::default(),

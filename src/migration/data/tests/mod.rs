@@ -1,6 +1,7 @@
 //! Tests on the recorded cluster, to which they add the keys of other situations.
 
 mod compactions;
+mod damage;
 mod jobs;
 mod segments;
 mod snapshots;

@@ -75,6 +75,9 @@ kinds! {
     /// A restored cluster assigns no channel yet, or some of its collections take no writes.
     /// Stop the old cluster and its streaming nodes, and wait. For single collections, follow the report.
     RESTORE_UNFINISHED = "restore_unfinished",
+    /// A Milvus process has another root path in etcd, channel prefix, store, bucket or kind of WAL than Roost.
+    /// Correct the side that is wrong, and restart it. With `milvus.config_dir`, Roost reads Milvus' own files.
+    NAME_MISMATCH = "name_mismatch",
     /// Streaming nodes use different kinds of WAL, so a channel that moves loses its messages.
     /// Give all Milvus nodes the `mq.type` with which the cluster began, and restart those that differ.
     LOG_MISMATCH = "log_mismatch",
@@ -90,6 +93,9 @@ kinds! {
     /// Rows of a collection could not be saved, and may be lost.
     /// Count the collection's rows, and write the missing ones again. The report ends after an hour.
     SAVE_REJECTED = "save_rejected",
+    /// The object store lacks files of collections or of their snapshots.
+    /// Correct `object_storage`, put the files back, or drop what lacks them. Then use `roostctl gc run --dry-run`.
+    FILES_MISSING = "files_missing",
     /// No replica of a loaded collection answers, so its searches fail.
     /// Start the missing query or streaming node. Roost then loads the collection by itself.
     COLLECTION_UNSERVED = "collection_unserved",
@@ -168,4 +174,7 @@ kinds! {
     /// The leader could not finish one of its checks.
     /// Read the leader's log. If this lasts, use `roostctl leader transfer`, and report it with a debug bundle.
     CHECK_FAILED = "check_failed",
+    /// The cluster makes no backups, so the loss of its disks would lose all collections.
+    /// Set `backup.url` and `backup.schedule`. If you save the state in another way, set `backup.external`.
+    NO_BACKUPS = "no_backups",
 }

@@ -8,12 +8,13 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::{CallError, grpc};
 use roost_core::cluster::metastore::{Metastore, reply};
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
-use roost_core::config::Config;
+use roost_core::config::{Config, LiveConfig};
 use roost_core::error::Rejection;
+use roost_core::objects::sample;
 use roost_core::pb::migration::migration_server::{Migration, MigrationServer};
 use roost_core::pb::migration::{
-    AbortImportRequest, AddBatchRequest, BeginImportRequest, FinishImportRequest, GetImportRequest, Import, Phase,
-    PrepareExportRequest, PrepareExportResponse, ReopenRequest,
+    AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
+    FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest,
 };
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
@@ -34,6 +35,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 pub(in crate::server) struct MigrationService {
     metastore: Metastore,
     datacoord: DataCoord,
+    config: LiveConfig,
     /// Milvus' etcd.rootPath.
     root: String,
     /// Wakes the batches that wait for their turn.
@@ -46,6 +48,7 @@ impl MigrationService {
         api: Api::Internal,
         rows: &[
             Row::leader("GetImport").repeatable().unaudited().viewer(),
+            Row::leader("CheckSettings").repeatable().unaudited(),
             Row::leader("BeginImport").repeatable(),
             // Batches are many, and contain hashes of passwords.
             Row::leader("AddBatch").repeatable().unaudited(),
@@ -58,7 +61,13 @@ impl MigrationService {
 
     pub fn new(services: &Services, config: &Config, datacoord: DataCoord) -> Self {
         let root = config.etcd.root_path.clone();
-        MigrationService { metastore: services.metastore.clone(), datacoord, root, added: Arc::default() }
+        MigrationService {
+            metastore: services.metastore.clone(),
+            datacoord,
+            config: services.config.clone(),
+            root,
+            added: Arc::default(),
+        }
     }
 
     fn import(&self) -> Result<Import, CallError> {
@@ -90,6 +99,25 @@ impl MigrationService {
             }
             let _ = tokio::time::timeout(LOOK_INTERVAL, added.changed()).await;
         }
+    }
+
+    async fn check(&self, call: &Call, files: Vec<String>) -> Result<CheckSettingsResponse, CallError> {
+        if files.len() > sample::MAX_FILES {
+            let detail = format!("a call looks for at most {} files, got {}", sample::MAX_FILES, files.len());
+            return Err(Rejection::ParameterTooLarge { detail }.into());
+        }
+        let config = self.config.get();
+        // The caller must learn that it is the store that does not answer.
+        let wait = call.deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+        let missing = sample::missing(&config.object_storage, files, wait).await;
+        Ok(CheckSettingsResponse {
+            store: sample::place(&config.object_storage),
+            store_error: missing.as_ref().err().cloned().unwrap_or_default(),
+            missing_files: missing.unwrap_or_default(),
+            channel_prefix: config.names().channels,
+            topics: config.streaming.topics.clone(),
+            wal: config.streaming.wal.to_lowercase(),
+        })
     }
 
     async fn begin(&self, call: &Call, request: BeginImportRequest) -> Result<Import, CallError> {
@@ -172,6 +200,13 @@ fn rehearse(view: &View<'_>, begin: &Begin) -> Result<Import, CallError> {
 impl Migration for MigrationService {
     async fn get_import(&self, request: Request<GetImportRequest>) -> Result<Response<Import>, Status> {
         grpc(self.get(&Call::of(&request)?).await)
+    }
+
+    async fn check_settings(
+        &self,
+        request: Request<CheckSettingsRequest>,
+    ) -> Result<Response<CheckSettingsResponse>, Status> {
+        grpc(self.check(&Call::of(&request)?, request.into_inner().files).await)
     }
 
     async fn begin_import(&self, request: Request<BeginImportRequest>) -> Result<Response<Import>, Status> {

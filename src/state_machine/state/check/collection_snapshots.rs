@@ -6,6 +6,7 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::checker::{Checker, Row, listed, rows_of};
+use super::segments::rows_in;
 use crate::pb::store::{self, CollectionSnapshot, CollectionSnapshotState, Reference};
 use crate::state::collection_snapshot::{
     DEFINITIONS, DUE, HOLDS, JOBS, LEFT_OUT, MEMBERS, NAMES, PINS, PROTECTING, SNAPSHOTS, TAKING, TASKS,
@@ -66,6 +67,11 @@ fn of_snapshot(row: &mut Row<'_>, id: i64, snapshot: &CollectionSnapshot) -> io:
             let members =
                 rows_of(row.read, &MEMBERS, &id)?.saturating_sub(rows_of(row.read, &MEMBERS, &(id, LEFT_OUT))?);
             row.counts("segments", snapshot.size.unwrap_or_default().segments, members);
+            let mut rows = 0_u64;
+            MEMBERS.for_each(row.read, &id, |_, member| {
+                rows = rows.saturating_add(member.segment.as_ref().map_or(0, rows_in))
+            })?;
+            row.counts("rows", snapshot.size.unwrap_or_default().rows, rows);
             if snapshot.pins.is_empty() { row.needs(&COLLECTIONS, &snapshot.collection_id) } else { Ok(()) }
         }
         CollectionSnapshotState::Dropping | CollectionSnapshotState::Unspecified => Ok(()),

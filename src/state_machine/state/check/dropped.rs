@@ -5,6 +5,7 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::checker::{Checker, listed, rows_of};
+use super::segments::rows_in;
 use crate::pb::store::{DroppedCollection, DroppedState};
 use crate::state::collection::undrop::{DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS};
 use crate::state::tables::SEGMENTS;
@@ -17,6 +18,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
             return Ok(());
         }
         row.counts("segments", dropped.segments.cast_unsigned(), rows_of(row.read, &KEPT_SEGMENTS, id)?);
+        row.counts("rows", dropped.rows.cast_unsigned(), kept_rows(row.read, *id)?);
         row.needs(&DEFINITIONS, id)
     });
     checker.each(&DEFINITIONS, |row, id, _| row.needs(&DROPPED, id));
@@ -26,6 +28,14 @@ pub(super) fn check(checker: &mut Checker<'_>) {
         Some(dropped) if dropped.state() != DroppedState::Expired => row.needs(&SEGMENTS, segment),
         _ => Ok(()),
     });
+}
+
+fn kept_rows(read: &dyn Read, collection_id: i64) -> io::Result<u64> {
+    let mut rows = 0_u64;
+    for ((_, id), _) in KEPT_SEGMENTS.page(read, &collection_id, None, usize::MAX)? {
+        rows = rows.saturating_add(SEGMENTS.get(read, &id)?.as_ref().map_or(0, rows_in));
+    }
+    Ok(rows)
 }
 
 /// Whether a collection has live segments before it exists again.

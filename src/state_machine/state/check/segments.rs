@@ -33,6 +33,11 @@ fn is_flushed(segment: &Segment) -> bool {
     segment.state() == SegmentState::Flushed && segment.level() != SegmentLevel::L0
 }
 
+/// Returns the rows that a segment adds to a snapshot or to a dropped collection.
+pub(super) fn rows_in(segment: &Segment) -> u64 {
+    if segment.level() == SegmentLevel::L0 { 0 } else { u64::try_from(segment.rows).unwrap_or(0) }
+}
+
 /// Adds to a sum. Damaged rows may have any numbers.
 fn add(sum: &mut i64, part: i64) {
     *sum = sum.saturating_add(part);
@@ -54,6 +59,10 @@ fn totals(checker: &mut Checker<'_>) {
     let mut explained = BTreeSet::new();
     checker.each(&SEGMENTS, |row, id, segment| {
         row.require(segment.id == *id, "its id differs from its key");
+        // Snapshots and undrops need the files of dropped segments too.
+        if segment.files_revision != 0 {
+            row.needs(&SEGMENT_FILES, id)?;
+        }
         if !is_live(&segment) {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::{DEFINITIONS, DELETES, DUE, HOLDS, JOBS, MEMBERS, NAMES, PROTECTING, ROWS, SNAPSHOTS, TAKING, TASKS};
+use super::{DEFINITIONS, DELETES, DUE, HOLDS, JOBS, MEMBERS, NAMES, PROTECTING, ROWS, SNAPSHOTS, STEP, TAKING, TASKS};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionSnapshotState};
 
@@ -39,6 +39,28 @@ impl<'a> SnapshotView<'a> {
         }
         ids.sort_unstable();
         Ok(ids)
+    }
+
+    /// Returns the snapshots that can be restored, also those that have outlasted their collections.
+    pub fn ready(&self) -> io::Result<Vec<store::CollectionSnapshot>> {
+        let mut ready = Vec::new();
+        SNAPSHOTS.for_each(self.read, &(), |_, row| ready.extend(row.is_ready().then_some(row)))?;
+        Ok(ready)
+    }
+
+    /// Visits the segments of a snapshot, with the files that they had when it was taken.
+    pub fn for_each_segment(
+        &self,
+        id: i64,
+        mut visit: impl FnMut(store::SnapshotSegment) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut after = None;
+        loop {
+            let page = MEMBERS.page(self.read, &id, after.as_ref(), STEP)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = Some(*last);
+            page.into_iter().try_for_each(|(_, member)| visit(member))?;
+        }
     }
 
     pub fn has_any(&self, collection_id: i64) -> io::Result<bool> {

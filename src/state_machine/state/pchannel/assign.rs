@@ -15,7 +15,7 @@ use crate::state::limits::{
     MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED, PCHANNEL_TERMS_KEPT, scaled,
 };
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
-use crate::state::{journal, quarantine, worker};
+use crate::state::{journal, woodpecker, worker};
 
 /// The term of a pchannel that was never assigned.
 pub const FIRST_TERM: i64 = 1;
@@ -198,8 +198,13 @@ fn still_there(read: &dyn Read, histories: Vec<store::PChannelTerm>) -> io::Resu
 
 pub(super) fn done(ctx: &mut CommandContext<'_, '_>, taken: &[(String, i64)]) -> Answer {
     // The first node that opens a log chooses where Woodpecker keeps its keys.
+    let is_below = if ctx.apply_version >= woodpecker::ANY_PREFIX_SINCE {
+        woodpecker::is_below
+    } else {
+        woodpecker::is_below_as_usual
+    };
     if let Some(root) = worker::root(ctx.txn)?
-        && quarantine::has_logs_below(ctx.txn, &root)?
+        && is_below(ctx.txn, &root)?
     {
         worker::record_use(ctx, worker::Feature::LogBelowRootPath)?;
     }

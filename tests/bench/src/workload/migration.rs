@@ -51,8 +51,9 @@ pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
     ])
 }
 
-async fn empty_cluster(lab: &Lab) -> Result<Cluster> {
-    let cluster = Cluster::start(lab, Side::Roost).await?;
+async fn empty_cluster(lab: &Lab, store: &std::path::Path) -> Result<Cluster> {
+    let settings = format!("object_storage: {{ kind: local, root_path: \"{}\" }}\n", store.display());
+    let cluster = Cluster::start_with(lab, Side::Roost, &settings).await?;
     let request = DeleteRangeRequest { key: READY_KEY.to_vec(), ..DeleteRangeRequest::default() };
     KvClient::new(connect(&cluster.endpoints()[0]).await?).delete_range(request).await?;
     Ok(cluster)
@@ -60,11 +61,13 @@ async fn empty_cluster(lab: &Lab) -> Result<Cluster> {
 
 /// Runs the whole command against three new nodes.
 async fn import(lab: &Lab, source: &Source, option: &str, place: &str) -> Result<Imported> {
-    let cluster = empty_cluster(lab).await?;
+    // The segments have no files, so the import must be confirmed.
+    let store = tempfile::tempdir_in(&lab.data)?;
+    let cluster = empty_cluster(lab, store.path()).await?;
     let report = cluster.home().join("report.json");
     let started = Instant::now();
     let mut child = Command::new(lab.roostd.with_file_name("roostctl"))
-        .args(["--endpoint", &cluster.internal().join(","), "-o", "json", "import", "milvus", option, place])
+        .args(["--endpoint", &cluster.internal().join(","), "-o", "json", "import", "milvus", option, place, "--yes"])
         .env("ROOST_CLUSTER_SECRET", SECRET)
         .env("TMPDIR", cluster.home())
         .stdout(File::create(&report)?)

@@ -43,6 +43,15 @@ impl<'a> UndropView<'a> {
         DROPPED.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, row)| self.worded(row)).collect()
     }
 
+    /// Returns the collections that can be brought back.
+    pub fn kept(&self) -> io::Result<Vec<store::DroppedCollection>> {
+        let mut kept = Vec::new();
+        DROPPED.for_each(self.read, &(), |_, row| {
+            kept.extend((row.state() == store::DroppedState::Kept).then_some(row))
+        })?;
+        Ok(kept)
+    }
+
     /// Returns the collections in any state that were dropped under this name.
     pub fn named(&self, database: &str, name: &str) -> io::Result<Vec<store::DroppedCollection>> {
         let mut found = Vec::new();

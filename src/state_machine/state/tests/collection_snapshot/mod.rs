@@ -160,3 +160,25 @@ impl Drop for Shelf {
         SCALED_TO.set(None);
     }
 }
+
+#[test]
+fn the_checks_notice_rows_that_a_snapshot_or_a_segment_promises_in_vain() {
+    let mut shelf = Shelf::new();
+    shelf.put(store::Segment { files_revision: 1, ..shelf.sorted(1) });
+    let create = CreateSnapshot {
+        collection_id: shelf.books.id,
+        name: "s".into(),
+        description: String::new(),
+        protection_ms: 0,
+    };
+    shelf.world.run(Command::CollectionSnapshot(SnapshotCommand::Create(create)));
+    shelf.edit(|txn| {
+        let members = &crate::state::collection_snapshot::MEMBERS;
+        let (key, mut member) = members.page(txn, &(), None, 1).unwrap().remove(0);
+        member.segment.as_mut().unwrap().rows -= 1;
+        members.put(txn, &key, &member);
+        crate::state::tables::SEGMENT_FILES.delete(txn, &1);
+    });
+    let findings = check::run(&shelf.world.tables, &|| false).unwrap().findings;
+    assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.table)), ["collection snapshot", "segment"]);
+}
