@@ -9,7 +9,8 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{Error, ObjectMeta};
+use object_store::{Error, ListResult, ObjectMeta};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::transport::{PageOutcome, PageWatch};
@@ -23,14 +24,15 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const USUAL_PAGE_KEYS: usize = 1000;
 const PAGE_KEYS_MIN: usize = 10;
 /// After so many pages, the full size is tried again.
-const SHRUNK_PAGES: u32 = 200;
+pub(super) const SHRUNK_PAGES: u32 = 200;
+const ODD_EXAMPLES_MAX: usize = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ListingKind {
     /// Fails with its first failed page.
     Quick,
     Patient,
-    /// Is patient, and reports odd keys.
+    /// Is patient, and counts odd keys.
     Scan,
 }
 
@@ -41,6 +43,7 @@ pub(super) struct StoreLister {
     page_keys: Option<usize>,
     /// A store that has never answered is more likely misnamed than away for a moment.
     has_answered: AtomicBool,
+    odd_keys: Mutex<OddKeys>,
 }
 
 impl StoreLister {
@@ -50,6 +53,7 @@ impl StoreLister {
             request_timeout: settings.request_timeout(),
             page_keys: Some(settings.list_page_keys).filter(|keys| *keys > 0),
             has_answered: AtomicBool::new(false),
+            odd_keys: Mutex::default(),
         })
     }
 
@@ -58,46 +62,65 @@ impl StoreLister {
         folder: &Path,
         kind: ListingKind,
     ) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+        self.pages(folder, None, kind).map_ok(|page| stream::iter(page.objects).map(Ok)).try_flatten().boxed()
+    }
+
+    /// With a delimiter, the pages have the subfolders in place of their files.
+    pub(super) fn pages(
+        self: Arc<Self>,
+        folder: &Path,
+        delimiter: Option<&'static str>,
+        kind: ListingKind,
+    ) -> BoxStream<'static, Result<ListResult, Error>> {
         let prefix = (!folder.as_ref().is_empty()).then(|| format!("{folder}/"));
         let page_keys = self.page_keys;
-        let first = Listing { lister: self, prefix, kind, page_keys, pages: 0, token: None, odd: OddKeys::default() };
+        let first = Listing { lister: self, prefix, delimiter, kind, page_keys, pages: 0, token: None };
         let pages = stream::try_unfold(Some(first), |listing| async {
             let Some(listing) = listing else { return Ok::<_, Error>(None) };
             listing.advance().await.map(Some)
         });
-        pages.map_ok(|files| stream::iter(files).map(Ok)).try_flatten().boxed()
+        pages.boxed()
+    }
+
+    pub(super) fn take_odd_keys(&self) -> OddKeys {
+        std::mem::take(&mut self.odd_keys.lock())
     }
 }
 
-#[derive(Default)]
-struct OddKeys {
-    count: usize,
-    example: Option<String>,
+/// Keys that are no file names, such as `a//b`.
+#[derive(Debug, Default)]
+pub struct OddKeys {
+    pub count: u64,
+    /// The first ones, as the store's XML spells them.
+    pub examples: Vec<String>,
+}
+
+impl OddKeys {
+    fn add(&mut self, keys: Vec<String>) {
+        self.count += keys.len() as u64;
+        self.examples.extend(keys);
+        self.examples.truncate(ODD_EXAMPLES_MAX);
+    }
 }
 
 struct Listing {
     lister: Arc<StoreLister>,
     prefix: Option<String>,
+    delimiter: Option<&'static str>,
     kind: ListingKind,
     page_keys: Option<usize>,
     /// Since the size has last shrunk.
     pages: u32,
     /// Names the next page.
     token: Option<String>,
-    odd: OddKeys,
 }
 
 impl Listing {
-    /// Returns the files of the next page, and the rest of the listing.
-    async fn advance(mut self) -> Result<(Vec<ObjectMeta>, Option<Self>), Error> {
+    /// Returns the next page, and the rest of the listing.
+    async fn advance(mut self) -> Result<(ListResult, Option<Self>), Error> {
         let page = self.page().await?;
         self.token = page.page_token.filter(|token| !token.is_empty());
-        let is_over = self.token.is_none();
-        if is_over && self.odd.count > 0 && self.kind == ListingKind::Scan {
-            let OddKeys { count, example } = &self.odd;
-            tracing::warn!(folder = self.prefix, count, ?example, "keys that are no file names are left alone");
-        }
-        Ok((page.result.objects, (!is_over).then_some(self)))
+        Ok((page.result, self.token.is_some().then_some(self)))
     }
 
     async fn page(&mut self) -> Result<PaginatedListResult, Error> {
@@ -129,8 +152,12 @@ impl Listing {
     async fn request(&self) -> (Result<PaginatedListResult, Error>, PageOutcome) {
         let timeouts = if self.kind != ListingKind::Quick { ANSWER_TIMEOUTS } else { 1 };
         let watch = PageWatch { wait: timeouts * self.lister.request_timeout, outcome: Arc::default() };
-        let mut options =
-            PaginatedListOptions { max_keys: self.page_keys, page_token: self.token.clone(), ..Default::default() };
+        let mut options = PaginatedListOptions {
+            max_keys: self.page_keys,
+            page_token: self.token.clone(),
+            delimiter: self.delimiter.map(Into::into),
+            ..Default::default()
+        };
         options.extensions.insert(watch.clone());
         let page = self.lister.store.list_paginated(self.prefix.as_deref(), options).await;
         let outcome = std::mem::take(&mut *watch.outcome.lock());
@@ -143,9 +170,8 @@ impl Listing {
         if self.pages == SHRUNK_PAGES {
             self.page_keys = self.lister.page_keys;
         }
-        if let PageOutcome::Listed { mut odd_keys } = outcome {
-            self.odd.count += odd_keys.len();
-            self.odd.example = self.odd.example.take().or(odd_keys.pop());
+        if let (PageOutcome::Listed { odd_keys }, ListingKind::Scan) = (outcome, self.kind) {
+            self.lister.odd_keys.lock().add(odd_keys);
         }
     }
 

@@ -5,6 +5,9 @@ use object_store::path::Path;
 
 /// How an entry of a listing begins and ends, and the element with its key: at S3 and Google, and at Azure.
 const ENTRIES: [(&str, &str, &str); 2] = [("<Contents>", "</Contents>", "Key"), ("<Blob>", "</Blob>", "Name")];
+/// The same for a subfolder.
+const SUBFOLDERS: [(&str, &str, &str); 2] =
+    [("<CommonPrefixes>", "</CommonPrefixes>", "Prefix"), ("<BlobPrefix>", "</BlobPrefix>", "Name")];
 
 /// Returns the text of the first element with this name, still escaped.
 pub(super) fn element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
@@ -15,8 +18,14 @@ pub(super) fn element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
 
 /// Removes the entries with odd keys from a page of a listing, and returns those keys.
 pub(super) fn take_odd_keys(page: &mut Bytes) -> Vec<String> {
+    let mut odd = take_entries(page, ENTRIES, is_odd);
+    odd.extend(take_entries(page, SUBFOLDERS, |folder| is_odd(&format!("{folder}file"))));
+    odd
+}
+
+fn take_entries(page: &mut Bytes, forms: [(&str, &str, &str); 2], is_odd: fn(&str) -> bool) -> Vec<String> {
     let text = String::from_utf8_lossy(page);
-    let Some((begin, end, name)) = ENTRIES.into_iter().find(|(begin, ..)| text.contains(begin)) else {
+    let Some((begin, end, name)) = forms.into_iter().find(|(begin, ..)| text.contains(begin)) else {
         return Vec::new();
     };
     let (mut kept, mut odd) = (String::new(), Vec::new());

@@ -4,6 +4,7 @@
 //! Pieces are plain objects, because the parts of an interrupted multipart upload would stay in the bucket unseen.
 //! DataCoord writes backups. `roostctl` also reads and verifies them, without a cluster.
 
+mod named_files;
 mod verify;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -56,7 +57,7 @@ impl Vault {
             BackupLocation::Folder(folder) => Place::Folder(folder),
             BackupLocation::Bucket(settings) => Place::Bucket(Store::connect(&settings).await?),
         };
-        Ok(Vault { url: config.backup.url().unwrap_or_default().to_owned(), place })
+        Ok(Vault { url: config.backup.full_url(&config.object_storage).unwrap_or_default(), place })
     }
 
     /// Returns the complete backups, the newest first, and the reasons why other manifests cannot be read.
@@ -220,5 +221,36 @@ pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
             "backups {} and {} are from different clusters: name the one you mean",
             newest.name, rival.name
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::testing::with_every_store;
+
+    #[tokio::test]
+    async fn a_backup_is_written_found_downloaded_and_deleted_in_every_store() {
+        with_every_store(async |bucket| {
+            let habit = bucket.habit;
+            let mut config = Config { object_storage: bucket.settings.clone(), ..Config::default() };
+            config.backup.url = Some("store".into());
+            let vault = Vault::open(&config).await.unwrap();
+            let (name, blake3) = ("20260101T000000Z-0000000a-000001", blake3::hash(&[0xff; 5]).to_hex().to_string());
+            let backup = Backup { name: name.into(), bytes: 5, pieces: 5, blake3, ..Backup::default() };
+            for piece in 0..backup.pieces {
+                assert_eq!(vault.write(&piece_file(name, piece), vec![0xff]).await, Ok(()), "{habit:?}");
+            }
+            vault.publish(&backup).await.unwrap();
+            assert!(bucket.files.lock().keys().all(|key| key.starts_with("files/roost_backups/")));
+            assert_eq!(vault.backups().await, Ok((vec![backup.clone()], Vec::new())), "{habit:?}");
+            let folder = tempfile::tempdir().unwrap();
+            assert_eq!(vault.download(&backup, &folder.path().join("file")).await, Ok(()), "{habit:?}");
+            for file in vault.files().await.unwrap() {
+                assert_eq!(vault.delete(&file).await, Ok(()), "{habit:?}");
+            }
+            assert!(bucket.files.lock().is_empty(), "{habit:?}");
+        })
+        .await;
     }
 }

@@ -6,13 +6,13 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use futures::StreamExt;
 use roost_raft::kv::Read;
 use roost_raft::machine::Machine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
 use roost_raft::types::Member;
 use tokio::sync::OwnedMutexGuard;
 
+use super::named_files::NamedFiles;
 use super::{Vault, blocking};
 use crate::cluster::data_dir;
 use crate::cluster::restore::{Restore, restore};
@@ -31,7 +31,6 @@ pub const SCRATCH: &str = "backup.scratch";
 const COPIES: u64 = 3;
 /// The restored copy is read once.
 const BUDGET: RocksBudget = RocksBudget { block_cache_bytes: 16 << 20, write_buffer_bytes: 16 << 20 };
-const EXAMPLES_MAX: usize = 10;
 const PAGE: usize = 1024;
 
 /// A private folder that is removed when this value is dropped.
@@ -93,45 +92,37 @@ fn check_space(folder: &Path, backup: &Backup, reserve: u64) -> Result<(), Strin
 
 /// Restores a backup into the scratch folder, and looks for the files of its segments and indexes.
 pub async fn verify(config: &Config, vault: &Vault, backup: &Backup, scratch: Scratch) -> Result<Verification, String> {
-    let (found, mut missing) = restored(config, vault, backup, scratch, named_files).await?;
-    let files = missing.len() as u64;
-    if files > 0 {
-        remove_existing(&Store::connect(&config.object_storage).await?, &mut missing).await?;
+    // The scratch folder itself ends with the restore.
+    let folder = scratch.folder.parent().unwrap_or(&scratch.folder).to_owned();
+    let (found, named) = restored(config, vault, backup, scratch, move |read| named_files(read, folder)).await?;
+    let found = Verification { name: backup.name.clone(), ..found };
+    if found.files == 0 {
+        return Ok(found);
     }
-    let (name, missing_files) = (backup.name.clone(), missing.len() as u64);
-    Ok(Verification { name, files, missing_files, examples: missing.into_iter().take(EXAMPLES_MAX).collect(), ..found })
+    let (missing_files, examples) = named.missing_in(&Store::connect(&config.object_storage).await?).await?;
+    Ok(Verification { missing_files, examples, ..found })
 }
 
-/// Lists whole folders, which takes a thousandth of the requests of asking for each file.
-async fn remove_existing(store: &Store, names: &mut BTreeSet<String>) -> Result<(), String> {
-    let folders = names.iter().filter_map(|name| name.split_once('/')).map(|(folder, _)| folder.to_owned());
-    let folders: BTreeSet<String> = folders.collect();
-    for folder in folders {
-        let mut listing = store.scan(&folder);
-        while let Some(file) = listing.next().await {
-            let file = file.map_err(|error| format!("cannot list {folder}: {}", store.explain(&error)))?;
-            names.remove(store.name(&file.location).unwrap_or_default());
-        }
-    }
-    Ok(())
-}
-
-/// Counts the collections and the live segments, and returns the files of these segments.
-fn named_files(read: &dyn Read) -> io::Result<(Verification, BTreeSet<String>)> {
-    let (mut found, mut names, mut after) = (Verification::default(), BTreeSet::new(), None);
+/// Counts the collections, the live segments and their files, and returns these files.
+fn named_files(read: &dyn Read, folder: PathBuf) -> io::Result<(Verification, NamedFiles)> {
+    let (mut found, mut named, mut after) = (Verification::default(), NamedFiles::new(folder)?, None);
     COLLECTION_NAMES.for_each(read, &(), |_, _| found.collections += 1)?;
     loop {
         let page = SEGMENTS.page(read, &(), after.as_ref(), PAGE)?;
         for (_, segment) in page.iter().filter(|(_, segment)| segment.state() != SegmentState::Dropped) {
             found.segments += 1;
-            add_files(&View::new(read), segment, &mut names)?;
+            for name in files_of(&View::new(read), segment)? {
+                found.files += 1;
+                named.add(&name)?;
+            }
         }
-        let Some((last, _)) = page.last() else { return Ok((found, names)) };
+        let Some((last, _)) = page.last() else { return Ok((found, named)) };
         after = Some(*last);
     }
 }
 
-fn add_files(view: &View<'_>, segment: &store::Segment, names: &mut BTreeSet<String>) -> io::Result<()> {
+fn files_of(view: &View<'_>, segment: &store::Segment) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
     let &store::Segment { collection_id, partition_id, id: segment_id, .. } = segment;
     let (place, files) = (Place { collection_id, partition_id, segment_id }, view.segments().files(segment_id)?);
     let lists = [
@@ -149,5 +140,5 @@ fn add_files(view: &View<'_>, segment: &store::Segment, names: &mut BTreeSet<Str
         let folder = format!("{INDEX_FOLDER}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
         names.extend(index.files.iter().map(|file| format!("{folder}/{file}")));
     }
-    Ok(())
+    Ok(names)
 }

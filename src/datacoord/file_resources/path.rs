@@ -35,6 +35,8 @@ fn collected_folder(root: &str, path: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::objects::testing::with_every_store;
+
     use super::*;
 
     #[test]
@@ -44,5 +46,16 @@ mod tests {
         for safe in ["files/words/a.txt", "files/insert_log.txt", "insert_log/a.txt", "files2/insert_log/a.txt"] {
             assert_eq!(collected_folder("files", safe), None, "{safe}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_file_is_found_in_every_store() {
+        with_every_store(async |bucket| {
+            bucket.add(["words.txt"]);
+            assert_eq!(check(&bucket.settings, "files/words.txt").await, Ok(()), "{:?}", bucket.habit);
+            let refusal = check(&bucket.settings, "files/other.txt").await.unwrap_err();
+            assert!(refusal.to_string().contains("not exist"), "{:?}: {refusal}", bucket.habit);
+        })
+        .await;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -56,6 +57,8 @@ pub(super) struct Collector {
     pub leader: Leader,
     pub settings: Arc<ObjectStorage>,
     pub store: Store,
+    /// The folder for temporary files.
+    pub scratch: PathBuf,
     pub loaded: Arc<dyn Loaded>,
     pub run: store::GarbageRun,
     /// What was done since the last report.

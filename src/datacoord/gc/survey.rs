@@ -1,11 +1,15 @@
 //! Compares the records with the object store before a scan deletes anything. Missing files mean that the records are
 //! outdated, so files without records may be the only copy of rows. Foreign files mean that the store is shared.
 
+use std::io;
+
 use futures::{StreamExt, TryStreamExt};
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
+use roost_core::objects::OddKeys;
 use roost_core::state::GarbageCommand;
 use roost_core::state::garbage::{Findings, GarbageView};
+use roost_raft::kv::Read;
 
 use super::collector::{Collector, FILES_AT_ONCE, Halt};
 use super::marker::{self, Markers};
@@ -16,6 +20,7 @@ impl Collector {
     /// Ends the run if the findings hold deletions back, unless it is a dry one.
     pub(super) async fn survey(&mut self) -> Result<(), Halt> {
         let findings = self.compare().await?;
+        self.report_odd_keys().await?;
         if findings.missing_files > 0 || findings.foreign_files > 0 {
             tracing::warn!(?findings, "the records and the object store differ");
         }
@@ -34,14 +39,17 @@ impl Collector {
     }
 
     async fn compare(&self) -> Result<Findings, Halt> {
-        let mut expected = self.read(Expected::read).await?;
+        let scratch = self.scratch.clone();
+        let mut expected = self.check_off(move |read| Expected::read(read, scratch)).await?;
         let mut findings = Findings { run: self.run.id, ..Findings::default() };
         let (began_ms, mut newest_ms) = (marker::now_ms(), 0);
         for folder in FOLDERS {
             let mut listing = self.store.scan(folder).try_chunks(FILES_AT_ONCE);
             while let Some(files) = listing.next().await {
                 let files = files.map_err(|error| self.cannot_list(folder, &error.1))?;
-                files.iter().filter_map(|file| self.store.name(&file.location)).for_each(|name| expected.listed(name));
+                let names = files.iter().filter_map(|file| self.store.name(&file.location));
+                let names: Vec<String> = names.map(str::to_owned).collect();
+                expected = self.check_off(move |_| expected.without(&names)).await?;
                 newest_ms = files.iter().map(marker::written_ms).fold(newest_ms, u64::max);
                 for file in self.orphans(files).await?.foreign {
                     findings.add_foreign(file.location.as_ref(), file.size, marker::written_ms(&file));
@@ -53,7 +61,29 @@ impl Collector {
         findings.foreign_active = findings.foreign_files > 0 && quiet_from_ms > began_ms;
         // An own file with a wrong time must not make a release cover the foreign files of the future.
         findings.listed_until_ms = newest_ms.min(began_ms).max(findings.foreign_written_ms);
-        self.read(move |read| expected.report(read, &mut findings).map(|()| findings)).await
+        self.check_off(move |read| expected.report(read, &mut findings).map(|()| findings)).await
+    }
+
+    /// Works on the expected files. A failure of their temporary file ends the run, so that operators see it.
+    async fn check_off<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Read) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Halt> {
+        let done = self.read(move |read| Ok(work(read))).await?;
+        done.map_err(|error| Halt::Failed(format!("cannot compare the files in {}: {error}", self.scratch.display())))
+    }
+
+    async fn report_odd_keys(&self) -> Result<(), CallError> {
+        let OddKeys { count: keys, examples } = self.store.take_odd_keys();
+        if keys == 0 {
+            return Ok(());
+        }
+        tracing::warn!(keys, ?examples, "keys that are no file names are left alone");
+        match self.propose(GarbageCommand::Skipped { run: self.run.id, keys, examples }).await {
+            // During an upgrade, only the log has them.
+            Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Ends the run and holds deletions back if another cluster has a marker.

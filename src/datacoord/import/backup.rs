@@ -70,6 +70,8 @@ fn segment_of(folder: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::objects::testing::with_every_store;
+
     use std::path::Path;
 
     use super::*;
@@ -150,5 +152,24 @@ mod tests {
         assert_eq!(one, [vec![at("rows/7/")]]);
         assert!(segments(&storage, &[vec![at("rows/5")]]).await.is_err());
         assert!(segments(&storage, &[vec![at("rows/"); 3]]).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn the_segments_are_found_in_every_store() {
+        with_every_store(async |bucket| {
+            bucket.add((0..10).map(|log| format!("rows/{}/100/{log}", 1 + log / 5)));
+            bucket.add(["deletes/2/9"]);
+            let tolerated = Default::default();
+            let folders = Folders::of(&bucket.settings, false, &tolerated).await;
+            let found =
+                segments(&bucket.settings, &folders, &[vec!["files/rows/".into(), "files/deletes/".into()]]).await;
+            assert_eq!(
+                found.unwrap().concat(),
+                ["files/rows/1/", "files/rows/2/", "files/deletes/2/"],
+                "{:?}",
+                bucket.habit
+            );
+        })
+        .await;
     }
 }

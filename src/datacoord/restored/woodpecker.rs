@@ -150,6 +150,8 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::objects::testing::with_every_store;
+
     use super::*;
 
     const COMPLETED: i32 = 2;
@@ -181,5 +183,16 @@ mod tests {
         assert_eq!(written(&[5, 6]), [(3, TRUNCATED), (4, TRUNCATED), (6, TRUNCATED)]);
         assert_eq!(written(&[8, 9]), [(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)]);
         assert_eq!(written(&[]), [(4 + SEGMENT_MARGIN + 7, TRUNCATED)]);
+    }
+
+    #[tokio::test]
+    async fn the_segments_of_a_log_are_found_in_every_store() {
+        with_every_store(async |bucket| {
+            bucket.add((0..9).map(|block| format!("{FOLDER}/7/{}/{block}.blk", block / 3)));
+            let log = Log { key: String::new(), id: 7, segments: BTreeMap::new() };
+            let store = Store::connect(&bucket.settings).await.unwrap();
+            assert_eq!(log.stored_segments(&store).await, Ok([0, 1, 2].into()), "{:?}", bucket.habit);
+        })
+        .await;
     }
 }

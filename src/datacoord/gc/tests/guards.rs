@@ -176,7 +176,7 @@ async fn a_scan_that_misses_recorded_files_deletes_nothing() {
 async fn files_that_come_or_go_during_the_listing_are_not_missing() {
     let site = Site::founded().await;
     let (dropped, lost) = (site.add_own(&[]).await, site.add_own(&[]).await);
-    let expected = Expected::read(site.replica.view().unwrap().as_ref()).unwrap();
+    let expected = Expected::read(site.replica.view().unwrap().as_ref(), std::env::temp_dir()).unwrap();
     // The listing shows none of the files.
     site.add_own(&[]).await;
     site.drop_segment(dropped);

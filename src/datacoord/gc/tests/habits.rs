@@ -1,0 +1,91 @@
+//! Runs and markers against the habits of real stores, and the memory of a large scan.
+
+use roost_core::objects::testing::{Bucket, Habit, with_every_store};
+use roost_core::pb::data::Binlog;
+
+use super::*;
+
+impl Site {
+    async fn collect_in(&self, bucket: &Bucket, dry: bool) -> GarbageRun {
+        self.run(Command::Garbage(GarbageCommand::Ask { dry })).await;
+        let begin = GarbageCommand::Begin(Schedule { interval_ms: 0, scan_interval_ms: 0 });
+        let GarbageReply::Begun { run } = propose(&self.leader(), begin).await.unwrap() else { panic!() };
+        self.execute(run.unwrap(), Store::connect(&bucket.settings).await.unwrap().patient()).await.unwrap()
+    }
+
+    fn orphan(&self, number: i64) -> String {
+        format!("insert_log/{}/7/5/0/{number}", self.collection.id)
+    }
+}
+
+#[tokio::test]
+async fn a_run_deletes_dropped_segments_and_orphans_in_every_store() {
+    with_every_store(async |bucket| {
+        let (site, habit) = (Site::new().await, bucket.habit);
+        for id in [10, 20] {
+            site.add(id, &[]).await;
+            bucket.add(site.names(id));
+        }
+        site.drop_segment(20);
+        bucket.add((1..=6).map(|number| site.orphan(number)));
+        let run = site.collect_in(&bucket, false).await;
+        assert_eq!((run.files, run.errors), (9, Vec::new()), "{habit:?}");
+        let kept: Vec<String> = site.names(10).iter().map(|name| format!("files/{name}")).collect();
+        assert_eq!(Vec::from_iter(bucket.files.lock().keys().cloned()), kept, "{habit:?}");
+        let odd = if habit == Habit::HasOddKeys { (4 * FOLDERS.len() as u64, 10) } else { (0, 0) };
+        assert_eq!((run.odd_keys, run.odd_examples.len()), odd, "{habit:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn markers_are_renewed_found_and_dismissed_in_every_store() {
+    with_every_store(async |bucket| {
+        let (site, habit) = (Site::new().await, bucket.habit);
+        let store = Store::connect(&bucket.settings).await.unwrap();
+        let markers = Markers::new(&store, site.replica.as_ref(), &site.settings).unwrap();
+        assert_eq!(markers.renew(Default::default()).await, Ok(()), "{habit:?}");
+        bucket.add(["roost_clusters/other"]);
+        assert!(markers.neighbour().await.unwrap().unwrap().contains("roost_clusters/other"), "{habit:?}");
+        assert_eq!(markers.dismiss().await, Ok(()), "{habit:?}");
+        assert_eq!(markers.neighbour().await, Ok(None), "{habit:?}");
+        assert!(Heartbeat::decode(&markers.read_own().await.unwrap()).is_some(), "{habit:?}");
+    })
+    .await;
+}
+
+/// Half of the objects are orphans, and the others have records. One recorded file is missing.
+async fn site_with(objects: i64) -> (Site, Arc<Bucket>) {
+    let (bucket, site) = (Bucket::start(Habit::FullPages).await, Site::new().await);
+    for id in (10..).take(objects as usize / 200) {
+        let (segment, mut files) = flushed(id, &site.collection, 10);
+        files.binlogs[0].binlogs = (1..=98).map(|log_id| Binlog { log_id, ..Binlog::default() }).collect();
+        site.replica.write(|txn| write(txn, &segment, &files));
+        bucket.add(site.names(id));
+    }
+    bucket.files.lock().pop_first();
+    bucket.add((1..=objects / 2).map(|number| site.orphan(number)));
+    (site, bucket)
+}
+
+fn peak_kib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    peak.trim_end_matches("kB").trim().parse().unwrap()
+}
+
+/// The runs are dry, because deletions would free memory of the bucket, which is in this process too.
+#[tokio::test]
+#[ignore = "it takes minutes, and measures the whole process"]
+async fn a_million_objects_need_no_more_memory_than_a_hundred_thousand() {
+    let sites = [(100_000, site_with(100_000).await), (1_000_000, site_with(1_000_000).await)];
+    let mut peaks = vec![peak_kib()];
+    for (objects, (site, bucket)) in &sites {
+        let run = site.collect_in(bucket, true).await;
+        assert_eq!((run.files, run.findings.unwrap().missing_files), (objects / 2, 1));
+        peaks.push(peak_kib());
+    }
+    println!("KiB before the scans and after each: {peaks:?}");
+    // Eight bytes for each recorded file would exceed this.
+    assert!(peaks[2] < peaks[1] + 3 * 1024, "{peaks:?}");
+}
