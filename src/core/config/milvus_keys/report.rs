@@ -139,7 +139,7 @@ fn unknown(entry: &Entry) -> Option<String> {
         return None;
     }
     let hint = similar(&entry.name).map(|name| format!("; did you mean {name}?"));
-    Some(format!("Milvus 2.6 has no such key{}", hint.unwrap_or_default()))
+    Some(format!("Milvus has no such key{}", hint.unwrap_or_default()))
 }
 
 /// Returns a key with almost this name, or else the only one that has its end, as after a wrong indentation.

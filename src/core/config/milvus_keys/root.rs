@@ -13,7 +13,7 @@ const OLD_GROUP: Form = Form::Computed(old_group);
 const BUILT_IN: &str = "(built in)";
 
 const FIXED_MESSAGES: &str = "Roost's servers and clients have fixed limits for messages";
-const FIXED_DESCRIPTION: &str = "Roost allows 1024 bytes";
+const FIXED_DESCRIPTION: &str = "proxies check it, but Roost allows at most 1024 bytes";
 
 pub(super) const KEYS: &[Key] = &[
     Key::taken("rootCoord.maxPartitionNum", "1024", "limits.max_partitions", LIMIT),

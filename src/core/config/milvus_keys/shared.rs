@@ -35,7 +35,11 @@ pub(super) const KEYS: &[Key] = &[
     Key::taken("etcd.rootPath", "by-dev", "etcd.root_path", Form::Computed(etcd_root)),
     Key::refused("etcd.metaSubPath", "meta", "Roost looks for the sessions of Milvus' nodes below meta"),
     Key::unused("etcd.kvSubPath", "kv", IS_THE_STORE),
-    Key::unused("metastore.type", "etcd", IS_THE_STORE),
+    Key::unused(
+        "metastore.type",
+        "etcd",
+        "Roost keeps the metadata itself, but with tikv the streaming nodes keep their checkpoints outside its backups",
+    ),
     Key::unused("metastore.paginationSize", "100000", IS_THE_STORE),
     Key::unused("metastore.readConcurrency", "32", IS_THE_STORE),
     Key::unused("tikv.endpoints", "127.0.0.1:2389", IS_THE_STORE),

@@ -51,6 +51,17 @@ fn each_key_has_one_row() {
     assert_eq!(find("kafka.producer.linger.ms").unwrap().name, "kafka.producer.*");
 }
 
+/// The file lists the keys that each version adds in its code or its milvus.yaml.
+#[test]
+fn each_key_of_each_served_version_has_a_verdict() {
+    let (versions, keys): (Vec<&str>, Vec<&str>) =
+        include_str!("served_keys.txt").lines().partition(|line| line.starts_with('#'));
+    let newest = Config::default().milvus.newest_version.replace('v', "# Milvus ");
+    assert_eq!(versions.last(), Some(&newest.as_str()));
+    let unknown: Vec<&str> = keys.into_iter().filter(|name| find(name).is_none()).collect();
+    assert!(unknown.is_empty(), "{unknown:?}");
+}
+
 #[test]
 fn shipped_values_give_the_defaults() {
     let shipped = |name: &str| find(name).map_or("", |key| key.shipped).to_owned();
