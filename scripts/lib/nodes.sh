@@ -118,6 +118,7 @@ node_configure() {
             echo 'etcd: { enabled: true }'
             echo "milvus: { proxy_client_port: $(proxy_port) }"
             echo "object_storage: { kind: local, root_path: \"$(nodes_storage)\" }"
+            echo 'backup: { url: store, schedule: 6h }'
             echo 'log: { level: info, format: text }'
         } >"$config.new"
         mv "$config.new" "$config"

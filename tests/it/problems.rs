@@ -38,6 +38,7 @@ const ALERTS: &[(&str, Option<&str>)] = &[
     ("RoostTasksWait", Some("no_data_node")),
     ("RoostObjectStoreFails", Some("object_store")),
     ("RoostGarbageHeld", Some("gc_held")),
+    ("RoostNoBackups", Some("no_backups")),
     ("RoostBackupFails", Some("backup_failing")),
     ("RoostBackupOld", Some("backup_failing")),
     ("RoostCertificateEnds", Some("certificate_ends")),
@@ -142,6 +143,15 @@ async fn an_election_that_has_not_begun_is_a_problem() {
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
     cluster.node(leader).pause();
     shows_problem_at(&cluster, follower, "no_leader").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_without_backups_is_told_until_its_operator_declines() {
+    let cluster = Cluster::start(1).await;
+    cluster.shows_problem("no_backups").await;
+    assert!(!cluster.ctl(&["health"]).await.stdout.contains("backup"));
+    cluster.ctl(&["config", "set", "backup.external=true"]).await.ok();
+    soon("silence", async || (!cluster.ctl(&["problems"]).await.stdout.contains("no_backups")).then_some(())).await;
 }
 
 /// Gives a node a row that cannot be decoded, with a hash that fits it, as after a wrong execution.

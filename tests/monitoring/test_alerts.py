@@ -65,6 +65,7 @@ ILL: dict[str, dict[str, tuple[float, float]]] = {
     "RoostObjectStoreFails": {PROBLEM.format("object_store", 1): (1, 0)},
     "RoostGarbageHeld": {"roost_gc_held": (1, 0)},
     "RoostErrors": {'roost_responses_total{outcome="error"}': (0, 20)},
+    "RoostNoBackups": {PROBLEM.format("no_backups", 1): (1, 0)},
     "RoostBackupFails": {"roost_backup_failures_total": (0, 0.02)},
     "RoostCertificateEnds": {'roost_tls_certificate_expiry_timestamp_seconds{setting="tls.certificate"}': (DAY, 0)},
     "RoostNodesDiffer": {'roost_config_info{hash="other", instance="3"}': (1, 0)},

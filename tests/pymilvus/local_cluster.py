@@ -21,13 +21,15 @@ OTHER_PORTS = (19560, 22199)
 NODES = (1, 2, 3)
 # The offset of the clusters in tests/released. Nodes that start on their disks call these ports.
 RELEASED_OFFSET = 5000
+# A backup would add files to the store, and keep those whose deletion a test awaits.
+NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP_EXTERNAL": "true"}
 
 
 class LocalCluster:
     def __init__(self, home: Path, **settings: str):
         """`settings` are environment variables of the nodes: ROOST_SECTION_KEY."""
         self.home = home
-        self.settings = settings
+        self.settings = NO_BACKUPS | settings
         self.offset = free_port_offset()
         self.acknowledged: set[str] = set()  # names of the collections that must be there
         self.findings: list[str] = []  # measurements, printed at the end of the run

@@ -31,6 +31,7 @@ def quickstart(cluster):
 @pytest.fixture(scope="module")
 def started(tmp_path_factory):
     cluster = LocalCluster(tmp_path_factory.mktemp("quickstart"))
+    cluster.settings.clear()
     try:
         # It fails if a search is wrong.
         quickstart(cluster)
@@ -46,6 +47,7 @@ def test_the_quick_start_replaces_the_leader_and_leaves_a_healthy_cluster(starte
     # Only the machine decides how fast its disk is.
     findings = [SLOW_SYNCS.sub("", check["message"]) for check in checks if check["state"] != "Healthy"]
     assert not any(findings), checks
+    assert json.loads(started.command("ctl", "-o", "json", "backup", "list"))["backups"]
 
 
 def vector(row):

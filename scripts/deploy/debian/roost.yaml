@@ -23,6 +23,11 @@ etcd:
 milvus:
   password_file: /etc/roost/milvus-password
 
+# Into the folder roost_backups below the root path of the object store.
+backup:
+  url: store
+  schedule: 6h
+
 # As in the section minio of Milvus.
 object_storage:
   address: localhost:9000

@@ -192,6 +192,16 @@ groups:
             Garbage collection of {{ $labels.job }} waits for an operator, so the object store grows.
           runbook_url: file:///usr/share/doc/roost/manual/alerts.md#roostgarbageheld
 
+      - alert: RoostNoBackups
+        expr: max by (cluster, namespace, job) (roost_problems{kind="no_backups"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Roost makes no backups
+          description: >-
+            {{ $labels.job }} has no backup.schedule, so the loss of its disks would lose all collections.
+          runbook_url: file:///usr/share/doc/roost/manual/alerts.md#roostnobackups
+
       - alert: RoostBackupFails
         expr: |-
           max by (cluster, namespace, job) (increase(roost_backup_failures_total[1h])) > 0
@@ -237,7 +247,7 @@ groups:
       - alert: RoostProblem
         expr: |-
           max by (cluster, namespace, job, kind) (
-            roost_problems{kind!~"no_quorum|member_down|disk_full|collection_(unserved|loading)|index_failing|object_store|gc_held"}
+            roost_problems{kind!~"no_quorum|member_down|disk_full|collection_(unserved|loading)|index_failing|object_store|gc_held|no_backups"}
           ) > 0
         for: 15m
         labels: { severity: info }

@@ -7,9 +7,14 @@ use chrono::DateTime;
 use croner::Cron;
 use serde::{Deserialize, Serialize};
 
-use super::{CloudProvider, ObjectStorage};
+use super::{CloudProvider, ObjectStorage, StorageKind};
+use crate::objects::files::below;
 use crate::state::backup::MAX_BACKUPS;
 
+/// The URL that stands for [`OWN_FOLDER`].
+const OWN_STORE: &str = "store";
+/// Below the root path, which no other cluster has. Roost, Milvus and Woodpecker collect garbage only in other folders.
+const OWN_FOLDER: &str = "roost_backups";
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The other half of the rows is for the backups that a restored cluster inherits.
 const KEEP_MAX: u32 = MAX_BACKUPS / 2;
@@ -21,17 +26,19 @@ const SOME_TIME_MS: u64 = 1_700_000_000_000;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Backup {
-    /// A folder, or a bucket of the object store with a prefix. Without it there are no backups.
+    /// `store` for the cluster's own store, a folder, or a bucket with a prefix. Without it there are no backups.
     pub url: Option<String>,
     /// An interval such as `6h`, or a cron expression in UTC. Without it, backups are made only on request.
     pub schedule: Option<String>,
     /// Number of backups that are kept.
     pub keep: u32,
+    /// Whether the operator saves the state in another way, so that a cluster without backups is no problem.
+    pub external: bool,
 }
 
 impl Default for Backup {
     fn default() -> Self {
-        Backup { url: None, schedule: None, keep: 7 }
+        Backup { url: None, schedule: None, keep: 7, external: false }
     }
 }
 
@@ -88,6 +95,18 @@ impl Backup {
         self.url.as_deref().filter(|url| !url.is_empty())
     }
 
+    /// Returns the URL for messages and records, with `store` spelled out.
+    pub fn full_url(&self, storage: &ObjectStorage) -> Option<String> {
+        let url = self.url()?;
+        if url != OWN_STORE {
+            return Some(url.to_owned());
+        }
+        Some(match own_store(storage) {
+            BackupLocation::Folder(folder) => folder.display().to_string(),
+            BackupLocation::Bucket(own) => format!("{}://{}/{}", scheme_of(&own), own.bucket, own.root_path),
+        })
+    }
+
     pub fn location(&self, storage: &ObjectStorage) -> Result<Option<BackupLocation>, String> {
         self.url().map(|url| location(url, storage)).transpose()
     }
@@ -124,19 +143,33 @@ fn location(url: &str, storage: &ObjectStorage) -> Result<BackupLocation, String
     if url.len() > URL_BYTES_MAX {
         return Err(format!("has {} bytes, expected at most {URL_BYTES_MAX}", url.len()));
     }
+    if url == OWN_STORE {
+        return Ok(own_store(storage));
+    }
     match url.split_once("://").unwrap_or(("file", url)) {
         ("file", path) if path.starts_with('/') => Ok(BackupLocation::Folder(path.into())),
-        ("file", _) => Err("a folder must begin with / or file:///, and a bucket with s3://, gs:// or az://".into()),
+        ("file", _) => Err("must begin with /, file:///, s3://, gs:// or az://, or be the word store".into()),
         (scheme, rest) => bucket(scheme, rest, storage).map(|storage| BackupLocation::Bucket(Box::new(storage))),
     }
 }
 
-fn bucket(scheme: &str, rest: &str, storage: &ObjectStorage) -> Result<ObjectStorage, String> {
-    let own = match storage.provider() {
+fn own_store(storage: &ObjectStorage) -> BackupLocation {
+    if storage.kind == StorageKind::Local {
+        return BackupLocation::Folder(Path::new(&storage.root_path).join(OWN_FOLDER));
+    }
+    BackupLocation::Bucket(Box::new(ObjectStorage { root_path: below(storage.root(), OWN_FOLDER), ..storage.clone() }))
+}
+
+fn scheme_of(storage: &ObjectStorage) -> &'static str {
+    match storage.provider() {
         Some(CloudProvider::Azure) => "az",
         Some(CloudProvider::Gcp | CloudProvider::GcpNative) => "gs",
         _ => "s3",
-    };
+    }
+}
+
+fn bucket(scheme: &str, rest: &str, storage: &ObjectStorage) -> Result<ObjectStorage, String> {
+    let own = scheme_of(storage);
     if scheme != own {
         return Err(format!("must be a folder, or begin with {own}:// to match object_storage.cloud_provider"));
     }
@@ -150,7 +183,7 @@ fn bucket(scheme: &str, rest: &str, storage: &ObjectStorage) -> Result<ObjectSto
         return Err("its prefix must be a plain path, without ?, #, .. or //".to_owned());
     }
     let (bucket, root_path) = (bucket.to_owned(), prefix.to_owned());
-    Ok(ObjectStorage { kind: super::StorageKind::Remote, bucket, root_path, ..storage.clone() })
+    Ok(ObjectStorage { kind: StorageKind::Remote, bucket, root_path, ..storage.clone() })
 }
 
 #[cfg(test)]
@@ -158,7 +191,7 @@ mod tests {
     use super::*;
 
     fn settings(url: &str, schedule: &str, keep: u32) -> Backup {
-        Backup { url: Some(url.into()), schedule: Some(schedule.into()), keep }
+        Backup { url: Some(url.into()), schedule: Some(schedule.into()), keep, external: false }
     }
 
     #[test]
@@ -169,6 +202,22 @@ mod tests {
         assert_eq!([of("/b"), of("file:///b")], [0, 1].map(|_| Some(BackupLocation::Folder("/b".into()))));
         let expected = ObjectStorage { bucket: "safe".into(), root_path: "a/b".into(), ..storage.clone() };
         assert_eq!(of("s3://safe/a/b/"), Some(BackupLocation::Bucket(Box::new(expected))));
+    }
+
+    #[test]
+    fn the_own_store_follows_its_provider_and_root_path() {
+        for (kind, provider, root, url) in [
+            (StorageKind::Remote, "aws", "a/b", "s3://a-bucket/a/b/roost_backups"),
+            (StorageKind::Remote, "azure", "", "az://a-bucket/roost_backups"),
+            (StorageKind::Remote, "gcpnative", "files", "gs://a-bucket/files/roost_backups"),
+            (StorageKind::Local, "aws", "/data/", "/data/roost_backups"),
+        ] {
+            let storage =
+                ObjectStorage { kind, cloud_provider: provider.into(), root_path: root.into(), ..Default::default() };
+            let own = settings("store", "", 1);
+            assert_eq!(own.full_url(&storage).unwrap(), url);
+            assert_eq!(own.location(&storage), settings(url, "", 1).location(&storage));
+        }
     }
 
     #[test]

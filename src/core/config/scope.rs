@@ -62,6 +62,7 @@ const ROWS: &[Row] = &[
     row!(Node, security),
     row!(Restart, backup),
     row!(Node, backup.url),
+    row!(Live, backup.external),
     row!(Node, object_storage),
     row!(Restart, object_storage.request_timeout_ms),
     row!(Live, object_storage.gc_enabled),

@@ -44,13 +44,20 @@ pub enum BackupFinding {
 }
 
 impl Backups {
+    /// Whether nothing saves this cluster's state. Backups on request count, because a job of the operator may ask.
+    pub fn are_lacking(&self) -> Result<bool, CallError> {
+        let shared = &self.shared;
+        let are_requested = shared.config.backup.url().is_some() && shared.read(backup::book)?.count > 0;
+        Ok(shared.schedule.is_none() && !are_requested && !shared.live.get().backup.external)
+    }
+
     /// Returns the problems, and what to say if there are none. Returns `None` in a cluster without backups. Must run
     /// on the leader.
     pub fn health(&self) -> Result<Option<(Vec<BackupFinding>, String)>, CallError> {
         let shared = &self.shared;
         let (catalog, now_ms) = shared.read(|read| Ok((Catalog::read(read)?, View::new(read).clock_ms()?)))?;
         let Catalog { book, kept, .. } = &catalog;
-        let Some(url) = shared.config.backup.url() else {
+        let Some(url) = shared.config.backup.full_url(&shared.config.object_storage) else {
             let problem = BackupFinding::NoUrl { kept: kept.len() };
             return Ok((!kept.is_empty()).then(|| (vec![problem], String::new())));
         };
@@ -68,7 +75,7 @@ impl Backups {
         // The old cluster may have removed an inherited one, and one at an earlier URL is not expected here.
         let mut expected = kept.iter().filter(|backup| catalog.is_own(&backup.name) && backup.url == url);
         if let Some(lost) = expected.find(|backup| findings.missing.contains(&backup.name)) {
-            problems.push(BackupFinding::Missing { name: lost.name.clone(), node: lost.node_id, url: url.to_string() });
+            problems.push(BackupFinding::Missing { name: lost.name.clone(), node: lost.node_id, url: url.clone() });
         }
         let newest = kept.first().map_or("none", |backup| backup.name.as_str());
         Ok(Some((problems, format!("{} are kept, the newest is {newest}", kept.len()))))

@@ -8,9 +8,10 @@ use roost_core::cluster::data_dir;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::{BackupLocation, BackupSchedule, ObjectStorage};
 use roost_core::error::Rejection;
+use roost_core::pb::migration::{Import, Phase};
 use roost_core::pb::store::BackupBook;
 use roost_core::state::backup::{self, BackupCommand, BackupReply};
-use roost_core::state::{Command, Reply, View};
+use roost_core::state::{Command, Reply, View, migration};
 use roost_core::vault::{SCRATCH, Vault};
 
 use super::{Findings, Shared, retention};
@@ -23,6 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// A scheduled backup that has failed is repeated after this time, or at the next scheduled one.
 const RETRY_MS: u64 = 5 * 60 * 1000;
+/// The first backup is repeated sooner, because the store may still be starting, and only Milvus creates the bucket.
+const FIRST_RETRY_MS: u64 = 5000;
 /// A backup that ends its leader must not end each successor at once.
 const ATTEMPTS_MAX: u32 = 3;
 
@@ -47,9 +50,18 @@ pub(super) fn is_due(book: &BackupBook, schedule: Option<&BackupSchedule>, now_m
     let due_ms = |schedule: &BackupSchedule| match book.failure.is_empty() {
         true if book.success_ms == 0 => 0,
         true => schedule.next_ms(book.success_ms),
-        false => schedule.next_ms(book.failed_ms).min(book.failed_ms.saturating_add(RETRY_MS)),
+        false => schedule.next_ms(book.failed_ms).min(book.failed_ms.saturating_add(retry_ms(book))),
     };
     book.wanted != 0 || !book.writing.is_empty() || schedule.is_some_and(|schedule| now_ms >= due_ms(schedule))
+}
+
+fn retry_ms(book: &BackupBook) -> u64 {
+    if book.success_ms == 0 { book.failures.saturating_mul(FIRST_RETRY_MS).min(RETRY_MS) } else { RETRY_MS }
+}
+
+/// Whether an import from Milvus has ended since the last attempt. Earlier backups are those of an empty cluster.
+fn lacks_import(book: &BackupBook, import: &Import, now_ms: u64) -> bool {
+    import.phase() == Phase::Done && book.success_ms.max(book.failed_ms) < import.ended_ms && import.ended_ms <= now_ms
 }
 
 /// When the files were last compared with the log, and the revision and the hold at that time.
@@ -100,6 +112,11 @@ impl Shared {
     }
 
     async fn lead(&self, leader: &Leader, swept: &mut Swept) -> Result<(), Halt> {
+        let import = self.read(migration::import)?;
+        // The log takes no command of backups meanwhile.
+        if import.is_open() {
+            return Ok(());
+        }
         let (book, now_ms) = self.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
         let drop_tolerance_ms = self.live.get().object_storage.gc_drop_tolerance_ms;
         if drop_tolerance_ms != book.drop_tolerance_ms.unwrap_or(ObjectStorage::default().gc_drop_tolerance_ms) {
@@ -107,9 +124,10 @@ impl Shared {
         }
         // The replicated clock stands still between entries.
         let now_ms = now_ms.max(leader.now_ms());
+        let follows_import = self.schedule.is_some() && lacks_import(&book, &import, now_ms);
         if book.attempts >= ATTEMPTS_MAX {
             self.fail(leader, format!("it was interrupted {ATTEMPTS_MAX} times, as by changes of leader")).await?;
-        } else if is_due(&book, self.schedule.as_ref(), now_ms) {
+        } else if follows_import || is_due(&book, self.schedule.as_ref(), now_ms) {
             self.back_up(leader).await?;
         }
         if self.config.backup.url().is_some() && swept.take(self)? {

@@ -96,6 +96,8 @@ fn a_backup_is_due_by_schedule_or_request_and_later_overdue() {
     assert!(!is_due(&good, 2 * HOUR_MS - 1) && is_due(&good, 2 * HOUR_MS));
     let failed = BackupBook { failure: "full".into(), failed_ms: 2 * HOUR_MS, ..good.clone() };
     assert!(!is_due(&failed, 2 * HOUR_MS + 1000) && is_due(&failed, 2 * HOUR_MS + 300_000));
+    let never = BackupBook { success_ms: 0, failures: 2, ..failed };
+    assert!(!is_due(&never, 2 * HOUR_MS + 9000) && is_due(&never, 2 * HOUR_MS + 10_000));
     assert_eq!(status::overdue_minutes(&good, &hourly, 3 * HOUR_MS), None);
     assert_eq!(status::overdue_minutes(&good, &hourly, 4 * HOUR_MS), Some(120));
 }

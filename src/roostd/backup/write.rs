@@ -50,7 +50,8 @@ impl Shared {
         let (cluster_id, index) = (source.begin.cluster_id.clone(), source.begin.index);
         // Read after the snapshot was taken, so they are upper bounds.
         let (ended_ms, next_id) = self.read(|read| Ok((View::new(read).clock_ms()?, View::new(read).next_id()?)))?;
-        let (node_id, url) = (self.replica.node_id(), self.config.backup.url().unwrap_or_default().to_owned());
+        let node_id = self.replica.node_id();
+        let url = self.config.backup.full_url(&self.config.object_storage).unwrap_or_default();
         let row = Backup { cluster_id, node_id, url, ended_ms, index, next_id, ..row };
         let row = upload(&vault, row, source).await?;
         let open_ids = restored(&self.config, &vault, &row, self.scratch().await?, backup::open_ids).await?;
