@@ -17,6 +17,7 @@ use crate::cluster::proposer::Proposer;
 use crate::cluster::relay::Relay;
 use crate::cluster::replica::Replica;
 use crate::config::{Config, LiveConfig, Security};
+use crate::nodes::StrayCallers;
 use crate::nodes::milvus_channel::MilvusCluster;
 use crate::process::metrics::Metrics;
 use crate::proxies::ProxyStatuses;
@@ -44,6 +45,7 @@ pub struct Services {
     /// The loads that the leader collects for quotas.
     pub node_loads: Arc<NodeLoads>,
     pub proxies: Arc<ProxyStatuses>,
+    pub strays: Arc<StrayCallers>,
     pub security: Arc<Security>,
     pub strictness: Arc<Strictness>,
     /// Hashes new passwords.
@@ -91,6 +93,7 @@ impl Services {
                 metrics.clone(),
             ),
             proxies: Arc::default(),
+            strays: Arc::default(),
             strictness: Strictness::new(replica.clone(), config),
             accounts: Accounts::new(metastore.clone(), hasher.clone(), security.clone()),
             policy: PolicyCache::new(replica.clone(), security.privilege_groups.clone()),

@@ -27,6 +27,7 @@ mod manual;
 mod membership;
 mod migration;
 mod moved;
+mod names;
 mod problems;
 mod promised;
 mod quarantine;

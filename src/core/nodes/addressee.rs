@@ -11,6 +11,7 @@ use http::{HeaderMap, Request};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::StrayCallers;
 use super::streaming_error::refusal;
 use crate::cluster::replica::Replica;
 use crate::pb::streaming::StreamingCode;
@@ -36,13 +37,14 @@ struct Identity {
     key: Vec<u8>,
     /// The id last read from the key, or 0 if there was none.
     id: AtomicI64,
+    strays: Arc<StrayCallers>,
 }
 
 impl AddresseeLayer {
     /// `cluster` is the name that Milvus' processes use for the cluster, and `root` is Milvus' etcd.rootPath.
-    pub fn new(replica: Arc<dyn Replica>, cluster: String, root: &str) -> Self {
+    pub fn new(replica: Arc<dyn Replica>, cluster: String, root: &str, strays: Arc<StrayCallers>) -> Self {
         let key = format!("{}mixcoord", folder(root)).into_bytes();
-        AddresseeLayer { own: Arc::new(Identity { cluster, replica, key, id: AtomicI64::new(0) }) }
+        AddresseeLayer { own: Arc::new(Identity { cluster, replica, key, id: AtomicI64::new(0), strays }) }
     }
 }
 
@@ -51,6 +53,7 @@ impl Identity {
     fn objection(&self, headers: &HeaderMap) -> Option<String> {
         let named = |key: &str| headers.get(key).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty());
         if let Some(cluster) = named(CLUSTER).filter(|cluster| *cluster != self.cluster) {
+            self.strays.clusters.note(cluster);
             let own = &self.cluster;
             return Some(format!("cross cluster routing[expectCluster={cluster}][actualCluster={own}]"));
         }
@@ -101,7 +104,7 @@ mod tests {
         clock.settled_for(1);
         replica.lead(1);
         let proposer = Proposer::new(replica.clone(), clock);
-        let layer = AddresseeLayer::new(replica, "by-dev".to_owned(), "by-dev");
+        let layer = AddresseeLayer::new(replica, "by-dev".to_owned(), "by-dev", Arc::default());
         let said = |pairs: &[(&'static str, &str)]| {
             let headers = pairs.iter().map(|(key, value)| (http::HeaderName::from_static(key), value.parse().unwrap()));
             layer.own.objection(&headers.collect())

@@ -8,7 +8,8 @@
 //! - `version_gate`: nodes of unsupported versions; `wal_kind`: nodes with different logs; `metrics`;
 //! - `milvus_channel`: connections to Milvus' processes; `streaming`: calls to streaming nodes, with their errors in
 //!   `streaming_error`; `file_resources`: gives nodes the files of analyzers;
-//! - `addressee`: rejects calls that are meant for another coordinator; `proxy`: the registered proxies.
+//! - `addressee`: rejects calls that are meant for another coordinator; `strays`: remembers their callers;
+//! - `proxy`: the registered proxies.
 //!
 //! The node's side is `crate::client`.
 
@@ -21,6 +22,7 @@ pub mod milvus_channel;
 pub mod proxy;
 mod publish;
 mod service;
+mod strays;
 pub mod streaming;
 pub mod streaming_error;
 mod task;
@@ -35,6 +37,7 @@ pub use addressee::AddresseeLayer;
 pub use metrics::worker_series;
 pub use publish::Publish;
 pub use service::SessionService;
+pub use strays::StrayCallers;
 pub use task::SessionTask;
 pub use version_gate::VersionGate;
 pub use watch::WorkerHub;

@@ -78,7 +78,7 @@ pub fn awaited(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Option
 }
 
 /// Returns a pchannel for each value of `mq.type` with which streaming nodes have opened one.
-fn in_use(read: &dyn Read, root: &str) -> io::Result<BTreeMap<String, String>> {
+pub fn in_use(read: &dyn Read, root: &str) -> io::Result<BTreeMap<String, String>> {
     let mut kinds = BTreeMap::new();
     for pchannel in View::new(read).pchannels()? {
         let kind = recorded(read, root, &pchannel.name)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::nodes::StrayCallers;
 use roost_core::pb::etcd::api::kv_server::Kv;
 use roost_core::pb::etcd::api::*;
 use roost_core::rpc::body::HeldRoom;
@@ -27,13 +28,14 @@ type Answer<T> = Result<Response<T>, Status>;
 #[derive(Clone)]
 pub struct KvService {
     keyspace: Keyspace,
+    strays: Arc<StrayCallers>,
     /// Permits for the bytes of large replies that are being sent.
     room: Arc<Semaphore>,
 }
 
 impl KvService {
-    pub fn new(keyspace: Keyspace) -> Self {
-        KvService { keyspace, room: Arc::new(Semaphore::new(ETCD_REPLY_BYTES_IN_FLIGHT_MAX)) }
+    pub fn new(keyspace: Keyspace, strays: Arc<StrayCallers>) -> Self {
+        KvService { keyspace, strays, room: Arc::new(Semaphore::new(ETCD_REPLY_BYTES_IN_FLIGHT_MAX)) }
     }
 
     /// Holds permits for a large reply until its last byte was sent, however slowly its client reads.
@@ -72,7 +74,9 @@ impl KvService {
 impl Kv for KvService {
     async fn range(&self, request: Request<RangeRequest>) -> Answer<RangeResponse> {
         let call = Call::of(&request)?;
+        let key = request.get_ref().key.clone();
         let reply = self.keyspace.range(&call, request.into_inner()).await?;
+        self.strays.note_read(&key, reply.count > 0);
         self.weighed(&call, reply).await
     }
 

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use super::names::NameMismatch;
 use crate::backup::BackupFinding;
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::monitor::Check;
@@ -90,6 +91,9 @@ pub(super) enum Finding {
     Unchecked,
     OpenAccess(String),
     Backup(BackupFinding),
+    NoBackups,
+    /// Of some process that is not known by its id.
+    Misnamed(NameMismatch),
     IgnoredSetting(Ignored),
 }
 
@@ -97,6 +101,7 @@ pub(super) enum Finding {
 pub(super) enum WorkerFault {
     Silent { error: String },
     Unsupported { complaint: String },
+    Misnamed(Vec<NameMismatch>),
     Draining,
     Frozen,
     Memory { percent: f64 },

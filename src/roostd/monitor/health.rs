@@ -16,6 +16,7 @@ use tonic::Request;
 use super::Monitor;
 use super::collections::Listed;
 use super::finding::{Checked, Finding, Outcome, State, now_ms, timed};
+use super::names::recorded_mismatches;
 use crate::monitor::metrics::survey::{Checkpoints, Freshness, Logs};
 
 const REPLICATION: &str = "replication between clusters is configured, but Roost replicates no data";
@@ -71,6 +72,7 @@ impl Monitor {
             querycoord,
         ];
         main.extend([self.access(), self.backups()?, self.settings().await?].into_iter().flatten());
+        main.extend(self.names(call).await?);
         Ok(Inspection { main, nodes, collections, workers })
     }
 
@@ -85,6 +87,21 @@ impl Monitor {
     fn access(&self) -> Option<Checked> {
         let problem = self.strictness.problem()?;
         Some(of_cluster("access", Outcome::new(State::Degraded, problem.clone(), [Finding::OpenAccess(problem)])))
+    }
+
+    /// Returns a check only while some process of Milvus has another name than Roost.
+    async fn names(&self, call: &Call) -> Result<Option<Checked>, CallError> {
+        let mut found = self.stray_names();
+        if self.is_coordinator() {
+            let config = self.metastore.config();
+            found
+                .extend(self.metastore.list(call, move |view| Ok(recorded_mismatches(view.as_ref(), &config)?)).await?);
+        }
+        if found.is_empty() {
+            return Ok(None);
+        }
+        let message = format!("in a process of Milvus, {}", sentences(&found).join("; "));
+        Ok(Some(of_cluster("names", Outcome::new(State::Degraded, message, found.into_iter().map(Finding::Misnamed)))))
     }
 
     /// Returns a check only in a cluster with backups.

@@ -1,7 +1,7 @@
 //! What operators watch (`proto/roost/monitor.proto`).
 //!
 //! - `events`: reads the journal that `state` writes; `tables`: checks that the tables agree with each other;
-//! - `health`, `workers`, `collections`, `unfenced`: the leader's checks; `finding`: what they find;
+//! - `health`, `workers`, `names`, `collections`, `unfenced`: the leader's checks; `finding`: what they find;
 //! - `problems`: causes and remedies; `watch`: keeps them up to date; `onsets`: when each began;
 //! - `reports`: the leader's latest results, on every node;
 //! - `metrics`, `health_gauges`: what Prometheus scrapes; `diagnostics`: a member's metrics and log;
@@ -17,6 +17,7 @@ mod events;
 mod finding;
 mod health;
 mod health_gauges;
+mod names;
 mod onsets;
 mod problems;
 mod reports;
@@ -41,7 +42,8 @@ use roost_core::cluster::method_table::{Api, MethodTable, Row};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::replica::Replica;
-use roost_core::nodes::VersionGate;
+use roost_core::nodes::milvus_channel::MilvusCluster;
+use roost_core::nodes::{StrayCallers, VersionGate};
 use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
 use roost_core::pb::monitor::{
     CheckHealthRequest, CheckHealthResponse, CheckTablesRequest, CheckTablesResponse, LeaderReport,
@@ -82,6 +84,8 @@ pub struct Monitor {
     survey: Arc<Survey>,
     backups: Backups,
     versions: VersionGate,
+    milvus: MilvusCluster,
+    strays: Arc<StrayCallers>,
     strictness: Arc<Strictness>,
     /// Milvus' etcd.rootPath.
     root: String,
@@ -117,6 +121,8 @@ impl Monitor {
             metrics: services.metrics.clone(),
             backups,
             versions: VersionGate::of(&config.milvus),
+            milvus: services.milvus.clone(),
+            strays: services.strays.clone(),
             strictness: services.strictness.clone(),
             root: config.etcd.root_path.clone(),
             admin,

@@ -181,11 +181,15 @@ impl Monitor {
         };
         let is_leaderless = is_cut_off || findings.iter().any(lacks_leader);
         let mut problems = Members { cluster, contacts_ms, is_cut_off }.problems(&findings);
+        // A process may call only this node, so that the leader does not know of it.
+        problems.extend(self.stray_names().into_iter().map(problems::stray_caller));
         onsets.date(&mut problems, now_ms(), false);
         let mut checks = vec![of_members(cluster, &findings).of("cluster", "members", Duration::ZERO).check];
         let report = self.watch.recent_report().filter(|_| !is_leaderless);
         let (is_complete, checked_ms) = (report.is_some(), report.as_ref().map_or_else(now_ms, |it| it.checked_ms));
         if let Some(report) = report {
+            problems
+                .retain(|own| !report.problems.iter().any(|one| one.kind == own.kind && one.subject == own.subject));
             problems.extend(report.problems);
             checks.extend(report.checks);
         }
@@ -248,7 +252,9 @@ impl Monitor {
         if !self.leads_with_quorum(term) {
             return Err(cut_off("this node no longer leads").into());
         }
-        let findings: Vec<Finding> = main.iter().chain(&nodes).flat_map(|part| part.findings.clone()).collect();
+        let mut findings: Vec<Finding> = main.iter().chain(&nodes).flat_map(|part| part.findings.clone()).collect();
+        // It belongs to no check, because scripts wait for `roostctl health` in clusters without backups too.
+        findings.extend(self.backups.are_lacking()?.then_some(Finding::NoBackups));
         let (view, config) = (self.metastore.local_view()?, self.metastore.config());
         let roster = {
             let mut roster = self.watch.roster.lock();

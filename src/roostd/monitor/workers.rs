@@ -10,6 +10,7 @@ use roost_core::state::worker::role_name;
 
 use super::Monitor;
 use super::finding::{Checked, Finding, Outcome, State, WorkerFault, now_ms, overall};
+use super::names::NameMismatch;
 
 /// Query nodes refuse loads above this use of their memory (Milvus: overloadedMemoryThresholdPercentage).
 const MEMORY_HIGH_PERCENT: f64 = 90.0;
@@ -35,10 +36,13 @@ impl Monitor {
         let amount = |key: &str| report["hardware_infos"][key].as_f64().unwrap_or(0.0);
         let percent = amount("memory_usage") / amount("memory").max(1.0) * 100.0;
         let fault = if report["has_error"] == true {
-            Some(WorkerFault::Silent { error: report["error_reason"].as_str().unwrap_or_default().to_owned() })
+            let error = report["error_reason"].as_str().unwrap_or_default().to_owned();
+            let misnamed = self.cluster_mismatch(&error).map(|one| WorkerFault::Misnamed(vec![one]));
+            misnamed.or(Some(WorkerFault::Silent { error }))
         } else {
             self.watch.roster.lock().answered_ms.insert(named.id, now_ms());
-            self.weakness(named, asked, percent)
+            let mismatches = self.store_mismatches(asked).await.filter(|found| !found.is_empty());
+            mismatches.map(WorkerFault::Misnamed).or_else(|| self.weakness(named, asked, percent))
         };
         let (state, message) = verdict(fault.as_ref(), percent);
         let name = format!("{}-{}", role_name(named.role()), named.id);
@@ -72,6 +76,9 @@ fn verdict(fault: Option<&WorkerFault>, percent: f64) -> (State, String) {
         Some(WorkerFault::Memory { .. }) => (State::Degraded, usage),
         Some(WorkerFault::Silent { error }) => (State::Unhealthy, error.clone()),
         Some(WorkerFault::Unsupported { complaint }) => (State::Degraded, complaint.clone()),
+        Some(WorkerFault::Misnamed(found)) => {
+            (State::Degraded, Vec::from_iter(found.iter().map(|one| format!("its {one}"))).join("; "))
+        }
         Some(WorkerFault::Draining) => (State::Degraded, "it is draining".to_owned()),
         Some(WorkerFault::Frozen) => (State::Degraded, "it is frozen".to_owned()),
     }
@@ -93,6 +100,8 @@ pub(super) struct Roster {
     pub departed: VecDeque<Departure>,
     /// When each process last answered this node as the leader.
     pub answered_ms: BTreeMap<i64, u64>,
+    /// Of each process that has shown its settings.
+    pub store_mismatches: BTreeMap<i64, Vec<NameMismatch>>,
 }
 
 impl Roster {
@@ -107,6 +116,7 @@ impl Roster {
         }
         self.departed.truncate(DEPARTURES_KEPT);
         self.answered_ms.retain(|id, _| workers.iter().any(|worker| worker.id == *id));
+        self.store_mismatches.retain(|id, _| workers.iter().any(|worker| worker.id == *id));
         self.present = workers;
     }
 }

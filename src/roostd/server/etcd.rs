@@ -169,7 +169,7 @@ impl EtcdServices {
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
         let operator = Operator::new(replica.clone(), peers.clone());
         EtcdServices {
-            kv: KvService::new(keyspace.clone()),
+            kv: KvService::new(keyspace.clone(), services.strays.clone()),
             watch: WatchService::new(hub.clone(), headers.clone()),
             hub,
             lease: LeaseService::new(keyspace.clone(), relay.clone()),

@@ -106,7 +106,12 @@ impl Node {
                 .except(exemptions),
             peer_secret: ClusterSecretLayer::sharing(secret)
                 .except(Arc::new(NoExemptions(Denials::new(metrics, "peer")))),
-            addressee: AddresseeLayer::new(replica.clone(), config.names().cluster, &config.etcd.root_path),
+            addressee: AddresseeLayer::new(
+                replica.clone(),
+                config.names().cluster,
+                &config.etcd.root_path,
+                services.strays.clone(),
+            ),
             services: Arc::new(services),
             settings,
             components,

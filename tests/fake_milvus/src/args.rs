@@ -201,9 +201,8 @@ pub struct Run {
     /// Keep the files of segments in this folder instead of memory; Roost's object_storage.root_path, if it is local
     #[arg(long, value_name = "DIR")]
     pub store: Option<PathBuf>,
-    /// The nodes' clean minio.rootPath or localStorage.path: they find no file below another one [default: any]
-    #[arg(long, value_name = "PATH")]
-    pub store_root: Option<String>,
+    #[command(flatten)]
+    pub names: crate::names::ConfiguredNames,
     /// Copy the bytes that each connection to a node receives into a file of this folder, named NODEPORT-PEERPORT
     #[arg(long, value_name = "DIR")]
     pub record: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! What the coordinator asks of a node of any role, as Milvus' nodes answer it: how it is, and its metrics.
+//! What the coordinator asks of any node, as Milvus' nodes answer it: how it is, its metrics and settings.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use super::wal::LOGICAL_BITS;
 use roost_core::admin::operations::check_metric;
 use roost_core::error::ok_status;
 use roost_core::pb::common::StateCode;
+use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
 use roost_core::pb::milvus::{
     ComponentInfo, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
 };
@@ -42,6 +43,18 @@ impl Component {
         };
         let status = Some(ok_status());
         Ok(Response::new(ComponentStates { state: Some(state), subcomponent_states: Vec::new(), status }))
+    }
+
+    pub(super) async fn configurations(
+        &self,
+        request: Request<ShowConfigurationsRequest>,
+    ) -> Answer<ShowConfigurationsResponse> {
+        self.node.reachable().await;
+        self.node.awake().await;
+        meant(&self.node, request.metadata())?;
+        let shown = self.node.names.shown(&request.get_ref().pattern);
+        let configuations = shown.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
+        Ok(Response::new(ShowConfigurationsResponse { status: Some(ok_status()), configuations }))
     }
 
     pub(super) async fn metrics(&self, request: Request<GetMetricsRequest>) -> Answer<GetMetricsResponse> {

@@ -21,7 +21,7 @@ use roost_core::pb::index::index_node_server::IndexNode;
 use roost_core::pb::index::{
     CreateJobRequest, CreateStatsRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
 };
-use roost_core::pb::internal::SyncFileResourceRequest;
+use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse, SyncFileResourceRequest};
 use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 
 /// Milvus' codes for a task that is here already.
@@ -152,6 +152,13 @@ impl IndexNode for Component {
 
 #[tonic::async_trait]
 impl DataNode for Component {
+    async fn show_configurations(
+        &self,
+        request: Request<ShowConfigurationsRequest>,
+    ) -> Answer<ShowConfigurationsResponse> {
+        self.configurations(request).await
+    }
+
     async fn get_component_states(&self, _: Request<GetComponentStatesRequest>) -> Answer<ComponentStates> {
         self.states().await
     }

@@ -34,6 +34,7 @@ pub mod invariant;
 mod limits;
 mod manifest;
 mod message;
+mod names;
 mod node;
 mod old_code;
 mod orders;
@@ -120,7 +121,7 @@ async fn simulate(run: Run) -> io::Result<()> {
         message::use_pulsar();
     }
     let wals = Arc::new(Wals::new(!run.unfenced && !run.broken_fence));
-    let store = Store::new(run.store_root.clone(), run.store.clone());
+    let store = Store::new(run.names.store_root.clone(), run.store.clone());
     let world = World::new(wals.clone(), store, run.endpoints.clone(), run.secret.as_deref());
     let ways = Ways::of(&run);
     let tls = run.tls.as_deref().map_or(Ok(None), wire::acceptor)?;
@@ -132,6 +133,7 @@ async fn simulate(run: Run) -> io::Result<()> {
             Registrar { registration: registration(&run, role, number), way: ways.take(run.register, number) };
         let mut node = Node::new(number, listener.local_addr()?, world.clone(), registrar);
         node.recording.clone_from(&run.record);
+        node.names.clone_from(&run.names);
         node.tls.clone_from(&tls);
         node.advertised = run.advertised.get(nodes.len()).copied();
         let node = Arc::new(node);

@@ -15,6 +15,7 @@ use super::channels::Channels;
 use super::component::Component;
 use super::data_node::Tasks;
 use super::handler::Handler;
+use super::names::ConfiguredNames;
 use super::orders::Orders;
 use super::proxy;
 use super::reads::Reads;
@@ -61,6 +62,7 @@ pub struct Node {
     violations: Mutex<Vec<String>>,
     /// The folder for copies of what its connections receive.
     pub recording: Option<PathBuf>,
+    pub names: ConfiguredNames,
     pub tls: Option<Arc<Acceptor>>,
     /// The address that it registers, if that is not its own.
     pub advertised: Option<SocketAddr>,
@@ -88,6 +90,7 @@ impl Node {
             leave,
             violations,
             recording: None,
+            names: ConfiguredNames::default(),
             tls: None,
             advertised: None,
         }

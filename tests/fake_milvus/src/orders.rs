@@ -39,6 +39,7 @@ impl Orders {
 
 /// Milvus' processes name the server id that they mean; a process that is another one refuses.
 pub fn meant(node: &Node, metadata: &MetadataMap) -> Result<Arc<Channels>, Status> {
+    node.names.check_cluster(metadata)?;
     let channels = node.channels().ok_or_else(|| refusal(StreamingCode::OnShutdown, "the node is not registered"))?;
     let meant = metadata.get("serverid").and_then(|value| value.to_str().ok()?.parse::<i64>().ok());
     match meant {

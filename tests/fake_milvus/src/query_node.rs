@@ -7,6 +7,7 @@ use super::component::{Answer, Component};
 use super::orders::meant;
 use super::reads::{Delegator, Refusal, code, status};
 use super::refusals::with_advice;
+use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
 use roost_core::pb::milvus::{self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 use roost_core::pb::query::query_node_server::QueryNode;
 use roost_core::pb::session::Role;
@@ -85,6 +86,13 @@ fn refused(call: &str) -> Status {
 
 #[tonic::async_trait]
 impl QueryNode for Component {
+    async fn show_configurations(
+        &self,
+        request: Request<ShowConfigurationsRequest>,
+    ) -> Answer<ShowConfigurationsResponse> {
+        self.configurations(request).await
+    }
+
     async fn get_component_states(&self, _: Request<GetComponentStatesRequest>) -> Answer<ComponentStates> {
         self.states().await
     }

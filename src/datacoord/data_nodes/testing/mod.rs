@@ -18,6 +18,7 @@ use roost_core::pb::index::index_node_server::{IndexNode, IndexNodeServer};
 use roost_core::pb::index::{
     CreateJobRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
 };
+use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
 use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -135,6 +136,13 @@ struct Called(Arc<FakeNode>);
 
 #[tonic::async_trait]
 impl DataNode for Called {
+    async fn show_configurations(
+        &self,
+        _: Request<ShowConfigurationsRequest>,
+    ) -> Result<Response<ShowConfigurationsResponse>, Status> {
+        Err(Status::unimplemented("not used in these tests"))
+    }
+
     async fn get_component_states(
         &self,
         _: Request<GetComponentStatesRequest>,

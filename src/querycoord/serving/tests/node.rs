@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
 use roost_core::pb::query::query_node_server::{QueryNode, QueryNodeServer};
 use roost_core::pb::query::{
     self, ChannelVersionInfo, GetDataDistributionRequest, GetDataDistributionResponse, LeaderView, LeaderViewStatus,
@@ -208,6 +209,10 @@ macro_rules! uncalled {
 
 #[tonic::async_trait]
 impl QueryNode for Node {
+    async fn show_configurations(&self, _: Request<ShowConfigurationsRequest>) -> Answer<ShowConfigurationsResponse> {
+        Err(tonic::Status::unimplemented("not used in these tests"))
+    }
+
     async fn get_component_states(
         &self,
         _: Request<milvus::GetComponentStatesRequest>,

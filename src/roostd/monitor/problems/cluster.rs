@@ -10,7 +10,7 @@ use roost_datacoord::RestoreFinding;
 use super::draft::{Draft, degraded, ended, sentence, unhealthy};
 use super::{
     BACKUP_FAILING, BROADCAST_LATE, CHANNEL_WAITING, CHECK_FAILED, CLOCK_AHEAD, EXPORTED, LEADER_NOT_READY,
-    LEADER_STARTING, LOG_MISMATCH, MIGRATION_OPEN, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED,
+    LEADER_STARTING, LOG_MISMATCH, MIGRATION_OPEN, NO_BACKUPS, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED,
     REQUESTS_DENIED, RESTORE_UNFINISHED, SETTING_IGNORED,
 };
 
@@ -191,6 +191,17 @@ pub(super) fn backup(finding: &BackupFinding) -> Draft {
     };
     let draft = degraded(BACKUP_FAILING, subject).title(title).cause(sentence(&finding.to_string())).remedy(remedy);
     draft.command("config show backup")
+}
+
+pub(super) fn no_backups() -> Draft {
+    degraded(NO_BACKUPS, "backups")
+        .title("The cluster makes no backups, so the loss of its disks would lose all collections")
+        .cause("The setting backup.schedule is empty.")
+        .remedy(
+            "Set backup.url to store and backup.schedule to 6h on each node, and restart them one at a time. \
+             If you save the state in another way, run `roostctl config set backup.external=true`.",
+        )
+        .command("config show backup")
 }
 
 pub(super) fn ignored_setting(Ignored { key, reason }: &Ignored) -> Draft {

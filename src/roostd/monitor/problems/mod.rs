@@ -22,6 +22,7 @@ use roost_core::pb::store::Worker;
 use roost_core::state::View;
 
 use super::finding::{Finding, State};
+use super::names::NameMismatch;
 use super::workers::Roster;
 use draft::Draft;
 use kinds::*;
@@ -38,6 +39,11 @@ pub(super) fn rank(problems: &mut [Problem]) {
 /// Stands for all of the leader's problems while it cannot finish its checks.
 pub(super) fn unchecked_cluster(error: &str, since_ms: u64) -> Problem {
     cluster::failed("the cluster", error).since(Some(since_ms)).finish()
+}
+
+/// For a process that calls a node in vain.
+pub(super) fn stray_caller(found: NameMismatch) -> Problem {
+    serving::misnamed(None, &[found]).finish()
 }
 
 /// What the leader knows besides its findings.
@@ -87,6 +93,8 @@ impl Scene<'_> {
             Finding::Unchecked => Some(cluster::unchecked()),
             Finding::OpenAccess(sentence) => Some(cluster::open_access(sentence)),
             Finding::Backup(finding) => Some(cluster::backup(finding)),
+            Finding::Misnamed(found) => Some(serving::misnamed(None, std::slice::from_ref(found))),
+            Finding::NoBackups => Some(cluster::no_backups()),
             Finding::IgnoredSetting(ignored) => Some(cluster::ignored_setting(ignored)),
         };
         Vec::from_iter(one)

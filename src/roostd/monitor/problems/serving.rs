@@ -8,10 +8,11 @@ use roost_datacoord::RestoreFinding;
 
 use super::draft::{Draft, degraded, ended, full_name, listed, sentence, unhealthy};
 use super::{
-    CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, NO_DATA_NODE,
-    Scene, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
+    CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, NAME_MISMATCH,
+    NO_DATA_NODE, Scene, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
 };
 use crate::monitor::finding::{CollectionFault, Finding, WorkerFault};
+use crate::monitor::names::NameMismatch;
 
 const COLLECTIONS: &str = "collections";
 /// So many dead processes are named in one problem.
@@ -63,6 +64,21 @@ fn which(count: usize, examples: &[Load]) -> String {
         _ if count == names.len() => format!("collections {}", listed(names)),
         _ => format!("{count} collections ({}, ...)", names.join(", ")),
     }
+}
+
+/// Processes with the same wrong keys are one problem.
+pub(super) fn misnamed(worker: Option<&Worker>, found: &[NameMismatch]) -> Draft {
+    let keys = listed(found.iter().map(|one| one.key));
+    let who = worker.map_or_else(|| "a process of Milvus".to_owned(), named);
+    let causes: Vec<String> = found.iter().map(|one| format!("In {who}, {one}.")).collect();
+    let draft = degraded(NAME_MISMATCH, &keys)
+        .title(format!("Milvus and Roost differ in {keys}, so they do not work together"))
+        .cause(causes.join(" "))
+        .remedy(
+            "Correct the side that does not name the cluster's data, and restart it. \
+             With milvus.config_dir, Roost takes these names from Milvus' own files.",
+        );
+    found.iter().fold(draft, |draft, one| draft.command_with("config show", &[one.setting]))
 }
 
 impl Scene<'_> {
@@ -201,6 +217,7 @@ impl Scene<'_> {
                 .cause(sentence(complaint))
                 .remedy("Replace it with a process of a supported version.")
                 .since(Some(worker.registered_ms)),
+            WorkerFault::Misnamed(found) => misnamed(Some(worker), found),
             WorkerFault::Draining => degraded(WORKER_WITHDRAWN, &subject)
                 .title(format!("Milvus' {subject} is draining, and gives its work to the others"))
                 .cause("It is stopping, or an operator has drained it.")

@@ -1,0 +1,45 @@
+//! The names in a node's configuration that must be the coordinator's too, and how Milvus' nodes reveal them.
+
+use roost_core::pb::common::KeyValuePair;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ConfiguredNames {
+    /// The nodes' clean minio.rootPath or localStorage.path: they find no file below another one [default: any]
+    #[arg(long, value_name = "PATH")]
+    pub store_root: Option<String>,
+    /// The minio.bucketName that they show, unless --store-root begins with / and so is a local store
+    #[arg(long, default_value = "a-bucket")]
+    bucket: String,
+    /// Their msgChannel.chanNamePrefix.cluster: they refuse calls that name another one [default: any]
+    #[arg(long, value_name = "NAME")]
+    cluster_name: Option<String>,
+}
+
+impl ConfiguredNames {
+    pub fn check_cluster(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        match (&self.cluster_name, metadata.get("cluster").and_then(|value| value.to_str().ok())) {
+            (Some(own), Some(named)) if own != named => {
+                Err(Status::unknown(format!("cross cluster routing[expectedCluster={own}][actualCluster={named}]")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Milvus shows each key of a file in lower case, with and without its dots.
+    pub fn shown(&self, pattern: &str) -> Option<Vec<KeyValuePair>> {
+        let root = self.store_root.as_deref()?;
+        let is_local = root.starts_with('/');
+        let settings = [
+            ("common.storagetype", if is_local { "local" } else { "remote" }),
+            ("localstorage.path", if is_local { root } else { "/var/lib/milvus/data/" }),
+            ("minio.rootpath", if is_local { "files" } else { root }),
+            ("minio.bucketname", self.bucket.as_str()),
+        ];
+        let spelled = |(key, value): (&str, &str)| {
+            [key.to_owned(), key.replace('.', "")].map(|key| KeyValuePair { key, value: value.to_owned() })
+        };
+        Some(settings.into_iter().flat_map(spelled).filter(|pair| pair.key.contains(&pattern.to_lowercase())).collect())
+    }
+}
