@@ -17,8 +17,14 @@ config:
     trusted_networks: []
   etcd:
     enabled: true
-  security:
-    authorization_enabled: true
+
+# Backups go into the cluster's own bucket every 6 hours, unless config.backup has a url or is external.
+defaultBackups: true
+
+milvus:
+  # The ConfigMap of Milvus' chart or operator, in this namespace. Roost takes its names, object store and limits from
+  # there, and whether clients need a password. Without it they do, unless config.security.authorization_enabled is false.
+  configMap: ""
 
 # A Secret with the keys secret, milvus-password and root-password. Without it the chart generates one, and keeps it.
 # Tools that run `helm template`, such as Argo CD, need this: they would generate new values each time.
@@ -36,6 +42,18 @@ tls:
 
 # The pods keep their volumes and run no node, so that roostctl can restore them.
 maintenance: false
+
+# The Deployment NAME-rollout replaces outdated pods, and none while another is down. Its Role lets it evict these pods.
+rollout:
+  # With false, Kubernetes' own rolling update does that. It deletes a pod while another is down.
+  enabled: true
+  resources:
+    requests: { cpu: 10m, memory: 32Mi }
+    limits: { cpu: 200m, memory: 128Mi }
+  podAnnotations: {}
+
+# A deleted pod goes on while the majority needs it, for at most this long.
+terminationGracePeriodSeconds: 600
 
 persistence:
   size: 20Gi

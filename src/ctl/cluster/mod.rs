@@ -1,7 +1,9 @@
-//! `roostctl cluster status|health|init|recover`.
+//! `roostctl cluster status|health|ok-to-stop|init|recover|rollout`.
 
 mod health;
+mod ok_to_stop;
 mod recover;
+mod rollout;
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -41,6 +43,9 @@ pub enum Command {
         #[arg(long)]
         allow_degraded: bool,
     },
+    /// Check that the cluster keeps its majority if the contacted node stops
+    #[command(after_help = ok_to_stop::HELP)]
+    OkToStop,
     /// Initialize a new cluster (not needed with cluster.initial_members)
     #[command(after_help = INIT_JSON)]
     Init {
@@ -51,14 +56,19 @@ pub enum Command {
     /// Make a stopped node the only voter of a new cluster, after the loss of the majority (offline)
     #[command(after_help = recover::HELP)]
     Recover(RecoverArgs),
+    /// Replace the outdated pods of a StatefulSet, one at a time; the Helm chart runs this
+    #[command(hide = true)]
+    Rollout(rollout::RolloutArgs),
 }
 
 pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Status => status(context).await,
         Command::Health { allow_degraded } => health::run(context, allow_degraded).await,
+        Command::OkToStop => ok_to_stop::run(context).await,
         Command::Init { members } => init(context, &members).await,
         Command::Recover(args) => recover::run(context, args),
+        Command::Rollout(args) => rollout::run(args).await,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Listening sockets with a limited number of connections, each of which must send its first byte soon.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -13,7 +13,7 @@ use prometheus_client::metrics::counter::Counter;
 use roost_core::rpc::gather::Gather;
 use roost_core::tls::{self, Acceptor, PlainCount};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::transport::server::{Connected, TcpConnectInfo};
@@ -51,8 +51,11 @@ pub(super) struct TrafficCounters {
 }
 
 impl Listener {
-    /// Binds `address`. Port 0 selects any free port.
-    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+    /// Binds `address`. Port 0 selects any free port. `[::]` means all addresses, also on a kernel without IPv6.
+    pub async fn bind(mut address: SocketAddr) -> io::Result<Self> {
+        if address.ip() == Ipv6Addr::UNSPECIFIED && TcpSocket::new_v6().is_err() {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         let socket = Arc::new(TcpListener::bind(address).await?);
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         Ok(Listener { socket, slots, acceptor: None, lobby: None, traffic: TrafficCounters::default() })

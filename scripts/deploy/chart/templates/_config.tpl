@@ -1,5 +1,5 @@
 {{- define "roost.ownSettings" -}}
-listen: { client: "0.0.0.0:19530", internal: "0.0.0.0:22125", peer: "0.0.0.0:23125", http: "0.0.0.0:9091" }
+listen: { client: "[::]:19530", internal: "[::]:22125", peer: "[::]:23125", http: "[::]:9091" }
 cluster:
   secret_file: /etc/roost-secrets/secret
   join:
@@ -8,7 +8,13 @@ cluster:
     {{- end }}
 milvus:
   password_file: /etc/roost-secrets/milvus-password
+  {{- if include "roost.milvusConfigMap" . }}
+  config_dir: /etc/roost-milvus
+  {{- end }}
 security:
+  {{- if not (include "roost.milvusConfigMap" .) }}
+  authorization_enabled: true
+  {{- end }}
   default_root_password_file: /etc/roost-secrets/root-password
 {{- if .Values.objectStorage.existingSecret }}
 object_storage:
@@ -34,4 +40,18 @@ tls:
 {{- $config := include "roost.config" (first .) | fromYaml -}}
 {{- $mode := dig "tls" (last .) "mode" (dig "tls" "mode" "off" $config) $config -}}
 {{- eq (toString $mode) "require" | ternary "https" "http" -}}
+{{- end }}
+
+{{/* As variables, because the pods of an older version read the new ConfigMap if they restart during an upgrade. */}}
+{{- define "roost.defaultBackups" -}}
+{{- $given := .Values.config.backup | default dict | keys }}
+{{- range .Values.extraEnv }}
+{{- if hasPrefix "ROOST_BACKUP_" .name }}{{ $given = trimPrefix "ROOST_BACKUP_" .name | lower | append $given }}{{ end }}
+{{- end }}
+{{- if and .Values.defaultBackups (not (or (has "url" $given) (has "external" $given) (include "roost.hasOldImage" .))) }}
+- { name: ROOST_BACKUP_URL, value: store }
+{{- if not (has "schedule" $given) }}
+- { name: ROOST_BACKUP_SCHEDULE, value: 6h }
+{{- end }}
+{{- end }}
 {{- end }}

@@ -16,6 +16,11 @@ app.kubernetes.io/name: roost
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{- define "roost.rolloutSelector" -}}
+app.kubernetes.io/name: roost-rollout
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
 {{- define "roost.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
 labels:

@@ -16,6 +16,11 @@ spec:
             matchLabels:
               {{- include "roost.selector" . | nindent 14 }}
     - ports: [{ port: 19530 }]
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "roost.rolloutSelector" . | nindent 14 }}
+    - ports: [{ port: 19530 }]
       from: {{ .Values.networkPolicy.clients | default list | toJson }}
     {{- /* An empty `from` admits all, so these rules go with their lists. */}}
     {{- with .Values.networkPolicy.milvus }}

@@ -1,4 +1,4 @@
-{{- $repository := required "set image.repository to where you have pushed Roost's image" .Values.image.repository }}
+{{- include "roost.checkScaling" . }}
 {{- $scheme := include "roost.scheme" (list . "http") | upper }}
 {{- $secrets := dict "secrets" (include "roost.secretName" .) }}
 {{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
@@ -17,9 +17,14 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 10
   updateStrategy:
+    {{- if include "roost.hasRollout" . }}
+    # Kubernetes' rolling update takes a pod while another is down. See rollout.yaml.
+    type: OnDelete
+    {{- else }}
     type: RollingUpdate
     # With an explicit partition, every deleted pod returns with the newest template. A restore relies on that.
     rollingUpdate: { partition: 0 }
+    {{- end }}
   selector: {{ toJson $ownPods }}
   template:
     metadata:
@@ -30,14 +35,8 @@ spec:
     spec:
       serviceAccountName: {{ include "roost.name" . }}
       automountServiceAccountToken: false
-      # The variables of the Service roost-client would look like settings.
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ .Values.maintenance | ternary 1 60 }}
-      securityContext: {{ toJson .Values.podSecurityContext }}
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      priorityClassName: {{ quote .Values.priorityClassName }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
+      terminationGracePeriodSeconds: {{ .Values.maintenance | ternary 1 (.Values.terminationGracePeriodSeconds | default 600 | int) }}
+      {{- include "roost.podSettings" . | nindent 6 }}
       topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
       affinity:
         podAntiAffinity:
@@ -48,26 +47,57 @@ spec:
           {{- end }}
       containers:
         - name: roost
-          image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "roost.containerSettings" . | nindent 10 }}
           {{- if .Values.maintenance }}
           command: [sleep, "2147483647"]
           {{- else }}
-          command: [roostd, --config, /etc/roost/roost.yaml]
+          # A pod keeps its first valid settings. Otherwise a crash would hand it those at which a rollout has halted.
+          command:
+            - sh
+            - -ec
+            - |
+              {{- $hasMilvus := include "roost.milvusConfigMap" . }}
+              own='--config /tmp/settings/roost.yaml{{ if $hasMilvus }} --milvus-config /tmp/settings{{ end }}'
+              if ! { test -s /tmp/settings/roost.yaml && roostd config check $own >/dev/null 2>&1; }; then
+                rm -rf /tmp/settings && mkdir /tmp/settings
+                {{- if $hasMilvus }}
+                cp /etc/roost-milvus/* /tmp/settings || { echo 'milvus.configMap names no settings of Milvus' && exit 2; }
+                {{- end }}
+                cp /etc/roost/roost.yaml /tmp/settings
+              fi
+              exec roostd $own
+          lifecycle:
+            # Kubernetes learns late that another pod is down. The last seconds let this one leave the Services.
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    while verdict=`roostctl cluster ok-to-stop`; test $? = 6; do
+                      echo "$verdict" >>/proc/1/fd/2
+                      sleep 2
+                    done
+                    sleep 5
           startupProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             failureThreshold: 150
+            terminationGracePeriodSeconds: 60
           # It asks for no majority: restarts would only prolong an outage.
           livenessProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           {{- end }}
           readinessProbe:
             httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
-            periodSeconds: 3
+            periodSeconds: 2
             timeoutSeconds: 3
+            failureThreshold: 4
+            # A drain takes the next pod at once. So this one must have followed the log for some seconds.
+            successThreshold: 3
           env:
             - { name: ROOST_NODE_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: ROOST_ADVERTISE_HOST, value: "$(ROOST_NODE_NAME).{{ include "roost.domain" . }}" }
@@ -77,6 +107,7 @@ spec:
             - { name: ROOSTCTL_ENDPOINTS, value: "https://$(ROOST_ADVERTISE_HOST):22125" }
             - { name: ROOSTCTL_CACERT, value: /etc/roost-tls/ca.crt }
             {{- end }}
+            {{- include "roost.defaultBackups" . | trim | nindent 12 }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - { name: client, containerPort: 19530 }
@@ -84,16 +115,14 @@ spec:
             - { name: peer, containerPort: 23125 }
             - { name: http, containerPort: 9091 }
           resources: {{ toJson .Values.resources }}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           # Whole folders, because Kubernetes does not renew a file that is mounted with subPath.
           volumeMounts:
             - { name: data, mountPath: /var/lib/roost }
             - { name: tmp, mountPath: /tmp }
             - { name: config, mountPath: /etc/roost, readOnly: true }
+            {{- if include "roost.milvusConfigMap" . }}
+            - { name: settings-of-milvus, mountPath: /etc/roost-milvus, readOnly: true }
+            {{- end }}
             {{- range $volume, $_ := $secrets }}
             - { name: {{ $volume }}, mountPath: /etc/roost-{{ $volume }}, readOnly: true }
             {{- end }}
@@ -101,6 +130,18 @@ spec:
       volumes:
         - { name: tmp, emptyDir: {} }
         - { name: config, configMap: { name: {{ include "roost.name" . }} } }
+        {{- with include "roost.milvusConfigMap" . }}
+        - name: settings-of-milvus
+          configMap:
+            name: {{ quote . }}
+            # None has all keys. A node does not start without any of them.
+            optional: true
+            items:
+              - { key: default.yaml, path: default.yaml }
+              - { key: user.yaml, path: user.yaml }
+              # That of a customConfigMap adds to the shipped file. Under its own name it would replace it.
+              - { key: milvus.yaml, path: _test.yaml }
+        {{- end }}
         {{- range $volume, $secret := $secrets }}
         - { name: {{ $volume }}, secret: { secretName: {{ quote $secret }}, defaultMode: 0440 } }
         {{- end }}

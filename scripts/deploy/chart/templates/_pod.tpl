@@ -1,0 +1,49 @@
+{{/* What the nodes and the controller of rollouts share. */}}
+{{- define "roost.podSettings" -}}
+# The variables of the Service roost-client would look like settings.
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+priorityClassName: {{ quote .Values.priorityClassName }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{- define "roost.containerSettings" -}}
+{{- $repository := required "set image.repository to where you have pushed Roost's image" .Values.image.repository -}}
+image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* Before 0.4.0, the programs have neither the controller of rollouts nor backups into the cluster's bucket. */}}
+{{- define "roost.hasOldImage" -}}
+{{ if regexMatch `^v?0\.[1-3]\.` (toString .Values.image.tag) }}yes{{ end }}
+{{- end }}
+
+{{/* With --reuse-values, Helm leaves out the defaults that the installed chart lacks. So these values may be missing. */}}
+{{- define "roost.hasRollout" -}}
+{{ if and (dig "rollout" "enabled" true .Values.AsMap) (not (include "roost.hasOldImage" .)) }}yes{{ end }}
+{{- end }}
+
+{{- define "roost.milvusConfigMap" -}}
+{{ dig "milvus" "configMap" "" .Values.AsMap }}
+{{- end }}
+
+{{/* Kubernetes deletes all surplus pods at once, whatever the disruption budget. A removed member is not ready. */}}
+{{- define "roost.checkScaling" -}}
+{{- $name := include "roost.name" . }}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
+{{- range untilStep (int .Values.replicas) (int $present) 1 }}
+{{- $pod := printf "%s-%d" $name . }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail (printf "replicas: %s still serves. Run `roostctl member remove` for it, and wait until it is not ready" $pod) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

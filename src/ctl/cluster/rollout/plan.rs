@@ -1,0 +1,102 @@
+//! Chooses the pod that a rollout replaces next.
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Pod {
+    pub name: String,
+    pub uid: String,
+    pub address: String,
+    pub phase: PodPhase,
+    /// Reveals a pod that was not ready between two looks.
+    pub ready_since: String,
+    pub is_outdated: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum PodPhase {
+    /// Or being deleted. Its successor gets the newest template.
+    #[default]
+    Absent,
+    /// It has never run.
+    Pending,
+    Unready,
+    Ready,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum RolloutStep<'a> {
+    Done,
+    Replace(&'a Pod),
+    Wait(String),
+}
+
+/// A pod that has run is replaced only while all others are ready. Its own readiness proves nothing: a sound node is
+/// not ready while the majority is away, and the new template may be wrong.
+pub fn next_step(pods: &[Pod]) -> RolloutStep<'_> {
+    let down: Vec<&str> = pods.iter().filter(|pod| pod.phase != PodPhase::Ready).map(|pod| &*pod.name).collect();
+    let outdated = || pods.iter().filter(|pod| pod.is_outdated && pod.phase != PodPhase::Absent);
+    let may_go = |pod: &&Pod| pod.phase == PodPhase::Pending || down.iter().all(|name| *name == pod.name);
+    if let Some(pod) = outdated().rfind(may_go) {
+        return RolloutStep::Replace(pod);
+    }
+    if down.is_empty() {
+        return RolloutStep::Done;
+    }
+    let mut why = format!("not ready: {}", down.join(", "));
+    let stuck: Vec<&str> = outdated().map(|pod| &*pod.name).filter(|name| down.contains(name)).collect();
+    if !stuck.is_empty() {
+        why += &format!("; if the newest template mends them, run: kubectl delete pods {}", stuck.join(" "));
+    }
+    RolloutStep::Wait(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PodPhase::{Absent, Pending, Ready, Unready};
+    use super::*;
+
+    /// Every combination of phases and templates.
+    fn all_states(replicas: u32) -> impl Iterator<Item = Vec<Pod>> {
+        let pod = |state: usize, ordinal| {
+            let digit = state / 8_usize.pow(ordinal) % 8;
+            let phase = [Absent, Pending, Unready, Ready][digit / 2];
+            Pod { name: format!("roost-{ordinal}"), phase, is_outdated: digit % 2 == 1, ..Pod::default() }
+        };
+        (0..8_usize.pow(replicas)).map(move |state| (0..replicas).map(|ordinal| pod(state, ordinal)).collect())
+    }
+
+    fn down(pods: &[Pod]) -> usize {
+        pods.iter().filter(|pod| pod.phase != Ready).count()
+    }
+
+    /// Rolls out a template whose pods reach this phase.
+    fn roll_out(mut pods: Vec<Pod>, phase: PodPhase) -> Vec<Pod> {
+        while let RolloutStep::Replace(chosen) = next_step(&pods) {
+            let ordinal = pods.iter().position(|pod| pod == chosen).unwrap();
+            pods[ordinal] = Pod { phase, is_outdated: false, ..chosen.clone() };
+        }
+        pods
+    }
+
+    #[test]
+    fn a_wrong_template_takes_no_second_pod() {
+        for before in [1, 3, 5].into_iter().flat_map(all_states) {
+            let after = roll_out(before.clone(), Unready);
+            assert!(down(&after) <= down(&before).max(1), "{before:?}");
+            let taken = before.iter().zip(&after).filter(|(old, new)| old != new && old.phase != Pending).count();
+            assert!(taken <= usize::from(down(&before) <= 1), "{before:?}");
+        }
+    }
+
+    #[test]
+    fn a_right_template_mends_one_broken_pod_and_all_that_never_ran() {
+        let is_mendable = |pod: &Pod| pod.phase == Ready || (pod.is_outdated && pod.phase != Absent);
+        for before in all_states(3).filter(|pods| pods.iter().all(is_mendable)) {
+            let after = roll_out(before.clone(), Ready);
+            let broken = before.iter().filter(|pod| pod.phase == Unready).count();
+            match next_step(&after) {
+                RolloutStep::Wait(why) => assert!(broken > 1 && why.contains("kubectl delete pods roost-"), "{why}"),
+                _ => assert!(after.iter().all(|pod| pod.phase == Ready && !pod.is_outdated), "{before:?}"),
+            }
+        }
+    }
+}
