@@ -2,11 +2,18 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from containers import Network, prepare_namespaces
-from programs import CHECKOUT, VERSION, run
+from containers import Network, image_spec, prepare_namespaces
+from kube.control_plane import control_plane
+from kube.machine import Machine
+from programs import CHECKOUT, SERVERS, VERSION, run
+from release import Release
+
+# It needs Milvus and its operator, so it runs only by name.
+collect_ignore = ["test_operator.py"]
 
 
 @pytest.fixture(scope="session")
@@ -48,10 +55,27 @@ def bundle(namespaces: None, image: Path, tmp_path_factory: pytest.TempPathFacto
 
 
 @pytest.fixture
-def network(namespaces: None, tmp_path: Path) -> Iterator[Network]:
+def in_memory(namespaces: None, tmp_path: Path) -> Iterator[Path]:
     # Unpacking keeps the disk busy, and nodes with slow syncs are not healthy.
     run("mount", "-t", "tmpfs", "tmpfs", tmp_path)
-    made = Network(tmp_path)
-    yield made
-    made.close()
-    run("umount", tmp_path)
+    yield tmp_path
+    run("umount", "--lazy", tmp_path)
+
+
+@pytest.fixture
+def network(in_memory: Path) -> Iterator[Network]:
+    with closing(Network(in_memory)) as made:
+        yield made
+
+
+@pytest.fixture
+def machine(request: pytest.FixtureRequest, bundle: Path, in_memory: Path) -> Iterator[Machine]:
+    """A cluster of Kubernetes with Roost's image. The parameter names the folder of its programs."""
+    with control_plane(SERVERS / getattr(request, "param", "kubernetes"), in_memory), Machine(in_memory) as made:
+        made.images[f"registry.example.com/roost:{VERSION}"] = lambda _: image_spec(bundle, {})
+        yield made
+
+
+@pytest.fixture
+def release(chart: Path, machine: Machine) -> Release:
+    return Release(chart, machine)

@@ -1,15 +1,20 @@
 """Containers under runc, on a bridge that leads nowhere."""
 
+import itertools
 import json
 import socket
 import subprocess
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from programs import Json, run, wait_until
+from programs import Failed, Json, run, wait_until
 
 SUBNET = "192.0.2"
+# The addresses of the tests' own processes.
+GATEWAY = f"{SUBNET}.1"
+GATEWAY_6 = "2001:db8::1"
 
 
 def prepare_namespaces() -> None:
@@ -21,7 +26,7 @@ def prepare_namespaces() -> None:
     run("ip", "link", "set", "lo", "up")
     # Without its own hardware address, a bridge changes it as ports come and go.
     run("ip", "link", "add", "hub", "address", "02:00:00:00:00:01", "up", "type", "bridge")
-    run("ip", "address", "add", f"{SUBNET}.1/24", "dev", "hub")
+    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "hub")
 
 
 def bind(source: Path, destination: str, read_only: bool = False) -> Json:
@@ -46,54 +51,73 @@ class Container:
         return self.run("sh", "-ec", line)
 
     def stop(self, signal: str) -> int:
-        if self.runc.poll() is None:
-            run("runc", "kill", self.id, signal)
+        self.send(signal)
         return self.runc.wait(60)
 
+    def send(self, signal: str) -> None:
+        # It may just have ended.
+        with suppress(Failed):
+            if self.runc.poll() is None:
+                run("runc", "kill", self.id, signal)
 
-class Network:
-    """As in Kubernetes, each start gives a new address, and a name resolves only from its first start on."""
+
+class Sandbox:
+    """A network namespace with a new address."""
 
     # Shared, so that the bridge never remembers an address from an earlier test.
-    numbers = iter(range(2, 255))
+    numbers = itertools.cycle(range(2, 255))
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.addresses = {"localhost": "127.0.0.1"}
-        self.containers: list[Container] = []
+    def __init__(self, ipv6: bool = False) -> None:
+        self.name = name = f"roost-{uuid.uuid4().hex[:8]}"
+        self.address = f"2001:db8::{next(self.numbers)}" if ipv6 else f"{SUBNET}.{next(self.numbers)}"
+        run("ip", "netns", "add", name)
+        run("ip", "link", "add", name, "up", "master", "hub", "type", "veth", "peer", "eth0", "netns", name)
+        address = [f"{self.address}/64", "nodad"] if ipv6 else [f"{self.address}/24"]
+        run("ip", "-n", name, "address", "add", *address, "dev", "eth0")
+        for device in ("lo", "eth0"):
+            run("ip", "-n", name, "link", "set", device, "up")
 
-    def start(self, host: str, spec: Json) -> Container:
+    def start(self, spec: Json, folder: Path) -> Container:
         """Runs an OCI runtime specification."""
         name = f"roost-{uuid.uuid4().hex[:8]}"
-        self.connect(name, host)
         spec["process"]["terminal"] = False
-        spec["mounts"].append(bind(self.folder / "hosts", "/etc/hosts", read_only=True))
         spec["linux"]["namespaces"] = [{"type": kind} for kind in ("pid", "ipc", "uts", "mount", "cgroup")]
-        spec["linux"]["namespaces"].append({"type": "network", "path": f"/run/netns/{name}"})
-        bundle = self.folder / name
+        spec["linux"]["namespaces"].append({"type": "network", "path": f"/run/netns/{self.name}"})
+        bundle = folder / name
         bundle.mkdir()
         (bundle / "config.json").write_text(json.dumps(spec))
         with (bundle / "log").open("w") as log:
             command = ["runc", "run", "--pid-file=pid", name]
             runc = subprocess.Popen(command, cwd=bundle, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.containers.append(Container(name, self.addresses[host], bundle / "log", runc))
-        wait_until(f"{host} has started", lambda: (bundle / "pid").exists() or runc.poll() is not None)
-        assert runc.poll() is None
-        return self.containers[-1]
-
-    def connect(self, name: str, host: str) -> None:
-        self.addresses[host] = f"{SUBNET}.{next(self.numbers)}"
-        run("ip", "netns", "add", name)
-        run("ip", "link", "add", name, "up", "master", "hub", "type", "veth", "peer", "eth0", "netns", name)
-        run("ip", "-n", name, "address", "add", f"{self.addresses[host]}/24", "dev", "eth0")
-        for device in ("lo", "eth0"):
-            run("ip", "-n", name, "link", "set", device, "up")
-        (self.folder / "hosts").write_text("".join(f"{address} {known}\n" for known, address in self.addresses.items()))
+        wait_until(f"{name} has started", lambda: (bundle / "pid").exists() or runc.poll() is not None)
+        return Container(name, self.address, bundle / "log", runc)
 
     def close(self) -> None:
-        for container in self.containers:
+        run("ip", "netns", "delete", self.name)
+
+
+class Network:
+    """Each start gives a new address, and a name resolves only from its first start on."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.addresses = {"localhost": "127.0.0.1"}
+        self.started: list[tuple[Sandbox, Container]] = []
+
+    def start(self, host: str, spec: Json) -> Container:
+        sandbox = Sandbox()
+        self.addresses[host] = sandbox.address
+        (self.folder / "hosts").write_text("".join(f"{address} {known}\n" for known, address in self.addresses.items()))
+        spec["mounts"].append(bind(self.folder / "hosts", "/etc/hosts", read_only=True))
+        container = sandbox.start(spec, self.folder)
+        self.started.append((sandbox, container))
+        assert container.runc.poll() is None
+        return container
+
+    def close(self) -> None:
+        for sandbox, container in self.started:
             container.stop("KILL")
-            run("ip", "netns", "delete", container.id)
+            sandbox.close()
             print(f"---- {container.address}\n{container.log.read_text()}")
 
 

@@ -15,6 +15,7 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 DEPLOY = CHECKOUT / "scripts/deploy"
 SERVERS = Path(os.environ["ROOST_SERVERS"])
 PROGRAMS = Path(os.environ["ROOST_BIN_DIR"])
+IMAGE = "--set=image.repository=registry.example.com/roost"
 HELM = SERVERS / "helm/bin/helm"
 VERSION = tomllib.loads((CHECKOUT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 
@@ -30,8 +31,8 @@ def run(*command: str | Path, cwd: Path | None = None) -> str:
     return done.stdout.strip()
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
+def wait_until(what: str, condition: Callable[[], object], seconds: float = 90) -> None:
+    deadline = time.monotonic() + seconds
     failure = None
     while time.monotonic() < deadline:
         try:
@@ -39,7 +40,7 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
                 return
         except (Failed, OSError) as error:
             failure = error
-        time.sleep(0.1)
+        time.sleep(0.25)
     raise TimeoutError(f"waited in vain until {what}") from failure
 
 

@@ -5,8 +5,7 @@ from pathlib import Path
 import kubernetes_validate
 import pytest
 import yaml
-from pods import IMAGE, render
-from programs import DEPLOY, HELM, Failed, run
+from programs import DEPLOY, HELM, IMAGE, Failed, Json, run
 
 OTHER_VALUES = [
     *(f"--values={DEPLOY}/milvus/roost/{name}.yaml" for name in ("values", "tls", "s3")),
@@ -17,11 +16,17 @@ OTHER_VALUES = [
 MONITORING = "--set=" + ",".join(f"monitoring.{part}.enabled=true" for part in ("podMonitor", "rules", "dashboard"))
 
 
-@pytest.mark.parametrize("values", [[], OTHER_VALUES])
-def test_objects_fit_the_schemas_of_kubernetes(chart: Path, values: list[str]) -> None:
+def render(chart: Path, *options: str) -> dict[str, Json]:
+    """Returns the objects by KIND/NAME."""
+    text = run(HELM, "template", "roost", chart, "--namespace=default", IMAGE, *options)
+    return {f"{found['kind']}/{found['metadata']['name']}": found for found in yaml.safe_load_all(text)}
+
+
+@pytest.mark.parametrize(("values", "count"), [([], 12), (OTHER_VALUES, 8), (["--set=rollout.enabled=false"], 8)])
+def test_objects_fit_the_schemas_of_kubernetes(chart: Path, values: list[str], count: int) -> None:
     run(HELM, "lint", "--strict", chart, IMAGE, *values)
     objects = render(chart, *values)
-    assert len(objects) == 8
+    assert len(objects) == count
     for found in objects.values():
         kubernetes_validate.validate(found, "1.34", strict=True)
 
@@ -32,6 +37,34 @@ def test_objects_fit_the_schemas_of_kubernetes(chart: Path, values: list[str]) -
 def test_a_bad_value_is_named(chart: Path, value: str) -> None:
     with pytest.raises(Failed, match=value.split("=")[0]):
         render(chart, f"--set={value}")
+
+
+def test_clients_need_passwords_unless_the_settings_of_milvus_decide(chart: Path) -> None:
+    def settings(*options: str) -> Json:
+        return dict(yaml.safe_load(render(chart, *options)["ConfigMap/roost"]["data"]["roost.yaml"]))
+
+    assert settings()["security"]["authorization_enabled"]
+    assert not settings("--set=config.security.authorization_enabled=false")["security"]["authorization_enabled"]
+    assert "authorization_enabled" not in settings("--set=milvus.configMap=mine")["security"]
+
+
+@pytest.mark.parametrize(
+    ("value", "variables"),
+    [
+        ("config.backup.keep=3", ["store", "6h"]),
+        ("config.backup.schedule=1h", ["store"]),
+        ("config.backup.url=/mine", []),
+        ("config.backup.external=true", []),
+        ("extraEnv[0].name=ROOST_BACKUP_URL,extraEnv[0].value=/mine", ["/mine"]),
+        ("defaultBackups=false", []),
+        ("image.tag=0.3.0", []),
+    ],
+)
+def test_default_backups_give_way_and_do_not_reach_old_pods(chart: Path, value: str, variables: list[str]) -> None:
+    objects = render(chart, f"--set={value}")
+    [container] = objects["StatefulSet/roost"]["spec"]["template"]["spec"]["containers"]
+    assert [one["value"] for one in container["env"] if one["name"].startswith("ROOST_BACKUP_")] == variables
+    assert "store" not in objects["ConfigMap/roost"]["data"]["roost.yaml"]
 
 
 def test_an_existing_secret_is_mounted_and_none_is_made(chart: Path) -> None:

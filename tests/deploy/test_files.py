@@ -18,7 +18,7 @@ def test_sources_and_manual_name_this_version() -> None:
     chart = yaml.safe_load((DEPLOY / "chart/Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION
     pages = [CHECKOUT / "docs" / page for page in ("install.md", "backup.md", "reference/packages.md")]
-    for file in (DEPLOY / "compose.yaml", *pages):
+    for file in (DEPLOY / "compose.yaml", DEPLOY / "standalone.yaml", *pages):
         assert set(re.findall(r"roost[-_:](\d+\.\d+\.\d+)", file.read_text())) == {VERSION}
 
 

@@ -1,81 +1,72 @@
-"""The chart's pods, run from the image."""
+"""The chart's pods, run from the image under Kubernetes' controllers."""
 
-import shlex
-import shutil
+import json
 from pathlib import Path
 
 import pytest
-from cluster import check_login_of_milvus, voters, wait_for_three_voters
-from containers import Network
-from pods import Pods, shared_folder
-from programs import DEPLOY, PROGRAMS, Failed, from_manual, run, wait_until
-
-VALUES = [f"--values={DEPLOY}/milvus/roost/values.yaml", "--set=config.cluster.replace_after_ms=3s"]
-
-
-@pytest.fixture
-def pods(chart: Path, bundle: Path, network: Network) -> Pods:
-    made = Pods(chart, bundle, network)
-    made.secrets["milvus-minio"] = {"accesskey": "key", "secretkey": "secret"}
-    return made
+import troubles
+from cluster import check_login_of_milvus, wait_for_three_voters
+from kube.volumes import secret
+from programs import DEPLOY, Failed, from_manual, run, wait_until
+from release import NAMES, Release, shared_folder
 
 
-def certificates(folder: Path) -> dict[str, str]:
-    page = "reference/packages.md"
-    run(PROGRAMS / "roostctl", *shlex.split(from_manual("roostctl cert create", page))[1:], cwd=folder)
-    sources = from_manual("kubectl create secret generic roost-tls", page).split(" --from-file=")[1:]
-    files = [source.rpartition("=") for source in sources]
-    return {key or Path(file).name: (folder / file).read_text() for key, _, file in files}
-
-
-def lose_a_volume(pods: Pods) -> None:
-    survivor = pods.running["roost-1"]
-    wait_for_three_voters(survivor)
-    survivor.shell("roostctl db create birds")
-    before = voters(survivor)
-    assert pods.running["roost-0"].stop("TERM") == 0
-    shutil.rmtree(pods.disk("roost-0"))
-    pods.start("roost-0")
-    pods.wait_until_ready()
-    # A rolling update or a drain takes the next pod as soon as this one is ready.
-    assert len(voters(survivor) - before) == 1
-    wait_for_three_voters(survivor)
-    survivor.stop("KILL")
-    wait_until("the other two serve", lambda: "birds" in pods.running["roost-0"].shell("roostctl db list"))
-
-
-def test_a_pod_with_tls_returns_after_the_loss_of_its_volume(pods: Pods, tmp_path: Path) -> None:
-    pods.secrets["roost-tls"] = certificates(tmp_path)
-    pods.deploy(*VALUES, f"--values={DEPLOY}/milvus/roost/tls.yaml")
-    pods.wait_until_ready()
+def test_pods_with_tls_survive_a_lost_volume_and_an_upgrade_while_one_is_down(release: Release, tmp_path: Path) -> None:
+    secrets = [f"kubectl create secret generic {name}" for name in ("roost-tls", "object-storage")]
+    for start in ("roostctl cert create", *secrets):
+        run("sh", "-ec", from_manual(start, "reference/packages.md"), cwd=tmp_path)
+    release.install(f"--values={DEPLOY}/milvus/roost/tls.yaml", "--set=objectStorage.existingSecret=object-storage")
     with pytest.raises(Failed, match="exit code 3"):
-        pods.running["roost-0"].shell("unset ROOSTCTL_CACERT ROOSTCTL_ENDPOINTS; roostctl member list --timeout 1s")
-    lose_a_volume(pods)
+        release.shell("roost-0", "unset ROOSTCTL_CACERT ROOSTCTL_ENDPOINTS; roostctl member list --timeout 1s")
+    release.shell("roost-0", "roostctl db create birds")
+    deleted = release.machine.pod("roost-1").container
+    troubles.lose_a_volume(release)
+    assert deleted.runc.wait(60) == 0
+    wait_for_three_voters(release.machine.pod("roost-0").container)
+    troubles.halt_an_upgrade(release)
+    wait_until("the other two serve", lambda: "birds" in release.shell("roost-1", "roostctl db list"))
 
 
 @pytest.mark.long
-def test_a_plain_pod_returns_and_stays_alive_without_a_majority(pods: Pods) -> None:
-    pods.deploy(*VALUES)
-    pods.wait_until_ready()
-    check_login_of_milvus(pods.running["roost-0"], pods.secrets["roost"]["milvus-password"])
-    lose_a_volume(pods)
-    pods.running["roost-2"].stop("KILL")
-    wait_until("the last pod is not ready", lambda: not pods.passes("roost-0", "readinessProbe"))
-    assert pods.passes("roost-0", "livenessProbe")
+def test_a_pod_is_not_ready_before_its_peers_find_it_and_stays_alive_without_them(release: Release) -> None:
+    release.install()
+    old = release.machine.pod("roost-1")
+    check_login_of_milvus(old.container, secret("roost")["milvus-password"])
+    release.machine.services.fixed_names["roost-1.roost"] = old.container.address
+    release.evict("roost-1")
+    release.wait_for_successor("roost-1", old.uid)
+
+    def has_run_for_a_while() -> bool:
+        assert not release.passes("roost-1", "readiness")
+        new = release.machine.pod("roost-1")
+        return new.runs() and uptime(release, "roost-1") > 15
+
+    wait_until("the new pod has had time to become ready", has_run_for_a_while)
+    release.machine.services.fixed_names.clear()
+    release.wait_for_ready(*NAMES)
+    release.machine.broken |= {"roost-1", "roost-2"}
+    release.wait_for_ready()
+    assert release.passes("roost-0", "liveness")
+
+
+def uptime(release: Release, name: str) -> float:
+    nodes = json.loads(release.shell(name, "roostctl cluster status -o json"))["nodes"]
+    [own] = [node for node in nodes if node["member"]["name"] == name]
+    return float(own["status"]["uptime_ms"]) / 1000
 
 
 @pytest.mark.long
-def test_pods_in_maintenance_are_restored(pods: Pods, tmp_path: Path) -> None:
-    values = ["--set=config.backup.url=/backups", *shared_folder(tmp_path / "backups", "/backups")]
-    pods.deploy(*values)
-    pods.wait_until_ready()
-    pods.running["roost-0"].shell("roostctl db create early; roostctl backup now; roostctl db create later")
-    pods.deploy(*values, "--set=maintenance=true")
-    for pod in pods.running.values():
-        pod.shell(from_manual("for pod in", "backup.md").split(" -- ")[1].removesuffix("; done"))
-    pods.deploy(*values)
-    pods.wait_until_ready()
-    databases = pods.running["roost-2"].shell("roostctl db list")
+def test_pods_in_maintenance_are_restored(release: Release, tmp_path: Path) -> None:
+    release.install("--set=config.backup.url=/backups", *shared_folder(tmp_path / "backups", "/backups"))
+    release.shell("roost-0", "roostctl db create early; roostctl backup now; roostctl db create later")
+    release.upgrade("--set=maintenance=true")
+    run("kubectl", "delete", "pods", "--now", *NAMES)
+    wait_until("all run again", lambda: [run("kubectl", "exec", name, "--", "ls") for name in NAMES])
+    run("sh", "-ec", from_manual("for pod in", "backup.md"))
+    release.upgrade("--set=maintenance=false")
+    run("kubectl", "delete", "pods", *NAMES)
+    release.wait_for_rollout()
+    databases = release.shell("roost-2", "roostctl db list")
     assert "early" in databases
     assert "later" not in databases
-    wait_for_three_voters(pods.running["roost-0"])
+    wait_for_three_voters(release.machine.pod("roost-0").container)

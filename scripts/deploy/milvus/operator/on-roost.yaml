@@ -1,0 +1,19 @@
+# A patch for your Milvus resource: Roost is its etcd.
+spec:
+  components:
+    # Otherwise the operator restarts no pod for changed settings.
+    updateConfigMapOnly: false
+  dependencies:
+    etcd:
+      external: true
+      inCluster: null
+      # With the namespace, because the operator calls them too.
+      endpoints:
+        - roost-0.roost.default.svc.cluster.local:19530
+        - roost-1.roost.default.svc.cluster.local:19530
+        - roost-2.roost.default.svc.cluster.local:19530
+  config:
+    etcd:
+      # The operator logs in to check etcd, and takes the password only from here.
+      auth: { enabled: true, userName: root, password: "MILVUS_PASSWORD" }
+    grpc: { client: { keepAliveTimeout: 2000 } }
