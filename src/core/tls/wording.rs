@@ -10,8 +10,8 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError
 pub(super) const DAMAGED: &str = "holds a damaged certificate; copy the file again";
 pub(super) const PIN: &str = "use another CA, or trust the certificate itself: `cat tls.crt >> ca.crt`";
 pub(super) const RENEW_AUTHORITY: &str = "renew it: `openssl x509 -in ca.crt -key ca.key -days 3650 -out new-ca.crt`";
-const SIGN_AGAIN: &str =
-    "sign it again: `openssl x509 -in tls.crt -CA ca.crt -CAkey ca.key -sha256 -days 730 -out new-tls.crt`";
+const SIGN_AGAIN: &str = "sign it again: `openssl x509 -x509toreq -in tls.crt -key tls.key -copy_extensions copy | \
+    openssl x509 -req -copy_extensions copy -CA ca.crt -CAkey ca.key -sha256 -days 730 -out new-tls.crt`";
 const UNKNOWN_EXTENSION: &str = "has a critical extension that Roost does not know";
 const UNKNOWN_SIGNATURE: &str = "has a signature that Roost does not support, such as SHA-1 or ECDSA with SHA-512";
 const NO_COMMON_VERSION: &str = "the other side offers neither TLS 1.2 nor 1.3 with ECDHE and AES-GCM or ChaCha20";

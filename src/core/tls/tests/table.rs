@@ -181,11 +181,23 @@ async fn check(heading: &str, recipe: &str, roost: &Party) -> Verdict {
 }
 
 #[tokio::test]
-async fn each_certificate_works_everywhere_or_is_refused_with_a_command_that_mends_it() {
+async fn the_commonest_certificates_work_everywhere_or_are_mended() {
+    check_cases(|heading| heading.starts_with('*')).await;
+}
+
+#[tokio::test]
+#[ignore = "takes a minute"]
+async fn all_certificates_work_everywhere_or_are_mended() {
+    check_cases(|_| true).await;
+}
+
+async fn check_cases(is_chosen: fn(&str) -> bool) {
     let table = fs::read_to_string(format!("{FOLDER}/certificates.txt")).unwrap();
     let lines = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (lines, roost) = (Vec::from_iter(lines), Party::new("leaf"));
-    let checked = futures::future::join_all(lines.chunks(2).map(|case| check(case[0], case[1], &roost))).await;
+    let cases = lines.chunks(2).filter(|case| is_chosen(case[0]));
+    let checked = futures::future::join_all(cases.map(|case| check(case[0], case[1], &roost))).await;
+    assert!(!checked.is_empty());
     let wrong = Vec::from_iter(checked.into_iter().filter_map(Result::err));
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
