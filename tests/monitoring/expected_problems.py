@@ -52,7 +52,7 @@ def expected(cluster: WatchedCluster, trouble: str) -> Expected:
         "wrong_store_key": Expected(
             "object_store", "Degraded", "refuses Roost's access key",
             rf"{cluster.store.address} \(bucket {BUCKET}\) answers: InvalidAccessKeyId",
-            "object_storage.access_key_id and object_storage.secret_access_key.*restart",
+            "object_storage.access_key_id and object_storage.secret_access_key.*SIGHUP",
         ),
         "disk_full": Expected(
             "disk_full", "Degraded", f"disk of Roost node {FULL_NODE} is nearly full",

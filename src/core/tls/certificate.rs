@@ -98,10 +98,13 @@ impl Certificate {
         key
     }
 
-    /// Before version 3 a certificate could not tell.
+    /// Before version 3 a certificate could not tell, and only roots were CAs.
     pub fn may_be_authority(&self) -> bool {
+        if !self.is_version_3 {
+            return self.names_as_issuer(self);
+        }
         let constraints = self.extension(BASIC_CONSTRAINTS).unwrap_or_default();
-        !self.is_version_3 || constraints.first() == Some(&TRUE)
+        constraints.first() == Some(&TRUE)
     }
 
     /// Returns the hosts among the subject's alternative names.

@@ -15,6 +15,8 @@ use super::certificate::{Certificate, ChainRole, NormalForm};
 use super::{PROVIDER, wording};
 
 const ANY_EXTENDED_KEY_USAGE: &[usize] = &[2, 5, 29, 37, 0];
+/// webpki tries all orders of them before it checks a signature, so a stranger could keep it busy with more.
+const INTERMEDIATES_MAX: usize = 8;
 
 /// What the other side has shown.
 #[derive(Debug)]
@@ -32,7 +34,11 @@ impl Chain {
         };
         Ok(Chain {
             leaf: read(leaf, ChainRole::Leaf).ok_or_else(|| wording::of_webpki(webpki::Error::BadDer))?,
-            intermediates: intermediates.iter().filter_map(|one| read(one, ChainRole::Issuer)).collect(),
+            intermediates: intermediates
+                .iter()
+                .take(INTERMEDIATES_MAX)
+                .filter_map(|one| read(one, ChainRole::Issuer))
+                .collect(),
         })
     }
 

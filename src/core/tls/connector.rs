@@ -13,7 +13,6 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{self, ClientConfig};
 use tower::ServiceExt;
@@ -151,8 +150,16 @@ impl Connector {
         let (leaf, intermediates) = own.cert.split_first().ok_or("there is no certificate")?;
         let explain = |error: rustls::Error| client.explain(&error);
         client.authorities.verify_server_cert(leaf, intermediates, &name, &[], now).map_err(explain)?;
-        client.authorities.current().verify_client_cert(leaf, intermediates, now).map_err(explain)?;
-        Ok(())
+        self.own_fault().map_or(Ok(()), |fault| Err(fault.into()))
+    }
+
+    /// Returns why a server with the same authorities would refuse the caller's certificate.
+    pub fn own_fault(&self) -> Option<String> {
+        let client = self.0.as_ref()?;
+        let chain = identity::chain_of(client.identity.as_deref()?)?;
+        let error =
+            client.authorities.current().verify(&chain, webpki::KeyUsage::client_auth(), UnixTime::now()).err()?;
+        Some(client.explain(&error))
     }
 }
 

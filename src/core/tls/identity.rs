@@ -6,6 +6,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
 
 use super::certificate::Certificate;
+use super::chain::Chain;
 use super::der::{content, elements, sequence, tagged};
 use super::files::{Pem, Watched};
 use super::{PROVIDER, TlsError, wording};
@@ -17,6 +18,12 @@ pub(super) type Identity = Watched<CertifiedKey, 2>;
 
 pub(super) fn load(certificate_and_key: [PemFile; 2]) -> Result<Arc<Identity>, TlsError> {
     Watched::load("certificate", certificate_and_key, pair)
+}
+
+pub(super) fn chain_of(identity: &Identity) -> Option<Chain> {
+    let own = identity.current();
+    let (leaf, intermediates) = own.cert.split_first()?;
+    Chain::parse(leaf, intermediates).ok()
 }
 
 fn pair([certificate_file, key_file]: &[Pem; 2]) -> Result<CertifiedKey, TlsError> {

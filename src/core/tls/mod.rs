@@ -142,12 +142,13 @@ impl Files {
         self.identities.values().for_each(|identity| identity.refresh());
     }
 
-    /// A chain ends with its first certificate. A list of authorities may keep expired ones, so it ends with its last.
+    /// A chain ends with its first certificate. A list of authorities ends with the issuer of this node.
     fn ends(&self) -> BTreeMap<&str, f64> {
         let end = |certificate: &CertificateDer<'_>| Certificate::parse(certificate)?.validity().map(|[_, end]| end);
         let chains =
             self.identities.iter().map(|([file, _], one)| (file, one.current().cert.iter().filter_map(end).min()));
-        let lists = self.authorities.iter().map(|(file, one)| (file, one.current().end()));
+        let own = Vec::from_iter(self.identities.values().filter_map(|one| identity::chain_of(one)));
+        let lists = self.authorities.iter().map(|(file, one)| (file, one.current().end(&own)));
         chains.chain(lists).filter_map(|(file, end)| Some((file.setting.as_str(), end? as f64))).collect()
     }
 

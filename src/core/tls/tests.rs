@@ -195,6 +195,16 @@ async fn a_self_signed_certificate_counts_if_it_is_listed_current_and_for_the_ho
 }
 
 #[test]
+fn the_end_of_the_own_ca_is_told_even_beside_a_later_one() {
+    let expired = authority_until("a", 1999);
+    let folder = Folder::new(&expired, HOST);
+    folder.write("ca", expired.pem() + &authority("b").pem());
+    let links = folder.links(Require);
+    assert_eq!(links.first_end(), Some(("tls.authority".to_owned(), 915_148_800)));
+    assert!(links.peer.connector.own_fault().unwrap().contains("CA expired at 1999"));
+}
+
+#[test]
 fn files_are_read_as_people_save_them() {
     let issuer = authority("a");
     let (folder, pem, other) = (Folder::new(&issuer, HOST), issuer.pem(), authority("b").pem());

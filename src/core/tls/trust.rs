@@ -59,9 +59,16 @@ impl TrustStore {
         self.listed.is_empty()
     }
 
-    /// Returns the Unix time at which the last certificate ends.
-    pub fn end(&self) -> Option<i64> {
-        self.listed.iter().map(|Trusted { validity: [_, end], .. }| *end).max()
+    /// Returns the Unix time at which one of these chains loses its last issuer, or else the last end of all.
+    pub fn end(&self, chains: &[Chain]) -> Option<i64> {
+        let end = |one: &Trusted| one.validity[1];
+        let in_use = chains.iter().filter_map(|chain| self.issuers_of(chain).into_iter().map(end).max());
+        in_use.min().or_else(|| self.listed.iter().map(end).max())
+    }
+
+    fn issuers_of(&self, chain: &Chain) -> Vec<&Trusted> {
+        let is_named = |one: &&Trusted| chain.certificates().any(|shown| shown.names_as_issuer(&one.certificate));
+        self.listed.iter().filter(is_named).collect()
     }
 
     /// As in Go, a leaf that is listed itself needs no issuer.
@@ -73,8 +80,7 @@ impl TrustStore {
         if self.listed.iter().any(|one| one.certificate.signed == chain.leaf().signed) {
             return Ok(());
         }
-        let is_named = |one: &&Trusted| chain.certificates().any(|shown| shown.names_as_issuer(&one.certificate));
-        let issuers: Vec<&Trusted> = self.listed.iter().filter(is_named).collect();
+        let issuers = self.issuers_of(chain);
         let anchors =
             Vec::from_iter(issuers.iter().filter(|one| one.fault(now).is_none()).map(|one| one.anchor.clone()));
         chain.verify(&anchors, usage, now).map_err(|error| match issuers_fault(chain, &issuers, usage, now) {

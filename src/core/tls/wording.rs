@@ -8,7 +8,7 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError};
 
 pub(super) const DAMAGED: &str = "holds a damaged certificate; copy the file again";
-pub(super) const PIN: &str = "use another CA, or trust the certificate itself: `cat tls.crt >> ca.crt`";
+pub(super) const PIN: &str = "use another CA, or trust the certificate itself: `openssl x509 -in tls.crt >> ca.crt`";
 pub(super) const RENEW_AUTHORITY: &str = "renew it: `openssl x509 -in ca.crt -key ca.key -days 3650 -out new-ca.crt`";
 const SIGN_AGAIN: &str = "sign it again: `openssl x509 -x509toreq -in tls.crt -key tls.key -copy_extensions copy | \
     openssl x509 -req -copy_extensions copy -CA ca.crt -CAkey ca.key -sha256 -days 730 -out new-tls.crt`";
@@ -64,7 +64,7 @@ pub(super) fn of_webpki(error: webpki::Error) -> Error {
         EndEntityUsedAsCa => flawed("is signed by a certificate that lacks basicConstraints=CA:TRUE", PIN),
         PathLenConstraintViolated | MaximumPathDepthExceeded => flawed("has too many intermediate CAs", PIN),
         NameConstraintViolation | MalformedNameConstraint | MalformedDnsIdentifier | InvalidNetworkMaskConstraint => {
-            flawed("does not meet the nameConstraints of its CA", PIN)
+            flawed("breaks the nameConstraints of its CA, or Roost cannot check them", PIN)
         }
         _ => flawed("is malformed", &reissue(None)),
     }

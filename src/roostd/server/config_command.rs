@@ -84,7 +84,10 @@ fn report(
 fn check(base: &Base) -> Report {
     let milvus = base.sources.milvus();
     let (mut warnings, error) = match base.resolve(&Overrides::default()) {
-        Ok(resolved) => (resolved.warnings, Links::load(&resolved.config.tls).err().map(unusable_tls)),
+        Ok(resolved) => match Links::load(&resolved.config.tls) {
+            Ok(links) => (Vec::from_iter(resolved.warnings.into_iter().chain(refusal_by_peers(&links))), None),
+            Err(error) => (resolved.warnings, Some(unusable_tls(error))),
+        },
         Err(error) => (milvus.settings().warnings, Some(error)),
     };
     let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
@@ -100,6 +103,12 @@ fn check(base: &Base) -> Report {
         text += "The configuration is valid.\n";
     }
     Report { text, error }
+}
+
+/// It is only a warning, because the others may trust more than this node does.
+fn refusal_by_peers(links: &Links) -> Option<Problem> {
+    let reason = format!("the other nodes will refuse this node: {}", links.peer.connector.own_fault()?);
+    Some(Problem { key: "tls.peer".to_owned(), reason })
 }
 
 fn unusable_tls(error: TlsError) -> ConfigError {

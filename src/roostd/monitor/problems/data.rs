@@ -121,9 +121,10 @@ impl Scene<'_> {
             (Some(_), true) => "object_storage.access_key_id and the file object_storage.secret_access_key_file",
             (None, true) => "object_storage.access_key_id and object_storage.secret_access_key",
         };
-        let then = match storage.has_key_files() {
-            true => "Roost reads the files of keys again by itself".to_owned(),
-            false => format!("Then {RESTART}"),
+        let has_both_files = storage.access_key_id_file.is_some() && storage.secret_access_key_file.is_some();
+        let then = match has_both_files || storage.gcp_credential_file.is_some() {
+            true => "Roost reads the files of keys again by itself, unless a new address or bucket awaits a restart",
+            false => "Then send the nodes SIGHUP, or restart them one at a time if the key is in a variable",
         };
         format!(
             "Put a valid key for this bucket into {settings} of every Roost node. {then}. \
