@@ -41,7 +41,7 @@ DEPLOY_VENV=$CACHE/roost-deploy-venv
 # Python for Milvus' own tests, and their journal and logs.
 # shellcheck disable=SC2034 # used by suite.sh
 SUITE_VENV=$CACHE/roost-suite-venv SUITE_RESULTS=$CACHE/roost-suite
-# cargo-deny, Helm and the like for scripts/test, and MinIO and Kafka for scripts/test --milvus.
+# cargo-deny, Helm and the like for scripts/test, and MinIO, Kafka and Pulsar for scripts/test --milvus.
 export ROOST_SERVERS=${ROOST_SERVERS:-$CACHE/roost-servers}
 
 # The roostd of each released commit, for the upgrades of scripts/test --long: COMMIT/roostd.

@@ -21,8 +21,12 @@ WEB_TOOLS_DATE=2026-12-27
 MINIO_VERSION=2024.12.18.13.15.44
 CARGO_DENY_VERSION=0.19.0
 HELM_VERSION=4.2.0
+# The etcd of scripts/deploy/standalone.yaml. That of Debian 12 is too old for the folder of an embedded etcd.
+ETCD_VERSION=3.5.23
 COMPOSE_VERSION=5.5.1
 KUBERNETES_VERSION=1.34.3
+# The oldest on conda-forge that the chart admits.
+OLD_KUBERNETES_VERSION=1.29.4
 # A client of conda-forge that pip installs.
 RATTLER_VERSION=0.28.0
 
@@ -170,7 +174,7 @@ setup_jars() {
     step "Installing $3 into $1"
     rm -f -- "$1"/*.jar
     with_progress "installing $3" mvn --quiet --batch-mode --file "$2" dependency:copy-dependencies \
-        -DoutputDirectory="$1" >&2
+        --global-settings "$CHECKOUT/scripts/lib/maven-settings.xml" -DoutputDirectory="$1" >&2
     cp "$2" "$1/pom.installed"
 }
 
@@ -183,7 +187,20 @@ setup_go_sdk() {
         die "Milvus' SDK needs Go 1.24.4 or newer, and this is $(go version). Debian 12 has it in its backports"
 }
 
+setup_newer_etcd() {
+    local folder=$ROOST_SERVERS/etcd-v$ETCD_VERSION module=go.etcd.io/etcd/server/v3
+    [[ -x $folder/etcd ]] && return 0
+    setup_program go golang-go
+    step "Installing etcd into $folder"
+    mkdir -p "$folder"
+    printf 'module etcd\ngo 1.24\nrequire %s v%s\n' "$module" "$ETCD_VERSION" >"$folder/go.mod"
+    (cd "$folder" && with_progress building go build -mod=mod -o etcd "$module") >&2 ||
+        die "cannot build etcd, which needs Go 1.24 or newer; this is $(go version)"
+}
+
 setup_kafka() { setup_jars "$ROOST_SERVERS/kafka" "$CHECKOUT/tests/milvus/kafka/pom.xml" Kafka; }
+
+setup_pulsar() { setup_jars "$ROOST_SERVERS/pulsar" "$CHECKOUT/tests/milvus/pulsar-broker/pom.xml" Pulsar; }
 
 # setup_conda NAME PACKAGE VERSION: installs a built program that Debian lacks from conda-forge into ROOST_SERVERS/NAME.
 setup_conda() {
@@ -208,15 +225,26 @@ setup_minio() { setup_conda minio minio-server "$MINIO_VERSION"; }
 
 setup_cargo_deny() { setup_conda cargo-deny cargo-deny "$CARGO_DENY_VERSION"; }
 
+setup_compose() { setup_conda compose docker-compose "$COMPOSE_VERSION"; }
+
 setup_helm() { setup_conda helm kubernetes-helm "$HELM_VERSION"; }
 
-setup_kubernetes() { setup_conda kubernetes kubernetes-server "$KUBERNETES_VERSION"; }
+setup_old_kubernetes() { setup_conda old-kubernetes kubernetes-server "$OLD_KUBERNETES_VERSION"; }
 
 setup_deploy_tests() {
     setup_helm
     setup_prometheus
-    setup_conda compose docker-compose "$COMPOSE_VERSION"
+    setup_conda kubernetes kubernetes-server "$KUBERNETES_VERSION"
+    setup_conda kubectl kubernetes-client "$KUBERNETES_VERSION"
+    setup_compose
     setup_environment "$DEPLOY_VENV" "$CHECKOUT/tests/deploy/requirements.txt" "Kubernetes' schemas"
+}
+
+setup_operator_tests() {
+    setup_deploy_tests
+    setup_minio
+    setup_pulsar
+    INSTALLED_AS=clients setup_environment "$DEPLOY_VENV" "$CHECKOUT/tests/pymilvus/requirements.txt" pymilvus
 }
 
 # A minimal Debian of this machine's release. The tests have no network, so it has the package's dependencies.

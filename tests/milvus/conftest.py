@@ -17,7 +17,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--milvus-libraries", default="", help="its LD_LIBRARY_PATH")
     parser.addoption("--older", nargs=3, help="the program, the settings and the libraries that an upgrade starts from")
     parser.addoption("--milvus-backup", help="the program milvus-backup; without it, its test is skipped")
-    parser.addoption("--log", default="woodpecker", choices=["woodpecker", "kafka"])
+    parser.addoption("--log", default="woodpecker", choices=["woodpecker", "kafka", "pulsar"])
     parser.addoption("--record", action="store_true", help="keep the requests of Milvus' coordinators")
     parser.addoption("--configuration", action="append", default=[], type=Path, help="a folder of Milvus' settings")
 

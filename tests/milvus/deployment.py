@@ -5,6 +5,7 @@ folder of settings, and get the same variables. Those replace what belongs to a 
 log and the login at the object store.
 """
 
+import base64
 import json
 import re
 import secrets
@@ -17,11 +18,15 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
+import grpc
+import pulsar
 import servers
 from capture import Capture
 from local_cluster import NODES, LocalCluster
 from processes import PATIENCE_SECONDS, Process, answers, eventually, listens
 from pymilvus import MilvusClient, MilvusException
+from pymilvus.grpc_gen.milvus_pb2 import QueryRequest
+from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 
 ROOT = "root:Milvus"
 PROXY_PORT = 19530
@@ -41,6 +46,8 @@ SERVERS = {
     "MINIO_USEIAM": "false",
     "MINIO_USEVIRTUALHOST": "false",
     "KAFKA_BROKERLIST": servers.KAFKA,
+    "PULSAR_ADDRESS": f"pulsar://127.0.0.1:{pulsar.PORT}",
+    "PULSAR_WEBPORT": str(pulsar.WEB_PORT),
     "PROXY_PORT": str(PROXY_PORT),
 }
 # A user's configuration decides these itself. The timeout is the manual's.
@@ -114,12 +121,16 @@ class Node(Process):
         return found[1]
 
 
+def assert_isolated() -> None:
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "start these tests with scripts/test --milvus"
+
+
 class Deployment:
     def __init__(
         self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...], captured: bool = True
     ) -> None:
         """Starts the servers that the nodes need. `stack` ends them. A capture takes CPU time from a benchmark."""
-        assert [name for _, name in socket.if_nameindex()] == ["lo"], "start these tests with scripts/test --milvus"
+        assert_isolated()
         self.milvus = milvus.configured_in(home / "configs")
         self.home = home
         self.nodes: list[Node] = []
@@ -132,8 +143,9 @@ class Deployment:
         # Milvus' nodes create the bucket that a user's configuration names.
         if not milvus.configuration:
             servers.store().make_bucket(servers.BUCKET)
-        if milvus.log == "kafka":
-            self.serve(servers.kafka(home / "kafka"))
+        self.broker = servers.broker(milvus.log, home / milvus.log)
+        if self.broker:
+            self.serve(self.broker)
         if captured:
             ports = {FIRST_PORT + index: roles[index // 2] for index in range(2 * len(roles))}
             self.capture = stack.enter_context(Capture(ports, lambda: [node.pid for node in self.nodes]))
@@ -221,13 +233,22 @@ def configure(roost: LocalCluster, configs: Path) -> str:
 
 
 def forwards(uri: str) -> bool:
-    """Whether a call reaches a query node through a proxy."""
+    """Whether calls reach a proxy and a query node. Milvus' /healthz already succeeds before any role has started."""
     try:
         client = MilvusClient(uri, token=ROOT, timeout=PATIENCE_SECONDS)
         client.run_analyzer("a word", {"tokenizer": "standard"}, timeout=PATIENCE_SECONDS)
-    except MilvusException:
+        return reaches_proxy(uri)
+    except (MilvusException, grpc.RpcError):
         return False
-    return True
+
+
+def reaches_proxy(uri: str) -> bool:
+    """Roost can run an analyzer without a proxy, but only a proxy looks for the collection of a query."""
+    request = QueryRequest(collection_name="no_such_collection")
+    login = [("authorization", base64.b64encode(ROOT.encode()))]
+    with grpc.insecure_channel(uri.removeprefix("http://")) as channel:
+        answer = MilvusServiceStub(channel).Query(request, metadata=login, timeout=PATIENCE_SECONDS)
+    return request.collection_name in answer.status.reason
 
 
 @contextmanager

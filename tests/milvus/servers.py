@@ -4,6 +4,7 @@ import json
 import subprocess
 from pathlib import Path
 
+import pulsar
 from minio import Minio
 from object_stores import place
 from processes import Process, answers, listens
@@ -40,6 +41,12 @@ def etcd(home: Path) -> Process:
     return Process(home, command, {}, lambda: answers(2379, "/health"))
 
 
+def broker(log: str, home: Path) -> Process | None:
+    """Woodpecker needs none."""
+    start = {"kafka": kafka, "pulsar": pulsar_broker}.get(log)
+    return start(home) if start else None
+
+
 def kafka(home: Path) -> Process:
     settings = {
         "process.roles": "broker,controller",
@@ -63,3 +70,8 @@ def kafka(home: Path) -> Process:
     formatting = ["kafka.tools.StorageTool", "format", "--cluster-id", "cm9vc3QtdGVzdHMtMDAwMQ", "--config", str(file)]
     subprocess.run(java + formatting, check=True, capture_output=True)
     return Process(home, [*java, "kafka.Kafka", file], {}, lambda: listens(9092))
+
+
+def pulsar_broker(home: Path) -> Process:
+    command = pulsar.configure(home, place("ROOST_SERVERS") / "pulsar", "127.0.0.1")
+    return Process(home, command, {}, lambda: answers(pulsar.WEB_PORT, pulsar.READY_PATH))

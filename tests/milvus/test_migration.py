@@ -21,7 +21,7 @@ from moving import Moving
 from processes import eventually
 from pymilvus import DataType, MilvusClient
 from tenants import SHOP, Tenants, insert_logs, segments
-from traffic import FAILURES
+from traffic import CALL_SECONDS, FAILURES, once_served
 
 IMPORT = ("import", "milvus", "--etcd", servers.ETCD)
 EXPORT = ("export", "milvus", "--etcd", servers.ETCD)
@@ -84,6 +84,15 @@ def assert_all_is_there(tenants: Tenants) -> None:
         tenants.wait_until_loaded()
     tenants.assert_rows()
     tenants.assert_denials()
+
+
+def assert_the_first_flush_ends(tenants: Tenants) -> None:
+    """It comes as soon as the collection is served. No later write helps it, and the client does not repeat it."""
+    shop = tenants.shop()
+    assert once_served(lambda: table.count(shop)) == len(tenants.rows)
+    shop.delete(table.NAME, [tenants.rows.pop()], **WAITING)
+    with timed("the first flush"):
+        shop.flush(table.NAME, timeout=CALL_SECONDS)
 
 
 def live_under_roost(cluster: Moving, tenants: Tenants) -> None:
@@ -166,6 +175,7 @@ def test_a_cluster_moves_in_and_out(cluster: Moving, tenants: Tenants) -> None:
         with timed("  import"):
             assert_moved(cluster.ctl(*IMPORT))
         start_and_write(tenants, cluster.start_under_roost)
+    assert_the_first_flush_ends(tenants)
     assert_all_is_there(tenants)
     assert tenants.catalogue() == catalogue
     assert cluster.ctl(*IMPORT)["outcome"] == "done_before"

@@ -42,6 +42,24 @@ def test_each_node_of_a_role_is_killed(cluster: UnderRoost, loaded: MilvusClient
     assert_nothing_is_lost(loaded, traffic)
 
 
+def test_the_broker_is_killed_while_channels_must_move(cluster: UnderRoost, loaded: MilvusClient) -> None:
+    if cluster.milvus.log == "woodpecker":
+        pytest.skip("Woodpecker has no broker")
+    assert cluster.broker
+    victims = (cluster.broker, *cluster.having("streamingnode"))
+    traffic = Traffic(loaded)
+    with traffic.running():
+        traffic.wait_for_progress()
+        for process in victims:
+            process.kill()
+        for process in victims:
+            process.start()
+        for process in victims:
+            process.wait_until_ready()
+        traffic.wait_for_progress()
+    assert_nothing_is_lost(loaded, traffic)
+
+
 def test_the_leader_of_roost_is_killed(cluster: UnderRoost, loaded: MilvusClient) -> None:
     leader = cluster.roost.leader()
     survivor = next(node for node in NODES if node != leader)
