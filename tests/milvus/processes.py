@@ -4,7 +4,7 @@ import os
 import socket
 import subprocess
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -23,9 +23,9 @@ def listens(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def answers(port: int, path: str) -> bool:
+def answers(port: int, path: str, host: str = "127.0.0.1") -> bool:
     try:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
+        with closing(HTTPConnection(host, port, timeout=5)) as connection:
             connection.request("GET", path)
             return connection.getresponse().status == 200
     except OSError:
@@ -71,6 +71,13 @@ class Process:
         """Lets the process hand over its work."""
         self._child.terminate()
         self.wait_until_ended()
+
+    def stop_within(self, seconds: float) -> None:
+        """As `docker stop` does."""
+        self._child.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            self._child.wait(seconds)
+        self.kill()
 
     def kill(self) -> None:
         self._child.kill()

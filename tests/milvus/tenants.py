@@ -3,7 +3,7 @@
 import io
 import json
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Protocol
 
 import books
 import pytest
@@ -11,7 +11,6 @@ import servers
 import table
 from books import create_index
 from life import WAITING, compact
-from moving import Moving
 from processes import eventually
 from pymilvus import DataType, MilvusClient, MilvusException
 from table import rest, rest_data
@@ -26,10 +25,17 @@ FIRST_BOOKS = 5000
 SEGMENT_NOT_FOUND = 600
 
 
+class Cluster(Protocol):
+    @property
+    def uri(self) -> str: ...
+
+    def client(self, token: str = ..., database: str = ...) -> MilvusClient: ...
+
+
 class Tenants:
     """The clerk reads and writes `books` by its alias. The guest only queries `rows`, in another database."""
 
-    def __init__(self, cluster: Moving) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.books: set[int] = set()
         self.rows: set[int] = set()
@@ -116,7 +122,13 @@ class Tenants:
         return segments(self.root, books.NAME)
 
     def compact(self) -> set[str]:
-        """Merges the segments of `books`, with their deletes. Returns the insert logs of those that were replaced."""
+        """Returns the insert logs of the segments that a merge has replaced."""
+        replaced = insert_logs(self.merge())
+        assert replaced, "the compaction has merged nothing"
+        return replaced
+
+    def merge(self) -> set[int]:
+        """Merges the segments of `books`, with their deletes. Returns those that were replaced."""
         self.flush()
         before = {segment.segment_id for segment in self.segments()}
 
@@ -127,9 +139,7 @@ class Tenants:
         eventually("the deletes are compacted", are_deletes_compacted)
         compact(self.root, books.NAME)
         self.wait_for_indexes()
-        replaced = insert_logs(before - {segment.segment_id for segment in self.segments()})
-        assert replaced, "the compaction has merged nothing"
-        return replaced
+        return before - {segment.segment_id for segment in self.segments()}
 
     def begin_import(self) -> str:
         keys = self.new_keys(300)

@@ -1,0 +1,86 @@
+"""Runs programs of this machine as Docker would run images: each with its own address, name and mounts."""
+
+import os
+import shlex
+import subprocess
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from processes import Process, answers
+
+SUBNET = "172.18.0"
+PRIVATE_FOLDERS = ("etc", "milvus", "run", "var")
+WORKING_FOLDER = "/milvus"
+
+
+@dataclass(frozen=True)
+class Service:
+    command: Sequence[str]
+    probe: tuple[int, str]  # the port and the path that answer once it is ready
+    environment: dict[str, str] = field(default_factory=dict)
+    mounts: dict[str, Path] = field(default_factory=dict)  # by their targets, outer ones first
+
+
+def ip(*commands: str, inside: Sequence[str] = ()) -> None:
+    subprocess.run([*inside, "ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+
+def in_network_of(name: str) -> list[str]:
+    return ["nsenter", f"--net=/run/netns/{name}"]
+
+
+def mounting(source: Path, target: Path) -> str:
+    """Returns commands of the shell."""
+    creation = ["mkdir", "-p"] if source.is_dir() else ["touch"]
+    commands = (["mkdir", "-p", target.parent], [*creation, target], ["mount", "--rbind", source, target])
+    return "\n".join(shlex.join(map(str, command)) for command in commands)
+
+
+class Sandboxes:
+    """They share a bridge in the private network of scripts/lib/isolated. `stack` removes everything."""
+
+    def __init__(self, home: Path, stack: ExitStack) -> None:
+        self.addresses: dict[str, str] = {}
+        self.processes: dict[str, Process] = {}
+        self._services: dict[str, Service] = {}
+        self._home = home
+        self._stack = stack
+        self._hosts = home / "hosts"
+        self._hosts.write_text("127.0.0.1 localhost\n")
+        ip("link add hub up type bridge", f"address add {SUBNET}.1/24 dev hub")
+        stack.callback(ip, "link delete hub")
+
+    def start(self, name: str, service: Service) -> Process:
+        self._connect(name)
+        root = self._home / name / "root"
+        for folder in PRIVATE_FOLDERS:
+            (root / folder).mkdir(parents=True)
+        shared = [folder for folder in Path("/").iterdir() if folder.is_dir() and folder.name not in PRIVATE_FOLDERS]
+        mounts = {str(folder): folder for folder in shared} | {"/etc/hosts": self._hosts} | service.mounts
+        script = [mounting(source, root / target.lstrip("/")) for target, source in mounts.items()]
+        script.append(f"hostname {name}")
+        script.append(shlex.join(["exec", "unshare", f"--root={root}", f"--wd={WORKING_FOLDER}", *service.command]))
+        command = [*in_network_of(name), "unshare", "--mount", "--uts", "sh", "-ec", "\n".join(script)]
+        address = self.addresses[name]
+        process = Process(root.parent, command, service.environment, lambda: answers(*service.probe, address))
+        self._stack.callback(process.kill)
+        self.processes[name] = process
+        self._services[name] = service
+        return process
+
+    def execute(self, name: str, *command: str) -> subprocess.CompletedProcess[str]:
+        inside = ["nsenter", f"--target={self.processes[name].pid}", "--net", "--mount", "--root", "--wd", *command]
+        environment = {"PATH": os.environ["PATH"]} | self._services[name].environment
+        return subprocess.run(
+            inside, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
+
+    def _connect(self, name: str) -> None:
+        address = self.addresses[name] = f"{SUBNET}.{len(self.addresses) + 2}"
+        with self._hosts.open("a") as hosts:
+            print(address, name, file=hosts)
+        ip(f"netns add {name}", f"link add name to-{name} up master hub type veth peer name eth0 netns {name}")
+        self._stack.callback(ip, f"link delete to-{name}", f"netns delete {name}")
+        ip("link set lo up", "link set eth0 up", f"address add {address}/24 dev eth0", inside=in_network_of(name))
