@@ -59,9 +59,10 @@ impl Preflight {
         let CheckSettingsResponse { store, missing_files: missing, store_error, .. } = answer;
         if !store_error.is_empty() {
             let error = one_line(&store_error);
-            return self
-                .obstacles
-                .push(format!("Roost cannot look for the recorded files in {store}: {ADVICE} ({error})"));
+            return self.obstacles.push(format!(
+                "Roost cannot look for the recorded files in {store}: raise --timeout if it is slow, or \
+                 {ADVICE} ({error})"
+            ));
         }
         let race =
             if is_running { ". If Milvus has deleted them since its keys were read, read them anew" } else { "" };

@@ -6,6 +6,7 @@ use roost_core::access::built_in::BuiltInGroup;
 use roost_core::access::policy::Groups;
 use roost_core::access::privilege::{Privilege, PrivilegeSet};
 use roost_core::access::public_grants;
+use roost_core::pb::store::GrantOrigin;
 use roost_core::state::access::{ANY, AccessView, GrantKey, ObjectType, PUBLIC, PrivilegeLevel, ROOT};
 
 use super::export::FlatGroup;
@@ -40,6 +41,9 @@ pub(super) fn export(
                         keys.retain(|key| runs_3 || !Privilege::stored(&key.privilege).is_some_and(Privilege::is_of_3));
                         report.changed.add(format!("the grant of {key} becomes {} grants in Milvus", keys.len()));
                     }
+                    if key.privilege == ANY && !row.origins.is_empty() {
+                        keys = row.origins.iter().filter_map(|origin| as_before(&key, origin)).collect();
+                    }
                     partly_global.note(&key, groups);
                     grantors.extend(keys.into_iter().map(|key| (key, row.grantor.clone())));
                     report.count("grants");
@@ -55,6 +59,12 @@ pub(super) fn export(
     }
     report.changed.add_first(partly_global.line().into_iter());
     Ok(())
+}
+
+/// Returns an imported grant under its old name, by which its grantor would revoke it.
+fn as_before(key: &GrantKey, origin: &GrantOrigin) -> Option<GrantKey> {
+    let object_type = ObjectType::numbered(origin.object_type)?;
+    Some(GrantKey { object_type, object: origin.object.clone(), ..key.clone() })
 }
 
 fn note_defaults(grantors: &BTreeMap<GrantKey, String>, report: &mut Report) {

@@ -34,7 +34,8 @@ impl Importer<'_> {
             match key {
                 Ok(key) => {
                     if stored.privilege == ANY && stored != key {
-                        self.report.changed.add(format!("the grant of {stored} becomes {key}, as Milvus applies it"));
+                        let line = format!("the grant of {stored} becomes {key}, as Milvus applies it");
+                        self.report.changed.add(line + ", and stays if a collection is dropped");
                     }
                     old_names.entry(key.clone()).or_default().push(stored.origin());
                     grantors.entry(key).or_insert(grantor);

@@ -52,7 +52,10 @@ impl Logs {
             }
             report.needs.wals.extend(kind);
         }
-        report.needs.wals.extend(setting);
+        // Nodes of a cluster do not even start with the setting RocksMQ.
+        if report.needs.wals.is_empty() || setting.as_deref() == Some("rocksmq") {
+            report.needs.wals.extend(setting);
+        }
         report.needs.pchannels.clone_from(&self.pchannels);
         if let Some(first) = keyless.first() {
             report.refusals.add(format!(

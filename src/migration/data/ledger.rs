@@ -16,6 +16,7 @@ const DROPPED: &str = "are in segments that Milvus has dropped or replaced";
 const UNFINISHED: &str = "are in segments of unfinished work, which are dropped";
 const STRAY: &str = "have no collection, partition or segment, and become garbage";
 const FILELESS: &str = "are in flushed segments that name no files";
+pub(super) const OVERCOUNTED: &str = "are counted by their segments, but are in none of their files";
 /// Segments that a line names.
 const NAMED_SEGMENTS: usize = 5;
 
@@ -78,7 +79,7 @@ impl Ledger {
         }
     }
 
-    fn count(&mut self, fate: &'static str, rows: i64) {
+    pub fn count(&mut self, fate: &'static str, rows: i64) {
         if rows > 0 {
             let sum = self.rows.entry(fate).or_default();
             *sum = sum.saturating_add_signed(rows);

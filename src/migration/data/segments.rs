@@ -15,7 +15,7 @@ use roost_core::state::migration::MAX_BATCH_BYTES;
 use roost_core::state::segment::from_info;
 
 use super::import::add;
-use super::ledger::Ledger;
+use super::ledger::{Ledger, OVERCOUNTED};
 use super::lineage::Lineage;
 use super::repairs::{Repairs, rows_in};
 use super::{DROPPED_SEGMENTS, SEGMENT_INDEXES, SEGMENTS, path};
@@ -176,7 +176,9 @@ impl<'a> Reader<'a> {
         modernize_files(&mut files, report).map_err(|problem| entry.damaged(problem.reason()))?;
         self.settle(&mut row);
         modernize(&mut row, &files);
+        let stored_rows = row.rows;
         self.repairs.make(&mut row, &mut files);
+        self.ledger.count(OVERCOUNTED, stored_rows.saturating_sub(row.rows));
         self.ledger.segment(&row, &files, was_live, self.catalogue);
         self.check(&row, report);
         if row.state() != SegmentState::Dropped && has_uneven_columns(&files) {

@@ -77,7 +77,7 @@ async fn an_etcd_that_is_in_use_is_not_imported() {
     refusal(run(&cluster, &format!("{import} --yes")).await, 1, "datanode-9");
     etcd.client().delete_prefix(session).await.unwrap();
 
-    let valve = Valve::to(cluster.at(1).internal, 8192).await;
+    let valve = Valve::to(cluster.at(1).internal, 4096).await;
     let running = start(std::slice::from_ref(&valve.address), &import);
     valve.closed().await;
     etcd.client().put(COUNTER, "77", 0).await.unwrap();

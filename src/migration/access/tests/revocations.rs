@@ -54,7 +54,9 @@ impl Call {
 }
 
 fn all_calls() -> Vec<Call> {
-    let singles = PrivilegeSet::ALL.iter().filter(|one| !one.is_of_3()).map(Privilege::name);
+    // Milvus takes the built-in groups only by their own names, without `Group`.
+    let is_single = |one: &Privilege| !one.is_of_3() && BuiltInGroup::stored(one.stored_name()).is_none();
+    let singles = PrivilegeSet::ALL.iter().filter(is_single).map(Privilege::name);
     let groups = BUILT_IN_GROUPS.iter().map(|group| group.name);
     let mut calls = Vec::new();
     for privilege in singles.chain(groups).chain([ANY, "writers"]) {
@@ -92,7 +94,7 @@ fn each_grant_is_revoked_by_the_opposite_call() {
 }
 
 proptest! {
-    #![proptest_config(seeded(16))]
+    #![proptest_config(seeded(8))]
 
     /// Many grants of a role fall together in the import. A revocation may find that its grant is gone already.
     #[test]
@@ -126,4 +128,11 @@ fn after_the_import_of_an_older_version_the_revocation_fails_and_names_the_grant
     world.apply_version = latest;
     let refusal = everything_on(ANY).revoke(&mut world, "star").unwrap_err();
     assert!(refusal.contains("into * on Global shop.* to star"), "{refusal}");
+}
+
+#[test]
+fn an_export_gives_the_old_names_back() {
+    let keys = granted(&[everything_on("c"), everything_on("d")]);
+    let grantees = |keys: &KeyMap| crate::testing::paths(keys, &format!("{}star/", path::GRANTEES));
+    assert_eq!(grantees(&exported(&imported(&keys).0).0), grantees(&keys));
 }

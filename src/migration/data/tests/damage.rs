@@ -97,6 +97,7 @@ fn rows_are_counted_from_the_logs_only_if_these_know_them() {
     put_logs(&mut keys, path::BINLOGS, 2, &partly);
     let (world, report) = imported(&keys);
     assert_eq!([1, 2].map(|id| row(&world, id).rows), [ROWS, 2 * ROWS]);
+    assert_eq!(report.rows[crate::data::ledger::OVERCOUNTED], 2000);
     assert_says(&report.changed, "numbers of rows from their logs: 1, such as 1.");
     assert_says(&report.changed, "only some of their logs tell: 1, such as 2.");
     assert_says(&report.changed, "4000 rows (such as 3) that name no files");
