@@ -162,7 +162,8 @@ mod tests {
             let tolerated = Default::default();
             let folders = Folders::of(&bucket.settings, false, &tolerated).await;
             let found =
-                segments(&bucket.settings, &folders, &[vec!["files/rows/".into(), "files/deletes/".into()]]).await;
+                super::segments(&bucket.settings, &folders, &[vec!["files/rows/".into(), "files/deletes/".into()]])
+                    .await;
             assert_eq!(
                 found.unwrap().concat(),
                 ["files/rows/1/", "files/rows/2/", "files/deletes/2/"],

@@ -25,13 +25,14 @@ use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::replica::Replica;
-use roost_core::config::{BackupSchedule, Config, LiveConfig};
+use roost_core::config::{BackupLocation, BackupSchedule, Config, LiveConfig, StorageKind};
+use roost_core::objects::Store;
 use roost_core::pb::backup::backups_server::BackupsServer;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::Services;
-use roost_core::vault::{SCRATCH, Scratch};
+use roost_core::vault::{SCRATCH, Scratch, Vault};
 use tonic::service::Routes;
 
 pub use status::BackupFinding;
@@ -93,6 +94,18 @@ impl Backups {
 }
 
 impl Shared {
+    /// A backup must not create the root of a local store: it may be mistyped or not mounted, and is the nodes' own.
+    async fn vault_for_writes(&self) -> Result<Vault, String> {
+        let storage = &self.config.object_storage;
+        if let Some(BackupLocation::Folder(folder)) = self.config.backup.location(storage)?
+            && storage.kind == StorageKind::Local
+            && folder.starts_with(&storage.root_path)
+        {
+            Store::connect(storage).await?;
+        }
+        Vault::open(&self.config).await
+    }
+
     /// Waits until the scratch folder is free.
     async fn scratch(&self) -> Result<Scratch, String> {
         let turn = self.scratch.clone().lock_owned().await;

@@ -51,7 +51,7 @@ impl Shared {
             Some(twins) => twins,
             none => none.insert(TwinWatch::begin(leader).await?),
         };
-        let vault = Vault::open(&self.config).await?;
+        let vault = self.vault_for_writes().await?;
         if !series.is_empty() {
             // A twin may have a bucket of its own.
             twins.notice(leader, &vault.read(&format!("{series}{EXTENSION}")).await?.unwrap_or_default()).await?;

@@ -13,6 +13,8 @@ use super::retention::Catalog;
 
 /// A backup may take until the next one is due, and this time longer.
 const GRACE_MS: u64 = 60_000;
+/// For so long a backup on request stands in for a schedule. That leaves room for a weekly job.
+const REQUESTED_COUNTS_MS: u64 = 8 * 24 * 3_600_000;
 
 /// Returns for how many minutes a backup has been due, if that is too long.
 pub(super) fn overdue_minutes(book: &BackupBook, schedule: &BackupSchedule, now_ms: u64) -> Option<u64> {
@@ -47,7 +49,9 @@ impl Backups {
     /// Whether nothing saves this cluster's state. Backups on request count, because a job of the operator may ask.
     pub fn are_lacking(&self) -> Result<bool, CallError> {
         let shared = &self.shared;
-        let are_requested = shared.config.backup.url().is_some() && shared.read(backup::book)?.count > 0;
+        let (book, now_ms) = shared.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
+        let is_recent = book.count > 0 && now_ms.saturating_sub(book.success_ms) < REQUESTED_COUNTS_MS;
+        let are_requested = shared.config.backup.url().is_some() && is_recent;
         Ok(shared.schedule.is_none() && !are_requested && !shared.live.get().backup.external)
     }
 

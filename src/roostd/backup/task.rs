@@ -114,7 +114,7 @@ impl Shared {
     async fn lead(&self, leader: &Leader, swept: &mut Swept) -> Result<(), Halt> {
         let import = self.read(migration::import)?;
         // The log takes no command of backups meanwhile.
-        if import.is_open() {
+        if import.is_closed() {
             return Ok(());
         }
         let (book, now_ms) = self.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;

@@ -37,7 +37,7 @@ impl Shared {
     }
 
     async fn write(&self, leader: &Leader) -> Result<Backup, Halt> {
-        let vault = Vault::open(&self.config).await?;
+        let vault = self.vault_for_writes().await?;
         // An inherited backup that is still unknown when this one counts would stay so.
         self.adopt(leader, &vault).await?;
         let row = self.begin(leader).await?;

@@ -69,7 +69,11 @@ impl Monitor {
     /// Returns the names of the processes that call this node in vain.
     pub(super) fn stray_names(&self) -> Vec<NameMismatch> {
         let folders = self.strays.session_folders.current().into_iter();
-        let foreign = folders.filter(|theirs| *theirs != folder(&self.root) && self.is_coordinator());
+        let is_unused = |theirs: &str| {
+            self.replica.view().and_then(|view| is_of_another_milvus(view.as_ref(), theirs)).is_ok_and(|is| !is)
+        };
+        let foreign =
+            folders.filter(|theirs| *theirs != folder(&self.root) && self.is_coordinator() && is_unused(theirs));
         let roots = foreign.map(|theirs| NameMismatch::of_session_folder(&theirs, &self.root));
         roots.chain(self.strays.clusters.current().iter().map(|theirs| self.other_cluster(theirs))).collect()
     }
@@ -106,8 +110,7 @@ pub(super) fn recorded_mismatches(read: &dyn Read, config: &Config) -> io::Resul
     let leased = LEASE_KEYS.page(read, &(), None, LEASED_KEYS_READ)?;
     let folders: BTreeSet<String> = leased.iter().filter_map(|((_, key), _)| folder_of_worker(key)).collect();
     for theirs in folders.into_iter().filter(|theirs| *theirs != folder(root)) {
-        let session = |role: &str| keyspace::get(read, format!("{theirs}{role}").as_bytes());
-        if session("mixcoord")?.is_none() && session("rootcoord")?.is_none() {
+        if !is_of_another_milvus(read, &theirs)? {
             found.push(NameMismatch::of_session_folder(&theirs, root));
         }
     }
@@ -117,6 +120,17 @@ pub(super) fn recorded_mismatches(read: &dyn Read, config: &Config) -> io::Resul
         found.extend(others.map(|theirs| NameMismatch::new("mq.type", &theirs, "streaming.wal", &ours)));
     }
     Ok(found)
+}
+
+/// Whether a coordinator of Milvus uses this folder of sessions. Its counter of ids stays while it restarts.
+fn is_of_another_milvus(read: &dyn Read, sessions: &str) -> io::Result<bool> {
+    let root = sessions.strip_suffix(&folder("")).unwrap_or(sessions);
+    for key in [format!("{sessions}mixcoord"), format!("{sessions}rootcoord"), format!("{root}/kv/gid/idTimestamp")] {
+        if keyspace::get(read, key.as_bytes())?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn folder_of_worker(key: &[u8]) -> Option<String> {

@@ -37,7 +37,9 @@ impl Monitor {
         let percent = amount("memory_usage") / amount("memory").max(1.0) * 100.0;
         let fault = if report["has_error"] == true {
             let error = report["error_reason"].as_str().unwrap_or_default().to_owned();
-            let misnamed = self.cluster_mismatch(&error).map(|one| WorkerFault::Misnamed(vec![one]));
+            // If the node has answered before, another cluster's process has taken its address.
+            let is_new = !self.watch.roster.lock().answered_ms.contains_key(&named.id);
+            let misnamed = self.cluster_mismatch(&error).filter(|_| is_new).map(|one| WorkerFault::Misnamed(vec![one]));
             misnamed.or(Some(WorkerFault::Silent { error }))
         } else {
             self.watch.roster.lock().answered_ms.insert(named.id, now_ms());

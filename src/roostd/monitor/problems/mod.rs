@@ -24,6 +24,7 @@ use roost_core::state::View;
 use super::finding::{Finding, State};
 use super::names::NameMismatch;
 use super::workers::Roster;
+use crate::backup::BackupFinding;
 use draft::Draft;
 use kinds::*;
 
@@ -44,6 +45,10 @@ pub(super) fn unchecked_cluster(error: &str, since_ms: u64) -> Problem {
 /// For a process that calls a node in vain.
 pub(super) fn stray_caller(found: NameMismatch) -> Problem {
     serving::misnamed(None, &[found]).finish()
+}
+
+fn has_store_fault(all: &[Finding]) -> bool {
+    all.iter().any(|one| matches!(one, Finding::Data(roost_datacoord::Finding::Store(_))))
 }
 
 /// What the leader knows besides its findings.
@@ -92,6 +97,7 @@ impl Scene<'_> {
             Finding::Replication => Some(cluster::replication()),
             Finding::Unchecked => Some(cluster::unchecked()),
             Finding::OpenAccess(sentence) => Some(cluster::open_access(sentence)),
+            Finding::Backup(BackupFinding::NotRemoved(_)) if has_store_fault(all) => None,
             Finding::Backup(finding) => Some(cluster::backup(finding)),
             Finding::Misnamed(found) => Some(serving::misnamed(None, std::slice::from_ref(found))),
             Finding::NoBackups => Some(cluster::no_backups()),
