@@ -86,7 +86,7 @@ fn imported_grant(
             return Ok(Some(key));
         }
     }
-    // An import before apply version 11 has kept no old names, and they do not follow a renamed collection.
+    // An import before apply version 11 has kept no old names.
     let wide = GrantKey { object_type: ObjectType::Global, object: ANY.to_owned(), ..literal.clone() };
     if !is_v2 && literal.privilege == ANY && view.has_grant(&wide)? {
         return Err(Rejection::invalid(format!(

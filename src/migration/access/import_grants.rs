@@ -34,8 +34,7 @@ impl Importer<'_> {
             match key {
                 Ok(key) => {
                     if stored.privilege == ANY && stored != key {
-                        let line = format!("the grant of {stored} becomes {key}, as Milvus applies it");
-                        self.report.changed.add(line + ", and stays if a collection is dropped");
+                        self.report.changed.add(format!("the grant of {stored} becomes {key}, as Milvus applies it"));
                     }
                     old_names.entry(key.clone()).or_default().push(stored.origin());
                     grantors.entry(key).or_insert(grantor);

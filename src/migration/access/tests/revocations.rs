@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use roost_core::access::GrantOperation;
 use roost_core::access::built_in::BUILT_IN_GROUPS;
 use roost_core::pb::milvus::{GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeType, RoleEntity};
-use roost_core::state::testing::migration;
+use roost_core::state::testing::{create_collection, drop_collection, migration, rename_collection};
 
 use super::*;
 use crate::testing::seeded;
@@ -116,6 +116,18 @@ fn a_right_lasts_while_one_of_its_grants_does() {
     grant(&mut world, "star Global shop * *");
     everything_on("d").revoke(&mut world, "star").unwrap();
     assert_eq!(in_roost(&world, "star"), before);
+}
+
+#[test]
+fn a_right_on_a_collection_follows_its_rename_and_ends_with_its_drop() {
+    let mut keys = recorded();
+    put_grant(&mut keys, "star Collection default c *");
+    let (mut world, _) = imported(&keys);
+    world.run(Command::CreateCollection(create_collection("default", "c")));
+    world.run(Command::RenameCollection(rename_collection("c", "d")));
+    assert_eq!(world.view().access().grants_of("star").unwrap().len(), 1);
+    world.run(drop_collection("default", "d"));
+    assert_eq!(world.view().access().grants_of("star").unwrap(), []);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::io;
 use super::command::AccessEvent;
 use super::grant::{self, GrantKey};
 use super::shift::{self, GrantStatus, ObjectName, SHIFTS_SINCE, ShiftCache, USERS_CUT_SINCE};
-use super::{AccessView, role};
+use super::{AccessView, origin, role};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
@@ -117,6 +117,7 @@ pub(in crate::state) fn delete_object_grants(
     database: &str,
     object: &str,
 ) -> Result<(), Refusal> {
+    origin::follow_collection(ctx, (database, object), None)?;
     let place = ObjectName::new(database, object);
     match lying_on(ctx, &mut ShiftCache::read(ctx.txn)?, &place)? {
         None => shift::record(ctx, &place, None)?,
@@ -138,6 +139,7 @@ pub(in crate::state) fn rename_object(
     from: (&str, &str),
     to: (&str, &str),
 ) -> Result<(), Refusal> {
+    origin::follow_collection(ctx, from, (from.0 == to.0).then_some(to.1))?;
     let (from, to) = (ObjectName::new(from.0, from.1), ObjectName::new(to.0, to.1));
     let mut shifts = ShiftCache::read(ctx.txn)?;
     match lying_on(ctx, &mut shifts, &from)? {

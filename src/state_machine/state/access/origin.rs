@@ -5,11 +5,12 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::shift::{ShiftCache, StoredGrant};
-use super::{ANY, GrantKey, ObjectType};
+use super::shift::{GrantStatus, ShiftCache, StoredGrant};
+use super::{ANY, GrantKey, ObjectType, grant, role};
 use crate::pb::store::GrantOrigin;
 use crate::state::context::CommandContext;
-use crate::state::tables::GRANTS;
+use crate::state::migration;
+use crate::state::tables::{GRANTS, ROLES};
 
 /// The first apply version that stores origins.
 const SINCE: u32 = 11;
@@ -71,4 +72,34 @@ pub(super) fn forget(ctx: &mut CommandContext<'_, '_>, old: &GrantKey) -> io::Re
     found.row.origins.retain(|origin| *origin != old.origin());
     GRANTS.put(ctx.txn, &found.key, &found.row);
     Ok(found.row.origins.is_empty().then_some(key))
+}
+
+/// Lets an imported `*` on a collection end with it, or take its new name in the same database. The grant is stored on
+/// the database, so the index of objects does not lead to it.
+pub(super) fn follow_collection(
+    ctx: &mut CommandContext<'_, '_>,
+    (database, name): (&str, &str),
+    new_name: Option<&str>,
+) -> io::Result<()> {
+    if ctx.apply_version < SINCE || !migration::is_imported(ctx.txn)? {
+        return Ok(());
+    }
+    let origin = |name: &str| GrantOrigin { object_type: ObjectType::Collection as i32, object: name.to_owned() };
+    let (old, mut shifts) = (origin(name), ShiftCache::read(ctx.txn)?);
+    for (role, _) in ROLES.page(ctx.txn, &(), None, usize::MAX)? {
+        let (database, object, privilege) = (database.to_owned(), ANY.to_owned(), ANY.to_owned());
+        let key = GrantKey { role, object_type: ObjectType::Global, database, object, privilege };
+        let mut stored = shifts.seen_as(ctx.txn, &key)?.into_iter();
+        let Some(mut found) = stored.find(|found| found.row.origins.contains(&old)) else { continue };
+        let new = new_name.map(origin);
+        found.row.origins.retain(|origin| *origin != old && Some(origin) != new.as_ref());
+        found.row.origins.extend(new);
+        if found.row.origins.is_empty() {
+            grant::remove(ctx, &found.key, &found.row, &GrantStatus::Current)?;
+            role::changed(ctx, &key.role);
+        } else {
+            GRANTS.put(ctx.txn, &found.key, &found.row);
+        }
+    }
+    Ok(())
 }
