@@ -31,8 +31,8 @@ mod scope;
 pub mod secrecy;
 mod secrets;
 mod sections;
-mod shown;
 mod settling;
+mod shown;
 mod sources;
 mod store_keys;
 mod streaming;
@@ -76,10 +76,10 @@ pub use sections::{
 };
 pub use settling::{SECRET_FILES_INTERVAL, Settling};
 pub use sources::{Overrides, Resolved, Sources};
+pub use store_keys::{KeyRotation, StoreKeys};
 pub use streaming::Streaming;
 pub use tasks::Tasks;
 pub use text::{read_text, unquoted};
-pub use store_keys::{KeyRotation, StoreKeys};
 pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, Tls, TlsMode};
 pub use trace::{Trace, TraceProtocol};
 

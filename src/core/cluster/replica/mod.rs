@@ -10,8 +10,8 @@ use std::io;
 use std::time::Instant;
 
 pub use roost_raft::host::{Applied, Proposal};
-use roost_raft::types::Leadership;
 use roost_raft::system::{Alarm, AlarmKind};
+use roost_raft::types::Leadership;
 use tokio::sync::watch;
 
 use crate::state::View;
