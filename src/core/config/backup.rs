@@ -8,7 +8,6 @@ use croner::Cron;
 use serde::{Deserialize, Serialize};
 
 use super::{CloudProvider, ObjectStorage, StorageKind};
-use crate::objects::files::below;
 use crate::state::backup::MAX_BACKUPS;
 
 /// The URL that stands for [`OWN_FOLDER`].
@@ -157,7 +156,8 @@ fn own_store(storage: &ObjectStorage) -> BackupLocation {
     if storage.kind == StorageKind::Local {
         return BackupLocation::Folder(Path::new(&storage.root_path).join(OWN_FOLDER));
     }
-    BackupLocation::Bucket(Box::new(ObjectStorage { root_path: below(storage.root(), OWN_FOLDER), ..storage.clone() }))
+    let root_path = PathBuf::from(storage.root().trim_end_matches('/')).join(OWN_FOLDER).display().to_string();
+    BackupLocation::Bucket(Box::new(ObjectStorage { root_path, ..storage.clone() }))
 }
 
 fn scheme_of(storage: &ObjectStorage) -> &'static str {
