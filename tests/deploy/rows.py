@@ -13,6 +13,8 @@ from pymilvus import MilvusClient, MilvusException
 
 NAME = "rows"
 BATCH = 5
+# Far more than a fail-over takes, and less than any trouble lasts.
+PAUSE_SECONDS_MAX = 45
 CALL = {"timeout": 60}
 STRONG = {"consistency_level": "Strong", **CALL}
 
@@ -86,3 +88,4 @@ class Rows:
         self.check()
         pause = max(later - earlier for earlier, later in itertools.pairwise(successes))
         print(f"{during}: {len(successes) - 1} rounds, at most {pause:.1f} s apart; failed: {failures}")
+        assert pause < PAUSE_SECONDS_MAX

@@ -2,7 +2,7 @@
 //! combinations.
 
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize, Serializer};
@@ -117,6 +117,8 @@ pub struct Advertise {
     pub peer: Option<HostPort>,
     /// For Milvus nodes and roostctl.
     pub internal: Option<HostPort>,
+    /// Replaces the host of `internal` for Milvus nodes.
+    pub coordinator_ip: Option<IpAddr>,
 }
 
 /// Consensus.

@@ -3,6 +3,7 @@
 //! every call. Nothing is written if another coordinator is registered under the root.
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use prost::Message;
@@ -77,12 +78,14 @@ pub(super) struct Publisher {
     folder: String,
     /// The folder of another Milvus' catalogue, which must be empty if it is set.
     foreign: Option<String>,
+    /// Replaces this node's host. Milvus gives a connection 200 ms, which include the look-up of a name.
+    ip: Option<IpAddr>,
 }
 
 impl Publisher {
-    pub fn new(lessor: Arc<Lessor>, root: &str, publish: Publish) -> Self {
+    pub fn new(lessor: Arc<Lessor>, root: &str, publish: Publish, ip: Option<IpAddr>) -> Self {
         let foreign = (publish == Publish::UnlessTaken).then(|| format!("{root}/{FOREIGN_CATALOGUE}"));
-        Publisher { lessor, folder: folder(root), foreign }
+        Publisher { lessor, folder: folder(root), foreign, ip }
     }
 
     /// Fails if another Milvus keeps its catalogue under the root.
@@ -161,7 +164,9 @@ impl Publisher {
 
     fn own_address(&self, leader: &Leader) -> Result<String, Error> {
         let own = leader.replica().members().into_iter().find(|member| member.id == leader.replica().node_id());
-        own.map(|own| own.internal).filter(|address| !address.is_empty()).ok_or(Error::NoAddress)
+        let named = own.map(|own| own.internal).filter(|address| !address.is_empty()).ok_or(Error::NoAddress)?;
+        let port = named.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        Ok(self.ip.zip(port).map_or(named, |(ip, port)| SocketAddr::new(ip, port).to_string()))
     }
 
     fn key(&self, role: &str) -> Vec<u8> {

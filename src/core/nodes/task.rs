@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,11 +48,12 @@ impl SessionTask {
         loads: Arc<Loads>,
         root: &str,
         publish: Publish,
+        ip: Option<IpAddr>,
         versions: VersionGate,
     ) -> Arc<Self> {
         let publisher = match publish {
             Publish::Never => None,
-            Publish::UnlessTaken | Publish::Always => Some(Publisher::new(lessor, root, publish)),
+            Publish::UnlessTaken | Publish::Always => Some(Publisher::new(lessor, root, publish, ip)),
         };
         Arc::new(SessionTask { loads, root: root.to_owned(), versions, publisher })
     }

@@ -53,7 +53,7 @@ async fn solo_on(replica: Arc<SoloReplica>, publish: Publish, settings: Milvus) 
     let metrics = Arc::new(Metrics::new());
     let relay = Relay::new(replica.clone(), proposer.clone(), lessor.clone(), loads.clone(), peers, requests, metrics);
     let versions = VersionGate::of(&settings);
-    let task = SessionTask::new(lessor.clone(), loads.clone(), "by-dev", publish, versions);
+    let task = SessionTask::new(lessor.clone(), loads.clone(), "by-dev", publish, None, versions);
     clock.settled_for(1);
     replica.lead(1);
     tokio::spawn(leader::run(proposer, vec![lessor, task]));
@@ -210,7 +210,7 @@ async fn nothing_is_published_before_a_node_needs_it_or_where_another_milvus_kee
     let solo = solo(Publish::UnlessTaken).await;
     let publisher = |publish| {
         let lessor = Lessor::new(solo.replica.clone(), Arc::new(SystemClock::default()));
-        super::publish::Publisher::new(lessor, "by-dev", publish)
+        super::publish::Publisher::new(lessor, "by-dev", publish, None)
     };
     let (wary, bold) = (publisher(Publish::UnlessTaken), publisher(Publish::Always));
     let leader = Leader::new(Proposer::new(solo.replica.clone(), solo.clock.clone()), 1);
@@ -236,12 +236,25 @@ async fn a_node_that_registers_finds_the_coordinator_soon() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_configured_ip_replaces_the_name_in_the_sessions() {
+    let solo = solo(Publish::Never).await;
+    solo.replica.members.lock()[0].internal = "roost-0:22125".into();
+    let leader = Leader::new(Proposer::new(solo.replica.clone(), solo.clock.clone()), 1);
+    for (ip, address) in [("10.0.0.1", "10.0.0.1:22125"), ("fd00::1", "[fd00::1]:22125")] {
+        let lessor = Lessor::new(solo.replica.clone(), Arc::new(SystemClock::default()));
+        let publisher = super::publish::Publisher::new(lessor, "by-dev", Publish::Always, ip.parse().ok());
+        publisher.keep(&leader, &mut None).await;
+        assert_eq!(solo.session("mixcoord").unwrap().address, address);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_coordinators_sessions_are_left_alone() {
     let solo = solo(Publish::Never).await;
     solo.put("by-dev/meta/session/rootcoord", "{\"ServerID\":9,\"Address\":\"10.9.9.9:53100\"}").await;
     let leader = Leader::new(Proposer::new(solo.replica.clone(), solo.clock.clone()), 1);
     let lessor = Lessor::new(solo.replica.clone(), Arc::new(SystemClock::default()));
-    let publisher = super::publish::Publisher::new(lessor, "by-dev", Publish::Always);
+    let publisher = super::publish::Publisher::new(lessor, "by-dev", Publish::Always, None);
     let mut lease = None;
     let before = solo.applied().await;
     publisher.keep(&leader, &mut lease).await;

@@ -129,7 +129,8 @@ impl Workers {
         let Services { replica, loads, .. } = services;
         let hub = WorkerHub::new(replica.clone());
         let versions = VersionGate::of(&config.milvus);
-        let task = SessionTask::new(services.lessor.clone(), loads.clone(), &config.etcd.root_path, publish, versions);
+        let (root, ip) = (&config.etcd.root_path, config.advertise.coordinator_ip);
+        let task = SessionTask::new(services.lessor.clone(), loads.clone(), root, publish, ip, versions);
         let service = SessionService::new(
             services.metastore.clone(),
             services.relay.clone(),

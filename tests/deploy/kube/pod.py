@@ -115,7 +115,7 @@ class Pod:
     def _start(self, declared: Json) -> Container:
         with suppress(Failed):
             self._volumes.renew()
-        variables = environment(self.object, declared)
+        variables = environment(self.object | {"status": {"podIP": self._sandbox.address}}, declared)
         variables |= {"KUBERNETES_SERVICE_HOST": self._gateway, "KUBERNETES_SERVICE_PORT": str(PORT)}
         rights = self.object["spec"]["securityContext"] | declared.get("securityContext", {})
         spec = self._images[declared["image"]](self._folder)
