@@ -21,8 +21,6 @@ WEB_TOOLS_DATE=2026-12-27
 MINIO_VERSION=2024.12.18.13.15.44
 CARGO_DENY_VERSION=0.19.0
 HELM_VERSION=4.2.0
-# The etcd of scripts/deploy/standalone.yaml. That of Debian 12 is too old for the folder of an embedded etcd.
-ETCD_VERSION=3.5.23
 COMPOSE_VERSION=5.5.1
 KUBERNETES_VERSION=1.34.3
 # The oldest on conda-forge that the chart admits.
@@ -185,17 +183,6 @@ setup_go_sdk() {
     step "Building the test of Milvus' SDK for Go"
     (cd "$CHECKOUT/tests/sdks/go" && with_progress building go build -o "$ROOST_SDKS/go/life" .) >&2 ||
         die "Milvus' SDK needs Go 1.24.4 or newer, and this is $(go version). Debian 12 has it in its backports"
-}
-
-setup_newer_etcd() {
-    local folder=$ROOST_SERVERS/etcd-v$ETCD_VERSION module=go.etcd.io/etcd/server/v3
-    [[ -x $folder/etcd ]] && return 0
-    setup_program go golang-go
-    step "Installing etcd into $folder"
-    mkdir -p "$folder"
-    printf 'module etcd\ngo 1.24\nrequire %s v%s\n' "$module" "$ETCD_VERSION" >"$folder/go.mod"
-    (cd "$folder" && with_progress building go build -mod=mod -o etcd "$module") >&2 ||
-        die "cannot build etcd, which needs Go 1.24 or newer; this is $(go version)"
 }
 
 setup_kafka() { setup_jars "$ROOST_SERVERS/kafka" "$CHECKOUT/tests/milvus/kafka/pom.xml" Kafka; }

@@ -129,8 +129,7 @@ class Standalone:
         if service["image"].startswith("milvusdb/"):
             return self._start_milvus(name, service["command"], service["environment"], mounts)
         if name == "etcd":
-            program = place("ROOST_SERVERS") / f"etcd-{service['image'].partition(':')[2]}/etcd"
-            return self.sandboxes.start(name, Service([str(program), *service["command"][1:]], ETCD_HEALTH, {}, mounts))
+            return self.sandboxes.start(name, Service(service["command"], ETCD_HEALTH, {}, mounts))
         image = json.loads((DEPLOY / "image/config.json").read_text())
         mounts["/etc/roost/roost.yaml"] = DEPLOY / "image/roost.yaml"
         # An unoptimised build needs larger stacks.

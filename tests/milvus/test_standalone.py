@@ -1,6 +1,7 @@
 """A standalone Milvus leaves RocksMQ and moves onto one node of Roost, with the commands of the manual."""
 
 import shlex
+import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,6 +17,8 @@ from tenants import Tenants
 
 @pytest.fixture(params=["script", "Compose"])
 def standalone(milvus: Milvus, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Standalone]:
+    if request.param == "script" and b"etcd Version: 3.4." in subprocess.check_output(["etcd", "--version"]):
+        pytest.skip("the folder of an embedded etcd needs etcd 3.5 on the path")
     with ExitStack() as stack:
         yield Standalone(milvus, tmp_path, stack, request.param)
 
