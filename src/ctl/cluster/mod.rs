@@ -57,7 +57,7 @@ pub enum Command {
     #[command(after_help = recover::HELP)]
     Recover(RecoverArgs),
     /// Replace the outdated pods of a StatefulSet, one at a time; the Helm chart runs this
-    #[command(hide = true)]
+    #[command(hide = true, after_help = "JSON: none. It logs its progress to stderr.")]
     Rollout(rollout::RolloutArgs),
 }
 

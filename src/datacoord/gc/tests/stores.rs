@@ -38,8 +38,11 @@ async fn errors_contain_no_secrets() {
     let credential = Secret::new(format!("\"{SECRET}\""));
     let google = ObjectStorage { gcp_credential: credential, ..remote("gcpnative") };
     let azure = ObjectStorage { secret_access_key: Secret::new("no base64: !secret!"), ..remote("azure") };
-    for settings in [google, azure] {
-        let error = Store::connect(&settings).await.err().unwrap();
+    for (settings, key) in [(google, "gcp_credential"), (azure, "secret_access_key")] {
+        // Keys are read for each request, because they may be replaced.
+        let error = Store::connect(&settings).await.unwrap().read("a").await.unwrap_err();
+        assert!(error.contains(key), "{error}");
+        let error = error.replace(key, "");
         assert!(!error.contains("secret") && !error.contains(SECRET), "{error}");
     }
     let unreadable = ObjectStorage { ssl_ca_cert: "/none".into(), ..remote("aws") };

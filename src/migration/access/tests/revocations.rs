@@ -4,7 +4,8 @@ use proptest::prelude::*;
 use roost_core::access::GrantOperation;
 use roost_core::access::built_in::BUILT_IN_GROUPS;
 use roost_core::pb::milvus::{GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeType, RoleEntity};
-use roost_core::state::testing::{create_collection, drop_collection, migration, rename_collection};
+use roost_core::state::CollectionChange;
+use roost_core::state::testing::{change, create_collection, drop_collection, migration, rename_collection};
 
 use super::*;
 use crate::testing::seeded;
@@ -124,7 +125,7 @@ fn a_right_on_a_collection_follows_its_rename_and_ends_with_its_drop() {
     put_grant(&mut keys, "star Collection default c *");
     let (mut world, _) = imported(&keys);
     world.run(Command::CreateCollection(create_collection("default", "c")));
-    world.run(Command::RenameCollection(rename_collection("c", "d")));
+    world.run(change(CollectionChange::Rename(rename_collection("c", "d"))));
     assert_eq!(world.view().access().grants_of("star").unwrap().len(), 1);
     world.run(drop_collection("default", "d"));
     assert_eq!(world.view().access().grants_of("star").unwrap(), []);

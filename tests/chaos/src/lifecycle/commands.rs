@@ -23,6 +23,7 @@ const READING: &[&str] = &[
     "history",
     "jobs",
     "list",
+    "ok-to-stop",
     "plan",
     "problems",
     "recoveries",
