@@ -86,7 +86,9 @@ impl Life {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_of_roostctl_work() {
     let backups = tempfile::tempdir().unwrap();
-    let mut life = Life::on_two_nodes_with(vec![("ROOST_BACKUP_URL", backups.path().display().to_string())]).await;
+    let url = ("ROOST_BACKUP_URL", backups.path().display().to_string());
+    // The examples make the backups, so the lack of a schedule is no problem.
+    let mut life = Life::on_two_nodes_with(vec![url, ("ROOST_BACKUP_EXTERNAL", "true".to_owned())]).await;
     std::fs::write(life.cluster.home().join("alice.txt"), "a long password\n").unwrap();
     let counterparts = life.counterparts().await;
     let here = |word: &str| counterparts.iter().find(|(example, _)| *example == word).map(|(_, real)| real.as_str());

@@ -92,8 +92,20 @@ fn any_mix_of_forms_and_layers_gives_the_same_settings() {
 #[test]
 fn every_key_is_set_by_its_variable() {
     let member = "{id: 1, peer: 'a:1', client: 'a:2', internal: 'a:3'}";
-    let samples =
-        ["77", "true", "false", "127.0.0.1:7", "10.0.0.0/8", "json", "local", "scorebased", "prefer", "http", member];
+    let samples = [
+        "77",
+        "true",
+        "false",
+        "127.0.0.1:7",
+        "10.0.0.0/8",
+        "json",
+        "local",
+        "scorebased",
+        "prefer",
+        "http",
+        "::1",
+        member,
+    ];
     let add = |layers: &mut Layers, key: &str, text: &str| {
         layers.add_variables(&environment(&[(&variable_of(key), text)]));
     };
