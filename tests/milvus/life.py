@@ -14,7 +14,7 @@ from pymilvus import DataType, MilvusClient
 
 # Coordinators send these all the time.
 POLLS = ("GetDataDistribution", "GetMetrics", "GetProxyMetrics", "GetComponentStates", "CollectStatus", "QuerySlot")
-PERIODIC = (*POLLS, "SetRates", "SyncDistribution")
+PERIODIC = (*POLLS, "SetRates", "ShowConfigurations", "SyncDistribution")
 CHANNELS = 16
 SHARDS = 2
 PARTITIONS = 2
