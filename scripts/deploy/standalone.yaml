@@ -39,7 +39,7 @@ x-milvus: &milvus
 services:
   roost:
     <<: *common
-    image: roost:0.4.0
+    image: roost:0.5.0
     pull_policy: never # it comes from docker load
     hostname: roost
     user: "0:0" # Milvus' files belong to root, and Roost deletes the unused ones

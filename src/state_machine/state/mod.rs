@@ -293,7 +293,7 @@ pub struct Roost;
 impl Machine for Roost {
     type Event = Event;
 
-    const APPLY_VERSION: u32 = 11;
+    const APPLY_VERSION: u32 = 12;
     const BATCHES_SINCE: u32 = 3;
 
     fn apply(

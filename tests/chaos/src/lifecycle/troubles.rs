@@ -26,7 +26,7 @@ const SLOW_STORE_US: i64 = 20_000;
 const REFUSED_PERCENT: i64 = 3;
 const YEAR_MS: i64 = 365 * 86_400_000;
 /// The apply version of the last release.
-const OLDER_VERSION: &str = "10";
+const OLDER_VERSION: &str = "11";
 /// A leader looks at the members' versions every second.
 const RAISE_TIME: Duration = Duration::from_secs(3);
 
