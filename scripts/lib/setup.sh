@@ -20,6 +20,7 @@ WEB_TOOLS_DATE=2026-12-27
 # The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a log.
 MINIO_VERSION=2024.12.18.13.15.44
 CARGO_DENY_VERSION=0.19.0
+NEXTEST_VERSION=0.9.132
 HELM_VERSION=4.2.0
 COMPOSE_VERSION=5.5.1
 KUBERNETES_VERSION=1.34.3
@@ -211,6 +212,8 @@ setup_prometheus() {
 setup_minio() { setup_conda minio minio-server "$MINIO_VERSION"; }
 
 setup_cargo_deny() { setup_conda cargo-deny cargo-deny "$CARGO_DENY_VERSION"; }
+
+setup_nextest() { setup_conda nextest cargo-nextest "$NEXTEST_VERSION"; }
 
 setup_compose() { setup_conda compose docker-compose "$COMPOSE_VERSION"; }
 

@@ -31,12 +31,12 @@ async fn restore_in_place(cluster: &mut Cluster, file: &str) {
     ctl::run(&[], &["--yes", "snapshot", "restore", file, "--node-id=1", &member, &data_dir]).await.ok();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is_assigned() {
+/// Returns a restored cluster that has not started yet, and the streaming nodes of the old one.
+async fn restored_beside_old_nodes(ttl_s: u64) -> (Cluster, Sim) {
     let mut cluster = Cluster::start_with(1, enabled()).await;
     let at = cluster.at(1);
     let endpoints = [format!("--endpoint={}", at.internal), format!("--etcd-endpoint={}", at.client)];
-    let arguments = [["--register=etcd".into(), format!("--ttl={TTL_S}")], endpoints].concat();
+    let arguments = [["--register=etcd".into(), format!("--ttl={ttl_s}")], endpoints].concat();
     let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
     soon("all channels are open", async || (terms(&sim).await.len() == 16).then_some(())).await;
     let etcd = EtcdClient::new(&at.client);
@@ -47,12 +47,25 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     let file = cluster.home().join("backup.roost").display().to_string();
     cluster.ctl(&["snapshot", "save", &file]).await.ok();
     restore_in_place(&mut cluster, &file).await;
+    (cluster, sim)
+}
 
+/// The sessions outlast the test, so that a slow machine cannot miss the quarantine.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_quarantine_is_a_problem() {
+    let (mut cluster, _sim) = restored_beside_old_nodes(60).await;
+    cluster.start_all();
+    cluster.shows_problem("restore_unfinished").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is_assigned() {
+    let (mut cluster, sim) = restored_beside_old_nodes(TTL_S).await;
+    let etcd = EtcdClient::new(&cluster.at(1).client);
     let started = Instant::now();
     let may_have_ended = || started.elapsed().as_secs() >= 2 * TTL_S;
     cluster.start_all();
     soon("other keys are written", async || etcd.put("other/logs/a", "value", 0).await.ok()).await;
-    cluster.shows_problem("restore_unfinished").await;
     soon("the quarantine ends", async || {
         let is_assigned = terms(&sim).await.iter().any(|term| *term > 1 << 20);
         assert!(!is_assigned || may_have_ended(), "a channel is assigned");

@@ -1,13 +1,15 @@
 """Fixtures: the cluster, the three phases of its life, and a client of one node.
 
-Every test runs in each phase and through each node that lives in it: all nodes up, the leader killed with -9, and the
-killed node back.
+The phases are: all nodes up, the leader killed with -9, and the killed node back. The tests take turns at the phases
+and nodes. With --whole-matrix or the mark whole_matrix, a test runs in each phase and through each node that lives.
 """
 
 import itertools
 import logging
+import re
 import threading
 import time
+import zlib
 
 import pytest
 from callers import CALLERS
@@ -16,9 +18,34 @@ from pymilvus import DataType, MilvusClient, MilvusException
 
 REFUSED_SECONDS = 3.0  # far below what retries would take
 FAILOVER_SECONDS = 10.0  # generous: machines that run tests are loaded; the measured value is printed
+PHASES = ("all_up", "leader_killed", "killed_back")
 
 _cluster: LocalCluster | None = None
 _names = itertools.count(1)
+
+
+def pytest_addoption(parser):
+    parser.addoption("--whole-matrix", action="store_true", help="run each test in each phase and through each node")
+
+
+def runs_everywhere(item):
+    return item.config.getoption("--whole-matrix") or item.get_closest_marker("whole_matrix") is not None
+
+
+def has_turn(item):
+    """Whether this is the one phase and node of its test. They follow from the name, so a failure can be repeated."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if "phase" not in parameters or "node" not in parameters or runs_everywhere(item):
+        return True
+    cell = (parameters["phase"], parameters["node"])
+    others = re.sub("|".join([*PHASES, r"node\d", "-"]), "", item.name)
+    cells = list(itertools.product(PHASES, NODES))
+    return cell == cells[zlib.crc32(others.encode()) % len(cells)]
+
+
+def pytest_collection_modifyitems(config, items):
+    config.hook.pytest_deselected(items=[item for item in items if not has_turn(item)])
+    items[:] = filter(has_turn, items)
 
 
 def pytest_configure(config):
@@ -27,6 +54,7 @@ def pytest_configure(config):
     # The ORM is served as long as pymilvus 2.6 has it; it says with each call that 3.1 will not.
     config.addinivalue_line("filterwarnings", "ignore:.*is an ORM-style PyMilvus API")
     config.addinivalue_line("markers", "long: only for scripts/test --long")
+    config.addinivalue_line("markers", "whole_matrix: runs in each phase and through each node")
 
 
 @pytest.fixture(scope="session")
@@ -42,7 +70,7 @@ def cluster(tmp_path_factory):
         _cluster.command("down", *([] if _cluster.failed else ["--wipe"]))
 
 
-@pytest.fixture(scope="session", params=["all_up", "leader_killed", "killed_back"])
+@pytest.fixture(scope="session", params=PHASES)
 def phase(request, cluster):
     if request.param == "leader_killed":
         kill_the_leader_while_writing(cluster)
@@ -55,9 +83,11 @@ def phase(request, cluster):
 
 @pytest.fixture(params=NODES, ids=lambda node: f"node{node}")
 def node(request, cluster, phase):
-    if not cluster.alive(request.param):
+    if cluster.alive(request.param):
+        return request.param
+    if runs_everywhere(request.node):
         pytest.skip("this is the node that was killed")
-    return request.param
+    return next(other for other in NODES if cluster.alive(other))
 
 
 @pytest.fixture

@@ -101,6 +101,7 @@ def test_timestamps_grow_whatever_node_is_asked(client, others):
     assert stamps[0] >> LOGICAL_BITS > 1_700_000_000_000, "the physical part is milliseconds since 1970"
 
 
+@pytest.mark.whole_matrix
 def test_nothing_acknowledged_is_lost(cluster, client):
     listed = set(client.list_collections(timeout=CALL_SECONDS))
     assert cluster.acknowledged <= listed, f"lost: {sorted(cluster.acknowledged - listed)}"
