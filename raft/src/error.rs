@@ -2,8 +2,8 @@
 
 use crate::host::DiskFault;
 use crate::log::OpenError;
+use crate::storage::damage::is_damage;
 use crate::storage::marker::Refused;
-use crate::storage::rocks::is_damage;
 use crate::types::NodeId;
 
 /// Why a proposal was not executed, or may not have been executed.

@@ -1,4 +1,5 @@
-/* Preloaded into every node of scripts/chaos. In addition to the journal of synced data:
+/* Preloaded into every node of scripts/chaos, and into those of other tests whose disks fail.
+ * In addition to the journal of synced data:
  *   - connections to the first port of a pair in ROOST_SHIM_ROUTES (PORT=PORT,...) go to the second, the fault proxy's;
  *   - the file ROOST_SHIM_CLOCKSOURCE contains the kernel's clock source, as the node sees it;
  *   - the file ROOST_SHIM_CONTROL contains the 64-bit numbers below, in native byte order. Changes apply at once.
@@ -24,6 +25,10 @@ struct control {
     /* Additional duration of each access to the folders "store" and "backups", and the percentage that fails. */
     int64_t store_delay_us;
     int64_t store_refused_percent;
+    /* While it is set, syncs, writes to files and reads of RocksDB's tables do not return. */
+    int64_t disk_hangs;
+    /* While it is set, those reads fail as on a bad sector. */
+    int64_t disk_is_unreadable;
 };
 
 static volatile struct control *control;
@@ -133,9 +138,25 @@ long syscall(long number, ...) {
     return result;
 }
 
-/* Tokio wakes a thread that waits for sockets by writing a counter. */
+static void wait_for_disk(void) {
+    while (control && control->disk_hangs) usleep(10000);
+}
+
+ssize_t pread(int fd, void *data, size_t length, off_t offset) {
+    if (!real_syscall) find_real();
+    wait_for_disk();
+    if (!control || !control->disk_is_unreadable) return real_syscall(SYS_pread64, fd, data, length, offset);
+    errno = EIO;
+    return -1;
+}
+
+/* The node's log is on another disk. Tokio wakes a thread that waits for sockets by writing a counter. */
 ssize_t write(int fd, const void *data, size_t length) {
     if (!real_syscall) find_real();
+    struct stat file;
+    if (control && control->disk_hangs && fd > STDERR_FILENO && !fstat(fd, &file) && S_ISREG(file.st_mode)) {
+        wait_for_disk();
+    }
     ssize_t result = real_syscall(SYS_write, fd, data, length);
     if (length == sizeof(uint64_t)) stall();
     return result;
@@ -202,6 +223,7 @@ __attribute__((constructor)) static void begin(void) {
 }
 
 static void delay_sync(void) {
+    wait_for_disk();
     int64_t delay = control ? control->sync_delay_us : 0;
     if (delay > 0) usleep((useconds_t)delay);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use crate::support::client::new_collection;
 use crate::support::writers::Writers;
 use crate::support::{Cluster, eventually, soon};
 
@@ -143,4 +144,16 @@ async fn a_restarted_node_catches_up() {
     let names = cluster.client(away).names().await.unwrap();
     assert_eq!(names.len(), 50);
     cluster.hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_that_lacks_a_founder_takes_collections() {
+    let mut cluster = Cluster::prepare(3, Vec::new());
+    cluster.node(1).start();
+    cluster.node(2).start();
+    cluster.ready().await;
+    let mut request = new_collection("books");
+    request.set_timeout(Duration::from_secs(20));
+    let status = cluster.client(1).milvus.create_collection(request).await.unwrap().into_inner();
+    assert_eq!((status.code, status.reason.as_str()), (0, ""));
 }

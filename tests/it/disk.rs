@@ -238,3 +238,20 @@ async fn only_workers_get_keys(etcd: &EtcdClient) {
     let session = r#"{"ServerID":7,"ServerName":"datanode","Address":"127.0.0.1:1","Version":"2.6.20"}"#;
     put("by-dev/meta/session/datanode-7", session, lease).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_starts_without_a_free_byte_by_giving_up_its_ballast() {
+    let mut cluster = Cluster::prepare(1, vec![("ROOST_STORAGE_BALLAST_BYTES", (64 * MIB).to_string())]);
+    let data = cluster.node(1).data_dir();
+    let Some(disk) = SmallDisk::mount(&data) else {
+        return pass_in_namespace("a_node_starts_without_a_free_byte_by_giving_up_its_ballast");
+    };
+    cluster.start_all();
+    cluster.ready().await;
+    soon("the ballast exists", async || data.join("ballast").exists().then_some(())).await;
+    cluster.stop(1).await;
+    let mut filler = File::create(disk.0.join("other_file")).unwrap();
+    while filler.write_all(&[1; 1 << 16]).is_ok() {}
+    cluster.start_all();
+    cluster.ready().await;
+}

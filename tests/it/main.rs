@@ -32,6 +32,7 @@ mod problems;
 mod promised;
 mod quarantine;
 mod recover;
+mod redirect;
 mod refusals;
 mod rows;
 mod sessions;

@@ -8,6 +8,7 @@ pub mod ctl;
 pub mod etcd;
 mod etcd_json;
 pub mod etcdctl;
+pub mod failing_disk;
 pub mod forwarder;
 pub mod hostile;
 pub mod intervals;

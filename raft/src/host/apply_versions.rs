@@ -14,7 +14,9 @@ use crate::types::NodeId;
 /// The last apply version of the binaries that do not say which one they offer.
 const LAST_UNTOLD_VERSION: u32 = 10;
 /// How long the leader of a new cluster waits for a first member that has never been seen.
-const FOUNDER_WAIT: Duration = Duration::from_secs(10);
+const FOUNDER_WAIT: Duration = Duration::from_secs(5);
+/// For this long after a node's start, the first apply version means that the cluster is being founded.
+const FOUNDING_TIME: Duration = Duration::from_secs(20);
 
 impl<M: Machine> HostCore<M> {
     /// `waits_since` is when this leader first missed the announcement of a new cluster's member.
@@ -42,6 +44,15 @@ impl<M: Machine> HostCore<M> {
             }
         }
         Ok(())
+    }
+
+    /// Waits while the leader of a new cluster has not raised its version yet. A refusal would be final for the caller.
+    pub(super) async fn until_founded(&self) {
+        let may_rise = || self.config.offered_version::<M>() > FIRST_APPLY_VERSION && self.leadership.borrow().is_self;
+        let is_new = || self.shared.system().apply_version == FIRST_APPLY_VERSION;
+        while is_new() && may_rise() && self.started.elapsed() < FOUNDING_TIME {
+            tokio::time::sleep(self.retry_pause).await;
+        }
     }
 
     /// Returns the highest version that all other members offer now.

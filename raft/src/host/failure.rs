@@ -65,8 +65,8 @@ impl<M: Machine> HostCore<M> {
     pub(super) fn check_damage(&self) {
         if let Some(damage) = self.shared.engine.damage() {
             let why = format!(
-                "the disk returned other data than was written ({damage}). Start a node on an empty directory under a \
-                 new node id and run `roostctl member replace`"
+                "the disk does not return the data that was written ({damage}). Start a node on an empty directory \
+                 under a new node id and run `roostctl member replace`"
             );
             self.refuse_disk(DiskFault::Damaged, &why);
         }

@@ -10,6 +10,7 @@ use crate::error::StartError;
 use crate::log::{LogStore, OpenError};
 use crate::machine::Machine;
 use crate::network::remove_partial_snapshots;
+use crate::storage::damage::damaged;
 use crate::storage::engine::Engine;
 use crate::storage::fence;
 use crate::storage::marker::{self, Marker, Refused};
@@ -58,5 +59,5 @@ impl<M: Machine> OpenedDisk<M> {
 
 /// Returns why Raft did not start. Its own error no longer shows whether the disk is damaged.
 pub(super) fn cause(engine: &dyn Engine, error: &dyn std::error::Error) -> StartError {
-    engine.damage().map_or_else(|| StartError::Raft(error.to_string()), |damage| io::Error::other(damage).into())
+    engine.damage().map_or_else(|| StartError::Raft(error.to_string()), |damage| damaged(damage).into())
 }

@@ -41,7 +41,13 @@ pub struct Applied {
 impl<M: Machine> HostCore<M> {
     /// Proposes a command of the application and waits until this node has executed it.
     pub async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
-        self.check(&proposal)?;
+        match self.check(&proposal) {
+            Err(ProposeError::Unsupported { .. }) => {
+                self.until_founded().await;
+                self.check(&proposal)?;
+            }
+            checked => checked?,
+        }
         let cost = u32::try_from(proposal.command.len().max(PROPOSAL_BYTES_MIN)).unwrap_or(u32::MAX);
         let room = self.in_flight.clone().try_acquire_many_owned(cost).map_err(|_| ProposeError::Busy)?;
         if self.shared.system().apply_version < M::BATCHES_SINCE {

@@ -24,6 +24,8 @@ const HEAD_START: Duration = Duration::from_millis(50);
 /// The check rests this many times as long as it works, so it takes at most 2 % of a core.
 const REST_FACTOR: u32 = 49;
 const ROUND_PAUSE: Duration = Duration::from_secs(600);
+/// Garbage collection waits for the first complete check.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// A step ends after this many bytes. A row counts as some more, for the work of finding it.
 const STEP_BYTES: usize = 1 << 20;
 const ROW_BYTES: usize = 256;
@@ -119,10 +121,11 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, first: RowCheck) {
     while core.failure().borrow().is_none() {
         let check = first.take().unwrap_or_else(|| RowCheck::new(core.shared.view(), &core.log));
         // Housekeeping stops the node if the error is one of damage.
-        if let Err(error) = core.finish(check, REST_FACTOR).await {
+        let checked = core.finish(check, REST_FACTOR).await;
+        if let Err(error) = &checked {
             tracing::warn!(%error, "could not check the rows of the disk");
         }
-        tokio::time::sleep(ROUND_PAUSE).await;
+        tokio::time::sleep(if checked.is_ok() { ROUND_PAUSE } else { RETRY_PAUSE }).await;
     }
 }
 

@@ -89,6 +89,11 @@ impl DiskGuard {
         std::fs::rename(unfinished, self.path())
     }
 
+    /// Gives up the ballast if the disk has less room than that. Opening the database writes files.
+    pub fn make_room_for_start(&self) -> io::Result<()> {
+        if self.state()?.free < self.ballast { self.drop_ballast() } else { Ok(()) }
+    }
+
     /// Removes the ballast file, because compaction needs room to free more space.
     pub fn drop_ballast(&self) -> io::Result<()> {
         match std::fs::remove_file(self.path()) {

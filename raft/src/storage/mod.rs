@@ -1,5 +1,6 @@
 //! Storage behind the host: one engine with a column family for each space, and a single write-ahead log.
 
+pub(crate) mod damage;
 pub mod disk;
 pub mod engine;
 pub mod fence;

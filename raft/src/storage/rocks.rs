@@ -11,7 +11,7 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rocksdb::{
@@ -20,6 +20,7 @@ use rocksdb::{
     WriteOptions,
 };
 
+use super::damage::{self, FirstDamage};
 use super::engine::Engine;
 use crate::kv::{Batch, KeyRange, Read, Space, Visit};
 
@@ -33,8 +34,6 @@ const CACHE_SHARD_BITS: i32 = 3;
 const OP_BYTES: usize = 12;
 /// The log consists of several files. Without these options, recovery goes on behind one that is lost or cut.
 const TRACK_LOGS: &str = "track_and_verify_wals=true;track_and_verify_wals_in_manifest=true";
-/// How errors begin that mean damaged or lost files.
-const DAMAGE: [&str; 2] = ["RocksDB: Corruption", "RocksDB: IO error: No such file or directory"];
 
 /// Memory that the whole process gives to RocksDB, in bytes. Indexes and filters of open tables may exceed it.
 #[derive(Clone, Copy, Debug)]
@@ -57,22 +56,7 @@ pub struct RocksEngine {
     reading: Arc<ReadOptions>,
     /// Readers share it until the next write. A new one takes RocksDB's central lock, and so does its release.
     last_view: Arc<Mutex<Option<Arc<PinnedView>>>>,
-    damage: Damage,
-}
-
-/// The first checksum or structure that a read found damaged.
-#[derive(Clone, Default)]
-struct Damage(Arc<OnceLock<String>>);
-
-impl Damage {
-    /// Converts the error of a read. The first error caused by damaged data is kept.
-    fn record(&self, error: rocksdb::Error) -> io::Error {
-        let error = storage(error);
-        if is_damage(&error) {
-            self.0.get_or_init(|| error.to_string());
-        }
-        error
-    }
+    damage: FirstDamage,
 }
 
 /// RocksDB is built for these instructions (`.cargo/config.toml`). Without them, the process would crash at the first
@@ -91,19 +75,13 @@ fn check_processor() -> io::Result<()> {
 }
 
 fn storage(error: rocksdb::Error) -> io::Error {
-    io::Error::other(format!("RocksDB: {error}"))
-}
-
-/// Whether RocksDB has found its files damaged.
-pub(crate) fn is_damage(error: &io::Error) -> bool {
-    let text = error.to_string();
-    DAMAGE.iter().any(|start| text.starts_with(start))
+    damage::of_rocksdb(error.as_ref())
 }
 
 /// Without the file `CURRENT`, RocksDB would begin a new database, and delete the tables of the old one.
 fn check_current(dir: &Path) -> io::Result<()> {
-    if dir.exists() && !dir.join("CURRENT").exists() && has_file(dir, &["sst", "log"])? {
-        return Err(io::Error::other(format!("{}: the file CURRENT is missing", DAMAGE[0])));
+    if dir.try_exists()? && !dir.join("CURRENT").try_exists()? && has_file(dir, &["sst", "log"])? {
+        return Err(damage::damaged("RocksDB: Corruption: the file CURRENT is missing".to_owned()));
     }
     Ok(())
 }
@@ -124,7 +102,7 @@ impl RocksEngine {
         let buffers = WriteBufferManager::new_write_buffer_manager(budget.write_buffer_bytes, false);
         check_current(dir)?;
         // RocksDB would refuse a database whose creation a crash has interrupted. `synced.mark` shows any real loss.
-        let is_unfinished = dir.join("CURRENT").exists() && !has_file(dir, &["log"])?;
+        let is_unfinished = dir.join("CURRENT").try_exists()? && !has_file(dir, &["log"])?;
         let tracking = if is_unfinished { "" } else { TRACK_LOGS };
         let mut options = Options::default().get_options_from_string(tracking).map_err(storage)?;
         options.create_if_missing(true);
@@ -149,14 +127,14 @@ impl RocksEngine {
             db: Arc::new(db),
             reading: Arc::default(),
             last_view: Arc::default(),
-            damage: Damage::default(),
+            damage: FirstDamage::default(),
         })
     }
 
     fn last_key(&self, space: Space) -> io::Result<Option<Vec<u8>>> {
         let mut rows = self.db.raw_iterator_cf(&self.family(space)?);
         rows.seek_to_last();
-        rows.status().map_err(storage)?;
+        rows.status().map_err(|error| self.damage.record(&error))?;
         Ok(rows.key().map(<[u8]>::to_vec))
     }
 
@@ -194,7 +172,7 @@ fn walk(
     mut rows: DBRawIteratorWithThreadMode<'_, Db>,
     reverse: bool,
     visit: &mut Visit<'_>,
-    damage: &Damage,
+    damage: &FirstDamage,
 ) -> io::Result<()> {
     if reverse {
         rows.seek_to_last()
@@ -207,13 +185,13 @@ fn walk(
         }
         if reverse { rows.prev() } else { rows.next() }
     }
-    rows.status().map_err(|error| damage.record(error))
+    rows.status().map_err(|error| damage.record(&error))
 }
 
 impl Read for RocksEngine {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let row = self.db.get_pinned_cf_opt(&self.family(space)?, key, &self.reading);
-        let row = row.map_err(|error| self.damage.record(error))?;
+        let row = row.map_err(|error| self.damage.record(&error))?;
         Ok(row.map(|row| row.to_vec()))
     }
 
@@ -249,7 +227,8 @@ impl Engine for RocksEngine {
         }
         let mut options = WriteOptions::default();
         options.set_sync(false);
-        self.db.write_opt(rows, &options).map_err(storage)
+        // Damage that a compaction has met fails all later writes.
+        self.db.write_opt(rows, &options).map_err(|error| self.damage.record(&error))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -286,7 +265,7 @@ impl Engine for RocksEngine {
     }
 
     fn damage(&self) -> Option<String> {
-        self.damage.0.get().cloned()
+        self.damage.get()
     }
 
     fn stalled(&self) -> bool {
@@ -304,12 +283,12 @@ struct PinnedView {
     sequence: u64,
     /// Refers to the snapshot.
     reading: ReadOptions,
-    damage: Damage,
+    damage: FirstDamage,
 }
 
 #[allow(unsafe_code, reason = "RocksDB's snapshot borrows its database; here they live and die together")]
 impl PinnedView {
-    fn new(db: Arc<Db>, damage: Damage) -> Self {
+    fn new(db: Arc<Db>, damage: FirstDamage) -> Self {
         let sequence = db.latest_sequence_number();
         let snapshot = db.snapshot();
         // SAFETY: the snapshot borrows the heap allocation behind `db`, which this value keeps alive and never moves;
@@ -333,7 +312,7 @@ impl Drop for PinnedView {
 
 impl Read for PinnedView {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf_opt(&family(&self.db, space)?, key, &self.reading).map_err(|error| self.damage.record(error))
+        self.db.get_cf_opt(&family(&self.db, space)?, key, &self.reading).map_err(|error| self.damage.record(&error))
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {

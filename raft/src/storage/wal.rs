@@ -23,6 +23,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::damage::is_unreadable;
 use super::engine::Engine;
 use crate::failpoint;
 use crate::mutation;
@@ -33,6 +34,11 @@ use crate::types::TypeConfig;
 const QUEUE_MAX: usize = 8192;
 /// The number of syncs that the reported p99 covers.
 const LATENCY_WINDOW: usize = 1024;
+/// A sync that takes this long counts as the p99 while it lasts, because it may never end.
+pub const SYNC_STALL: Duration = Duration::from_secs(1);
+
+/// When the sync in flight began, if there is one.
+pub(crate) type SyncStart = Arc<Mutex<Option<Instant>>>;
 
 enum Job {
     /// Entries up to this index were written.
@@ -70,6 +76,7 @@ pub struct Wal {
     latency: Arc<Mutex<VecDeque<Duration>>>,
     /// The durations of all syncs.
     pub(crate) seconds: Histogram,
+    pub(crate) sync_start: SyncStart,
     mark_was_missing: bool,
 }
 
@@ -120,11 +127,13 @@ impl Wal {
         let latency = Arc::new(Mutex::new(VecDeque::with_capacity(LATENCY_WINDOW)));
         let seconds = Histogram::new(exponential_buckets(125e-6, 2.0, 17));
         let syncer = Syncer { engine, mark: mark.clone(), latency: latency.clone(), seconds: seconds.clone() };
+        let sync_start = SyncStart::default();
         let thread = match syncing {
             Syncing::Thread => {
                 let (jobs, queue) = sync_channel(QUEUE_MAX);
                 let thread = std::thread::Builder::new().name("wal-sync".into());
-                let handle = thread.spawn(move || run(&syncer, &queue))?;
+                let sync_start = sync_start.clone();
+                let handle = thread.spawn(move || run(&syncer, &queue, &sync_start))?;
                 SyncThread { jobs: Some(Queue::Thread(jobs)), handle: Some(handle) }
             }
             Syncing::Task(delay) => {
@@ -133,7 +142,7 @@ impl Wal {
                 SyncThread { jobs: Some(Queue::Task(jobs)), handle: None }
             }
         };
-        Ok(Wal { thread: Arc::new(thread), mark, latency, seconds, mark_was_missing })
+        Ok(Wal { thread: Arc::new(thread), mark, latency, seconds, sync_start, mark_was_missing })
     }
 
     /// Returns the durable position that this run recorded, or else the previous run of this disk.
@@ -179,6 +188,10 @@ impl Wal {
 
     /// Returns the 99th percentile of the latest sync durations.
     pub fn sync_p99(&self) -> Duration {
+        let in_flight = self.sync_start.lock().map(|began| began.elapsed());
+        if let Some(stalled) = in_flight.filter(|so_far| *so_far >= SYNC_STALL) {
+            return stalled;
+        }
         let mut recent: Vec<Duration> = self.latency.lock().iter().copied().collect();
         recent.sort_unstable();
         recent.get(recent.len().saturating_mul(99) / 100).or(recent.last()).copied().unwrap_or_default()
@@ -208,14 +221,17 @@ struct Syncer {
     seconds: Histogram,
 }
 
-fn run(syncer: &Syncer, queue: &Receiver<Job>) {
+fn run(syncer: &Syncer, queue: &Receiver<Job>, sync_start: &SyncStart) {
     let mut jobs = Vec::new();
     while let Ok(first) = queue.recv() {
         jobs.push(first);
         jobs.extend(queue.try_iter().take(QUEUE_MAX));
-        if let Err(error) = syncer.sync(&mut jobs, Instant::now()) {
+        let began = Instant::now();
+        *sync_start.lock() = Some(began);
+        if let Err(error) = syncer.sync(&mut jobs, began) {
             die(&error);
         }
+        *sync_start.lock() = None;
     }
 }
 
@@ -293,8 +309,9 @@ impl MarkFile {
         let mut found = MarkFile { file, sequence: 0, value: Synced::default() };
         for slot in 0..2 {
             let mut bytes = [0; SLOT];
-            if found.file.read_exact_at(&mut bytes, slot * SLOT as u64).is_err() {
-                continue;
+            match found.file.read_exact_at(&mut bytes, slot * SLOT as u64) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || is_unreadable(&error) => continue,
+                read => read?,
             }
             if let Some((sequence, value)) = parse(&bytes)
                 && sequence > found.sequence

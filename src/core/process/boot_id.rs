@@ -12,11 +12,7 @@ const FILE: &str = "boot";
 pub fn next(data_dir: &Path) -> io::Result<u64> {
     fs::create_dir_all(data_dir)?;
     let path = data_dir.join(FILE);
-    let last: u64 = match fs::read_to_string(&path) {
-        Ok(text) => text.trim().parse().unwrap_or(0),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-        Err(error) => return Err(error),
-    };
+    let last: u64 = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let boot = u64::try_from(now_ms).unwrap_or(u64::MAX).max(last.saturating_add(1));
     let written = data_dir.join("boot.new");
@@ -39,7 +35,7 @@ mod tests {
         assert!(next(dir.path()).unwrap() > first);
         fs::write(dir.path().join(FILE), (u64::MAX - 5).to_string()).unwrap();
         assert_eq!(next(dir.path()).unwrap(), u64::MAX - 4);
-        fs::write(dir.path().join(FILE), "garbage").unwrap();
+        fs::write(dir.path().join(FILE), b"no text \xff").unwrap();
         assert!(next(dir.path()).unwrap() >= first);
     }
 }

@@ -9,6 +9,7 @@ mod noise;
 pub mod recent_log;
 pub mod series;
 pub mod shutdown;
+pub mod sockets;
 pub mod supervisor;
 pub mod telemetry;
 pub mod throttle;

@@ -1,6 +1,9 @@
 //! `roostctl cluster ok-to-stop`: whether the cluster can spare the contacted node.
 
+use std::time::Duration;
+
 use roost_core::pb::admin::{ClusterStatusRequest, ClusterStatusResponse, MemberReport, NodeState, NodeStatus, Role};
+use roost_raft::storage::wal::SYNC_STALL;
 use serde::Serialize;
 
 use crate::Context;
@@ -58,10 +61,11 @@ fn confirms_reads(status: &NodeStatus) -> bool {
     status.vitals.as_ref().is_none_or(|vitals| !vitals.without_quorum)
 }
 
-/// A node with an alarm of its own may leave the log at any moment.
+/// A node with an alarm of its own may leave the log at any moment. One whose disk hangs acknowledges no entry.
 fn is_dependable(status: &NodeStatus) -> bool {
     let has_alarm = status.alarms.iter().any(|alarm| alarm.node_id == status.node_id);
-    matches!(status.state(), NodeState::Leader | NodeState::Follower) && !has_alarm
+    let is_stalled = Duration::from_micros(status.wal_sync_p99_us) >= SYNC_STALL;
+    matches!(status.state(), NodeState::Leader | NodeState::Follower) && !has_alarm && !is_stalled
 }
 
 fn are_connected(one: &NodeStatus, other: &NodeStatus) -> bool {
@@ -98,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_node_stays_while_the_majority_needs_it() {
-        let troubles: [Trouble; 6] = [
+        let troubles: [Trouble; 7] = [
+            |report| status(report).wal_sync_p99_us = 1_000_000,
             SILENT,
             CUT_OFF,
             LEARNER,

@@ -67,6 +67,9 @@ pub const NOT_LEADER: Refusal = refusal(Code::FailedPrecondition, "etcdserver: n
 pub const BAD_TRANSFEREE: Refusal = refusal(Code::FailedPrecondition, "etcdserver: bad leader transferee");
 pub const STOPPED: Refusal = refusal(Code::Unavailable, "etcdserver: server stopped");
 pub const TIMEOUT: Refusal = refusal(Code::Unavailable, "etcdserver: request timed out");
+/// The only error after which etcd's client for Go repeats a write, so the call must have had no effect. Unlike
+/// [`NO_LEADER`], it does not end a watch of that client for good.
+pub const NO_CONNECTION: Refusal = refusal(Code::Unavailable, "there is no connection available");
 /// etcd has no such error. Clients repeat the call.
 pub const QUARANTINE: Refusal =
     refusal(Code::Unavailable, "etcdserver: the cluster was restored, and streaming nodes may not write yet");

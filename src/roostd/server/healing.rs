@@ -14,8 +14,13 @@ use roost_core::process::{shutdown, supervisor};
 use roost_core::tls::Links;
 use roost_raft::join::majority_runs;
 
-/// Waits for a majority without this node, whose host has stopped. The others may be starting at the same time.
-pub(super) async fn may_give_up_disk(config: &Config, damage: &dyn Display) -> bool {
+/// Waits for a majority without this node, whose runtimes have ended. The others may be starting at the same time.
+pub(super) fn may_give_up_disk(config: &Config, damage: &dyn Display) -> bool {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.is_ok_and(|runtime| runtime.block_on(await_majority(config, damage)))
+}
+
+async fn await_majority(config: &Config, damage: &dyn Display) -> bool {
     let list: Vec<String> = config.join_list().iter().map(ToString::to_string).collect();
     if !config.joins() || list.len() < 2 {
         return false;

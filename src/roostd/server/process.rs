@@ -1,6 +1,7 @@
 //! The whole process, from the configuration to the exit code.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,23 +12,26 @@ use roost_core::VERSION;
 use roost_core::admin::{HostNode, VitalsSource, moved};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::replica::{HostReplica, log_when_removed};
+use roost_core::cluster::replica::{HostReplica, Replica, log_when_removed};
 use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
 use roost_core::pb::admin;
-use roost_core::process::{boot_id, manuals, shutdown, supervisor, telemetry};
+use roost_core::process::{boot_id, manuals, shutdown, sockets, supervisor, telemetry};
 use roost_core::services::Services;
 use roost_core::state::{Roost, invariant};
 use roost_core::tls::{Links, TlsError};
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
+use roost_raft::storage::disk::DiskGuard;
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
+use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 
 use super::ingress::MethodsError;
 use super::startup::{Startup, raft_services};
+use super::watchdog::{RAFT_THREADS, SERVER_THREADS, Watchdog};
 use super::{EtcdSettings, Extensions, Listeners, Node, config_command, healing};
 use crate::settings::{Base, SettingsUpdater, at_start, check_log, one_line};
 
@@ -56,6 +60,8 @@ pub(super) enum Error {
     Tls(#[from] TlsError),
     #[error("cannot listen for signals: {0}")]
     Signals(std::io::Error),
+    #[error("cannot start the watchdog: {0}")]
+    Watchdog(std::io::Error),
     /// The running node has found that its disk cannot be used.
     #[error("{1}")]
     Disk(DiskFault, super::Error),
@@ -103,7 +109,7 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     if let Some(Command::Config(command)) = args.command {
         return config_command::run(command, &args, &extensions);
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().thread_name("roost").enable_all().build() {
+    let runtime = match Builder::new_multi_thread().thread_name(SERVER_THREADS).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return complain(&error, 1),
     };
@@ -123,12 +129,12 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     stop_when_raft_panics();
     supervisor::raise_open_files_limit();
     let outcome = runtime.block_on(serve(&config, &base, Reloads { args, hangups }));
-    let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
-    let replaces_itself = damage.is_some_and(|error| runtime.block_on(healing::may_give_up_disk(&config, error)));
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
     runtime.shutdown_timeout(END_TIMEOUT);
-    if replaces_itself {
+    sockets::shut_down_all();
+    let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
+    if damage.is_some_and(|error| healing::may_give_up_disk(&config, error)) {
         let error = healing::start_empty(&config);
         tracing::error!(%error, "this node cannot replace itself");
     }
@@ -183,7 +189,7 @@ fn stop_when_raft_panics() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
-        if matches!(std::thread::current().name(), Some("raft" | "wal-sync")) && !invariant::catches_panics() {
+        if matches!(std::thread::current().name(), Some(RAFT_THREADS | "wal-sync")) && !invariant::catches_panics() {
             std::process::abort();
         }
     }));
@@ -201,8 +207,7 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let tls = Links::load(&config.tls)?;
     tokio::spawn(tls.clone().follow());
     let listeners = Listeners::bind(&config.listen).await?.secured(&tls);
-    let _claimed = data_dir::claim(&config.node.data_dir).map_err(Error::Boot)?;
-    let boot = boot_id::next(&config.node.data_dir).map_err(Error::Boot)?;
+    let (_claimed, boot) = claim_data_dir(config).map_err(Error::Boot)?;
     let keyring = Keyring::of(config);
     tokio::spawn(keyring.clone().follow());
     let mut startup = Startup::begin(config, listeners, shutdown.clone());
@@ -211,6 +216,7 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     background.spawn(tls.clone().warn_of_refusal(own.peer.clone()));
     let host = startup.start_host(config, &own, host_config(config, &keyring), tls.peer.connector.dial()).await?;
     let replica = Arc::new(HostReplica::new(host.clone()));
+    start_watchdog(&host, replica.clone(), &config.listen).map_err(Error::Watchdog)?;
     let config = &at_start(base, config, replica.as_ref());
     check_log(replica.as_ref(), config)?;
     let services = Services::secured(replica, config, boot, keyring.clone(), tls.clone());
@@ -247,6 +253,25 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     background.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
     let outcome = super::run(node, listeners, raft_services(&host), host.runtime(), &shutdown).await;
     outcome.map_err(|error| Error::of_running(&host, error))
+}
+
+/// Returns the lock of the directory, and the boot id.
+fn claim_data_dir(config: &Config) -> std::io::Result<(File, u64)> {
+    let (dir, storage) = (&config.node.data_dir, &config.storage);
+    let claimed = data_dir::claim(dir)?;
+    DiskGuard::new(dir, storage.min_free_bytes, storage.ballast_bytes).make_room_for_start()?;
+    Ok((claimed, boot_id::next(dir)?))
+}
+
+fn start_watchdog(host: &Host<Roost>, replica: Arc<dyn Replica>, listen: &Listen) -> std::io::Result<()> {
+    let watchdog = Watchdog {
+        progress: host.progress(),
+        replica: Arc::downgrade(&replica),
+        raft_runtime: host.runtime().clone(),
+        server_runtime: Handle::current(),
+        caller_ports: [listen.client.port(), listen.internal.port()],
+    };
+    watchdog.start()
 }
 
 async fn check_own_addresses(listen: Listen, own: admin::Address) {

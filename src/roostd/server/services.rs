@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// Interval at which gRPC health checks this node, in addition to elections.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
+/// A node without a quorum sends callers away, so it must notice at once when that is over.
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
 
 const HEALTH: &str = "grpc.health.v1.Health";
 
@@ -84,8 +86,9 @@ pub(super) fn health(node: &Node) -> (HealthServer<impl HealthApi + use<>>, Join
                 reporter.set_service_status(*name, status).await;
             }
             // An election wakes this task. Only a check detects a shutdown or a lost quorum.
-            let _ = tokio::time::timeout(std::mem::replace(&mut pause, HEALTH_INTERVAL), leadership.changed()).await;
+            let _ = tokio::time::timeout(pause, leadership.changed()).await;
             health.probe().await;
+            pause = if health.without_quorum() { RECOVERY_INTERVAL } else { HEALTH_INTERVAL };
         }
     });
     (server, task)

@@ -14,8 +14,8 @@ use crate::support::config::Settings;
 
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
-/// Size of the control file: six numbers.
-const CONTROL_BYTES: usize = 64;
+/// Size of the control file: ten numbers.
+const CONTROL_BYTES: usize = 80;
 /// The file from which a node installs a snapshot.
 const INSTALLED_FROM: &str = "installing.snapshot";
 /// The kernel's clock source: one that shows a hypervisor's pauses, and one that hides them.
@@ -289,6 +289,10 @@ impl Node {
     pub fn slow_store(&self, by_us: i64, refused_percent: i64) -> Result<()> {
         self.control(6, by_us)?;
         self.control(7, refused_percent)
+    }
+
+    pub fn hang_disk(&self, hangs: bool) -> Result<()> {
+        self.control(8, hangs.into())
     }
 
     /// Sets one of the numbers that control the shim.

@@ -1,13 +1,14 @@
-//! The coordinator as Milvus' own client has it: a call is made again, elsewhere, after a break and after an answer
-//! that says so.
+//! The coordinator as Milvus' own client has it: a failed call is repeated, and goes to another node only if
+//! [`crate::reactions`] says so.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::limits;
+use crate::reactions::{CallOutcome, MISSED_DEADLINES_MAX, Reaction, reaction_to};
 use roost_core::cluster::peers::{Authenticate, Peers};
 use roost_core::pb::common;
 use roost_core::process::backoff::Backoff;
@@ -15,11 +16,12 @@ use roost_core::process::backoff::Backoff;
 /// What generated clients are made of.
 pub type Link = InterceptedService<Channel, Authenticate>;
 
-/// A client of all Roost nodes, which turns to the next node when one fails.
+/// A client of all Roost nodes, which takes the next node where Milvus looks up its coordinator again.
 pub struct Coordinator {
     endpoints: Vec<String>,
     peers: Peers,
     asked: AtomicUsize,
+    missed_deadlines: AtomicU32,
 }
 
 /// `ask!(coordinator, Client, method, request)`: the answer, once there is one.
@@ -36,7 +38,12 @@ pub(super) use ask;
 
 impl Coordinator {
     pub fn new(endpoints: Vec<String>, secret: Option<&str>) -> Self {
-        Coordinator { endpoints, peers: Peers::new(secret), asked: AtomicUsize::new(0) }
+        Coordinator {
+            endpoints,
+            peers: Peers::new(secret),
+            asked: AtomicUsize::new(0),
+            missed_deadlines: AtomicU32::new(0),
+        }
     }
 
     /// Until somebody answers, however long that takes; an answer may be a refusal.
@@ -50,19 +57,35 @@ impl Coordinator {
             let endpoint = self.endpoints.get(asked % self.endpoints.len().max(1));
             let endpoint = endpoint.ok_or_else(|| Status::failed_precondition("there is no coordinator"))?;
             let channel = self.peers.channel(endpoint).map_err(|error| Status::internal(error.to_string()))?;
-            let why = match tokio::time::timeout(limits::CALL_WAIT, call(self.peers.authenticated(channel))).await {
-                Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) if is_final(status.code()) => return Err(status),
-                Ok(Err(status)) => status.to_string(),
-                Err(_) => "no answer in time".to_owned(),
+            let answer = tokio::time::timeout(limits::CALL_WAIT, call(self.peers.authenticated(channel))).await;
+            let status = match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
+                Ok(answer) => {
+                    self.missed_deadlines.store(0, Ordering::Relaxed);
+                    return Ok(answer.into_inner());
+                }
+                Err(status) if is_final(status.code()) => return Err(status),
+                Err(status) => status,
             };
-            tracing::debug!(endpoint, why, "the coordinator is asked again");
-            self.asked.store(asked.wrapping_add(1), Ordering::Relaxed);
+            tracing::debug!(endpoint, %status, "the coordinator is asked again");
+            if self.must_reconnect(&status) {
+                self.missed_deadlines.store(0, Ordering::Relaxed);
+                self.asked.store(asked.wrapping_add(1), Ordering::Relaxed);
+            }
             tokio::time::sleep(backoff.pause()).await;
+        }
+    }
+
+    fn must_reconnect(&self, status: &Status) -> bool {
+        match reaction_to(CallOutcome::GrpcError(status)) {
+            Reaction::RepeatAfterDeadline => {
+                self.missed_deadlines.fetch_add(1, Ordering::Relaxed) >= MISSED_DEADLINES_MAX
+            }
+            reaction => reaction == Reaction::Reconnect,
         }
     }
 }
 
+/// Every node would give these errors, so Milvus returns them after its last attempt.
 fn is_final(code: Code) -> bool {
     !matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
 }
@@ -77,10 +100,9 @@ pub enum Said {
 }
 
 pub fn said(status: Option<&common::Status>) -> Said {
-    match status {
-        None => Said::Yes,
-        Some(status) if status.code == 0 && status.error_code == 0 => Said::Yes,
-        Some(status) if status.retriable => Said::NotNow,
-        Some(status) => Said::No(status.code),
+    match reaction_to(CallOutcome::Reply(status)) {
+        Reaction::Succeed => Said::Yes,
+        Reaction::Fail(code) => Said::No(code),
+        Reaction::Repeat | Reaction::RepeatAfterDeadline | Reaction::Reconnect => Said::NotNow,
     }
 }

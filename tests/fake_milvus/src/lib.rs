@@ -41,6 +41,7 @@ mod orders;
 mod parts;
 mod proxy;
 mod query_node;
+pub mod reactions;
 mod reads;
 mod refusals;
 mod register;

@@ -1,9 +1,17 @@
 //! Nodes that return with an empty disk.
 
 use std::fs;
+use std::time::Duration;
+
+use roost::pb::milvus::CreateCollectionRequest;
+use tonic::client::Grpc;
+use tonic_prost::ProstCodec;
 
 use super::{ALL, founded, prepared, voters, waits, wipe};
 use crate::http::get;
+use crate::support::client::channel;
+use crate::support::etcd::{EtcdClient, enabled};
+use crate::support::failing_disk::FailingDisk;
 use crate::support::writers::Writers;
 use crate::support::{Cluster, soon};
 
@@ -42,6 +50,45 @@ async fn a_leader_and_a_follower_replace_themselves_under_writes() {
     let written = writers.finish().await;
     let kept = cluster.client(1).names().await.unwrap();
     assert!(!written.is_empty() && written.iter().all(|name| kept.contains(name)));
+}
+
+/// The call stays open for its whole minute, because its request never arrives.
+async fn open_call(address: String) {
+    let mut request = tonic::Request::new(futures::stream::pending::<CreateCollectionRequest>());
+    request.set_timeout(Duration::from_secs(60));
+    let path = "/milvus.proto.milvus.MilvusService/CreateCollection".parse().unwrap();
+    let mut grpc = Grpc::new(channel(&address));
+    grpc.ready().await.unwrap();
+    let _ = grpc.client_streaming(request, path, ProstCodec::<_, ()>::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_leader_that_meets_a_bad_sector_replaces_itself_and_waits_for_no_call() {
+    let mut cluster = prepared();
+    ALL.into_iter().for_each(|node| cluster.node(node).settings.extend(enabled()));
+    let disk = FailingDisk::of(cluster.node(1));
+    cluster.start_all();
+    voters(&cluster, &ALL).await;
+    let etcd = EtcdClient::new(&cluster.at(1).client);
+    for number in 0..20 {
+        soon("a put", async || etcd.put(&format!("key/{number}"), vec![number; 16 << 10], 0).await.ok()).await;
+    }
+    // The start writes the keys into tables, which no cache has.
+    cluster.stop(1).await;
+    cluster.node(1).start();
+    voters(&cluster, &ALL).await;
+    cluster.transfer_to(1).await;
+    let open = tokio::spawn(open_call(cluster.at(1).client));
+    cluster.client(1).names().await.unwrap();
+
+    disk.set_unreadable(true);
+    etcd.get_prefix("key/").await.unwrap_err();
+    let is_given_up = async || cluster.log_of(1).contains("the damaged data is set aside").then_some(());
+    soon("the node gives up its disk", is_given_up).await;
+    disk.set_unreadable(false);
+    assert!(open.is_finished());
+    assert_eq!(voters(&cluster, &ALL).await, [4, 2, 3]);
+    assert_eq!(etcd.get_prefix("key/").await.unwrap().len(), 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

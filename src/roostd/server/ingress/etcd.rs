@@ -20,9 +20,10 @@ use super::audit::{Audited, observed};
 use super::dispatch::{Ingress, Side, grpc_code};
 use super::metered::{Metered, Share};
 use super::methods::{EtcdCall, Method};
+use super::redirect::{QUORUM_WAIT, is_movable_etcd_call};
 use super::until_shutdown::UntilShutdown;
 use crate::etcd::access::{Admission, Guard};
-use crate::etcd::error::{NO_LEADER, NOT_FOR_MILVUS, Refusal, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::etcd::error::{NO_CONNECTION, NO_LEADER, NOT_FOR_MILVUS, Refusal, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 use crate::server::admission::OpenCall;
 
@@ -38,6 +39,7 @@ const REQUIRE_LEADER: &str = "hasleader";
 const ANSWER_GRACE: Duration = Duration::from_millis(20);
 
 const API: &str = "the etcd API";
+const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Serves a call at the client listener. Nothing of it is read or counted before its token is checked.
 pub(super) async fn guarded(
@@ -110,12 +112,41 @@ pub(super) fn leader_required<'a>(ingress: &'a Ingress, headers: &HeaderMap) -> 
     ingress.health().filter(|_| headers.get(REQUIRE_LEADER).is_some_and(|asked| asked == "true"))
 }
 
+/// Serves the call, or sends etcd's client for Go to its next endpoint while this node is cut off.
 pub(super) async fn serve(
+    ingress: &Ingress,
+    inner: impl HttpService,
+    request: Request<Body>,
+    method: Method,
+    kind: EtcdCall,
+) -> Response<Body> {
+    let is_movable = is_movable_etcd_call(&request) && leader_required(ingress, request.headers()).is_none();
+    // A serializable read needs no quorum, and only the service sees whether this is one.
+    let is_doubtful_read = is_movable && request.uri().path() == RANGE && ingress.is_cut_off();
+    if is_movable && !is_doubtful_read && ingress.stays_cut_off().await {
+        return NO_CONNECTION.status().into_http();
+    }
+    let answer = serve_here(ingress, inner, request, method, kind, is_doubtful_read.then_some(QUORUM_WAIT));
+    if !is_movable || is_doubtful_read {
+        return answer.await;
+    }
+    match ingress.unless_cut_off(answer).await {
+        Some(response) if kind == EtcdCall::Stream => {
+            response.map(|body| UntilShutdown::reply_until(ingress.until_cut_off(), body, || NO_CONNECTION.status()))
+        }
+        Some(response) => response,
+        None => TIMEOUT.status().into_http(),
+    }
+}
+
+/// `quorum_wait` shortens the time for which the service waits for a leader.
+async fn serve_here(
     ingress: &Ingress,
     inner: impl HttpService,
     mut request: Request<Body>,
     method: Method,
     kind: EtcdCall,
+    quorum_wait: Option<Duration>,
 ) -> Response<Body> {
     let health = leader_required(ingress, request.headers());
     if health.is_some_and(|health| health.without_quorum()) {
@@ -127,6 +158,7 @@ pub(super) async fn serve(
         stamp.deadline = Instant::now() + asked.min(ETCD_WAIT_MAX);
     }
     let deadline = stamp.deadline;
+    stamp.deadline = quorum_wait.map_or(deadline, |wait| deadline.min(Instant::now() + wait));
     request.extensions_mut().insert(stamp);
     let (share, crowded) = (Share::of(&ingress.etcd_bytes), || TOO_MANY_REQUESTS.status());
     if matches!(kind, EtcdCall::Stream | EtcdCall::Transfer) {

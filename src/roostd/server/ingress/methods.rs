@@ -210,6 +210,12 @@ impl Method {
         }
     }
 
+    /// Every change that a user requests is audited. The other calls only read, or are the steady traffic of Milvus'
+    /// processes, which they repeat after any break.
+    pub(super) fn is_harmless_twice(&self) -> bool {
+        self.repeatable || !self.audited || matches!(self.route, Route::Here | Route::Leader)
+    }
+
     fn waits(&self) -> bool {
         self.client_streaming || self.server_streaming || self.etcd == Some(EtcdCall::Waits)
     }

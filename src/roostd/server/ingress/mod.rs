@@ -32,6 +32,7 @@ mod patience;
 mod peer_timing;
 mod proxied;
 mod recorded;
+mod redirect;
 mod reply_status;
 mod rest;
 mod roles;

@@ -28,6 +28,7 @@ use super::checked::{Authenticated, QuotaCheck};
 use super::dispatch::{Ingress, Side, Stamped};
 use super::forward::Leader;
 use super::methods::{Method, Route};
+use super::redirect::{is_coordinator_call, to_another_coordinator};
 
 /// Checks and executes the call. Returns an error if there is no answer in time.
 pub(super) async fn serve(
@@ -61,7 +62,11 @@ pub(super) async fn serve(
     let response = match admitted {
         Ok(()) => {
             let answer = repeat(ingress, inner, method, stamped, checks, &parts, &kept.bytes);
-            IS_CLIENT.scope(stamped.side == Side::Client, answer).await
+            let answer = IS_CLIENT.scope(stamped.side == Side::Client, answer);
+            match is_coordinator_call(stamped.side, &parts) && method.is_harmless_twice() {
+                true => ingress.unless_cut_off(answer).await.unwrap_or_else(to_another_coordinator),
+                false => answer.await,
+            }
         }
         Err(refusal) => method.refuse(&refusal),
     };
@@ -91,7 +96,8 @@ async fn repeat(
         Err(refusal) => return method.refuse(&refusal),
     };
     let (call, worst) = (stamped.call.clone(), Attempt::NotDone);
-    let mut attempts = Attempts { ingress, budgets, method, checks, call, worst, is_retry: false, has_waited };
+    let mut attempts =
+        Attempts { ingress, side: stamped.side, budgets, method, checks, call, worst, is_retry: false, has_waited };
     let mut patience = stamped.patience;
     // The last answer that said that the change is committed.
     let mut unfinished = None;
@@ -133,6 +139,7 @@ async fn turn<'q>(
 
 struct Attempts<'a> {
     ingress: &'a Ingress,
+    side: Side,
     budgets: &'a ListenerBudgets,
     method: Method,
     checks: &'a Authenticated<'a>,
@@ -155,6 +162,9 @@ impl Attempts<'_> {
             leadership.mark_unchanged();
             if let Err(refusal) = self.authorize_again(parts, bytes).await {
                 return Some(refusal);
+            }
+            if self.must_redirect_change(parts).await {
+                return Some(to_another_coordinator());
             }
             let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
             match tokio::time::timeout_at(deadline.into(), self.once(inner.clone(), again)).await {
@@ -180,6 +190,12 @@ impl Attempts<'_> {
             let _ = tokio::time::timeout(backoff.pause(), leadership.changed()).await;
             self.has_waited = true;
         }
+    }
+
+    /// Milvus would repeat the change under a new request id, so it must not have had an effect.
+    async fn must_redirect_change(&self, parts: &Parts) -> bool {
+        let is_undone = !self.method.is_harmless_twice() && self.worst == Attempt::NotDone;
+        is_undone && is_coordinator_call(self.side, parts) && self.ingress.stays_cut_off().await
     }
 
     /// A right may have been removed during a wait. A call that may have taken effect must not be refused.

@@ -89,6 +89,25 @@ impl World<'_> {
         self.check_members().await
     }
 
+    pub async fn hang_disk(&mut self, node: usize, leads: bool) -> Result<()> {
+        if !self.site.is_whole() {
+            return Ok(());
+        }
+        if leads {
+            self.lead(node).await?;
+        }
+        self.site.nodes[node].hang_disk(true)?;
+        self.site.impairments[node] = Some(Impairment::Down);
+        self.put().await?;
+        self.insert().await?;
+        self.flush().await?;
+        // The node may have ended itself, or may be about to.
+        self.site.nodes[node].kill()?;
+        self.site.nodes[node].hang_disk(false)?;
+        self.site.impairments[node] = None;
+        self.return_from_harm(node).await
+    }
+
     pub async fn copy_volume(&mut self, node: usize) -> Result<()> {
         if !self.may_lose_disk() {
             return Ok(());

@@ -53,6 +53,8 @@ pub enum Verb {
     RemoveAdmin,
     /// Syncs take long until the next cure.
     SlowDisk,
+    /// The disk of a running node hangs while the others take keys and rows. With an odd variant the node leads.
+    HangDisk,
     SlowLog,
     /// Until the next cure, the object store and the backups' folder are slow. With an odd variant they also refuse
     /// some requests.

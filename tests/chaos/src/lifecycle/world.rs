@@ -169,6 +169,7 @@ impl<'t> World<'t> {
             Verb::RemoveMember => self.remove_member(node).await,
             Verb::RemoveAdmin => self.remove_admin().await,
             Verb::SlowDisk => self.slow_disk(node).await,
+            Verb::HangDisk => self.hang_disk(node, variant % 2 == 1).await,
             Verb::SlowLog => self.slow_log().await,
             Verb::SlowStore => self.slow_store(variant % 2 == 1),
             Verb::LoseAnswers => self.lose_answers(variant).await,

@@ -1,0 +1,90 @@
+//! Tells damage from other errors of a disk. Damaged data is gone, and the node may replace itself. After any other
+//! error, such as a lack of descriptors or space, the data is unknown for now.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use rustix::io::Errno;
+
+/// The errors with which Linux reports an unreadable sector or a wrong checksum of the file system. The last two are
+/// EFSBADCRC and EFSCORRUPTED of ext4 and XFS.
+#[cfg(target_os = "linux")]
+const UNREADABLE: &[Errno] = &[Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
+#[cfg(not(target_os = "linux"))]
+const UNREADABLE: &[Errno] = &[Errno::IO];
+
+/// How RocksDB names its reads in an error. The same code from a write says nothing about the stored data.
+const ROCKSDB_READS: [&str; 2] = ["While pread", "While reading file"];
+
+/// The cause of an I/O error that means damaged or lost data.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct DamagedData(String);
+
+pub(crate) fn damaged(what: String) -> io::Error {
+    io::Error::other(DamagedData(what))
+}
+
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<DamagedData>())
+}
+
+/// Whether a read has failed because the disk cannot return the data.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    Errno::from_io_error(error).is_some_and(|errno| UNREADABLE.contains(&errno))
+}
+
+/// Converts an error of RocksDB, whose C API has only texts.
+pub(super) fn of_rocksdb(text: &str) -> io::Error {
+    let is_lost = text.starts_with("IO error: No such file or directory");
+    let is_read = ROCKSDB_READS.iter().any(|read| text.contains(read));
+    let is_unreadable = is_read && UNREADABLE.iter().any(|errno| text.contains(&description(*errno)));
+    let shown = format!("RocksDB: {text}");
+    if text.starts_with("Corruption") || is_lost || is_unreadable { damaged(shown) } else { io::Error::other(shown) }
+}
+
+/// Returns the text of `strerror`.
+fn description(errno: Errno) -> String {
+    let text = io::Error::from(errno).to_string();
+    text.split(" (os error").next().unwrap_or_default().to_owned()
+}
+
+/// The first damage that an open database has met. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct FirstDamage(Arc<OnceLock<String>>);
+
+impl FirstDamage {
+    /// Converts an error of RocksDB, and keeps it if it is the first damage.
+    pub fn record(&self, error: &rocksdb::Error) -> io::Error {
+        let error = of_rocksdb(error.as_ref());
+        if is_damage(&error) {
+            self.0.get_or_init(|| error.to_string());
+        }
+        error
+    }
+
+    pub fn get(&self) -> Option<String> {
+        self.0.get().cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_wrong_lost_and_unreadable_data_is_damage() {
+        for (text, expected) in [
+            ("Corruption: block checksum mismatch", true),
+            ("IO error: No such file or directory: While open a file for random read: db/000009.sst", true),
+            ("IO error: While pread offset 0 len 4096: db/000009.sst: Input/output error", true),
+            ("IO error: While reading file sequentially: db/000004.log: Input/output error", true),
+            ("IO error: While appending to file: db/000004.log: Input/output error", false),
+            ("IO error: While pread offset 0 len 4096: db/000009.sst: Cannot allocate memory", false),
+            ("IO error: While open a file for random read: db/000009.sst: Too many open files", false),
+            ("IO error: No space left on device: While appending to file: db/000004.log", false),
+        ] {
+            assert_eq!(is_damage(&of_rocksdb(text)), expected, "{text}");
+        }
+    }
+}

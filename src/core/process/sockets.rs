@@ -1,0 +1,59 @@
+//! Ends the sockets of this process without the tasks that own them, which may be blocked. Even the exit of a process
+//! closes no socket while one of its threads waits for a disk.
+
+use std::net::SocketAddr;
+use std::os::fd::{BorrowedFd, RawFd};
+
+use rustix::net::{Shutdown, getpeername, getsockname, shutdown};
+
+/// Ends all connections and listeners, so that the node looks dead to its callers and peers.
+pub fn shut_down_all() {
+    shut_down(|_, _| true);
+}
+
+/// Ends the connections that callers have made to these ports. The listeners stay.
+pub fn disconnect_callers(ports: &[u16]) {
+    shut_down(|socket, local| ports.contains(&local.port()) && getpeername(socket).is_ok());
+}
+
+/// Leaves Unix sockets alone, because the log may go through one.
+#[allow(unsafe_code, reason = "the owners of the descriptors cannot be reached")]
+fn shut_down(is_chosen: impl Fn(BorrowedFd<'_>, SocketAddr) -> bool) {
+    let Ok(entries) = std::fs::read_dir("/dev/fd") else { return };
+    for number in entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<RawFd>().ok()) {
+        // SAFETY: The descriptor is neither closed nor read here. If its owner closes it meanwhile, the calls fail, or
+        // end another connection of this process, as the network may at any time.
+        let socket = unsafe { BorrowedFd::borrow_raw(number) };
+        let local = getsockname(socket).ok().and_then(|local| SocketAddr::try_from(local).ok());
+        if local.is_some_and(|local| is_chosen(socket, local)) {
+            // It may have ended already.
+            let _ = shutdown(socket, Shutdown::Both);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    fn connect(listener: &TcpListener) -> (TcpStream, TcpStream) {
+        let caller = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        (caller, listener.accept().unwrap().0)
+    }
+
+    #[test]
+    fn only_the_callers_of_the_named_ports_are_disconnected() {
+        let [named, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let (mut caller, _served) = connect(&named);
+        let spared = connect(&other);
+        disconnect_callers(&[named.local_addr().unwrap().port()]);
+        assert_eq!(caller.read(&mut [0]).unwrap(), 0);
+        for (mut caller, mut served) in [spared, connect(&named)] {
+            served.write_all(b"x").unwrap();
+            assert_eq!(caller.read(&mut [0]).unwrap(), 1);
+        }
+    }
+}

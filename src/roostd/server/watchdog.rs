@@ -1,0 +1,255 @@
+//! A thread that takes the node out of service when one of its parts hangs, usually on the disk. It needs neither of
+//! the runtimes, and never touches the disk.
+//!
+//! Times are counted in its own polls, so a pause of the whole process or machine does not count.
+
+use std::fs;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use roost_core::cluster::replica::Replica;
+use roost_core::process::sockets;
+use roost_raft::host::HostProgress;
+use tokio::runtime::Handle;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// After this time, Milvus must hear from a blocked server to write again within 3 s of an election.
+const SERVER_BLOCKED_MAX: Duration = Duration::from_secs(2);
+/// An entry that takes this long on the leader stops all writes, while the others may have applied it.
+const APPLY_STALL_MAX: Duration = Duration::from_secs(5);
+/// The callers have left long before, so this may outlast the short stalls of network disks.
+const HANG_MAX: Duration = Duration::from_secs(30);
+
+pub(super) const SERVER_THREADS: &str = "roost";
+pub(super) const RAFT_THREADS: &str = "raft";
+
+/// How long each part has stood still.
+#[derive(Clone, Copy, Debug, Default)]
+struct Stalls {
+    sync: Duration,
+    apply: Duration,
+    raft: Duration,
+    server: Duration,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum WatchdogAction {
+    /// Transfers the leadership.
+    Resign(&'static str),
+    /// Also disconnects the callers, whom the server cannot answer.
+    Withdraw(&'static str),
+    Abort(&'static str),
+}
+
+impl Stalls {
+    fn action(self) -> Option<WatchdogAction> {
+        // A transfer may fail, and callers may connect again.
+        let is_due = |stall: Duration, max: Duration| !stall.is_zero() && stall.as_millis() % max.as_millis() == 0;
+        if self.sync >= HANG_MAX {
+            Some(WatchdogAction::Abort("a sync of the disk does not end"))
+        } else if self.raft >= HANG_MAX {
+            Some(WatchdogAction::Abort("Raft's thread is blocked"))
+        } else if self.server >= HANG_MAX {
+            Some(WatchdogAction::Abort("the server's threads are blocked"))
+        } else if is_due(self.server, SERVER_BLOCKED_MAX) {
+            Some(WatchdogAction::Withdraw("the server's threads are blocked"))
+        } else if is_due(self.apply, APPLY_STALL_MAX) {
+            Some(WatchdogAction::Resign("an entry of the Raft log is not applied"))
+        } else {
+            None
+        }
+    }
+}
+
+pub(super) struct Watchdog {
+    pub progress: HostProgress,
+    pub replica: Weak<dyn Replica>,
+    pub raft_runtime: Handle,
+    pub server_runtime: Handle,
+    /// Those of the client and the internal listener.
+    pub caller_ports: [u16; 2],
+}
+
+impl Watchdog {
+    /// The thread runs until the process ends, because a shutdown can hang too.
+    pub fn start(self) -> io::Result<()> {
+        thread::Builder::new().name("watchdog".into()).spawn(move || self.run()).map(drop)
+    }
+
+    fn run(&self) {
+        let (mut sync, mut apply) = (StallTimer::default(), StallTimer::default());
+        let mut raft = RuntimeProbe::new(self.raft_runtime.clone(), RAFT_THREADS);
+        let mut server = RuntimeProbe::new(self.server_runtime.clone(), SERVER_THREADS);
+        loop {
+            thread::sleep(POLL_INTERVAL);
+            let stalls = Stalls {
+                sync: sync.poll(self.progress.sync_in_flight()),
+                apply: apply.poll(self.progress.leader_applying()),
+                raft: raft.poll(),
+                server: server.poll(),
+            };
+            match stalls.action() {
+                Some(WatchdogAction::Resign(why)) => self.resign(why),
+                Some(WatchdogAction::Withdraw(why)) => {
+                    sockets::disconnect_callers(&self.caller_ports);
+                    self.resign(why);
+                }
+                Some(WatchdogAction::Abort(why)) => abort(why),
+                None => {}
+            }
+        }
+    }
+
+    fn resign(&self, why: &'static str) {
+        log(move || tracing::error!(why, "this node hangs, and makes way for the others; check its disk"));
+        let replica = self.replica.clone();
+        self.raft_runtime.spawn(async move {
+            if let Some(replica) = replica.upgrade() {
+                let _ = tokio::time::timeout(super::TRANSFER_WAIT, replica.hand_over()).await;
+            }
+        });
+    }
+}
+
+/// An orderly exit would wait for RocksDB.
+fn abort(why: &'static str) -> ! {
+    sockets::shut_down_all();
+    log(move || tracing::error!(why, "this node has hung for {HANG_MAX:?}, and stops; check its disk"));
+    thread::sleep(POLL_INTERVAL);
+    std::process::abort()
+}
+
+/// Writing the log may be what hangs, so it gets a thread of its own.
+fn log(write: impl FnOnce() + Send + 'static) {
+    let _ = thread::Builder::new().spawn(write);
+}
+
+/// Measures how long the same work has been in flight.
+struct StallTimer<Work> {
+    last: Option<Work>,
+    stall: Duration,
+}
+
+impl<Work> Default for StallTimer<Work> {
+    fn default() -> Self {
+        StallTimer { last: None, stall: Duration::ZERO }
+    }
+}
+
+impl<Work: PartialEq> StallTimer<Work> {
+    fn poll(&mut self, in_flight: Option<Work>) -> Duration {
+        let is_same = in_flight.is_some() && in_flight == self.last;
+        self.stall = if is_same { self.stall + POLL_INTERVAL } else { Duration::ZERO };
+        self.last = in_flight;
+        self.stall
+    }
+}
+
+/// Measures how long a runtime has not run a task, although none of its threads wanted the processor. A runtime that is
+/// only busy or starved does not count.
+struct RuntimeProbe {
+    runtime: Handle,
+    thread_name: &'static str,
+    /// The task in flight has a clone.
+    token: Arc<()>,
+    blocked: Duration,
+}
+
+impl RuntimeProbe {
+    fn new(runtime: Handle, thread_name: &'static str) -> Self {
+        RuntimeProbe { runtime, thread_name, token: Arc::new(()), blocked: Duration::ZERO }
+    }
+
+    fn poll(&mut self) -> Duration {
+        if Arc::strong_count(&self.token) == 1 {
+            let token = self.token.clone();
+            self.runtime.spawn(async move { drop(token) });
+            self.blocked = Duration::ZERO;
+        } else if all_threads_sleep(self.thread_name) {
+            self.blocked += POLL_INTERVAL;
+        } else {
+            self.blocked = Duration::ZERO;
+        }
+        self.blocked
+    }
+}
+
+/// Only Linux tells that.
+fn all_threads_sleep(name: &str) -> bool {
+    let Ok(threads) = fs::read_dir("/proc/self/task") else { return false };
+    let runnable = format!("({name}) R");
+    let mut states = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+    !states.any(|state| state.contains(&runnable))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::mpsc;
+
+    use tokio::runtime::{Builder, Runtime};
+
+    use super::*;
+
+    fn runtime(name: &'static str) -> (Runtime, RuntimeProbe) {
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(name).build().unwrap();
+        let probe = RuntimeProbe::new(runtime.handle().clone(), name);
+        (runtime, probe)
+    }
+
+    #[test]
+    fn a_stall_ends_with_its_work() {
+        let mut timer = StallTimer::default();
+        let stalls = [None, None, Some(1), Some(1), Some(1), Some(2), None].map(|work| timer.poll(work));
+        assert_eq!(stalls, [0, 0, 0, 1, 2, 0, 0].map(|polls| POLL_INTERVAL * polls));
+    }
+
+    #[test]
+    fn a_node_first_makes_way_and_stops_only_much_later() {
+        let after = |seconds, stalls: fn(Duration) -> Stalls| stalls(Duration::from_secs(seconds)).action();
+        let server = |server| Stalls { server, ..Stalls::default() };
+        assert_eq!([after(0, server), after(1, server), after(3, server)], [None, None, None]);
+        assert!(matches!(after(2, server), Some(WatchdogAction::Withdraw(_))));
+        assert!(matches!(after(30, server), Some(WatchdogAction::Abort(_))));
+        let sync = |sync| Stalls { sync, ..Stalls::default() };
+        assert_eq!(after(20, sync), None);
+        assert!(matches!(after(30, sync), Some(WatchdogAction::Abort(_))));
+        // Every node would meet the same long entry again after a restart.
+        assert!(matches!(after(60, |apply| Stalls { apply, ..Stalls::default() }), Some(WatchdogAction::Resign(_))));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_blocked_runtime_counts_until_it_runs_again() {
+        let (runtime, mut probe) = runtime("blocked");
+        let (release, released) = mpsc::channel::<()>();
+        runtime.spawn(async move { released.recv() });
+        while probe.poll() < SERVER_BLOCKED_MAX {
+            thread::yield_now();
+        }
+        drop(release);
+        while !probe.poll().is_zero() {
+            thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn a_busy_runtime_does_not_count() {
+        let (runtime, mut probe) = runtime("busy");
+        let [spins, ends] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+        let flags = (spins.clone(), ends.clone());
+        runtime.spawn(async move {
+            while !flags.1.load(Ordering::Relaxed) {
+                flags.0.store(true, Ordering::Relaxed);
+            }
+        });
+        while !spins.load(Ordering::Relaxed) {
+            thread::yield_now();
+        }
+        let longest = (0..20).map(|_| probe.poll()).max();
+        ends.store(true, Ordering::Relaxed);
+        assert!(longest < Some(SERVER_BLOCKED_MAX), "{longest:?}");
+    }
+}

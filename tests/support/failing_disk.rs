@@ -1,0 +1,42 @@
+//! Makes the disk of a running node hang or fail, through the library that `scripts/chaos` preloads.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use super::node::Node;
+
+const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../chaos/shim.c");
+/// The offsets in its `struct control`.
+const DISK_HANGS: u64 = 64;
+const DISK_IS_UNREADABLE: u64 = 72;
+
+pub struct FailingDisk {
+    control: File,
+}
+
+impl FailingDisk {
+    /// Takes effect at the node's next start. The disk is sound at first.
+    pub fn of(node: &mut Node) -> Self {
+        let [library, control] = ["shim.so", "control"].map(|name| node.home.join(name));
+        let compiled = Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-ldl", "-o"]).arg(&library).status();
+        assert!(compiled.unwrap().success(), "cc compiles {SOURCE}");
+        node.settings.push(("LD_PRELOAD", library.display().to_string()));
+        node.settings.push(("ROOST_SHIM_CONTROL", control.display().to_string()));
+        let disk = FailingDisk { control: File::create(control).unwrap() };
+        disk.set_unreadable(false);
+        disk
+    }
+
+    pub fn set_hanging(&self, hangs: bool) {
+        self.set(DISK_HANGS, hangs);
+    }
+
+    pub fn set_unreadable(&self, is_unreadable: bool) {
+        self.set(DISK_IS_UNREADABLE, is_unreadable);
+    }
+
+    fn set(&self, offset: u64, flag: bool) {
+        self.control.write_all_at(&i64::from(flag).to_ne_bytes(), offset).unwrap();
+    }
+}
