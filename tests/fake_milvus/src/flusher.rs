@@ -12,6 +12,7 @@ use super::channels::Open;
 use super::coordinator::{Said, ask, said};
 use super::message;
 use super::node::Node;
+use super::replay::report_drop;
 use super::saved::{Buffer, Saver, storage_version};
 use super::store::Row;
 use super::wal::Record;
@@ -19,12 +20,11 @@ use crate::limits;
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::data::{
-    AllocSegmentRequest, DropVirtualChannelRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest,
-    HandleCommitVchannelRequest, SegmentInfo, UpdateChannelCheckpointRequest,
+    AllocSegmentRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest, HandleCommitVchannelRequest,
+    SegmentInfo, UpdateChannelCheckpointRequest,
 };
 use roost_core::pb::messages::{
-    CommitImportMessageHeader, DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader,
-    InsertMessageHeader, MessageType,
+    CommitImportMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, MessageType,
 };
 use roost_core::pb::msg::MsgPosition;
 use std::time::Duration;
@@ -49,6 +49,8 @@ pub struct Flusher {
     node: Arc<Node>,
     open: Arc<Open>,
     channels: BTreeMap<String, Channel>,
+    /// The end of the WAL when it was opened. Older vchannels are recovered, or are gone.
+    opened_at: u64,
 }
 
 /// One virtual channel.
@@ -66,7 +68,7 @@ struct Channel {
 impl Flusher {
     /// Until the pchannel is taken away.
     pub async fn run(node: Arc<Node>, open: Arc<Open>) {
-        let mut flusher = Flusher { node, open: open.clone(), channels: BTreeMap::new() };
+        let mut flusher = Flusher { node, open: open.clone(), channels: BTreeMap::new(), opened_at: 0 };
         tokio::select! {
             () = open.closed() => {}
             Err(status) = flusher.work() => tracing::warn!(pchannel = open.wal.name(), %status, "nothing is flushed"),
@@ -76,9 +78,10 @@ impl Flusher {
     async fn work(&mut self) -> Result<(), Status> {
         let known: Vec<(String, i64)> = {
             let shards = self.open.wal.shards();
+            self.opened_at = *self.open.wal.end().borrow();
             shards.all().map(|(vchannel, shard)| (vchannel.clone(), shard.collection_id)).collect()
         };
-        let mut next = *self.open.wal.end().borrow();
+        let mut next = self.opened_at.min(self.open.wal.checkpoint().offset());
         for (vchannel, collection_id) in known {
             let Some(channel) = self.recover(&vchannel, collection_id).await? else { continue };
             next = next.min(message::offset_of(&channel.from).unwrap_or_default());
@@ -96,6 +99,7 @@ impl Flusher {
                 next = last.offset + 1;
                 for record in &read {
                     self.take(record).await?;
+                    self.open.wal.checkpoint().pass(record.offset);
                 }
                 self.advance(last, IDLE_LAG);
             }
@@ -183,13 +187,16 @@ impl Flusher {
         let properties = &record.message.properties;
         if message::broadcast(properties).is_some() {
             self.node.unmuted().await;
-            self.node.world.acks.acknowledge(record.message.clone()).await;
+            self.node.world.acks.acknowledge(&record.message).await;
         }
         let Some(kind) = message::kind(properties).filter(|_| !message::is_control(properties)) else { return Ok(()) };
         let vchannel = message::vchannel(properties).unwrap_or_default().to_owned();
         if kind == MessageType::CreateCollection {
             self.begin(&vchannel, record);
             return Ok(());
+        }
+        if kind == MessageType::DropCollection {
+            return self.end(&vchannel, record).await;
         }
         if kind == MessageType::CommitImport {
             return self.tell_commit(&vchannel, record).await;
@@ -201,7 +208,7 @@ impl Flusher {
             }
             return self.report().await;
         }
-        let (base, format) = (self.base(), storage_version(&self.node));
+        let format = storage_version(&self.node);
         let Some(channel) = self.channels.get_mut(&vchannel) else { return Ok(()) };
         if record.time_tick <= channel.from.timestamp {
             return Ok(());
@@ -256,30 +263,6 @@ impl Flusher {
                     self.save(&vchannel, segment_id, &place, Ending::Dropped).await?;
                 }
             }
-            MessageType::DropCollection => {
-                let DropCollectionMessageHeader { collection_id, .. } = message::header(properties);
-                tracing::debug!(collection_id, vchannel, "a channel ends");
-                let buffered = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved() > 0);
-                for segment_id in buffered.map(|(id, _)| *id).collect::<Vec<_>>() {
-                    self.save(&vchannel, segment_id, &place, Ending::Dropped).await?;
-                }
-                self.channels.remove(&vchannel);
-                let request = DropVirtualChannelRequest {
-                    base,
-                    channel_name: vchannel.clone(),
-                    ..DropVirtualChannelRequest::default()
-                };
-                loop {
-                    let coordinator = &self.node.world.coordinator;
-                    let answer = ask!(coordinator, DataCoordClient, drop_virtual_channel, request.clone()).await?;
-                    if said(answer.status.as_ref()) == Said::Yes {
-                        break;
-                    }
-                    tokio::time::sleep(limits::RETRY_MIN).await;
-                }
-                self.open.wal.shards().forget(&vchannel);
-                self.node.world.fields.forget(collection_id);
-            }
             MessageType::ManualFlush
             | MessageType::AlterCollection
             | MessageType::SchemaChange
@@ -305,7 +288,7 @@ impl Flusher {
 
     fn begin(&mut self, vchannel: &str, record: &Record) {
         let collection_id = self.open.wal.shards().get(vchannel).map(|shard| shard.collection_id);
-        let Some(collection_id) = collection_id else { return };
+        let Some(collection_id) = collection_id.filter(|_| record.offset >= self.opened_at) else { return };
         self.node.world.fields.keep(collection_id);
         let from = message::position(vchannel, record.offset, record.time_tick);
         self.channels.entry(vchannel.to_owned()).or_insert_with(|| Channel {
@@ -316,6 +299,21 @@ impl Flusher {
             deletes: Vec::new(),
             first_delete: None,
         });
+    }
+
+    async fn end(&mut self, vchannel: &str, record: &Record) -> Result<(), Status> {
+        if let Some(channel) = self.channels.get(vchannel) {
+            let place = message::position(vchannel, record.offset, record.time_tick);
+            let buffered = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved() > 0);
+            self.node.world.fields.forget(channel.collection_id);
+            for segment_id in buffered.map(|(id, _)| *id).collect::<Vec<_>>() {
+                self.save(vchannel, segment_id, &place, Ending::Dropped).await?;
+            }
+        }
+        if self.channels.remove(vchannel).is_some() || record.offset >= self.opened_at {
+            report_drop(&self.node, &self.open.wal, vchannel).await?;
+        }
+        Ok(())
     }
 
     /// Saves segments whose buffers are full; they go on growing.

@@ -45,6 +45,7 @@ pub mod reactions;
 mod reads;
 mod refusals;
 mod register;
+mod replay;
 mod saved;
 mod shards;
 mod shown;

@@ -8,6 +8,7 @@ use tonic::{Request, Response, Status};
 use super::channels::Channels;
 use super::flusher::Flusher;
 use super::node::Node;
+use super::replay::replay;
 use super::wal::{LOGICAL_BITS, Refused};
 use roost_core::nodes::streaming_error::refusal;
 use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerService;
@@ -77,6 +78,10 @@ impl StreamingNodeManagerService for Orders {
         let channels = self.meant(request.metadata()).await?;
         rejected(&self.node)?;
         let info = named(request.into_inner().pchannel)?;
+        if info.access_mode != PChannelAccessMode::PchannelAccessReadonly as i32 {
+            let wal = self.node.wals.get(&info.name)?;
+            replay(&self.node, &wal, info.term).await?;
+        }
         channels.assign(&self.node.wals, &info)?;
         // One that was taken away again meanwhile needs none.
         if let Some(open) = channels.get(&info).ok().filter(|open| !open.is_read_only()) {

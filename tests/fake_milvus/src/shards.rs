@@ -18,11 +18,14 @@ use roost_core::pb::msg::CreateCollectionRequest;
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::sim::Rows;
 use roost_core::pb::streaming::StreamingCode;
+use roost_core::state::segment::collection_of;
 
-/// Of one pchannel, by virtual channel.
+/// Of one pchannel. As in Milvus, the recovery state goes by vchannel, and writes go by the id of the collection.
 #[derive(Debug, Default)]
 pub struct Shards {
     by_vchannel: BTreeMap<String, Shard>,
+    /// The vchannel in which the segments of each collection begin. A second creation does not change it.
+    by_collection: BTreeMap<i64, String>,
     /// A node never opens a dropped vchannel again.
     dropped: BTreeSet<String>,
 }
@@ -31,6 +34,8 @@ pub struct Shards {
 #[derive(Clone, Debug)]
 pub struct Shard {
     pub collection_id: i64,
+    /// The time tick of its creation, and all vchannels that this names.
+    pub created: (u64, Vec<String>),
     /// The first schema, and the later ones by the time tick of their change.
     schema: CollectionSchema,
     changes: BTreeMap<u64, CollectionSchema>,
@@ -82,26 +87,34 @@ impl Shards {
         self.by_vchannel.remove(vchannel);
     }
 
+    /// Returns the vchannel that takes the writes which are sent to this one.
+    fn taker(&self, vchannel: &str) -> Result<String, Refused> {
+        let taker = collection_of(vchannel).and_then(|id| self.by_collection.get(&id));
+        taker.cloned().ok_or_else(|| unknown(vchannel))
+    }
+
     /// What a message changes here.
     fn note(&mut self, kind: MessageType, vchannel: &str, record: &Record) {
         let properties = &record.message.properties;
         match kind {
             MessageType::DropCollection => {
                 let header: DropCollectionMessageHeader = message::header(properties);
-                // A node knows a collection by its id, so a late drop also removes a newer vchannel.
-                self.by_vchannel.retain(|name, shard| name == vchannel || shard.collection_id != header.collection_id);
+                // A node knows a collection by its id, so a late drop also ends the writes to a newer vchannel.
+                self.by_collection.remove(&header.collection_id);
                 self.dropped.insert(vchannel.to_owned());
             }
             MessageType::CreateCollection if !self.dropped.contains(vchannel) => {
                 let Ok(body) = CreateCollectionRequest::decode(record.message.payload.as_slice()) else { return };
                 let shard = Shard {
                     collection_id: body.collection_id,
+                    created: (record.time_tick, body.virtual_channel_names),
                     schema: body.collection_schema.unwrap_or_default(),
                     changes: BTreeMap::new(),
                     partitions: body.partition_i_ds.into_iter().collect(),
                     growing: BTreeMap::new(),
                 };
                 // Sent again, it changes nothing.
+                self.by_collection.entry(shard.collection_id).or_insert_with(|| vchannel.to_owned());
                 self.by_vchannel.entry(vchannel.to_owned()).or_insert(shard);
             }
             MessageType::AlterCollection => {
@@ -185,8 +198,9 @@ impl Wal {
         let mut sealed = Vec::new();
         if fences(kind) {
             let whole = kind == MessageType::FlushAll;
+            let taker = shards.taker(&vchannel).unwrap_or_else(|_| vchannel.clone());
             for (vchannel, collection_id, partition_id, segment_id) in
-                shards.take_growing((!whole).then_some(vchannel.as_str()))
+                shards.take_growing((!whole).then_some(taker.as_str()))
             {
                 self.end_segment(by, &vchannel, collection_id, partition_id, segment_id)?;
                 sealed.push(segment_id);
@@ -201,7 +215,8 @@ impl Wal {
     pub fn insert(&self, by: Owner, vchannel: &str, new: &NewRows, fresh: i64) -> Result<u64, Refused> {
         let NewRows { partition_id, rows: new, replacing } = new;
         let mut shards = self.shards();
-        let shard = shards.by_vchannel.get_mut(vchannel).ok_or_else(|| unknown(vchannel))?;
+        let taker = shards.taker(vchannel)?;
+        let shard = shards.by_vchannel.get_mut(&taker).ok_or_else(|| unknown(vchannel))?;
         let first = shard.partitions.first().copied().unwrap_or_default();
         let partition_id = if *partition_id == 0 { first } else { *partition_id };
         if !shard.partitions.contains(&partition_id) {
@@ -213,7 +228,7 @@ impl Wal {
             Some(growing) => *growing,
             None => {
                 let header = FlushMessageHeader { collection_id, partition_id, segment_id: fresh };
-                let begun = own(MessageType::CreateSegment, vchannel, &header, Vec::new());
+                let begun = own(MessageType::CreateSegment, &taker, &header, Vec::new());
                 self.append(by.term, by.server_id, begun)?;
                 (fresh, 0)
             }
@@ -234,7 +249,7 @@ impl Wal {
         };
         // The rows are written already. If the segment cannot be sealed now, it continues to grow.
         if rows + count >= limits::SEGMENT_ROWS
-            && self.end_segment(by, vchannel, collection_id, partition_id, segment_id).is_ok()
+            && self.end_segment(by, &taker, collection_id, partition_id, segment_id).is_ok()
         {
             shard.growing.remove(&partition_id);
         }
@@ -244,7 +259,7 @@ impl Wal {
     /// Appends deletes, and returns their time.
     pub fn delete(&self, by: Owner, vchannel: &str, keys: Vec<i64>) -> Result<u64, Refused> {
         let shards = self.shards();
-        let shard = shards.get(vchannel).ok_or_else(|| unknown(vchannel))?;
+        let shard = shards.get(&shards.taker(vchannel)?).ok_or_else(|| unknown(vchannel))?;
         let message = deletion(shard.collection_id, vchannel, keys);
         self.append(by.term, by.server_id, message).map(|record| record.time_tick)
     }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::message;
 use super::parts::Parts;
+use super::replay::RecoveryCheckpoint;
 use super::shards::Shards;
 use crate::limits;
 use roost_core::pb::common::ImmutableMessage;
@@ -65,6 +66,7 @@ pub struct Wal {
     /// Locked before the state.
     shards: Mutex<Shards>,
     state: Mutex<State>,
+    checkpoint: Mutex<RecoveryCheckpoint>,
     /// The offset after the last message.
     end: watch::Sender<u64>,
     journal: Arc<Journal>,
@@ -108,7 +110,8 @@ impl Wals {
             return Err(Refused::new(StreamingCode::ResourceAcquired, "the simulation has too many pchannels"));
         }
         let (shards, state, end) = (Mutex::default(), Mutex::default(), watch::Sender::new(0));
-        let wal = Arc::new(Wal { name: name.to_owned(), shards, state, end, journal: self.journal.clone() });
+        let (checkpoint, journal) = (Mutex::default(), self.journal.clone());
+        let wal = Arc::new(Wal { name: name.to_owned(), shards, state, checkpoint, end, journal });
         by_name.insert(name.to_owned(), wal.clone());
         Ok(wal)
     }
@@ -182,6 +185,10 @@ impl Wal {
     /// The collections whose rows it has.
     pub fn shards(&self) -> MutexGuard<'_, Shards> {
         self.shards.lock()
+    }
+
+    pub fn checkpoint(&self) -> MutexGuard<'_, RecoveryCheckpoint> {
+        self.checkpoint.lock()
     }
 
     /// Appends under a term that is open; the record as consumers see it.

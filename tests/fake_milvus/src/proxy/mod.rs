@@ -59,16 +59,18 @@ impl Proxy {
         Proxy { world, node: None, rates: Arc::default(), caches: Arc::default() }
     }
 
-    /// Returns the collection's channels that the logs know.
+    /// Returns the channels of the collection's latest creation that the logs know.
     fn channels(&self, collection_id: i64) -> Result<Vec<String>, Status> {
-        let of = |name: String| {
-            let wal = self.world.wals.get(&name).ok()?;
+        let mut known = Vec::new();
+        for wal in self.world.wals.names().iter().filter_map(|name| self.world.wals.get(name).ok()) {
             let shards = wal.shards();
-            let found = shards.all().filter(|(_, shard)| shard.collection_id == collection_id);
-            Some(found.map(|(name, _)| name.clone()).filter(|name| !shards.is_dropped(name)).collect())
-        };
+            let found =
+                shards.all().filter(|(name, shard)| shard.collection_id == collection_id && !shards.is_dropped(name));
+            known.extend(found.map(|(name, shard)| (shard.created.clone(), name.clone())));
+        }
+        let latest = known.iter().max().map(|((_, named), _)| named.clone()).unwrap_or_default();
         let channels: Vec<String> =
-            self.world.wals.names().into_iter().filter_map(of).flat_map(|found: Vec<_>| found).collect();
+            known.into_iter().map(|(_, name)| name).filter(|name| latest.contains(name)).collect();
         if channels.is_empty() {
             return Err(Status::not_found(format!("no log knows collection {collection_id}")));
         }
