@@ -108,7 +108,9 @@ async fn an_interrupted_copy_resumes_at_its_revision() {
     let pinned = source.revision;
     theirs.put("by-dev/9999", "too late", 0).await.unwrap();
     interrupted(&bench, source.cluster_id, target.cluster_id, pinned, &last, 100);
-    let copied = bench.copy("import", &[]).await;
+    bench.copy("import", &[]).await.refused(1, "the source has changed");
+    assert_eq!(ours.get_prefix("by-dev").await.unwrap().len(), 100);
+    let copied = bench.copy("import", &["--allow-changes"]).await;
     assert!(copied.stderr.contains("resuming after 100 keys"), "{copied:?}");
     let copied = copied.json();
     assert_eq!(

@@ -52,6 +52,9 @@ impl Copy {
             Some(kept) => self.resume(kept, &begun)?,
             None => self.begin(begun)?,
         };
+        if resumed && !self.options.allow_changes {
+            self.check_unchanged(&progress).await?;
+        }
         if !progress.cleared {
             self.clear().await?;
             progress.cleared = true;
@@ -59,7 +62,7 @@ impl Copy {
         }
         self.copy(&mut progress, total).await?;
         let hash = self.verify(&progress).await?;
-        self.warn_of_later_writes(&progress, &hash).await?;
+        self.check_unchanged(&progress).await?;
         Progress::remove(&self.state)?;
         Ok(self.report(&progress, resumed, Some(hash)))
     }
@@ -199,19 +202,27 @@ impl Copy {
         )))
     }
 
-    async fn warn_of_later_writes(&mut self, progress: &Progress, hash: &str) -> Result<(), Failure> {
+    /// A copy of an earlier revision would start Milvus with keys that are older than its WAL.
+    async fn check_unchanged(&mut self, progress: &Progress) -> Result<(), Failure> {
         let (now, _) = self.count(true).await?;
-        let prefix = self.options.prefix.as_bytes();
-        if now.revision != progress.revision
-            && Digest::of(&mut self.from, prefix, now.revision).await?.hash().to_hex().as_str() != hash
-        {
-            warn(&format!(
-                "the source has changed since revision {}, and the copy lacks those changes. Stop its writers, and \
-                 copy again with --overwrite",
-                progress.revision
-            ));
+        if now.revision == progress.revision {
+            return Ok(());
         }
-        Ok(())
+        let prefix = self.options.prefix.clone().into_bytes();
+        let copied = Digest::of(&mut self.from, &prefix, progress.revision).await;
+        let copied = copied.map_err(|denied| self.source_lost(denied, progress))?;
+        if Digest::of(&mut self.from, &prefix, now.revision).await?.hash() == copied.hash() {
+            return Ok(());
+        }
+        let changed = format!("the source has changed since revision {}, and the copy lacks that", progress.revision);
+        if self.options.allow_changes {
+            warn(&changed);
+            return Ok(());
+        }
+        Err(Failure::Failed(format!(
+            "{changed}. Stop its writers, and begin again with --restart --overwrite. Or keep that revision with \
+             --allow-changes"
+        )))
     }
 
     fn report(&self, progress: &Progress, resumed: bool, blake3: Option<String>) -> Copied {

@@ -29,7 +29,7 @@ compared. Milvus' own keys stay etcd keys, which Milvus' coordinators can use an
 `roostctl import milvus` converts them.
 
 To continue an interrupted copy, repeat the same command: the state file contains the revision and the last key. Stop
-the source's writers first, because later writes are not copied.";
+the source's writers first: later writes are not copied, and the command fails if there were any.";
 
 const JSON: &str = "\
 --timeout limits each wait for a server, not the whole copy.
@@ -124,6 +124,9 @@ pub struct Options {
     /// Copy Milvus' root path even if the target then lacks its catalogue, or the keys of Woodpecker
     #[arg(long)]
     pub partial: bool,
+    /// Succeed even if the source has changed since the revision that is copied
+    #[arg(long)]
+    pub allow_changes: bool,
 }
 
 impl EtcdArgs {
