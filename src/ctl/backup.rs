@@ -1,5 +1,5 @@
-//! `roostctl backup now|list|verify|restore|remove`. With a node's configuration, `list`, `verify` and `restore` read
-//! `backup.url` themselves and need no cluster.
+//! `roostctl backup now|list|verify|restore|skip-wal|remove`. With a node's configuration, `list`, `verify` and
+//! `restore` read `backup.url` themselves and need no cluster.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -18,6 +18,7 @@ use super::node_config::ConfigFiles;
 use super::output::{Done, Report, facts, table, warn};
 use super::session::Secured;
 use super::snapshot::restore::{NodeArgs, Restored as RestoredNode};
+use roost_core::client::data::SkipWalRequest;
 use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
 use roost_core::pb::backup::*;
@@ -39,7 +40,13 @@ JSON: {\"name\", \"collections\", \"segments\", \"files\", \"missing_files\", \"
 const RESTORE_JSON: &str = "\
 Stop the old cluster. Run the same command on every node, and then start them all. Nodes that restored different backups
 print different cluster ids and refuse each other. Old data is kept in DIR/replaced-<time>.
+If the object store lacks files of the newest backup, that one is restored only if you name it.
+Collections and partitions that were created or undropped after the backup are lost, with their rows.
 JSON: {\"name\", \"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": folder with the old data or null}";
+const SKIP_JSON: &str = "\
+A restored cluster that cannot replay the WAL assigns no channel, and `roostctl problems` says why. After this command,
+inserts that were not flushed before the backup are lost, and rows that were deleted since then return.
+JSON: {\"kind\": \"wal\", \"name\", \"done\"}";
 const REMOVE_JSON: &str = "JSON: {\"kind\": \"backup\", \"name\", \"done\"}";
 
 #[derive(Debug, Subcommand)]
@@ -69,6 +76,9 @@ pub enum Command {
         #[command(flatten)]
         node: NodeArgs,
     },
+    /// Let a restored cluster go on without the part of Milvus' WAL that it cannot replay
+    #[command(after_help = SKIP_JSON)]
+    SkipWal,
     /// Remove a backup before its time, so that its files can be collected
     #[command(after_help = REMOVE_JSON)]
     Remove { name: String },
@@ -92,6 +102,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         }
         Command::Verify { name, files } => report(context, verify_here(&files.load(None, None)?, name).await?),
         Command::Restore { name, node } => restore(context, name, &node).await,
+        Command::SkipWal => skip_wal(context).await,
         Command::Remove { name } => {
             confirm(context.yes, &format!("Remove backup {}?", one_line(&name)))?;
             let (session, asked) = (context.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
@@ -201,7 +212,7 @@ async fn find(vault: &Vault, name: Option<String>) -> Result<Backup, Failure> {
     let (backups, unreadable) = vault.backups().await.map_err(failed)?;
     match unreadable.first() {
         Some(why) => Err(failed(format!("{why}. It may be the newest backup: name the one you mean"))),
-        None => vault::newest(&backups).cloned().map_err(failed),
+        None => vault.newest(&backups).await.cloned().map_err(failed),
     }
 }
 
@@ -209,12 +220,62 @@ async fn restore(context: &Context, name: Option<String>, node: &NodeArgs) -> Re
     let config = node.configuration()?;
     let target = node.target_in(&config)?;
     let vault = open(&config).await?;
+    let is_named = name.is_some();
     let found = find(&vault, name).await?;
     target.confirm(context)?;
+    check_files(&config, &vault, &found, &target.data_dir, is_named).await?;
     let scratch = scratch_in(&target.data_dir)?;
     vault.download(&found, &scratch.file()).await.map_err(failed)?;
     let node = target.restore(&scratch.file())?;
     context.output.print(&Restored { name: found.name, node })
+}
+
+/// Only the operator may choose a backup that lacks files. Nodes that chose by what they find could differ.
+async fn check_files(
+    config: &Config,
+    vault: &Vault,
+    backup: &Backup,
+    dir: &Path,
+    is_named: bool,
+) -> Result<(), Failure> {
+    let name = &backup.name;
+    match vault::verify(config, vault, backup, scratch_in(dir)?).await {
+        Ok(Verification { missing_files: 0, .. }) => {}
+        Ok(Verification { missing_files, .. }) if is_named => {
+            warn(&format!(
+                "the object store lacks {missing_files} files of backup {name}: their collections cannot load"
+            ));
+        }
+        Ok(Verification { missing_files, .. }) => {
+            return Err(failed(format!(
+                "the object store lacks {missing_files} files of the newest backup, {name}: find a whole one with \
+                 `roostctl backup verify NAME`, and name the one you mean"
+            )));
+        }
+        Err(why) => warn(&format!("the files of backup {name} are not checked: {}", one_line(&why))),
+    }
+    Ok(())
+}
+
+/// Returns the loss that skipping causes. It is skipped only if that is the accepted one.
+async fn ask_to_skip(context: &Context, accepted_loss: String) -> Result<String, Failure> {
+    let (session, asked) = (context.dialer.with_leader().await?, SkipWalRequest { accepted_loss });
+    Ok(session.of(asked, async |channel, it| super::data::client(channel).skip_wal(it).await).await?.loss)
+}
+
+async fn skip_wal(context: &Context) -> Result<(), Failure> {
+    let loss = ask_to_skip(context, String::new()).await?;
+    if loss.is_empty() {
+        return Err(failed("no part of the WAL needs to be skipped".to_owned()));
+    }
+    let question = "Go on without the inserts and deletes that were not flushed before the backup?";
+    confirm(context.yes, &format!("{}. {question}", one_line(&loss)))?;
+    let now = ask_to_skip(context, loss.clone()).await?;
+    if !now.is_empty() && now != loss {
+        return Err(failed(format!("nothing was skipped, because the reason has changed: {now}")));
+    }
+    let done = Done { kind: "wal", name: "milvus", done: "skipped" };
+    context.output.print(&done.worded("streaming nodes may take channels now".to_owned()))
 }
 
 /// A container may have no other room than its volume.

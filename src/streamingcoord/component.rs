@@ -22,7 +22,7 @@ use crate::Extensions;
 use crate::balancer::{Balancer, Parts, channel_series};
 use crate::broadcast::{
     Announcer, BroadcastMetrics, BroadcastProgress, BroadcastService, Broadcaster, CatalogBarrier, LogWriter,
-    Replication, Sweeper,
+    OrphanedVChannels, Replication, Sweeper,
 };
 use crate::discovery::{Assignments, DiscoveryService, Reports, listener_series};
 use crate::service::{PolicyApi, StreamingService};
@@ -99,8 +99,9 @@ fn balancer(
 fn broadcast_tasks(services: &Services, nodes: Arc<Nodes>, board: Arc<BroadcastProgress>) -> Vec<Arc<dyn LeaderTask>> {
     let config = services.config.clone();
     let metrics = BroadcastMetrics::new(&services.metrics, services.replica.clone());
+    let orphans = OrphanedVChannels { nodes: nodes.clone() };
     let broadcaster = Broadcaster { board, metrics, config: config.clone(), nodes };
-    vec![Arc::new(broadcaster), Arc::new(Sweeper { config }), Arc::new(Announcer)]
+    vec![Arc::new(broadcaster), Arc::new(Sweeper { config }), Arc::new(Announcer), Arc::new(orphans)]
 }
 
 impl Component for StreamingCoord {

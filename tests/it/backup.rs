@@ -223,3 +223,19 @@ async fn a_snapshot_is_restored_into_an_empty_and_a_used_mount_point() {
     }
     assert!(volume.join("lost+found").exists());
 }
+
+#[tokio::test]
+async fn the_backup_of_a_rehearsal_is_not_taken_for_the_newest() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::prepare(1, settings(folder.path(), 2));
+    let write = |file: String, content: Value| fs::write(folder.path().join(file), content.to_string()).unwrap();
+    for (name, begun_ms) in [("20260101T000000Z-0000000a-000001", 1000), ("20260101T010000Z-0000000b-000002", 2000)] {
+        let backup = roost::pb::store::Backup { name: name.into(), begun_ms, ..Default::default() };
+        write(format!("{name}.json"), serde_json::to_value(backup).unwrap());
+    }
+    // These backups have no pieces, so the one that is chosen is damaged.
+    for (original_ran_ms, expected) in [(1999, "0000000b-000002 at"), (2001, "different clusters")] {
+        write("0000000a.owner".to_owned(), serde_json::json!({ "written_ms": original_ran_ms }));
+        offline(&mut cluster, 1, &["backup", "restore"]).await.refused(1, expected);
+    }
+}

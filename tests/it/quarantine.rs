@@ -1,16 +1,19 @@
-//! A cluster is restored while the streaming nodes of the old one still run.
+//! No channel is assigned before the old streaming nodes have ended, and Woodpecker's keys agree with its files.
 
+use std::fs;
+use std::path::Path;
 use std::time::Instant;
 
 use tonic::Code;
 
-use crate::support::etcd::{EtcdClient, enabled};
+use crate::support::etcd::{EtcdClient, RealEtcd, enabled};
 use crate::support::sim::Sim;
 use crate::support::{Cluster, ctl, program, soon};
 
 const TTL_S: u64 = 2;
 /// Of a Woodpecker with another prefix.
 const LOG_IDS: &str = "by-dev/wal/logidgen";
+const SEGMENTS: &str = "woodpecker/logs/a/segments/";
 const KEYS: [&str; 3] = [
     "by-dev/meta/streamingnode-meta/wal/a/consume-checkpoint",
     "woodpecker/logs/a/segments/1",
@@ -21,6 +24,46 @@ const KEYS: [&str; 3] = [
 async fn terms(sim: &Sim) -> Vec<i64> {
     let nodes = sim.nodes().await.unwrap_or_default();
     nodes.iter().flat_map(|node| &node.channels).map(|channel| channel.term).collect()
+}
+
+async fn start_streaming_nodes(cluster: &Cluster, ttl_s: u64) -> Sim {
+    let at = cluster.at(1);
+    let endpoints = [format!("--endpoint={}", at.internal), format!("--etcd-endpoint={}", at.client)];
+    let arguments = [["--register=etcd".into(), format!("--ttl={ttl_s}")], endpoints].concat();
+    let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+    soon("all channels are open", async || (terms(&sim).await.len() == 16).then_some(())).await;
+    sim
+}
+
+/// Starts a node with a local store, in which Woodpecker has written the first segment of one log.
+async fn start_with_local_wal(store: &Path) -> (Cluster, EtcdClient) {
+    let mut settings = enabled();
+    settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
+    settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", store.display().to_string()));
+    settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
+    let cluster = Cluster::start_with(1, settings).await;
+    let etcd = EtcdClient::new(&cluster.at(1).client);
+    etcd.serves().await;
+    // The log has the id 1, and its segment 0 is active.
+    etcd.put("woodpecker/logs/a", [8, 1], 0).await.unwrap();
+    etcd.put(&format!("{SEGMENTS}0"), "", 0).await.unwrap();
+    write_segment(store, 0);
+    (cluster, etcd)
+}
+
+fn write_segment(store: &Path, number: u32) {
+    let folder = store.join(format!("wp/files/wp/1/{number}"));
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(folder.join("data.log"), "rows").unwrap();
+}
+
+async fn segments(etcd: &EtcdClient) -> Option<Vec<u32>> {
+    let rows = etcd.get_prefix(SEGMENTS).await.ok()?;
+    rows.iter().map(|row| str::from_utf8(&row.key[SEGMENTS.len()..]).ok()?.parse().ok()).collect()
+}
+
+async fn is_assigned_after_restore(sim: &Sim) -> bool {
+    terms(sim).await.iter().any(|term| *term > 1 << 20)
 }
 
 async fn restore_in_place(cluster: &mut Cluster, file: &str) {
@@ -34,12 +77,8 @@ async fn restore_in_place(cluster: &mut Cluster, file: &str) {
 /// Returns a restored cluster that has not started yet, and the streaming nodes of the old one.
 async fn restored_beside_old_nodes(ttl_s: u64) -> (Cluster, Sim) {
     let mut cluster = Cluster::start_with(1, enabled()).await;
-    let at = cluster.at(1);
-    let endpoints = [format!("--endpoint={}", at.internal), format!("--etcd-endpoint={}", at.client)];
-    let arguments = [["--register=etcd".into(), format!("--ttl={ttl_s}")], endpoints].concat();
-    let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
-    soon("all channels are open", async || (terms(&sim).await.len() == 16).then_some(())).await;
-    let etcd = EtcdClient::new(&at.client);
+    let sim = start_streaming_nodes(&cluster, ttl_s).await;
+    let etcd = EtcdClient::new(&cluster.at(1).client);
     for key in KEYS {
         etcd.put(key, "of the backup", 0).await.unwrap();
     }
@@ -67,7 +106,7 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     cluster.start_all();
     soon("other keys are written", async || etcd.put("other/logs/a", "value", 0).await.ok()).await;
     soon("the quarantine ends", async || {
-        let is_assigned = terms(&sim).await.iter().any(|term| *term > 1 << 20);
+        let is_assigned = is_assigned_after_restore(&sim).await;
         assert!(!is_assigned || may_have_ended(), "a channel is assigned");
         for key in KEYS {
             match etcd.put(key, "of an old node", 0).await {
@@ -80,4 +119,48 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     .await;
     etcd.put(KEYS[0], "of a new node", 0).await.unwrap();
     assert_ne!(etcd.get_prefix(LOG_IDS).await.unwrap()[0].value, b"16", "the ids of later logs are skipped");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_local_wal_is_replayed_and_only_an_operator_skips_one() {
+    tokio::join!(restore_with_local_wal(true), restore_with_local_wal(false));
+}
+
+async fn restore_with_local_wal(has_files: bool) {
+    let store = tempfile::tempdir().unwrap();
+    let (mut cluster, etcd) = start_with_local_wal(store.path()).await;
+    let sim = start_streaming_nodes(&cluster, TTL_S).await;
+    let file = cluster.home().join("backup.roost").display().to_string();
+    cluster.ctl(&["snapshot", "save", &file]).await.ok();
+    (1..=2).for_each(|number| write_segment(store.path(), number));
+    if !has_files {
+        fs::remove_dir_all(store.path().join("wp")).unwrap();
+    }
+    restore_in_place(&mut cluster, &file).await;
+    cluster.start_all();
+    if !has_files {
+        let is_told = async || cluster.ctl(&["problems"]).await.stdout.contains("backup skip-wal").then_some(());
+        soon("the loss is named", is_told).await;
+        cluster.ctl(&["backup", "skip-wal"]).await.refused(5, "no file of Woodpecker");
+        assert!(!is_assigned_after_restore(&sim).await);
+        assert_eq!(segments(&etcd).await, Some(vec![0]));
+        cluster.ctl(&["--yes", "backup", "skip-wal"]).await.ok();
+    }
+    soon("channels are assigned", async || is_assigned_after_restore(&sim).await.then_some(())).await;
+    let found = soon("the keys are read", async || segments(&etcd).await).await;
+    match has_files {
+        true => assert_eq!(found, [0, 1, 2]),
+        false => assert!(matches!(found[..], [0, skipped] if skipped >= 4096), "{found:?}"),
+    }
+    cluster.ctl(&["--yes", "backup", "skip-wal"]).await.refused(1, "no part of the WAL");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undone_export_finds_the_segments_that_milvus_has_written() {
+    let store = tempfile::tempdir().unwrap();
+    let (target, (cluster, etcd)) = tokio::join!(RealEtcd::start(), start_with_local_wal(store.path()));
+    cluster.ctl(&["export", "milvus", "--etcd", &target.endpoint()]).await.ok();
+    write_segment(store.path(), 1);
+    cluster.ctl(&["--yes", "export", "undo"]).await.ok();
+    soon("the segment has a key", async || segments(&etcd).await.filter(|found| *found == [0, 1])).await;
 }

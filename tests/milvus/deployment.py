@@ -96,7 +96,7 @@ class Node(Process):
             "AWS_EC2_METADATA_DISABLED": "true",
             "ETCD_ENDPOINTS": etcd,
             "LOG_FILE_ROOTPATH": "",
-            "LOCALSTORAGE_PATH": str(home / name / "data"),
+            "LOCALSTORAGE_PATH": milvus.settings.get("LOCALSTORAGE_PATH", str(home / name / "data")),
             "FUNCTION_ANALYZER_LOCAL_RESOURCE_PATH": str(home / name / "analyzer"),
             "METRICS_PORT": str(monitoring_port),
             "PROXY_INTERNALPORT": str(self.port),

@@ -1,7 +1,10 @@
 """Roost is restored while Milvus' processes run. The rows of the backup, and all later ones, must be there."""
 
 import json
+import os
+import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,7 +27,7 @@ THIRTY_HOURS = 30 * 3600
 
 
 @pytest.fixture
-def cluster(milvus: Milvus, tmp_path: Path) -> Iterator[UnderRoost]:
+def cluster(milvus: Milvus, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[UnderRoost]:
     settings = {
         "ROOST_QUOTA_FLUSH": "{enabled: false}",
         "ROOST_BACKUP_URL": f"s3://{servers.BUCKET}/backups",
@@ -32,10 +35,22 @@ def cluster(milvus: Milvus, tmp_path: Path) -> Iterator[UnderRoost]:
         "ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS": "5000",
     }
     # As shipped, Woodpecker begins a new segment every 10 minutes.
-    milvus = replace(milvus, settings={"WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL": "5s"})
-    with under_roost(milvus, tmp_path, ROLES, **settings) as running:
+    variables = {"WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL": "5s"}
+    if getattr(request, "param", "s3") == "local":
+        (tmp_path / "store").mkdir()
+        settings["ROOST_BACKUP_URL"] = "store"
+        variables |= {
+            "COMMON_STORAGETYPE": "local",
+            "LOCALSTORAGE_PATH": str(tmp_path / "store"),
+            "WOODPECKER_STORAGE_TYPE": "local",
+            "WOODPECKER_STORAGE_FORCELOCALSTORAGE": "true",
+        }
+    with under_roost(replace(milvus, settings=variables), tmp_path, ROLES, **settings) as running:
         servers.allow_listings()
         yield running
+
+
+on_both_stores = pytest.mark.parametrize("cluster", ["s3", "local"], indirect=True)
 
 
 def ctl(cluster: UnderRoost, *arguments: str) -> Any:
@@ -69,7 +84,8 @@ def wait_for_new_log_segments(cluster: UnderRoost) -> None:
     """Under traffic, until Woodpecker has closed segments that began after this call."""
 
     def closed() -> int:
-        return sum(name.endswith("/footer.blk") for name in servers.files("files/wp/"))
+        on_disk = list((cluster.home / "store").glob("wp/**/data.log"))
+        return len(on_disk) + sum(name.endswith("/footer.blk") for name in servers.files("files/wp/"))
 
     enough = closed() + 3 * SHARDS
     if cluster.milvus.log == "woodpecker":
@@ -189,3 +205,90 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
     client.load_collection(NAME, **WAITING)
     table.insert(client, range(100, 200))
     assert_rows(client, set(range(200)))
+
+
+@on_both_stores
+def test_the_wal_after_the_backup_is_replayed(cluster: UnderRoost) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    table.load(client)
+    write_and_flush(client, range(100))
+    ctl(cluster, "backup", "now")
+    later = Traffic(client, first_key=10**6)
+    with later.running():
+        wait_for_new_log_segments(cluster)
+        later.wait_for_progress()
+    client.delete(NAME, filter="id < 30", **WAITING)
+
+    restore(cluster, "backup", "restore")
+    client = restart_milvus(cluster)
+    table.insert(client, range(100, 200))
+    found = keys_once_served(client)
+    assert later.acknowledged <= found - set(range(200)) <= later.sent
+    assert found & set(range(200)) == set(range(30, 200))
+    assert_rows(client, found)
+
+
+@on_both_stores
+def test_a_second_undrop_across_a_restore(cluster: UnderRoost) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    table.load(client)
+    write_and_flush(client, range(100))
+    client.drop_collection(NAME, **WAITING)
+    eventually("the drop is delivered", lambda: ctl(cluster, "broadcast", "list")["pending"] == 0)
+    ctl(cluster, "backup", "now")
+    ctl(cluster, "collection", "undrop", NAME)
+
+    restore(cluster, "backup", "restore")
+    client = restart_milvus(cluster)
+
+    def all_are_assigned() -> bool:
+        return all(channel["state"] == "assigned" for channel in ctl(cluster, "channel", "list")["channels"])
+
+    eventually("the WALs are replayed", all_are_assigned)
+    ctl(cluster, "collection", "undrop", NAME)
+    client.load_collection(NAME, **WAITING)
+    table.insert(client, range(100, 200))
+    assert_rows(client, set(range(200)))
+
+    # The release drops the vchannels of the first undrop.
+    drops = cluster.consumed("drop collection")
+    ctl(cluster, "gc", "run", "--dry-run", "--wait")
+    ctl(cluster, "gc", "release", "--adopt")
+    eventually("the nodes drop them", lambda: cluster.consumed("drop collection") >= drops + SHARDS)
+    table.insert(client, range(200, 300))
+    assert_rows(client, set(range(300)))
+
+
+@on_both_stores
+def test_a_backup_with_a_change_that_is_not_sent_yet(cluster: UnderRoost) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    table.load(client)
+    table.insert(client, range(100))
+    partitions = ["first", "second"]
+
+    def one_waits() -> bool:
+        return any(task["waits_for"] for task in ctl(cluster, "broadcast", "list")["broadcasts"])
+
+    [node] = cluster.having("streamingnode")
+    with ThreadPoolExecutor() as pool:
+        # This must be shorter than the node's session.
+        os.kill(node.pid, signal.SIGSTOP)
+        try:
+            creations = [pool.submit(client.create_partition, NAME, name, **WAITING) for name in partitions]
+            eventually("one creation waits for the other", one_waits)
+            ctl(cluster, "backup", "now")
+        finally:
+            os.kill(node.pid, signal.SIGCONT)
+        for creation in creations:
+            creation.result()
+    for key, name in enumerate(partitions, 100):
+        client.insert(NAME, [table.row(key)], partition_name=name, **WAITING)
+
+    restore(cluster, "backup", "restore")
+    client = restart_milvus(cluster)
+    for key, name in enumerate(partitions, 102):
+        client.insert(NAME, [table.row(key)], partition_name=name, **WAITING)
+    assert_rows(client, set(range(104)))

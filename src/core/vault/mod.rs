@@ -24,6 +24,15 @@ pub use verify::{SCRATCH, Scratch, restored, verify};
 /// The error of a node that has no place for backups.
 pub const NO_URL: &str = "backup.url is not set";
 
+/// The end of the files by which the clusters at one URL show that they run.
+pub const OWNER_EXTENSION: &str = ".owner";
+
+/// The part of such a file that says when its cluster last ran.
+#[derive(serde::Deserialize)]
+struct LastSignOfLife {
+    written_ms: u64,
+}
+
 /// The backups at one URL, of any cluster. Errors are texts for operators, without credentials.
 pub struct Vault {
     url: String,
@@ -74,6 +83,22 @@ impl Vault {
         }
         newest_first(&mut found);
         Ok((found, unreadable))
+    }
+
+    /// Like [`newest`]. It also fails if an older cluster has run since the newest one began its backups, which is then
+    /// a copy.
+    pub async fn newest<'b>(&self, backups: &'b [Backup]) -> Result<&'b Backup, String> {
+        let newest = newest(backups)?;
+        let (own, mut others): (Vec<_>, Vec<_>) = backups.iter().partition(|one| series(one) == series(newest));
+        let since_ms = own.iter().map(|one| one.begun_ms).min().unwrap_or(0);
+        others.dedup_by(|one, other| series(one) == series(other));
+        for other in others {
+            let content = self.read(&format!("{}{OWNER_EXTENSION}", series(other))).await?.unwrap_or_default();
+            if serde_json::from_slice(&content).is_ok_and(|last: LastSignOfLife| last.written_ms > since_ms) {
+                return Err(rivals(newest, other));
+            }
+        }
+        Ok(newest)
     }
 
     /// Returns the manifest of a backup.
@@ -206,7 +231,6 @@ fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 /// other by a restore, because the newest one may then be another cluster's.
 pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
     let newest = backups.first().ok_or("there is no backup")?;
-    let series = |backup: &Backup| parse_name(&backup.name).map(|(series, _)| series.to_owned());
     let first_own = backups.iter().rposition(|backup| series(backup) == series(newest)).unwrap_or(0);
     // A restored cluster goes on with the number of its backup. If the old one got further, the restore may be a trial.
     let number = |backup: &Backup| parse_name(&backup.name).map(|(_, number)| number);
@@ -217,11 +241,16 @@ pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
     };
     match backups.iter().enumerate().find(is_rival) {
         None => Ok(newest),
-        Some((_, rival)) => Err(format!(
-            "backups {} and {} are from different clusters: name the one you mean",
-            newest.name, rival.name
-        )),
+        Some((_, rival)) => Err(rivals(newest, rival)),
     }
+}
+
+fn series(backup: &Backup) -> &str {
+    parse_name(&backup.name).map_or("", |(series, _)| series)
+}
+
+fn rivals(newest: &Backup, other: &Backup) -> String {
+    format!("backups {} and {} are from different clusters: name the one you mean", newest.name, other.name)
 }
 
 #[cfg(test)]

@@ -145,6 +145,7 @@ impl OperatorService {
             Row::log("AdoptForeignFiles"),
             Row::here("ListDroppedCollections").unaudited().viewer(),
             Row::log("UndropCollection"),
+            Row::leader("SkipWal").repeatable(),
         ],
     };
 }
@@ -285,6 +286,10 @@ impl Data for OperatorService {
 
     async fn undrop_collection(&self, request: Request<UndropCollectionRequest>) -> Answer<UndropCollectionResponse> {
         grpc(self.0.undrop(&CallContext::of(request)?).await)
+    }
+
+    async fn skip_wal(&self, request: Request<SkipWalRequest>) -> Answer<SkipWalResponse> {
+        grpc(self.0.skip_wal(&CallContext::of(request)?).await)
     }
 
     async fn release_garbage_collection(

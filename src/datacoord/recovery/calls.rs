@@ -16,8 +16,8 @@ use crate::DataCoord;
 
 impl DataCoord {
     /// Returns what a streaming node needs to open a vchannel's log. A node skips a vchannel that is reported as
-    /// dropped until it opens the log again. That error is therefore returned only for collections that are really
-    /// dropped.
+    /// dropped until it opens the log again. That error is therefore returned only for vchannels that no
+    /// collection has.
     pub(crate) async fn get_channel_recovery_info(
         &self,
         asked: &CallContext<GetChannelRecoveryInfoRequest>,
@@ -33,7 +33,10 @@ impl DataCoord {
                 return Err(gone().into());
             }
             let detail = format!("collection {collection_id} has no place in the log of {vchannel} yet");
-            channel_recovery(view, &collection, &vchannel)?.ok_or_else(|| Rejection::NotReady { detail }.into())
+            // An orphan never gets a place, and its node saves nothing of the whole WAL while it waits for one.
+            let missing =
+                if collection.vchannels.contains(&vchannel) { Rejection::NotReady { detail } } else { gone() };
+            Ok(channel_recovery(view, &collection, &vchannel)?.ok_or(missing)?)
         };
         self.metastore.list(&asked.call, read).await
     }

@@ -1,16 +1,19 @@
-//! Milvus' logs after a restore. They have gone on since the backup, and streaming nodes replay them.
+//! Milvus' WALs when they may be newer than the state: after a restore, a recovery, an import or an undone export.
 //!
 //! - `woodpecker`: its keys and files; `closed`: drops in the replayed part;
-//! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`).
+//! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It skips no part of a WAL
+//!   unless an operator accepts that loss.
 
 mod closed;
 mod woodpecker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
+use roost_core::client::data::{SkipWalRequest, SkipWalResponse};
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::Cleanup;
@@ -19,34 +22,66 @@ use roost_core::error::Rejection;
 use roost_core::objects::Store;
 use roost_core::pb::etcd::api::request_op::Request;
 use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_core::rpc::handler::CallContext;
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_core::state::{Command, LOGICAL_BITS, Reply, quarantine};
 
-use self::woodpecker::Log;
+use self::woodpecker::{Log, StoredSegments, WalLoss};
 use crate::DataCoord;
 use crate::gc::Markers;
 
 /// etcd's limit on the operations of a transaction is 128.
 const PUTS_AT_ONCE: usize = 100;
+/// The pause between two listings while the operator brings the files back, or decides.
+const LOSS_PAUSE: Duration = Duration::from_secs(2);
 
-/// The numbers of the segments that have files, by log.
-type Segments = BTreeMap<i64, BTreeSet<i64>>;
-
-/// Waits until the old cluster's streaming nodes have ended, and prepares Milvus' logs for new ones.
+/// Waits until the old cluster's streaming nodes have ended, and prepares Milvus' WALs for new ones.
 pub(crate) struct QuarantineTask {
     storage: Arc<ObjectStorage>,
     /// The term that has waited long enough. A new leader does not know for how long its predecessor has waited.
     waited_in: Mutex<Option<u64>>,
-    /// Why the last attempt to prepare the logs has failed.
-    failure: Mutex<Option<String>>,
+    /// Why the last attempt has not ended the quarantine.
+    obstacle: Mutex<Option<RestoreFinding>>,
+    /// The task and an operator's call take turns.
+    attempt: tokio::sync::Mutex<()>,
 }
 
 impl QuarantineTask {
     pub(crate) fn new(storage: Arc<ObjectStorage>) -> Arc<Self> {
-        Arc::new(QuarantineTask { storage, waited_in: Mutex::default(), failure: Mutex::default() })
+        let (waited_in, obstacle, attempt) = Default::default();
+        Arc::new(QuarantineTask { storage, waited_in, obstacle, attempt })
     }
 
-    async fn prepare_logs(&self, leader: &Leader) -> Result<(), CallError> {
+    /// Ends the quarantine, unless that causes another loss than the accepted one. Returns the loss, or an empty text.
+    async fn try_to_end(&self, leader: &Leader, accepted: &str) -> Result<String, CallError> {
+        let _turn = self.attempt.lock().await;
+        if quarantine::length(leader.view()?.as_ref())?.is_none() {
+            return Ok(String::new());
+        }
+        if *self.waited_in.lock() != Some(leader.term()) {
+            return Err(Rejection::invalid("the cluster still waits for the old streaming nodes to end").into());
+        }
+        let planned = self.plan(leader).await;
+        *self.obstacle.lock() = match &planned {
+            Ok((_, loss)) => (!loss.is_empty()).then(|| RestoreFinding::WalLoss(loss.clone())),
+            Err(error) => Some(RestoreFinding::Quarantine(error.to_string())),
+        };
+        let (puts, loss) = planned?;
+        if !loss.is_empty() {
+            if loss != accepted {
+                return Ok(loss);
+            }
+            tracing::warn!(loss, "an operator has accepted that a part of the WAL is skipped");
+        }
+        self.put_all(leader, puts).await?;
+        self.propose(leader, quarantine::end()).await?;
+        *self.obstacle.lock() = None;
+        tracing::info!("the keys agree with the WAL: streaming nodes may take channels");
+        Ok(loss)
+    }
+
+    /// Returns the writes that make the keys agree with the files, and the description of what they give up.
+    async fn plan(&self, leader: &Leader) -> Result<(Vec<PutRequest>, String), CallError> {
         let logs = woodpecker::logs(leader.view()?.as_ref())?;
         let (store, stored) = match self.stored_segments(&logs).await {
             Ok(found) => found.unzip(),
@@ -57,6 +92,14 @@ impl QuarantineTask {
             Err(_) => (None, None),
         };
         let stored = stored.unwrap_or_default();
+        let mut puts = Vec::new();
+        if !quarantine::is_restoring(leader.view()?.as_ref())? {
+            // Imported keys are current, unless the files show otherwise.
+            if !logs.iter().any(|log| log.has_gone_on(&stored)) {
+                return Ok((puts, String::new()));
+            }
+            puts.push(quarantine::record_restore());
+        }
         // An original that still runs appends to the same logs.
         if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
             Markers::new(&store, leader.replica().as_ref(), &self.storage)?.check_alone().await.map_err(unavailable)?;
@@ -65,25 +108,32 @@ impl QuarantineTask {
         // A restore holds garbage collection since the time of its backup.
         let backup_ms = leader.view()?.garbage().status()?.held_at_ms;
         let age_ms = if backup_ms > 0 { now_ms.saturating_sub(backup_ms) } else { 0 };
+        let mut losses: BTreeMap<WalLoss, Vec<&str>> = BTreeMap::new();
         for log in &logs {
-            self.put_all(leader, log.reconcile(stored.get(&log.id).unwrap_or(&BTreeSet::new()), age_ms)).await?;
+            let (own, loss) = log.reconcile(&stored, age_ms);
+            puts.extend(own);
+            if let Some(loss) = loss {
+                losses.entry(loss).or_default().push(log.name());
+            }
         }
-        let skip = woodpecker::skip_log_ids(leader.view()?.as_ref(), now_ms)?;
-        self.put_all(leader, skip).await?;
-        self.put_all(leader, vec![quarantine::record_end(leader.now_ms() << LOGICAL_BITS)]).await
+        puts.extend(woodpecker::skip_log_ids(leader.view()?.as_ref(), now_ms)?);
+        puts.push(quarantine::record_end(leader.now_ms() << LOGICAL_BITS));
+        let describe = |(loss, names): (&WalLoss, &Vec<&str>)| {
+            format!("{loss} ({} of {} WALs, such as {})", names.len(), logs.len(), names.first().unwrap_or(&""))
+        };
+        Ok((puts, losses.iter().map(describe).collect::<Vec<_>>().join("; ")))
     }
 
-    /// Returns the store and the logs' segments in it, or `None` if Woodpecker's files cannot be there.
-    async fn stored_segments(&self, logs: &[Log]) -> Result<Option<(Store, Segments)>, String> {
-        // Beside a local store, they are in a folder that only streaming nodes know.
-        if logs.is_empty() || self.storage.kind == StorageKind::Local {
+    /// Returns the store and the segments in it, or `None` if Woodpecker has no log.
+    async fn stored_segments(&self, logs: &[Log]) -> Result<Option<(Store, StoredSegments)>, String> {
+        if logs.is_empty() {
             return Ok(None);
         }
         let store = Store::connect(&self.storage).await?;
-        let mut stored = Segments::new();
-        for log in logs {
-            stored.insert(log.id, log.stored_segments(&store).await?);
-        }
+        let stored = match self.storage.kind == StorageKind::Local {
+            true => woodpecker::segments_on_disk(&store).await?,
+            false => woodpecker::segments_in_bucket(&store, logs).await?,
+        };
         Ok(Some((store, stored)))
     }
 
@@ -116,19 +166,16 @@ impl Cleanup for QuarantineTask {
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let length = quarantine::length(leader.view()?.as_ref())?;
-        // A quarantine never begins later.
-        let Some(length) = length else { return std::future::pending().await };
+        let Some(length) = length else { return Ok(()) };
         if *self.waited_in.lock() != Some(leader.term()) {
             let seconds = length.as_secs();
-            tracing::info!(seconds, "restored cluster: waiting until the old streaming nodes have ended");
+            tracing::info!(seconds, "waiting until the old streaming nodes have ended");
             tokio::time::sleep(length).await;
             *self.waited_in.lock() = Some(leader.term());
         }
-        let prepared = self.prepare_logs(leader).await;
-        *self.failure.lock() = prepared.as_ref().err().map(ToString::to_string);
-        prepared?;
-        self.propose(leader, quarantine::end()).await?;
-        tracing::info!("restored cluster: streaming nodes may take channels");
+        if !self.try_to_end(leader, "").await?.is_empty() {
+            tokio::time::sleep(LOSS_PAUSE).await;
+        }
         Ok(())
     }
 }
@@ -138,6 +185,12 @@ impl Cleanup for QuarantineTask {
 pub enum RestoreFinding {
     #[error("the restored cluster assigns no channel yet: {0}")]
     Quarantine(String),
+    /// Why a part of the WAL cannot be replayed.
+    #[error(
+        "the restored cluster assigns no channel, because it would lose writes that the backup lacks: {0}; \
+         `roostctl backup skip-wal` accepts that"
+    )]
+    WalLoss(String),
     /// The names of the collections.
     #[error(
         "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
@@ -154,9 +207,14 @@ impl DataCoord {
         let Some(length) = quarantine::length(view.as_ref())? else {
             return Ok(closed::collections(view.as_ref())?.map(RestoreFinding::ClosedChannels));
         };
-        let why = self.quarantine.failure.lock().clone().unwrap_or_else(|| {
-            format!("it waits {} s, until the streaming nodes of the old cluster have ended", length.as_secs())
-        });
-        Ok(Some(RestoreFinding::Quarantine(why)))
+        let waits = format!("it waits {} s, until the streaming nodes of the old cluster have ended", length.as_secs());
+        Ok(self.quarantine.obstacle.lock().clone().or(Some(RestoreFinding::Quarantine(waits))))
+    }
+
+    /// Must run on the leader.
+    pub(crate) async fn skip_wal(&self, asked: &CallContext<SkipWalRequest>) -> Result<SkipWalResponse, CallError> {
+        self.metastore.barrier(&asked.call).await?;
+        let leader = Leader::current(self.metastore.proposer())?;
+        Ok(SkipWalResponse { loss: self.quarantine.try_to_end(&leader, &asked.message.accepted_loss).await? })
     }
 }

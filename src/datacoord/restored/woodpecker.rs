@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use futures::TryStreamExt;
 use prost::Message;
 use roost_core::objects::Store;
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
@@ -15,7 +16,7 @@ use roost_core::state::keyspace;
 use roost_core::state::quarantine::woodpecker_prefixes;
 use roost_raft::kv::Read;
 
-/// The folder of the logs, below the root path.
+/// The folder of the logs, below the root path. In a local store, the root path of the bucket follows.
 const FOLDER: &str = "wp";
 /// Segments to skip in a log whose files are not visible: four weeks of a quiet log. A reader asks for each of them.
 const SEGMENT_MARGIN: i64 = 4096;
@@ -30,11 +31,30 @@ const ACTIVE: i32 = 0;
 /// The state of a segment that readers skip.
 const TRUNCATED: i32 = 4;
 
-/// The part of Woodpecker's `LogMeta` that names its folder.
+/// The address in the quorums of a Woodpecker that runs inside the streaming nodes.
+const EMBEDDED: &str = "127.0.0.1:59456";
+
+/// The numbers of the segments that have files, by log.
+pub(super) type StoredSegments = BTreeMap<i64, BTreeSet<i64>>;
+
+/// Why acknowledged writes in a log cannot be replayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(super) enum WalLoss {
+    #[error("Roost finds no file of Woodpecker below `wp` in its object store")]
+    Invisible,
+    #[error("Woodpecker's retention has deleted a part that the backup needs")]
+    Expired,
+    #[error("Woodpecker runs as a service, and Roost cannot see the segments on its servers' disks")]
+    Service,
+}
+
+/// A part of Woodpecker's `LogMeta`.
 #[derive(Clone, PartialEq, Message)]
 struct LogMeta {
     #[prost(int64, tag = "1")]
     log_id: i64,
+    #[prost(int64, tag = "8")]
+    truncated_segment_id: i64,
 }
 
 /// A part of Woodpecker's `SegmentMetadata`.
@@ -48,12 +68,24 @@ struct SegmentMeta {
     state: i32,
     #[prost(int64, tag = "6")]
     last_entry_id: i64,
+    /// An encoded [`Quorum`].
+    #[prost(bytes, optional, tag = "9")]
+    quorum: Option<Vec<u8>>,
+}
+
+/// A part of Woodpecker's `QuorumInfo`.
+#[derive(Clone, PartialEq, Message)]
+struct Quorum {
+    #[prost(string, repeated, tag = "5")]
+    nodes: Vec<String>,
 }
 
 /// The log of one pchannel, as its keys describe it.
 pub(super) struct Log {
     key: String,
-    pub id: i64,
+    id: i64,
+    /// Milvus had saved all writes in earlier segments.
+    first_needed: i64,
     /// The values of its segments' keys, by number.
     segments: BTreeMap<i64, Vec<u8>>,
 }
@@ -76,8 +108,9 @@ fn logs_in(read: &dyn Read, folder: &str) -> io::Result<Vec<Log>> {
         let Ok(key) = String::from_utf8(key) else { continue };
         match key.split_once("/segments/") {
             None if !key.trim_start_matches(&prefix).contains('/') => {
-                let Ok(LogMeta { log_id }) = LogMeta::decode(value.as_slice()) else { continue };
-                logs.insert(key.clone(), Log { key, id: log_id, segments: BTreeMap::new() });
+                let Ok(LogMeta { log_id, truncated_segment_id }) = LogMeta::decode(value.as_slice()) else { continue };
+                let log = Log { key, id: log_id, first_needed: truncated_segment_id, segments: BTreeMap::new() };
+                logs.insert(log.key.clone(), log);
             }
             None => {}
             Some((log, number)) => {
@@ -103,38 +136,92 @@ fn skip_log_ids_in(read: &dyn Read, folder: &str, least: i64) -> io::Result<Opti
     Ok(value.map(|value| PutRequest { key, value, ..PutRequest::default() }))
 }
 
-impl Log {
-    /// Returns the numbers of the segments that have files.
-    pub(super) async fn stored_segments(&self, store: &Store) -> Result<BTreeSet<i64>, String> {
-        let folder = format!("{FOLDER}/{}/", self.id);
+pub(super) async fn segments_in_bucket(store: &Store, logs: &[Log]) -> Result<StoredSegments, String> {
+    let mut stored = StoredSegments::new();
+    for log in logs {
+        let folder = format!("{FOLDER}/{}/", log.id);
         let names = store.entries(&folder).await.map_err(|error| store.explain(&error))?;
-        Ok(names.iter().filter_map(|name| name.strip_prefix(&folder)?.strip_suffix('/')?.parse().ok()).collect())
+        let number = |name: &String| name.strip_prefix(&folder)?.strip_suffix('/')?.parse().ok();
+        stored.insert(log.id, names.iter().filter_map(number).collect());
+    }
+    Ok(stored)
+}
+
+/// Only the nodes know the middle of the path, so a file is recognised by its end. A deleted segment leaves its folder.
+pub(super) async fn segments_on_disk(store: &Store) -> Result<StoredSegments, String> {
+    let files: Vec<_> = store.list(FOLDER).try_collect().await.map_err(|error| store.explain(&error))?;
+    let (mut stored, mut folders) = (StoredSegments::new(), BTreeSet::new());
+    for (folder, log, segment) in files.iter().filter_map(|file| segment_of(file.location.as_ref())) {
+        folders.insert(folder);
+        stored.entry(log).or_default().insert(segment);
+    }
+    match Vec::from_iter(folders).as_slice() {
+        [one, other, ..] => Err(format!("both {one} and {other} have some: move away the folder that is not in use")),
+        _ => Ok(stored),
+    }
+}
+
+fn segment_of(file: &str) -> Option<(&str, i64, i64)> {
+    let (path, segment) = file.strip_suffix("/data.log")?.rsplit_once('/')?;
+    let (folder, log) = path.rsplit_once('/')?;
+    Some((folder, log.parse().ok()?, segment.parse().ok()?))
+}
+
+impl Log {
+    pub(super) fn name(&self) -> &str {
+        self.key.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Returns the writes after which the next segment is a new one, and readers wait for no deleted file. They may be
-    /// interrupted at any point and computed again.
-    pub(super) fn reconcile(&self, stored: &BTreeSet<i64>, backup_age_ms: u64) -> Vec<PutRequest> {
-        let known = self.segments.keys().next_back().copied().unwrap_or(-1);
-        let (Some(&oldest), Some(&newest)) = (stored.first(), stored.last()) else {
-            tracing::warn!(log = self.key, "the object store has no file of this log; skipping segment numbers");
+    fn newest_known(&self) -> i64 {
+        self.segments.keys().next_back().copied().unwrap_or(-1)
+    }
+
+    fn newest_quorum(&self) -> Option<Vec<u8>> {
+        self.segments.values().rev().find_map(|value| SegmentMeta::decode(value.as_slice()).ok()?.quorum)
+    }
+
+    fn is_on_servers(&self) -> bool {
+        let quorum = self.newest_quorum().and_then(|quorum| Quorum::decode(quorum.as_slice()).ok());
+        quorum.is_some_and(|quorum| quorum.nodes.iter().any(|node| node != EMBEDDED))
+    }
+
+    /// Whether Woodpecker has begun a segment since these keys were current.
+    pub(super) fn has_gone_on(&self, stored: &StoredSegments) -> bool {
+        stored.get(&self.id).and_then(BTreeSet::last).is_some_and(|newest| *newest > self.newest_known())
+    }
+
+    /// Returns the writes after which the next segment is a new one, and readers wait for no deleted file, and what
+    /// they give up. They may be interrupted at any point and computed again.
+    pub(super) fn reconcile(&self, stored: &StoredSegments, backup_age_ms: u64) -> (Vec<PutRequest>, Option<WalLoss>) {
+        let (known, none) = (self.newest_known(), BTreeSet::new());
+        let stored = stored.get(&self.id).unwrap_or(&none);
+        let skip = |loss| {
             let margin = SEGMENT_MARGIN + (backup_age_ms / MS_PER_SEGMENT).min(AGE_MARGIN_MAX).cast_signed();
-            return vec![self.new_segment(known.saturating_add(margin), TRUNCATED)];
+            let last = stored.last().map_or(known, |newest| known.max(*newest));
+            (vec![self.new_segment(last.saturating_add(margin), TRUNCATED)], Some(loss))
         };
+        if self.is_on_servers() {
+            return skip(WalLoss::Service);
+        }
+        let (Some(&oldest), Some(&newest)) = (stored.first(), stored.last()) else { return skip(WalLoss::Invisible) };
         let deleted = self.segments.range(..oldest);
-        let mut puts: Vec<_> = deleted.filter_map(|(number, value)| self.truncated(*number, value)).collect();
+        let mut puts: Vec<_> = deleted.clone().filter_map(|(number, value)| self.truncated(*number, value)).collect();
         if oldest > known.max(0) {
             // Retention has made a gap. Messages behind it refer to segments of Milvus that began within it.
-            tracing::warn!(log = self.key, "the log no longer reaches back to the backup; it is not replayed");
             puts.push(self.new_segment(newest, TRUNCATED));
-        } else {
-            let later = stored.iter().filter(|number| **number > known);
-            puts.extend(later.map(|number| self.new_segment(*number, ACTIVE)));
+            return (puts, Some(WalLoss::Expired));
         }
-        puts
+        let later = stored.iter().filter(|number| **number > known);
+        puts.extend(later.map(|number| self.new_segment(*number, ACTIVE)));
+        let needed = deleted.filter(|(number, _)| **number >= self.first_needed);
+        let mut needed = needed.filter_map(|(_, value)| SegmentMeta::decode(value.as_slice()).ok());
+        (puts, needed.any(|meta| meta.state != TRUNCATED && meta.last_entry_id >= 0).then_some(WalLoss::Expired))
     }
 
+    /// Without a quorum, Woodpecker would look for the segment on its own machine.
     fn new_segment(&self, number: i64, state: i32) -> PutRequest {
-        self.put(number, SegmentMeta { number, quorum_id: -1, state, last_entry_id: -1 }.encode_to_vec())
+        let quorum = self.newest_quorum().filter(|_| self.is_on_servers());
+        self.put(number, SegmentMeta { number, quorum_id: -1, state, last_entry_id: -1, quorum }.encode_to_vec())
     }
 
     fn truncated(&self, number: i64, value: &[u8]) -> Option<PutRequest> {
@@ -156,42 +243,51 @@ mod tests {
 
     const COMPLETED: i32 = 2;
 
-    /// Returns the number and state of each segment that is written, for a backup with segments 3 and 4.
-    fn written(stored: &[i64]) -> Vec<(i64, i32)> {
-        let value = |number, state| SegmentMeta { number, quorum_id: -1, state, last_entry_id: 7 }.encode_to_vec();
+    /// Reconciles a backup with segments 3 and 4. Returns the number and state of each segment that is written.
+    fn written(stored: &[i64], first_needed: i64, node: &str) -> (Vec<(i64, i32)>, Option<WalLoss>) {
+        let quorum = Some(Quorum { nodes: vec![node.to_owned()] }.encode_to_vec());
+        let value = |number, state| {
+            SegmentMeta { number, quorum_id: -1, state, last_entry_id: 7, quorum: quorum.clone() }.encode_to_vec()
+        };
         let segments = BTreeMap::from([(3, value(3, COMPLETED)), (4, value(4, ACTIVE))]);
-        let log = Log { key: "woodpecker/logs/a".into(), id: 1, segments };
-        let puts = log.reconcile(&stored.iter().copied().collect(), 7 * MS_PER_SEGMENT);
+        let log = Log { key: "woodpecker/logs/a".into(), id: 1, first_needed, segments };
+        let (puts, loss) = log.reconcile(&[(1, stored.iter().copied().collect())].into(), 7 * MS_PER_SEGMENT);
         let read = |put: &PutRequest| {
             let meta = SegmentMeta::decode(put.value.as_slice()).unwrap();
             assert_eq!(put.key, format!("woodpecker/logs/a/segments/{}", meta.number).into_bytes());
+            assert!(node == EMBEDDED || meta.quorum == quorum);
             (meta.number, meta.state)
         };
-        puts.iter().map(read).collect()
+        (puts.iter().map(read).collect(), loss)
     }
 
     #[test]
     fn segments_written_after_the_backup_are_replayed() {
-        assert_eq!(written(&[3, 4]), []);
-        assert_eq!(written(&[3]), []);
-        assert_eq!(written(&[2, 3, 4, 5, 6]), [(5, ACTIVE), (6, ACTIVE)]);
+        assert_eq!(written(&[3, 4], 3, EMBEDDED), (vec![], None));
+        assert_eq!(written(&[3], 3, EMBEDDED), (vec![], None));
+        assert_eq!(written(&[2, 3, 4, 5, 6], 3, EMBEDDED), (vec![(5, ACTIVE), (6, ACTIVE)], None));
+        assert_eq!(written(&[4, 5], 4, EMBEDDED), (vec![(3, TRUNCATED), (5, ACTIVE)], None));
     }
 
     #[test]
-    fn deleted_segments_are_not_read_and_no_number_is_used_again() {
-        assert_eq!(written(&[4, 5]), [(3, TRUNCATED), (5, ACTIVE)]);
-        assert_eq!(written(&[5, 6]), [(3, TRUNCATED), (4, TRUNCATED), (6, TRUNCATED)]);
-        assert_eq!(written(&[8, 9]), [(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)]);
-        assert_eq!(written(&[]), [(4 + SEGMENT_MARGIN + 7, TRUNCATED)]);
+    fn whatever_is_skipped_is_a_loss_and_no_number_is_used_again() {
+        let expired = |puts: &[(i64, i32)]| (puts.to_vec(), Some(WalLoss::Expired));
+        assert_eq!(written(&[4, 5], 3, EMBEDDED), expired(&[(3, TRUNCATED), (5, ACTIVE)]));
+        assert_eq!(written(&[5, 6], 4, EMBEDDED), expired(&[(3, TRUNCATED), (4, TRUNCATED), (6, TRUNCATED)]));
+        assert_eq!(written(&[8, 9], 4, EMBEDDED), expired(&[(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)]));
+        let behind = |last: i64, loss| (vec![(last + SEGMENT_MARGIN + 7, TRUNCATED)], Some(loss));
+        assert_eq!(written(&[], 3, EMBEDDED), behind(4, WalLoss::Invisible));
+        assert_eq!(written(&[3, 4, 5], 3, "woodpecker-0:18080"), behind(5, WalLoss::Service));
     }
 
     #[tokio::test]
     async fn the_segments_of_a_log_are_found_in_every_store() {
         with_every_store(async |bucket| {
             bucket.add((0..9).map(|block| format!("{FOLDER}/7/{}/{block}.blk", block / 3)));
-            let log = Log { key: String::new(), id: 7, segments: BTreeMap::new() };
+            let log = Log { key: String::new(), id: 7, first_needed: 0, segments: BTreeMap::new() };
             let store = Store::connect(&bucket.settings).await.unwrap();
-            assert_eq!(log.stored_segments(&store).await, Ok([0, 1, 2].into()), "{:?}", bucket.habit);
+            let expected = StoredSegments::from([(7, [0, 1, 2].into())]);
+            assert_eq!(segments_in_bucket(&store, &[log]).await, Ok(expected), "{:?}", bucket.habit);
         })
         .await;
     }

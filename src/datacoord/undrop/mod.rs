@@ -103,7 +103,7 @@ impl DataCoord {
         let wanted = message.clone();
         let row = self.read_dropped(move |read| find(read, &wanted)).await?;
         let settled_by = before_deadline(call).min(Instant::now() + SETTLE_WAIT);
-        while self.unsettled(&row)?.is_some() && Instant::now() < settled_by {
+        while (self.unsettled(&row)?.is_some() || self.is_replaying()?) && Instant::now() < settled_by {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         // The command would refuse it too, but the drop may end meanwhile, with segments that were not checked.
@@ -128,6 +128,10 @@ impl DataCoord {
     fn unsettled(&self, row: &store::DroppedCollection) -> Result<Option<&'static str>, CallError> {
         let why = UndropView::new(self.metastore.local_view()?.as_ref()).unsettled(row.id)?;
         Ok(why.filter(|_| row.state() == DroppedState::Kept))
+    }
+
+    fn is_replaying(&self) -> Result<bool, CallError> {
+        Ok(roost_core::state::orphan::may_be_unknown(self.metastore.local_view()?.as_ref())?)
     }
 
     /// Waits for the leader's steps, as long as the call may take.

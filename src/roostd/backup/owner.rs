@@ -18,7 +18,7 @@ use roost_datacoord::{Heartbeat, TwinWatch};
 
 /// A marker is named after the cluster's series. A restored cluster has a second one, named after its epoch, because
 /// it inherits backups before it has a series.
-const EXTENSION: &str = ".owner";
+const EXTENSION: &str = roost_core::vault::OWNER_EXTENSION;
 
 /// The content of a marker, as JSON.
 #[derive(Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use roost_raft::kv::{Read, Txn};
 use super::context::CommandContext;
 use super::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS};
 use super::tables::{BROADCASTS, CHANNEL_ORDER, CHANNEL_USE, CHANNELS_BY_USE};
-use super::{pchannel, quarantine, segment};
+use super::{orphan, pchannel, quarantine, segment};
 use crate::pb::store;
 
 /// Number of physical channels of a cluster, unless it began with fewer or has added some. Also the maximum
@@ -129,11 +129,14 @@ pub(super) fn place(ctx: &mut CommandContext<'_, '_>, collection_id: i64, shards
 /// Chooses new channels for a dropped collection that returns, without counting them. The numbers of its vchannels
 /// continue after the old ones. Its old pchannels come last: a streaming node knows a collection there by its id alone,
 /// so a late copy of the drop would remove it again, and rows for an old vchannel would be accepted.
+/// Those with an orphan of it are left out, so it may get too few.
 pub(super) fn choose_again(ctx: &mut CommandContext<'_, '_>, old: &store::Collection) -> io::Result<Placed> {
     let first = first_shard_again(ctx, old)?;
+    let taken = if ctx.apply_version >= orphan::SINCE { orphan::pchannels(ctx.txn, old.id)? } else { Vec::new() };
     let txn = &mut *ctx.txn;
     let names = ChannelNames::read(txn)?;
     let mut candidates = numbers(ordered(txn, COMPARED_BY_NAME)?);
+    candidates.retain(|number| !taken.contains(&names.of(*number)));
     candidates.sort_by_cached_key(|number| old.pchannels.contains(&names.of(*number)));
     let pchannels: Vec<String> = candidates.into_iter().take(old.vchannels.len()).map(|n| names.of(n)).collect();
     let vchannel = |(pchannel, shard)| format!("{pchannel}_{}v{shard}", old.id);

@@ -199,6 +199,7 @@ pub mod memory;
 pub mod migration;
 pub mod name;
 pub mod operator;
+pub mod orphan;
 pub mod param_key;
 mod partition;
 pub mod pchannel;

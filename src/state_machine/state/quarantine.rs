@@ -4,6 +4,8 @@
 //! and write their recovery state without a lease, so nothing tells their writes from those of new nodes. A restored
 //! cluster therefore assigns no pchannel and keeps these keys as the backup has them, until no such node can be left.
 //!
+//! An import and an undone export begin a short one too, because Milvus may have run since these keys were current.
+//!
 //! The quarantine is a key of the etcd API, so that it needs no command and works at every apply version.
 
 use std::io;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use prost::Message;
 use roost_raft::kv::{Read, Txn};
 
+use super::context::CommandContext;
 use super::keyspace::{self, KeyspaceCommand};
 use super::{Command, pchannel, woodpecker, worker};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
@@ -19,6 +22,8 @@ use crate::pb::store::{self, WorkerRole};
 
 /// The first apply version that allows for what the logs hold beyond a restored backup.
 const REPLAY_SINCE: u32 = 11;
+/// The first apply version in which imports and undone exports begin a quarantine.
+const HANDOVER_SINCE: u32 = 12;
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER: &str = woodpecker::USUAL;
 const WOODPECKER_BELOW_ROOT: &[u8] = b"/woodpecker/";
@@ -56,8 +61,31 @@ pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
     // A node misses its keep-alives for one TTL, and then asks for its lease for another one before it ends.
     let seconds = longest_ttl_s(txn)?.saturating_mul(2).saturating_add(1);
     let put = PutRequest { key: KEY.to_vec(), value: seconds.to_string().into_bytes(), ..PutRequest::default() };
-    let restored = PutRequest { key: RESTORED.to_vec(), ..PutRequest::default() };
-    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put, restored]).map_err(io::Error::other)
+    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put, record_restore()]).map_err(io::Error::other)
+}
+
+/// Begins a quarantine without a wait, in which the leader compares Woodpecker's keys with its files.
+pub(super) fn begin_after_handover(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
+    if ctx.apply_version < HANDOVER_SINCE || length(ctx.txn)?.is_some() {
+        return Ok(());
+    }
+    for folder in woodpecker_prefixes(ctx.txn)? {
+        if keyspace::has_below(ctx.txn, format!("{folder}logs/").as_bytes())? {
+            let put = PutRequest { key: KEY.to_vec(), value: b"0".to_vec(), ..PutRequest::default() };
+            return keyspace::put_all(ctx.txn, ctx.events, ctx.now_ms, vec![put]).map_err(io::Error::other);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the write which says that the WALs have gone on since this state.
+pub fn record_restore() -> PutRequest {
+    PutRequest { key: RESTORED.to_vec(), ..PutRequest::default() }
+}
+
+/// Whether that is recorded, and the end is not.
+pub fn is_restoring(read: &dyn Read) -> io::Result<bool> {
+    Ok(keyspace::get(read, RESTORED)?.is_some_and(|row| row.value.is_empty()))
 }
 
 fn longest_ttl_s(read: &dyn Read) -> io::Result<i64> {

@@ -7,6 +7,7 @@
 //! - `producer`: a stream of appends to one node; `producers`: the streams of all pchannels;
 //! - `writer`: how other coordinators write to the logs; `progress`: read by waiting callers; `operate`: the operators'
 //!   calls; `change_barrier`: delays the answers to changes of the catalogue; `metrics`;
+//! - `orphans`: drops the vchannels that only the WALs have after a restore;
 //! - `replication`: the configuration of replication between clusters.
 //!
 //! The replicated state is in `state/broadcast`. A leader that dies leaves tasks that have begun and are not fully
@@ -19,6 +20,7 @@ mod drive;
 mod metrics;
 mod notices;
 pub mod operate;
+mod orphans;
 mod producer;
 mod producers;
 mod progress;
@@ -36,6 +38,7 @@ mod writer;
 pub use announcer::Announcer;
 pub use change_barrier::CatalogBarrier;
 pub use metrics::BroadcastMetrics;
+pub use orphans::OrphanedVChannels;
 pub use progress::BroadcastProgress;
 pub use replication::Replication;
 pub use service::{BroadcastService, refused};

@@ -91,8 +91,7 @@ fn replicated(
     vchannel: String,
     cluster: &str,
 ) -> Result<Acknowledgement, Rejection> {
-    let kind = message.properties.get(message::TYPE).and_then(|text| text.parse().ok());
-    let kind = kind.and_then(|number: i32| MessageType::try_from(number).ok());
+    let kind = kind_of(message);
     if kind != Some(MessageType::AlterReplicateConfig) {
         // A rejection would stop the node: it repeats an acknowledgement for ever, and reads nothing meanwhile.
         return Ok(Acknowledgement::Foreign(kind.map_or("unknown", |kind| kind.as_str_name()).to_owned()));
@@ -108,6 +107,10 @@ fn replicated(
         vchannel,
         cluster_id: cluster.to_owned(),
     }))
+}
+
+pub(super) fn kind_of(message: &ImmutableMessage) -> Option<MessageType> {
+    MessageType::try_from(message.properties.get(message::TYPE)?.parse::<i32>().ok()?).ok()
 }
 
 fn broadcast_id(id: u64) -> Result<i64, Rejection> {

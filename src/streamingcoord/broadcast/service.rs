@@ -1,6 +1,7 @@
 //! StreamingCoordBroadcastService, on the leader. A caller's message becomes a task, and the caller waits until every
 //! vchannel has it. Nodes acknowledge the messages that they have consumed.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use roost_core::cluster::replica::{self, Replica};
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming_error::refusal;
+use roost_core::pb::messages::MessageType;
 use roost_core::pb::store;
 use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
 use roost_core::pb::streaming::{
@@ -20,7 +22,8 @@ use roost_core::pb::streaming::{
     ProduceMessageResponseResult, StreamingCode,
 };
 use roost_core::state::broadcast::{Acked, is_later_copy};
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
+use roost_core::state::keyspace::KeyspaceReply;
+use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View, orphan};
 use roost_core::trace::{self, Phase};
 use tonic::{Request, Response, Status};
 
@@ -106,19 +109,37 @@ impl BroadcastService {
         }
     }
 
+    /// An acknowledgement states what a WAL has. Its node repeats it for ever and reads no further, so no content of
+    /// the tables may be a reason to refuse it.
     async fn acknowledge(&self, call: &Call, asked: BroadcastAckRequest) -> Result<BroadcastAckResponse, CallError> {
+        let kind = asked.message.as_ref().and_then(request::kind_of);
         match request::acknowledgement(asked, &self.cluster)? {
-            Acknowledgement::Own(acked) if self.is_known(call, &acked).await? => {}
             Acknowledgement::Own(acked) => {
-                let command = Command::Broadcast(BroadcastCommand::Acked(acked));
-                let answered = reply!(Reply::Broadcast(BroadcastReply::Acked { left }) => left);
-                // A task that no longer exists was acknowledged by all nodes long ago.
-                self.metastore.propose(call, command, answered).await?;
+                let command = news(&self.metastore.view(call).await?, kind, acked)?;
+                match command {
+                    Some(command @ Command::Keyspace(_)) => {
+                        let done = reply!(Reply::Keyspace(KeyspaceReply::Done(_)) => ());
+                        self.metastore.propose(call, command, done).await?;
+                    }
+                    Some(command) => {
+                        let done = reply!(Reply::Broadcast(BroadcastReply::Acked { .. }) => ());
+                        self.metastore.propose(call, command, done).await?;
+                    }
+                    None => {}
+                }
             }
             Acknowledgement::Replicated(update) => {
                 let command = Command::Broadcast(BroadcastCommand::Replicated(update));
-                let done = reply!(Reply::Broadcast(BroadcastReply::Replicated { changed }) => changed);
-                self.metastore.propose(call, command, done).await?;
+                let done = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
+                match self.metastore.propose(call, command, done).await {
+                    // The WAL keeps it after a promotion, and after a restore of a backup from before the replication.
+                    Err(CallError::Rejected(why) | CallError::Committed(why))
+                        if matches!(why, Rejection::NotSecondary | Rejection::ParameterInvalid { .. }) =>
+                    {
+                        tracing::warn!(%why, "ignoring a configuration of replication in a WAL");
+                    }
+                    outcome => outcome?,
+                }
             }
             Acknowledgement::Foreign(kind) => {
                 tracing::warn!(kind, "ignoring a catalogue change of the primary cluster");
@@ -126,23 +147,25 @@ impl BroadcastService {
         }
         Ok(BroadcastAckResponse {})
     }
+}
 
-    /// Whether an acknowledgement contains nothing new. Nodes acknowledge every broadcast twice, and again whenever
-    /// they open a log; repeated acknowledgements stay out of the log.
-    async fn is_known(&self, call: &Call, acked: &Acked) -> Result<bool, CallError> {
-        let view = self.metastore.view(call).await?;
-        let Some(task) = view.broadcasts().task(acked.id)? else { return Ok(true) };
-        if is_later_copy(&view, &task, &acked.checkpoints)? {
-            return Ok(false);
-        }
-        if !task.is_pending() {
-            return Ok(true);
-        }
-        let is_news =
-            |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
-        // The last acknowledgement finishes the task.
-        Ok(task.left() > 0 && !acked.checkpoints.iter().any(|(vchannel, _)| is_news(vchannel)))
-    }
+/// Returns the command for what is new in an acknowledgement. Nodes acknowledge every broadcast twice, and again
+/// whenever they open a WAL; repetitions stay out of the Raft log.
+fn news(view: &View<'_>, kind: Option<MessageType>, acked: Acked) -> io::Result<Option<Command>> {
+    let Some(task) = view.broadcasts().task(acked.id)? else {
+        // It has ended long ago, or is from after the restored backup.
+        return match (kind, acked.checkpoints.first()) {
+            (Some(MessageType::CreateCollection), Some((vchannel, _))) => orphan::created(view.as_ref(), vchannel),
+            (Some(MessageType::DropCollection), Some((vchannel, _))) => orphan::dropped(view.as_ref(), vchannel),
+            _ => Ok(None),
+        };
+    };
+    let is_open =
+        |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
+    // The last acknowledgement finishes the task.
+    let advances = task.left() == 0 || acked.checkpoints.iter().any(|(vchannel, _)| is_open(vchannel));
+    let is_new = (task.is_pending() && advances) || is_later_copy(view, &task, &acked.checkpoints)?;
+    Ok(is_new.then_some(Command::Broadcast(BroadcastCommand::Acked(acked))))
 }
 
 /// Returns the nodes' answers that are stored in the replicated state.

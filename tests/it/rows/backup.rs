@@ -38,7 +38,7 @@ impl Life {
     }
 
     /// Without a name, restores the newest. Leaves Milvus' nodes crashed.
-    async fn restore_backup(&mut self, name: &[&str]) {
+    pub(super) async fn restore_backup(&mut self, name: &[&str]) {
         self.power_all(Power::Crashed).await;
         self.cluster.kill_all();
         for id in 1..=3 {
@@ -56,7 +56,7 @@ impl Life {
         }
     }
 
-    async fn power_all(&mut self, power: Power) {
+    pub(super) async fn power_all(&mut self, power: Power) {
         for node in self.sim.nodes().await.unwrap() {
             self.sim.power(node.number, power).await.unwrap();
         }
@@ -118,6 +118,14 @@ async fn a_backup_keeps_its_files_until_it_is_removed() {
     }
     life.collect_until_gone(&of_first).await;
     assert_eq!(life.ctl("backup verify").await["missing_files"], 0);
+
+    // Only its name restores a backup that lacks files.
+    let newest = life.ctl("backup now").await["name"].as_str().unwrap().to_owned();
+    life.cluster.kill_all();
+    fs::remove_dir_all(life.store.path().join("insert_log")).unwrap();
+    offline(&mut life.cluster, 1, &["backup", "restore"]).await.refused(1, "files of the newest backup");
+    let named = offline(&mut life.cluster, 1, &["backup", "restore", &newest]).await.ok();
+    assert!(named.stderr.contains("the object store lacks"), "{named:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,7 +9,7 @@
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
-//! - `undrop`: collections that return after a drop;
+//! - `undrop`: collections that return after a drop; `replay`: WALs that are newer than a restored backup;
 //! - `upgrade`: nodes of Milvus 2.6 and 3.0 together; `way_back`: the indexes and segments that 2.6 cannot read;
 //! - `tasks`: failing tasks of data nodes, and those that follow from added fields;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: the object store and its records.
@@ -28,6 +28,7 @@ mod model;
 mod operator;
 mod partitions;
 mod problems;
+mod replay;
 mod root_path;
 mod slow_logs;
 mod tasks;

@@ -46,7 +46,7 @@ fn assert_unfinished(status: &common::Status) {
 }
 
 impl Life {
-    async fn turn_logs(&self, knobs: Knobs) {
+    pub(super) async fn turn_logs(&self, knobs: Knobs) {
         for number in STREAMING_NODES {
             self.sim.turn(number, knobs).await.unwrap();
         }

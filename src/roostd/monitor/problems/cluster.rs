@@ -133,6 +133,14 @@ pub(super) fn restore(left: &RestoreFinding) -> Draft {
             .cause(sentence(why))
             .remedy("Stop the old cluster and its streaming nodes, and wait. Roost continues by itself.")
             .command("channel list"),
+        RestoreFinding::WalLoss(why) => unhealthy(RESTORE_UNFINISHED, "channels")
+            .title("The restored cluster cannot replay the WAL, so it assigns no channel")
+            .cause(sentence(why))
+            .remedy(
+                "Give Roost the WAL's files, or restore a newer backup. Otherwise run `roostctl backup skip-wal`. That \
+                 loses inserts that were not flushed before the backup, and rows that were deleted since then return.",
+            )
+            .command("backup skip-wal --help"),
         RestoreFinding::ClosedChannels(names) => degraded(RESTORE_UNFINISHED, "collections")
             .title("Some restored collections take no writes")
             .cause(format!("They or their partitions were dropped after the backup, which closed their logs: {names}."))

@@ -73,7 +73,7 @@ kinds! {
     /// Repair the store, or correct the settings of `object_storage` and restart the nodes one at a time.
     OBJECT_STORE = "object_store",
     /// A restored cluster assigns no channel yet, or some of its collections take no writes.
-    /// Stop the old cluster and its streaming nodes, and wait. For single collections, follow the report.
+    /// Stop the old cluster and its streaming nodes, and wait. For the WAL or single collections, follow the report.
     RESTORE_UNFINISHED = "restore_unfinished",
     /// A Milvus process has another root path in etcd, channel prefix, store, bucket or kind of WAL than Roost.
     /// Correct the side that is wrong, and restart it. With `milvus.config_dir`, Roost reads Milvus' own files.

@@ -159,7 +159,10 @@ impl Scene<'_> {
     }
 
     pub(super) fn of_channels(&self, count: usize, opening: usize, lost: usize, all: &[Finding]) -> Option<Draft> {
-        if all.iter().any(|one| matches!(one, Finding::Restore(RestoreFinding::Quarantine(_)))) {
+        if all
+            .iter()
+            .any(|one| matches!(one, Finding::Restore(RestoreFinding::Quarantine(_) | RestoreFinding::WalLoss(_))))
+        {
             return None;
         }
         if lost == 0 {

@@ -163,8 +163,11 @@ async fn roles_are_switched_by_what_comes_from_the_primary_and_by_force() {
     assert_eq!(waiting.await.unwrap().unwrap().into_inner(), common::Status::default());
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
     logs.ack(consumed(&primary, 1)).await.unwrap();
-    let late = logs.ack(consumed(&copy, 1)).await.unwrap_err();
-    assert!(late.message().contains("replicate message cannot be received in primary role"), "{late:?}");
+    // A node reads the older configuration again whenever it opens the WAL.
+    for log in 0..2 {
+        logs.ack(consumed(&copy, log)).await.unwrap();
+    }
+    assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
     // The cluster is demoted again, and then promoted without the other one.
     configured(&nodes[0], copy).await;
     let still = client.create_collection(new_collection("d")).await.unwrap().into_inner();

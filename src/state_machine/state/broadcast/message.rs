@@ -44,6 +44,13 @@ pub fn properties(kind: MessageType, header: &impl prost::Message) -> Vec<(Strin
     vec![pair(HEADER, encoded(header)), pair(TYPE, i32::from(kind).to_string()), pair(VERSION, SECOND_FORM.to_owned())]
 }
 
+/// Returns a message for one vchannel that is no part of a broadcast.
+pub fn single(kind: MessageType, vchannel: &str, header: &impl prost::Message, payload: Vec<u8>) -> Message {
+    let form = if has_first_form(kind) { FIRST_FORM } else { SECOND_FORM };
+    let own = [(VERSION, form), (VCHANNEL, vchannel)].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    Message { payload, properties: properties(kind, header).into_iter().chain(own).collect() }
+}
+
 /// Whether the message type is older than the second format. All messages are stored in the second format and get their
 /// own when they are sent.
 fn has_first_form(kind: MessageType) -> bool {

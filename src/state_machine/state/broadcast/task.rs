@@ -28,6 +28,8 @@ type Answer = Result<BroadcastReply, Refusal>;
 const CHECKED_SINCE: u32 = 7;
 /// The first apply version with notices.
 const NOTICES_SINCE: u32 = 11;
+/// The first apply version in which an acknowledgement begins a task.
+const ACK_BEGINS_SINCE: u32 = 12;
 
 pub(super) fn submit(ctx: &mut CommandContext<'_, '_>, command: &Submit) -> Answer {
     check(command)?;
@@ -220,9 +222,11 @@ pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, ids: &[i64]) -> Answer {
 pub(super) fn acked(ctx: &mut CommandContext<'_, '_>, command: &Acked) -> Answer {
     let id = command.id;
     let Some(mut row) = BROADCASTS.get(ctx.txn, &id)? else { return Ok(BroadcastReply::Acked { left: None }) };
-    if !row.begun {
+    if !row.begun && ctx.apply_version < ACK_BEGINS_SINCE {
         return Err(Rejection::invalid(format!("broadcast {id} has not begun")).into());
     }
+    // A WAL that is newer than this state has the message already. Its node repeats a refused call for ever.
+    let begins = !std::mem::replace(&mut row.begun, true);
     let places: BTreeMap<String, usize> =
         row.channels.iter().enumerate().map(|(at, channel)| (channel.vchannel.clone(), at)).collect();
     let mut came = Vec::new();
@@ -246,7 +250,7 @@ pub(super) fn acked(ctx: &mut CommandContext<'_, '_>, command: &Acked) -> Answer
     let left = row.left();
     if row.is_pending() && left == 0 && command.finish {
         end(ctx, row)?;
-    } else if !came.is_empty() {
+    } else if begins || !came.is_empty() {
         BROADCASTS.put(ctx.txn, &id, &row);
         ctx.events.push(Event::BroadcastChanged { id });
     }

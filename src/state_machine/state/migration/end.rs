@@ -11,7 +11,7 @@ use crate::state::check::SHOWN_FINDINGS;
 use crate::state::context::{CommandContext, Refusal};
 use crate::state::limits::scaled;
 use crate::state::tables::{MIGRATION, STREAMING, TSO_BOUND};
-use crate::state::{Event, garbage, id, journal};
+use crate::state::{Event, garbage, id, journal, quarantine};
 
 /// Number of rows that one step of an abort deletes.
 const CLEARED_ROWS: usize = 1 << 14;
@@ -67,6 +67,7 @@ pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: Digest) -> Done {
     garbage::take_over(ctx, import.first_id, imported_ms.saturating_add(LAST_WRITES_MS).min(import.began_ms))?;
     garbage::hold_anew(ctx, IMPORTED)?;
     former::forget(ctx.txn)?;
+    quarantine::begin_after_handover(ctx)?;
     reopen(ctx, &import)?;
     let detail = format!("{} records of {}", import.records, import.description);
     Ok(journal::event(journal::MIGRATION, "finished", digest).detail(detail).write(ctx)?)
@@ -128,6 +129,9 @@ pub(super) fn set_exported(ctx: &mut CommandContext<'_, '_>, exported: bool) -> 
     let import = super::import(ctx.txn)?;
     if import.is_exported() == exported {
         return Ok(());
+    }
+    if !exported {
+        quarantine::begin_after_handover(ctx)?;
     }
     MIGRATION.put(ctx.txn, &(), &Import { closed_index: if exported { ctx.index } else { 0 }, ..import });
     ctx.events.push(Event::MigrationChanged);

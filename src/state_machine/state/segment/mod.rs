@@ -37,7 +37,7 @@ pub use info::{from_info, info};
 pub use position::is_seekable;
 pub(super) use position::is_start;
 pub use read::SegmentView;
-pub(super) use returned::{revive, shard_of};
+pub(super) use returned::{precedes, revive, shard_of};
 pub use rows::insert;
 pub(super) use rows::{changed, drop_one, remove, save_files, write};
 pub use save::SaveSegment;

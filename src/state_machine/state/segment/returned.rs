@@ -16,7 +16,7 @@ pub(in crate::state) fn shard_of(vchannel: &str) -> Option<u32> {
 }
 
 /// Whether the first vchannel has a lower number than the second one.
-pub(super) fn precedes(vchannel: &str, other: &str) -> bool {
+pub(in crate::state) fn precedes(vchannel: &str, other: &str) -> bool {
     shard_of(vchannel).zip(shard_of(other)).is_some_and(|(number, other)| number < other)
 }
 

@@ -58,6 +58,7 @@ const IN_STEPS: &[&str] = &[
 /// The beginnings of commands, with the reason why no step gives them.
 const EXCUSED: &[(&str, &str)] = &[
     ("backup remove", "the rotation of backups proposes the same command"),
+    ("backup skip-wal", "it gives up rows on purpose, after which the model would be wrong"),
     ("broadcast cancel", "it gives up a message on purpose, after which the model would be wrong"),
     ("cert create", "it writes only local files"),
     ("channel move", "crashes and drains of workers move channels, and the older chaos checks their owners"),

@@ -10,7 +10,7 @@ use crate::pb::store::{self, DroppedState};
 use crate::state::context::{CommandContext, Outcome, Refusal};
 use crate::state::limits::Limits;
 use crate::state::reply::Reply;
-use crate::state::{channel, name, wording};
+use crate::state::{channel, name, orphan, wording};
 
 /// Begins to bring a dropped collection back. One with few segments exists at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ impl UndropCollection {
         ctx.txn.rollback(trial);
 
         let placed = channel::choose_again(ctx, &collection)?;
+        if ctx.apply_version >= orphan::SINCE {
+            check_free_of_orphans(ctx, &collection, &placed)?;
+        }
         collection.vchannels = placed.vchannels;
         collection.pchannels = placed.pchannels;
         collection.start_positions.clear();
@@ -47,6 +50,22 @@ impl UndropCollection {
         step::bring_back(ctx, row, &self.limits)?;
         Ok(Reply::CollectionCreated { collection_id: id, existed: false })
     }
+}
+
+fn check_free_of_orphans(
+    ctx: &CommandContext<'_, '_>,
+    collection: &store::Collection,
+    placed: &channel::Placed,
+) -> Result<(), Refusal> {
+    let why = if orphan::may_be_unknown(ctx.txn)? {
+        "the streaming nodes have not replayed all WALs since the restore; try again later"
+    } else if placed.vchannels.len() < collection.vchannels.len() {
+        "too many WALs have it from an undrop after the restored backup; release garbage collection, which drops it \
+         there, and try again"
+    } else {
+        return Ok(());
+    };
+    Err(Rejection::invalid(format!("collection {} cannot get new channels: {why}", collection.id)).into())
 }
 
 /// Returns the row of a collection that can be brought back now.

@@ -391,3 +391,37 @@ fn stored_bytes() {
     assert_eq!(parts.map(hex), ["39", "3a", "3b"].map(|tag| format!("{tag}{one}{two}")));
     assert_eq!(hex(DUE.key(&(1, 2))), format!("3c0000000000000001{two}"));
 }
+
+#[test]
+fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
+    use crate::state::keyspace::KeyspaceCommand;
+    use crate::state::orphan::OrphanFate;
+    use prost::Message;
+
+    let mut shelf = Shelf::new();
+    shelf.drop_as("books");
+    shelf.edit(|txn| {
+        let log = crate::pb::etcd::api::PutRequest { key: b"woodpecker/logs/a".to_vec(), ..Default::default() };
+        keyspace::put_all(txn, &mut Vec::new(), 0, vec![log]).unwrap();
+        quarantine::begin(txn).unwrap();
+        garbage::hold_back(txn, garbage::RESTORED).unwrap();
+    });
+    shelf.refused(shelf.undrop_command("books"), "have not replayed");
+    shelf.world.run(Command::Keyspace(KeyspaceCommand::Put(quarantine::record_end(TS).encode_to_vec())));
+    shelf.world.run(quarantine::end());
+
+    assert_eq!(orphan::created(&shelf.world.tables, &shelf.old.vchannels[0]).unwrap(), None);
+    let orphans: Vec<_> =
+        (0..PCHANNELS).map(|number| format!("{}_{}v2", pchannel_name(number), shelf.old.id)).collect();
+    for vchannel in &orphans {
+        shelf.world.run(orphan::created(&shelf.world.tables, vchannel).unwrap().unwrap());
+        assert_eq!(orphan::fate(&shelf.world.tables, vchannel).unwrap(), OrphanFate::Keep);
+    }
+    shelf.refused(shelf.undrop_command("books"), "release garbage collection");
+    for vchannel in &orphans[7..9] {
+        shelf.world.run(orphan::dropped(&shelf.world.tables, vchannel).unwrap().unwrap());
+    }
+    shelf.undrop("books");
+    assert_eq!(shelf.collection().unwrap().pchannels, [pchannel_name(7), pchannel_name(8)]);
+    assert_eq!(orphan::fate(&shelf.world.tables, &orphans[7]).unwrap(), OrphanFate::Forget);
+}

@@ -105,7 +105,9 @@ pub fn deliver(dice: &mut Dice<'_>) -> Option<Command> {
     let pending: Vec<_> =
         dice.rows(&BROADCASTS).into_iter().map(|(_, task)| task).filter(BroadcastTask::is_pending).collect();
     pending.first()?;
-    let Some(BroadcastTask { id, channels, .. }) = pending.iter().find(|task| task.begun) else {
+    // After a restore, nodes acknowledge tasks that have not begun.
+    let is_replayed = dice.one_in(16);
+    let Some(BroadcastTask { id, channels, .. }) = pending.iter().find(|task| task.begun || is_replayed) else {
         return Some(Command::Broadcast(BroadcastCommand::Begin { ids: pending.iter().map(|task| task.id).collect() }));
     };
     let checkpoint = AckedCheckpoint { time_tick: dice.ts, ..Default::default() }.encode_to_vec();

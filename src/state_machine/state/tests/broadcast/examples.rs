@@ -60,7 +60,7 @@ fn turns_go_by_the_log() {
     };
     assert_eq!(waits(&world, second), Some(first));
     assert_eq!(waits(&world, late), Some(cluster));
-    let rejection = world.rejected(command(acked(second, &["a"], true)));
+    let rejection = World { apply_version: 11, ..world.clone() }.rejected(command(acked(second, &["a"], true)));
     assert_eq!(rejection.reason(), format!("broadcast {second} has not begun: invalid parameter"));
     world.broadcast(acked(first, &["a"], true));
     assert_eq!(world.begun(&all), [second, elsewhere]);

@@ -57,6 +57,8 @@ struct Task {
     open: BTreeSet<&'static str>,
     vchannels: Vec<&'static str>,
     begun: bool,
+    /// An acknowledgement has begun it, as after a restore.
+    is_replayed: bool,
     stage: Stage,
 }
 
@@ -90,7 +92,15 @@ impl Pair {
         if let Do::Submit { vchannels, keys } = act {
             let id = self.world.submitted(submit(&vchannels, &keys));
             let open = vchannels.iter().copied().collect();
-            self.tasks.push(Task { id, keys, open, vchannels, begun: false, stage: Stage::Pending });
+            self.tasks.push(Task {
+                id,
+                keys,
+                open,
+                vchannels,
+                begun: false,
+                is_replayed: false,
+                stage: Stage::Pending,
+            });
             return;
         }
         if self.tasks.is_empty() {
@@ -120,10 +130,12 @@ impl Pair {
                     assert_eq!(answer, Ok(Reply::Broadcast(BroadcastReply::Acked { left: None })));
                     return;
                 }
-                if !task.begun || vchannels.iter().any(|vchannel| !task.vchannels.contains(vchannel)) {
+                if vchannels.iter().any(|vchannel| !task.vchannels.contains(vchannel)) {
                     assert!(answer.is_err());
                     return;
                 }
+                task.is_replayed |= !task.begun;
+                task.begun = true;
                 vchannels.iter().for_each(|vchannel| _ = task.open.remove(vchannel));
                 if task.open.is_empty() && finish {
                     task.stage = Stage::Tombstone;
@@ -186,7 +198,7 @@ impl Pair {
             locks += row.keys.len();
             assert_eq!(row.begun, task.begun);
             assert_eq!(view.waits_for(&row).unwrap().is_none(), self.has_turn(at), "task {}", task.id);
-            assert!(!task.begun || self.has_turn(at), "a task began before its turn");
+            assert!(!task.begun || task.is_replayed || self.has_turn(at), "a task began before its turn");
         }
         assert_eq!(self.world.count(0xC1), locks, "a lock is left over, or missing");
     }
